@@ -11,7 +11,7 @@ import pytest
 
 RARE = {
     *("asyncio", "cryptography", "decimal", "dns", "email", "html", "http.client", "importlib.metadata", "jwt"),
-    *("multiprocessing", "prometheus_client", "rich", "trioetcd.api.json_codec.exact", "unittest", "yaml"),
+    *("multiprocessing", "prometheus_client", "rich", "trioetcd.api.json_codec.general", "unittest", "yaml"),
     *("trioetcd.frontend.pprof", "trioetcd.frontend.ui", "trioetcd.frontend.v2", "trioetcd.node.monitoring.collector"),
 }
 OF_MEMBERS = {"plyvel", "structlog", "trioetcd.config", "trioetcd.node", "trioetcd.raft", "trioetcd.storage"}

@@ -8,7 +8,6 @@ import pytest
 
 from trioetcd.api import messages as m
 from trioetcd.api.compiled import Compiled
-from trioetcd.api.json_codec import exact
 from trioetcd.api.schema import fields_of
 
 
@@ -43,20 +42,3 @@ def test_an_interrupted_compilation_leaves_no_partial_state():
     with pytest.raises(KeyboardInterrupt):
         compiled[m.TxnRequest]
     assert len(compiled[m.TxnRequest]()) == 3
-
-
-def test_a_second_thread_decodes_every_field_while_the_first_compiles_the_json_decoder(monkeypatch):
-    text = b'{"success": [{"requestPut": {"key": "YQ=="}}]}'
-    second = []
-
-    def pause(cls):
-        if cls is m.Compare and not second:
-            second.append(None)
-            with ThreadPoolExecutor() as pool:
-                second.append(pool.submit(exact.decode_checked, m.TxnRequest, text, 0).result())
-        return fields_of(cls)
-
-    monkeypatch.setattr(exact, "_SHAPES", type(exact._SHAPES)())  # as in a new process
-    monkeypatch.setattr(exact, "fields_of", pause)
-    expected = m.TxnRequest(success=[m.RequestOp(request_put=m.PutRequest(key=b"a"))])
-    assert exact.decode_checked(m.TxnRequest, text, 0) == second[1] == expected

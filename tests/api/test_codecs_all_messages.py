@@ -13,6 +13,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from trioetcd.generators import run_to_completion
+
 pytest.importorskip("google.protobuf", reason="the test group has protobuf, the independent implementation")
 
 from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
@@ -20,12 +22,9 @@ from google.protobuf.message import DecodeError
 
 from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
-from trioetcd.api.go_compat import scanner as go_scanner
-from trioetcd.api.json_codec import exact as json_exact
-from trioetcd.api.json_codec import large as json_large
+from trioetcd.api.json_codec import general as json_general
 from trioetcd.api.proto_codec import large as proto_large
 from trioetcd.api.schema import FieldSpec, WireType, enum_name, fields_of, proto_name
-from trioetcd.storage.slices import run_to_completion
 
 MESSAGES = [cls for cls in vars(m).values() if is_dataclass(cls)]
 FAST = settings(derandomize=True, deadline=None, max_examples=12, suppress_health_check=list(HealthCheck))
@@ -123,20 +122,24 @@ def _describe(proto: descriptor_pb2.DescriptorProto, cls: type) -> None:
 GOOGLE = _google_classes()
 
 
-def _decode_in_steps(cls: type, text: bytes) -> object:
+def _decode_generally(cls: type, text: bytes) -> object:
+    with patch.object(json_general, "decode_single", return_value=None):
+        return run_to_completion(json_codec.decode_in_slices(cls, text, size_max=1 << 30))[0]
+
+
+def _decode_in_slices(cls: type, text: bytes) -> object:
     """Decode JSON with the incremental decoder, lowering its threshold for long values to four bytes."""
     with (
-        patch.object(json_large, "LONG_BYTES", 4),
-        patch.object(go_scanner, "LONG_BYTES", 4),
-        patch.object(json_large, "_PIECE_BYTES", 8),
+        patch.object(json_general, "LONG_BYTES", 4),
+        patch.object(json_general, "_STRING_SLICE_BYTES", 8),
     ):
         message, size = run_to_completion(json_codec.decode_in_slices(cls, text, size_max=1 << 30))
     assert size == proto_codec.encoded_size(message)
     return message
 
 
-def _from_protobuf_in_steps(cls: type, data: bytes) -> object:
-    """Decode protobuf with the incremental decoder, using tiny steps."""
+def _from_protobuf_in_slices(cls: type, data: bytes) -> object:
+    """Decode protobuf with the incremental decoder, using tiny slices."""
     with patch.object(proto_large, "SHORT_BYTES", 2), patch.object(proto_large, "_SLICE_BYTES", 16):
         return run_to_completion(proto_codec.decode_in_slices(cls, data))
 
@@ -152,12 +155,12 @@ def test_every_message_round_trips(cls: type, data: st.DataObject) -> None:
     message = data.draw(messages_of(cls))
     text = json_codec.encode(message)
     assert json_codec.decode(cls, text) == message
-    assert json_exact.decode(cls, text) == message
+    assert _decode_generally(cls, text) == message
     assert json_codec.StreamDecoder(cls).feed(text) == [message]
 
     encoded = proto_codec.encode(message)
     assert proto_codec.decode(cls, encoded) == message
-    assert _from_protobuf_in_steps(cls, encoded) == message
+    assert _from_protobuf_in_slices(cls, encoded) == message
     assert proto_codec.encoded_size(message) == len(encoded)
 
     google = GOOGLE[cls].FromString(encoded)
@@ -194,9 +197,9 @@ def test_unknown_json_fields_are_ignored(
     message = data.draw(messages_of(cls))
     members = _with_strangers(json.loads(json_codec.encode(message)), data.draw)
     text = json.dumps(members, ensure_ascii=ascii_only, indent=indent).encode("utf-8", "surrogatepass")
-    assert json_exact.decode(cls, text) == message
+    assert _decode_generally(cls, text) == message
     assert json_codec.decode(cls, text) == message
-    assert _decode_in_steps(cls, text) == message
+    assert _decode_in_slices(cls, text) == message
     assert json_codec.StreamDecoder(cls).feed(text + b" garbage")[0] == message
 
 
@@ -210,7 +213,7 @@ def _outcome(decode: Callable[[type, bytes], Any], cls: type, text: bytes) -> ob
 @pytest.mark.parametrize("cls", _WRONG)
 @settings(FAST, max_examples=150)
 @given(data=st.data())
-def test_the_compiled_and_exact_decoders_agree(cls: type, data: st.DataObject) -> None:
+def test_the_compiled_and_general_decoders_agree(cls: type, data: st.DataObject) -> None:
     names = [name for spec in fields_of(cls) for name in (spec.name, spec.camel_name)]
     values = st.sampled_from(
         [0, -0.0, 1, 1.0, "0", "-0", "1", "01", " 1", "1\n", "a", "YQ==", "YQ", "PUT", "NONE", None]
@@ -224,9 +227,9 @@ def test_the_compiled_and_exact_decoders_agree(cls: type, data: st.DataObject) -
                 [b"", b"\\", b'"', b"{", b"}", b"[", b"]", b",", b":", b"0", b"-", b" ", b"\xff", b"\n", b"e1"]
             )
         )
-    expected = _outcome(json_exact.decode, cls, bytes(text))
+    expected = _outcome(_decode_generally, cls, bytes(text))
     assert _outcome(json_codec.decode, cls, bytes(text)) == expected
-    assert _outcome(_decode_in_steps, cls, bytes(text)) == expected
+    assert _outcome(_decode_in_slices, cls, bytes(text)) == expected
 
 
 @pytest.mark.parametrize("cls", [m.TxnRequest, m.RangeResponse, m.WatchCreateRequest, m.Compare, m.StatusResponse])
@@ -241,9 +244,9 @@ def test_damaged_protobuf_is_rejected_or_decoded_like_googles_library(cls: type,
         ours = proto_codec.decode(cls, bytes(encoded))
     except proto_codec.ProtoError:
         with pytest.raises(proto_codec.ProtoError):
-            _from_protobuf_in_steps(cls, bytes(encoded))
+            _from_protobuf_in_slices(cls, bytes(encoded))
         return
-    assert _from_protobuf_in_steps(cls, bytes(encoded)) == ours
+    assert _from_protobuf_in_slices(cls, bytes(encoded)) == ours
     try:
         theirs = GOOGLE[cls].FromString(bytes(encoded))
     except DecodeError:

@@ -1,4 +1,4 @@
-"""The JSON decoder rejects the same bodies as etcd 3.5.1's gateway, with the same error messages."""
+"""The JSON decoder rejects the same bodies as etcd 3.5.1's gateway. The error messages are our own."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def _disagreements(gateway: Gateway, cls: type, bodies: list[bytes]) -> list[str
         theirs = None if status == 200 or str(answer["error"]).startswith("etcdserver: ") else str(answer["error"])
         if theirs is not None and _is_taken_since_3_6(theirs, body):
             continue
-        if ours != theirs or (theirs is not None and (status, answer["code"]) != (400, 3)):
+        if (ours is None) != (theirs is None) or (theirs is not None and (status, answer["code"]) != (400, 3)):
             found.append(f"{body[:120]!r}: etcd {status} {theirs!r}, we {ours!r}")
     return found
 
@@ -123,7 +123,7 @@ def _members(name: bytes) -> list[bytes]:
     return [b'{"%b":%b}' % (name, value) for value in VALUES]
 
 
-def test_body_errors_match_etcd(gateway: Gateway) -> None:
+def test_body_validation_matches_etcd(gateway: Gateway) -> None:
     bodies = [
         *VALUES,
         *(b"  " + value + b"  " for value in VALUES),
@@ -141,39 +141,39 @@ def test_body_errors_match_etcd(gateway: Gateway) -> None:
 @pytest.mark.parametrize(
     "name", [b"key", b"limit", b"sort_order", b"sortOrder", b"serializable", b"max_mod_revision", b"maxModRevision"]
 )
-def test_range_field_errors_match_etcd(gateway: Gateway, name: bytes) -> None:
+def test_range_field_validation_matches_etcd(gateway: Gateway, name: bytes) -> None:
     assert _disagreements(gateway, m.RangeRequest, _members(name)) == []
 
 
 @pytest.mark.parametrize("name", [b"value", b"lease", b"ignore_value", b"unknown", b"key\\u0000", b"\xff"])
-def test_put_field_errors_match_etcd(gateway: Gateway, name: bytes) -> None:
+def test_put_field_validation_matches_etcd(gateway: Gateway, name: bytes) -> None:
     assert _disagreements(gateway, m.PutRequest, _members(name)) == []
 
 
 @pytest.mark.parametrize("name", [b"compare", b"success", b"failure"])
-def test_message_list_errors_match_etcd(gateway: Gateway, name: bytes) -> None:
+def test_message_list_validation_matches_etcd(gateway: Gateway, name: bytes) -> None:
     bodies = _members(name)
     bodies += [b'{"%b":[%b]}' % (name, value) for value in VALUES]
     assert _disagreements(gateway, m.TxnRequest, bodies) == []
 
 
 @pytest.mark.parametrize("name", [b"target", b"result", b"version", b"value", b"createRevision", b"range_end"])
-def test_compare_field_errors_match_etcd(gateway: Gateway, name: bytes) -> None:
+def test_compare_field_validation_matches_etcd(gateway: Gateway, name: bytes) -> None:
     bodies = [b'{"compare":[{"key":"Zm9v","%b":%b}]}' % (name, value) for value in VALUES]
     assert _disagreements(gateway, m.TxnRequest, bodies) == []
 
 
 @pytest.mark.parametrize("name", [b"request_range", b"requestPut", b"request_txn"])
-def test_oneof_errors_match_etcd(gateway: Gateway, name: bytes) -> None:
+def test_oneof_validation_matches_etcd(gateway: Gateway, name: bytes) -> None:
     bodies = [b'{"success":[{"%b":%b}]}' % (name, value) for value in VALUES]
     assert _disagreements(gateway, m.TxnRequest, bodies) == []
 
 
-def test_unsigned_field_errors_match_etcd(gateway: Gateway) -> None:
+def test_unsigned_field_validation_matches_etcd(gateway: Gateway) -> None:
     assert _disagreements(gateway, m.AlarmRequest, _members(b"memberID")) == []
 
 
-def test_the_error_names_the_first_invalid_field_in_declaration_order(gateway: Gateway) -> None:
+def test_repeated_and_aliased_fields_are_validated_as_in_etcd(gateway: Gateway) -> None:
     bodies = [
         b'{"serializable":1,"limit":"x","key":5}',
         b'{"serializable":1,"limit":"x"}',
@@ -195,7 +195,7 @@ SEEDS = {
 
 
 @pytest.mark.parametrize("cls", SEEDS, ids=lambda cls: cls.__name__)
-def test_truncated_and_mutated_body_errors_match_etcd(gateway: Gateway, cls: type) -> None:
+def test_truncated_and_mutated_body_validation_matches_etcd(gateway: Gateway, cls: type) -> None:
     seed = SEEDS[cls]
     randomness = random.Random(f"bodies of {cls.__name__}")
     bodies = [seed[:length] for length in range(1, len(seed))]
@@ -256,11 +256,11 @@ def test_encoding_matches_etcd(gateway: Gateway) -> None:
 
 
 @pytest.mark.parametrize("path", ["/v3/watch", "/v3/lease/keepalive"])
-def test_an_invalid_first_stream_message_gets_the_same_error_as_in_etcd(gateway: Gateway, path: str) -> None:
+def test_an_invalid_first_stream_message_is_also_rejected_by_etcd(gateway: Gateway, path: str) -> None:
     cls = m.WatchRequest if path == "/v3/watch" else m.LeaseKeepAliveRequest
     field = b"create_request" if path == "/v3/watch" else b"ID"
     for value in VALUES:
         body = b'{"%b":%b}' % (field, value)
-        text = _ours(cls, body)
-        if text is not None:
-            assert gateway.ask(path, body) == (500, {"error": text, "code": 2, "message": text}), body
+        if _ours(cls, body) is not None:
+            status, answer = gateway.ask(path, body)
+            assert (status, answer["code"]) == (500, 2), body

@@ -1,13 +1,23 @@
-"""An example of each JSON decoding rule. The compiled and exact decoders must always agree."""
+"""An example of each JSON decoding rule. The compiled and general decoders must always agree."""
 
 from __future__ import annotations
+
+from unittest.mock import patch
 
 import pytest
 
 from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
-from trioetcd.api.json_codec import exact as json_exact
-from trioetcd.storage.slices import run_to_completion
+from trioetcd.api.json_codec import general
+from trioetcd.generators import run_to_completion
+
+
+def _decode_generally(cls: type, text: bytes) -> object:
+    with patch.object(general, "decode_single", return_value=None):
+        return run_to_completion(json_codec.decode_in_slices(cls, text, size_max=1 << 30))[0]
+
+
+INT64 = f"an integer from {-(2**63)} to {2**63 - 1}"
 
 
 @pytest.mark.parametrize(
@@ -59,61 +69,61 @@ def test_empty_null_and_unknown_fields_decode_to_an_empty_message(body: bytes) -
 )
 def test_valid_bodies_are_decoded(body: bytes, expected: m.RangeRequest) -> None:
     assert json_codec.decode(m.RangeRequest, body) == expected
-    assert json_exact.decode(m.RangeRequest, body) == expected
+    assert _decode_generally(m.RangeRequest, body) == expected
 
 
 @pytest.mark.parametrize(
     ("body", "message"),
     [
-        (b"[]", "json: cannot unmarshal array into Go value of type map[string]json.RawMessage"),
-        (b'"x"', "json: cannot unmarshal string into Go value of type map[string]json.RawMessage"),
-        (b"5x", "json: cannot unmarshal number into Go value of type map[string]json.RawMessage"),
-        (b"true", "json: cannot unmarshal bool into Go value of type map[string]json.RawMessage"),
-        (b'{"key":', "unexpected EOF"),
-        (b"hello", "invalid character 'h' looking for beginning of value"),
-        (b"key=Zm9v", "invalid character 'k' looking for beginning of value"),
-        (b'{"key"}', "invalid character '}' after object key"),
-        (b'{"key":1,}', "invalid character '}' looking for beginning of object key string"),
-        (b'{"key":1 "a"', "invalid character '\"' after object key:value pair"),
-        (b"['", "invalid character '\\'' looking for beginning of value"),
-        (b'"\n"', "invalid character '\\n' in string literal"),
-        (b"\xef\xbb\xbf{}", "invalid character '\u00ef' looking for beginning of value"),
-        (b"[" * 10_001, "invalid character '[' exceeded max depth"),
-        (b'{"key":5}', "json: cannot unmarshal number into Go value of type []uint8"),
-        (b'{"key":[256]}', "json: cannot unmarshal number 256 into Go value of type uint8"),
-        (b'{"key":"foo!"}', "illegal base64 data at input byte 3"),
-        (b'{"key":"Zg="}', "illegal base64 data at input byte 3"),
-        (b'{"key":"Z"}', "illegal base64 data at input byte 0"),
-        (b'{"key":"-/8="}', "illegal base64 data at input byte 0"),
-        (b'{"key":"Zg==Zg=="}', "illegal base64 data at input byte 4"),
-        (b'{"limit":2.5}', "json: cannot unmarshal number 2.5 into Go value of type int64"),
-        (b'{"limit":"2e-1"}', "json: cannot unmarshal number 2e-1 into Go value of type int64"),
-        (b'{"limit":1e999999999}', "json: cannot unmarshal number 1e999999999 into Go value of type int64"),
+        (b'{"key":', ": the input ends within a value"),
+        (b"hello", " at byte 0: expected a value, got 'h'"),
+        (b"key=Zm9v", " at byte 0: expected a value, got 'k'"),
+        (b'{"key"}', " at byte 6: expected ':', got '}'"),
+        (b'{"key":1,}', " at byte 9: expected a quoted name, got '}'"),
+        (b'{"key":1 "a"', " at byte 9: expected ',' or '}', got '\"'"),
+        (b"['", ' at byte 1: expected a value, got "\'"'),
+        (b'"\n"', " at byte 1: expected an escaped control character, got '\\n'"),
+        (b"\xef\xbb\xbf{}", " at byte 0: expected a value, got '\\xef'"),
+        (b"[" * 10_001, " at byte 10000: nested more than 10000 levels deep"),
+        *((body, ": the message must be an object") for body in (b"[]", b'"x"', b"5x", b"5", b"true")),
         *(
-            (b'{"limit":%b}' % number, f"json: cannot unmarshal number {number.decode()} into Go value of type int64")
-            for number in (b"1e99999999999999999999", b"-0.1e99999999999999999999", b"1e-99999999999999999999")
+            (b'{"key":%b}' % value, ": key must be a base64 string")
+            for value in (b"5", b"[256]", b'"foo!"', b'"Zg="', b'"Z"', b'"-/8="', b'"Zg==Zg=="')
         ),
-        (b'{"limit":1e30}', "json: cannot unmarshal number 1e30 into Go value of type int64"),
-        (b'{"limit":"05"}', "invalid character '5' after top-level value"),
-        (b'{"limit":"1_0"}', "invalid character '_' after top-level value"),
-        (b'{"limit":""}', "unexpected end of JSON input"),
-        (b'{"limit":"-"}', "invalid character ' ' in numeric literal"),
-        (b'{"limit":"\\u0035"}', "invalid character '\\\\' looking for beginning of value"),
-        (b'{"limit":true}', "json: cannot unmarshal bool into Go value of type int64"),
-        (b'{"serializable":"true"}', "json: cannot unmarshal string into Go value of type bool"),
-        (b'{"serializable":1}', "json: cannot unmarshal number into Go value of type bool"),
-        (b'{"sort_order":1e10}', "json: cannot unmarshal number 1e10 into Go value of type protoreflect.EnumNumber"),
-        (b'{"serializable":1,"limit":"x"}', "invalid character 'x' looking for beginning of value"),
+        *(
+            (b'{"limit":%b}' % value, f": limit must be {INT64}")
+            for value in rb"""
+                2.5 "2e-1" 1e999999999 1e99999999999999999999 -0.1e99999999999999999999 1e-99999999999999999999 1e30
+                "05" "1_0" "" "-" "\u0035" true
+            """.split()
+        ),
+        (b'{"serializable":"true"}', ": serializable must be true or false"),
+        (b'{"serializable":1}', ": serializable must be true or false"),
+        (b'{"sort_order":1e10}', ": sort_order must be an integer from -2147483648 to 2147483647"),
+        (b'{"serializable":1,"limit":"x"}', f": limit must be {INT64}"),
     ],
 )
 def test_invalid_bodies_are_rejected(body: bytes, message: str) -> None:
     with pytest.raises(json_codec.JsonError) as refusal:
         json_codec.decode(m.RangeRequest, body)
-    assert refusal.value.message == message
+    assert refusal.value.message == f"invalid JSON{message}"
+
+
+@pytest.mark.parametrize(
+    ("body", "message"),
+    [
+        (b'{"success":{}}', "success must be an array"),
+        (b'{"success":[5]}', "each element of success must be an object"),
+        (b'{"success":[{"requestPut":[]}]}', "request_put must be an object"),
+    ],
+)
+def test_an_error_in_a_nested_message_names_its_field(body: bytes, message: str) -> None:
+    with pytest.raises(json_codec.JsonError, match=message):
+        json_codec.decode(m.TxnRequest, body)
 
 
 def test_minus_zero_is_rejected_for_unsigned_fields() -> None:
-    with pytest.raises(json_codec.JsonError, match="number -0 into Go value of type uint64"):
+    with pytest.raises(json_codec.JsonError, match="memberID must be an integer from 0 to"):
         json_codec.decode(m.AlarmRequest, b'{"memberID":-0}')
     assert json_codec.decode(m.AlarmRequest, b'{"memberID":0}') == m.AlarmRequest()
 
@@ -165,7 +175,7 @@ def _nested_transaction(depth: int) -> bytes:
 
 def test_both_decoders_limit_message_nesting() -> None:
     deepest = _nested_transaction(128)
-    for decode in (json_codec.decode, json_exact.decode):
+    for decode in (json_codec.decode, _decode_generally):
         assert json_codec.encode(decode(m.TxnRequest, deepest)) == deepest
     for depth in (129, 300, 3_000):
         with pytest.raises(json_codec.JsonError, match="maximum nesting depth of 256"):

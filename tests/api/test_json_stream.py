@@ -6,7 +6,7 @@ import pytest
 
 from trioetcd.api import json_codec
 from trioetcd.api import messages as m
-from trioetcd.storage.slices import run_to_completion
+from trioetcd.generators import run_to_completion
 
 CREATE = m.WatchRequest(create_request=m.WatchCreateRequest(key=b"foo"))
 CANCEL = m.WatchRequest(cancel_request=m.WatchCancelRequest(watch_id=1))
@@ -30,9 +30,9 @@ def test_a_value_is_returned_as_soon_as_it_is_complete() -> None:
 @pytest.mark.parametrize(
     ("bad", "message"),
     [
-        (b"{bad", "invalid character 'b' looking for beginning of object key string"),
-        (b'{"cancel_request":{"watch_id":"x"}}', "invalid character 'x' looking for beginning of value"),
-        (b"[]", "json: cannot unmarshal array into Go value of type map[string]json.RawMessage"),
+        (b"{bad", "expected a quoted name, got 'b'"),
+        (b'{"cancel_request":{"watch_id":"x"}}', "watch_id must be an integer"),
+        (b"[]", "the message must be an object"),
     ],
 )
 def test_values_before_an_invalid_one_are_still_returned(bad: bytes, message: str) -> None:
@@ -42,18 +42,18 @@ def test_values_before_an_invalid_one_are_still_returned(bad: bytes, message: st
     for _ in range(2):
         with pytest.raises(json_codec.JsonError) as refusal:
             decoder.feed(b"{}")
-        assert refusal.value.message == message
+        assert message in refusal.value.message
 
 
 def test_an_invalid_first_value_raises_immediately() -> None:
-    with pytest.raises(json_codec.JsonError, match="invalid character 'x'"):
+    with pytest.raises(json_codec.JsonError, match="expected a value, got 'x'"):
         json_codec.StreamDecoder(m.WatchRequest).feed(b"x")
 
 
 def test_eof_inside_a_value_is_an_error() -> None:
     decoder = json_codec.StreamDecoder(m.WatchRequest)
     assert decoder.feed(b'{"create_request"') == []
-    with pytest.raises(json_codec.JsonError, match="unexpected EOF"):
+    with pytest.raises(json_codec.JsonError, match="the input ends within a value"):
         decoder.finish()
 
 

@@ -13,7 +13,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
 from trioetcd.api.schema import Encoding
 from trioetcd.api.sliced import is_sliced, json_slices, proto_slices
-from trioetcd.storage.slices import run_to_completion
+from trioetcd.generators import run_to_completion
 
 
 class Stored:

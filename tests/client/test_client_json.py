@@ -223,7 +223,9 @@ async def test_an_invalid_watch_response_is_reported() -> None:
         await trio.sleep_forever()
 
     async with cluster_of(handle) as (client, _), client.watch("k") as watch:
-        with pytest.raises(etcd.ProtocolError, match="not a WatchResponse: invalid character '<'"):
+        with pytest.raises(
+            etcd.ProtocolError, match="not a WatchResponse: invalid JSON at byte 0: expected a value, got '<'"
+        ):
             await watch.__anext__()
 
 

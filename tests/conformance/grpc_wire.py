@@ -15,7 +15,7 @@ import grpc
 
 from tests.harness.wire import Answer
 from trioetcd.api import json_codec, proto_codec
-from trioetcd.api.go_compat.scanner import JsonError
+from trioetcd.api.json_codec.scanner import JsonError
 from trioetcd.api.services import RPCS, Rpc
 
 METHODS = {path: rpc for rpc in RPCS for path in (*rpc.http_paths, rpc.grpc_path)}

@@ -10,6 +10,7 @@
   still verified.
 - Stream lines over 2 KiB: Go's buffer splits them before the newline, whereas we always send one chunk.
 - The close frame of a failed WebSocket: etcd's proxy drops the connection, whereas we send a close frame first.
+- The text of an error for invalid JSON or base64: etcd's names Go types, and differs between its releases.
 - Header order: not significant in HTTP.
 - Spaces around the alarms in a status: Go's protobuf adds them at random in newer releases.
 - Fields added after 3.5: removed when the reference is 3.5.
@@ -26,10 +27,16 @@ from collections.abc import Iterable
 from tests.harness.servers import Server
 from tests.harness.wire import Answer
 
+INVALID_JSON = (
+    *(b"invalid JSON", b"json: cannot unmarshal", b"invalid character", b"illegal base64 data"),
+    *(b"unexpected EOF", b"unexpected end of JSON input"),
+)
 PLACEHOLDERS = (
     (re.compile(rb'"cluster_id":"[0-9]+"'), b'"cluster_id":"CLUSTER"'),
     (re.compile(rb'"member_id":"[0-9]+"'), b'"member_id":"MEMBER"'),
     (re.compile(rb'"raft_term":"[0-9]+"'), b'"raft_term":"TERM"'),
+    (re.compile(rb'(invalid binary header [^:]*): [^"]*'), rb"\1"),
+    (re.compile(rb'("(?:error|message)":)"(?:%b)(?:[^"\\]|\\.)*"' % b"|".join(INVALID_JSON)), rb'\1"INVALID JSON"'),
 )
 LATER_FIELDS = (
     (re.compile(rb',"(?:hash_revision|storageVersion|dbSizeQuota)":"[^"]*"'), b""),

@@ -115,7 +115,7 @@ async def test_a_later_error_is_sent_as_the_last_chunk(autojump_clock, serve, me
 async def test_invalid_json_in_the_first_request_is_rejected(
     autojump_clock, serve, path: str, status: int, code: int
 ) -> None:
-    text = "invalid character 'b' looking for beginning of object key string"
+    text = "invalid JSON at byte 1: expected a quoted name, got 'b'"
     async with serve() as server:
         response = await server.client().request("POST", path, body=b"{bad")
     assert response.status == status

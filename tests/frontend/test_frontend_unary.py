@@ -51,7 +51,8 @@ async def test_invalid_json_is_rejected(autojump_clock, serve) -> None:
     async with serve() as server:
         response = await server.client().request("POST", "/v3/kv/put", body=b'{"key":')
     assert response.status == 400
-    assert json.loads(response.body) == {"error": "unexpected EOF", "code": 3, "message": "unexpected EOF"}
+    text = "invalid JSON: the input ends within a value"
+    assert json.loads(response.body) == {"error": text, "code": 3, "message": text}
 
 
 @pytest.mark.parametrize(

@@ -18,6 +18,7 @@ from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
 from trioetcd.frontend.grpc.framing import MessageReader, frame_message
+from trioetcd.generators import run_to_completion
 from trioetcd.net.http2 import frames
 from trioetcd.net.http2.client import ClientConnection
 from trioetcd.net.http11 import HeaderCache, HttpError
@@ -33,7 +34,6 @@ from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.requests import MalformedProposal, Proposal, RaftRequest, decode_proposal, encode_proposal
-from trioetcd.storage.slices import run_to_completion
 from trioetcd.storage.snapshots import SnapshotFiles
 from trioetcd.storage.wal import WalDamage, WalSnapshot, WriteAheadLog, read_markers
 from trioetcd.storage.wal.reading import read_log

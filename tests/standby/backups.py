@@ -13,6 +13,7 @@ from click.testing import CliRunner
 from tests.standby.rig import Pair
 from trioetcd.cli.replication.backup import backup
 from trioetcd.client.blocks import background
+from trioetcd.generators import run_to_completion
 from trioetcd.standby.archive import Archive, Generation, format_time
 from trioetcd.standby.backup import Backup, BackupStatus
 from trioetcd.standby.recording import Schedule
@@ -23,7 +24,6 @@ from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.slices import run_to_completion
 
 
 def new_key(path: Path) -> str:

@@ -13,11 +13,12 @@ from tests.storage.applying import do, entry
 from trioetcd.api import messages as m
 from trioetcd.api import sliced
 from trioetcd.api.errors import ApiError
+from trioetcd.generators import run_to_completion
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc import checks, watch_hub
 from trioetcd.storage.mvcc.watch_stream import WatchStream
-from trioetcd.storage.slices import SliceSize, run_to_completion
+from trioetcd.storage.slices import SliceSize
 
 VALUE_BYTES = 100_000
 KEYS = [b"k%03d" % number for number in range(100)]

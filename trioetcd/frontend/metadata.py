@@ -69,9 +69,11 @@ def _check_binaries(headers: Headers) -> None:
         if name.startswith(b"grpc-metadata-") and name.endswith(b"-bin"):
             try:
                 go_base64.decode(value, padded=len(value) % 4 == 0)
-            except go_base64.Base64Error as error:
+            except ValueError as error:
                 canonical = b"-".join(part.capitalize() for part in name.split(b"-")).decode()
-                raise ApiError(Code.INVALID_ARGUMENT, f"invalid binary header {canonical}: {error}") from error
+                raise ApiError(
+                    Code.INVALID_ARGUMENT, f"invalid binary header {canonical}: the value must be base64"
+                ) from error
 
 
 def _timeout_seconds(headers: Headers) -> float | None:

@@ -8,8 +8,8 @@ from typing import Final
 import trio
 
 from trioetcd.api.errors import HTTP_STATUS, ApiError, Code
-from trioetcd.api.go_compat.scanner import LONG_BYTES
 from trioetcd.api.json_codec import JsonError, decode, decode_in_slices, decode_unsliced, encode, encode_unary_error
+from trioetcd.api.json_codec.scanner import LONG_BYTES
 from trioetcd.api.proto_codec import encoded_size
 from trioetcd.api.services import Rpc
 from trioetcd.api.sliced import is_sliced, json_slices

@@ -14,7 +14,6 @@ from collections import deque
 from typing import Any, Protocol
 
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.api.go_compat.scanner import LONG_BYTES
 from trioetcd.api.json_codec import (
     JsonError,
     StreamDecoder,
@@ -24,6 +23,7 @@ from trioetcd.api.json_codec import (
     encode_stream_result,
     encode_unary_error,
 )
+from trioetcd.api.json_codec.scanner import LONG_BYTES
 from trioetcd.api.services import Rpc
 from trioetcd.frontend.errors import message_bytes_max
 from trioetcd.frontend.large_requests import decode_soon

@@ -7,6 +7,7 @@ from itertools import groupby, islice, pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from trioetcd.generators import run_to_completion
 from trioetcd.standby.archive import Archive, BackupError, Generation, MissingFile, SourceHash, format_time
 from trioetcd.standby.snapshots import drop_unfollowed
 from trioetcd.storage.changes import Changes, apply_changes
@@ -14,7 +15,6 @@ from trioetcd.storage.engine import Engine
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.slices import run_to_completion
 
 _LOAD_BYTES: Final = 4 << 20
 _CHOOSE: Final = "choose one with --generation"

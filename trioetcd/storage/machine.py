@@ -19,6 +19,7 @@ import msgpack
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.generators import run_to_completion
 from trioetcd.metrics import Durations
 from trioetcd.raft.types import ConfChange, ConfChangeV2, ConfState, make
 from trioetcd.storage.alarms import Alarms
@@ -48,7 +49,7 @@ from trioetcd.storage.mvcc.versions import end_of
 from trioetcd.storage.mvcc.watch_hub import WatchHub
 from trioetcd.storage.requests import Proposal, RaftRequest
 from trioetcd.storage.schema import FORMER_POSITION, META_QUOTA_CREDIT, POSITION
-from trioetcd.storage.slices import SLICE_SIZE, Allowance, Slices, SliceSize, run_to_completion
+from trioetcd.storage.slices import SLICE_SIZE, Allowance, Slices, SliceSize
 from trioetcd.storage.standby import READ_ONLY, Standby
 from trioetcd.storage.v2.request import V2Request
 from trioetcd.storage.v2.store import V2Store

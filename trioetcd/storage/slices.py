@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Generator
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from trioetcd.generators import run_to_completion
 
 T = TypeVar("T")
 
@@ -64,16 +66,6 @@ def first_slice(slices: Slices[T]) -> T | Unfinished[T]:
         result: T = end.value
         return result
     return Unfinished(slices)
-
-
-def run_to_completion(slices: Generator[Any, None, T]) -> T:
-    """Run all slices and return the result."""
-    while True:
-        try:
-            next(slices)
-        except StopIteration as end:
-            result: T = end.value
-            return result
 
 
 def complete(result: T | Unfinished[T]) -> T:

@@ -21,11 +21,11 @@ from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
 from trioetcd.api.json_codec import decode, encode
+from trioetcd.generators import run_to_completion
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.checks import check_delete_range, check_put, check_range, check_txn
 from trioetcd.storage.mvcc.txn import is_read_only, read_txn
-from trioetcd.storage.slices import run_to_completion
 
 pytestmark = [pytest.mark.conformance, pytest.mark.process]
 

@@ -7,9 +7,9 @@ from random import Random
 
 import pytest
 
+from trioetcd.generators import run_to_completion
 from trioetcd.storage.containers import SortedKeys, untracked
 from trioetcd.storage.mvcc.index import KeyIndex
-from trioetcd.storage.slices import run_to_completion
 
 
 def tracked_lists() -> int:

@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from tests.storage.applying import do
 from trioetcd.api import messages as m
+from trioetcd.generators import run_to_completion
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.records import decode_record
 from trioetcd.storage.mvcc.watch_stream import WatchDelivery, WatchStream, split_delivery
-from trioetcd.storage.slices import run_to_completion
 from trioetcd.testing.watch_checks import WatchRecord, check_watch
 
 

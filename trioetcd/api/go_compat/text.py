@@ -37,15 +37,6 @@ def quote(data: bytes) -> str:
     return '"' + "".join(map(_escape, data.decode("utf-8", "surrogateescape"))) + '"'
 
 
-def quote_byte(byte: int) -> str:
-    """Quote a byte as encoding/json does in its error messages."""
-    if byte == 0x27:
-        return "'\\''"
-    if byte == 0x22:
-        return "'\"'"
-    return "'" + _escape(chr(byte)) + "'"
-
-
 def lease_text(lease_id: int) -> str:
     """Format a lease ID as 16 hexadecimal digits, as etcdctl does."""
     return f"{lease_id & 2**64 - 1:016x}"

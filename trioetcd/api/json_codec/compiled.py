@@ -1,23 +1,43 @@
 """Generates, for each message class, a function that builds the message from parsed JSON.
 
 The functions raise ValueError or TypeError for any input that Go might treat differently; the caller then uses
-`exact.py`.
+`general.py`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import pybase64
 
+from trioetcd import json_text
 from trioetcd.api.compiled import Compiled, unset
 from trioetcd.api.json_codec.errors import too_deep
 from trioetcd.api.schema import NESTING_MAX, FieldSpec, WireType, contains_itself, fields_of
 
+T = TypeVar("T")
+_BACKSLASH: Final = ord("\\")
+
 
 class _FallbackError(ValueError):
-    """The generated decoder cannot handle the input, so the caller must fall back to `exact.py`."""
+    """The generated decoder cannot handle the input, so the caller must fall back to `general.py`."""
+
+
+def decode_single(cls: type[T], data: bytes, depth: int = 0) -> T | None:
+    r"""Decode exactly one message at nesting level `depth`, or return None if that requires `general.py`.
+
+    So does all input with \u escapes, because etcd rejects them in a quoted integer.
+    """
+    # Searching for one byte, given as an int, uses memchr and is much faster than a substring search.
+    if _BACKSLASH in data and b"\\u" in data:
+        return None
+    try:
+        members, decode = json_text.loads(data), _DECODERS[cls]
+        message: T = decode(members, depth) if depth and contains_itself(cls) else decode(members)
+    except (ValueError, TypeError):
+        return None
+    return message
 
 
 def _canonical(members: dict[str, Any], names: frozenset[str], aliases: dict[str, str]) -> dict[str, Any]:
@@ -103,7 +123,7 @@ def _single(spec: FieldSpec, *, recursive: bool) -> Iterator[str]:
             yield "    if v is None: raise Fallback"
             yield "elif type(v) is not int or not -0x80000000 <= v <= 0x7fffffff: raise Fallback"
         case _:
-            low, high = _LIMITS[spec.wire_type]
+            low, high = INTEGER_RANGES[spec.wire_type]
             yield "if type(v) is str:"
             yield "    n = int(v)"
             yield f"    if str(n) != v or not {low} <= n <= {high}: raise Fallback"
@@ -113,10 +133,11 @@ def _single(spec: FieldSpec, *, recursive: bool) -> Iterator[str]:
             yield f"elif type(v) is not int or not {low} <= v <= {high}: raise Fallback"
 
 
-_LIMITS: Final = {
+INTEGER_RANGES: Final = {
     WireType.INT64: (-(1 << 63), (1 << 63) - 1),
     WireType.UINT64: (0, (1 << 64) - 1),
     WireType.UINT32: (0, (1 << 32) - 1),
+    WireType.ENUM: (-(1 << 31), (1 << 31) - 1),
 }
 
 
@@ -130,7 +151,7 @@ def _oneofs(specs: tuple[FieldSpec, ...]) -> Iterator[str]:
             yield f"        {' = '.join(members[:position])} = None"
 
 
-DECODERS: Final = Compiled(
+_DECODERS: Final = Compiled(
     "json decoder",
     _source,
     {

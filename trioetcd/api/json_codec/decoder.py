@@ -1,19 +1,19 @@
-r"""Decodes JSON into messages, using msgspec and generated code.
+"""Decodes JSON into messages, with the generated decoders where possible.
 
-The generated decoders accept only input that Go also accepts. Everything else falls back to `exact.py`, which either
-decodes it or produces etcd's error. This covers input that msgspec rejects but Go allows: invalid UTF-8, unpaired
-surrogates, numbers too large for a double, and very deep nesting. Input with \u escapes always uses
-`exact.py`, because Go's result can depend on the raw bytes.
+Those handle only input that every etcd release accepts. The rest goes to `general.py`, which decodes it or explains the
+error. That includes input that msgspec rejects but Go allows: invalid UTF-8, unpaired surrogates, numbers too large for
+a double, and very deep nesting.
 """
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Generator
 from typing import Final, TypeVar
 
-from trioetcd import json_text
-from trioetcd.api.go_compat.scanner import LONG_BYTES
-from trioetcd.api.json_codec.compiled import DECODERS
+from trioetcd.api.json_codec.compiled import decode_single
+from trioetcd.api.json_codec.scanner import LONG_BYTES
+from trioetcd.generators import run_to_completion
 
 T = TypeVar("T")
 _BACKSLASH: Final = ord("\\")
@@ -26,31 +26,10 @@ _FEW_VALUES_BYTES_MAX: Final = 4 << 20
 def decode(cls: type[T], data: bytes) -> T:
     """Decode the first JSON value in `data` and ignore the rest, as etcd's gateway does.
 
-    Empty input and null produce an empty message. Raises JsonError with etcd's error text.
+    Empty input and null produce an empty message. Raises JsonError.
     """
-    # Searching for one byte, given as an int, uses memchr and is much faster than a substring search.
-    if _BACKSLASH not in data or b"\\u" not in data:
-        try:
-            message: T = DECODERS[cls](json_text.loads(data))
-        except (ValueError, TypeError):
-            pass  # fall back to `exact.py`
-        else:
-            return message
-    from trioetcd.api.json_codec import exact as json_exact  # noqa: PLC0415 # few bodies need it
-
-    return json_exact.decode(cls, data)
-
-
-def decode_single(cls: type[T], data: bytes) -> T | None:
-    """Decode exactly one message with the generated decoder, or return None if it cannot."""
-    if b"\\u" not in data:
-        try:
-            message: T = DECODERS[cls](json_text.loads(data))
-        except (ValueError, TypeError):
-            return None
-        else:
-            return message
-    return None
+    message = decode_single(cls, data)
+    return run_to_completion(decode_in_slices(cls, data, size_max=sys.maxsize))[0] if message is None else message
 
 
 def decode_unsliced(cls: type[T], data: bytes) -> T | None:
@@ -61,10 +40,10 @@ def decode_unsliced(cls: type[T], data: bytes) -> T | None:
 
 
 def decode_in_slices(cls: type[T], data: bytes, *, size_max: int) -> Generator[None, None, tuple[T, int]]:
-    """Import `large.py` on demand and decode incrementally."""
-    from trioetcd.api.json_codec import large as json_large  # noqa: PLC0415 # few bodies need it
+    """Import `general.py` on demand and decode incrementally."""
+    from trioetcd.api.json_codec import general  # noqa: PLC0415 # few bodies need it
 
-    return json_large.decode_in_slices(cls, data, size_max=size_max)
+    return general.decode_in_slices(cls, data, size_max=size_max)
 
 
 def _has_few_values(data: bytes) -> bool:

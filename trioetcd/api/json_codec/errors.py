@@ -1,4 +1,4 @@
-"""Encodes errors in the unary and streaming formats of etcd 3.5's JSON gateway."""
+"""Builds decoding errors, and encodes errors in the unary and streaming formats of etcd 3.5's JSON gateway."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from http import HTTPStatus
 from typing import Final
 
 from trioetcd.api.errors import HTTP_STATUS, ApiError, Code
-from trioetcd.api.go_compat.scanner import JsonError
 from trioetcd.api.json_codec.encoder import quote
+from trioetcd.api.json_codec.scanner import JsonError
 from trioetcd.api.schema import NESTING_MAX
 
 _STATUS_TEXT: Final = {code: HTTPStatus(status).phrase for code, status in HTTP_STATUS.items()}
@@ -34,3 +34,8 @@ def encode_stream_error(error: ApiError) -> bytes:
 def too_deep() -> JsonError:
     """Return the error for messages nested deeper than `NESTING_MAX`."""
     return JsonError(f"message exceeds the maximum nesting depth of {NESTING_MAX}")
+
+
+def wrong_value(name: str, expected: str) -> JsonError:
+    """Return the error for a field's value. It does not repeat the value, which may be huge or secret."""
+    return JsonError(f"invalid JSON: {name} must be {expected}")

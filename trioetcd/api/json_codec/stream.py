@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Final, Generic, TypeVar
 
-from trioetcd.api.go_compat.scanner import LONG_BYTES, JsonError, Scanner
 from trioetcd.api.json_codec import decoder as json_decode
+from trioetcd.api.json_codec.scanner import LONG_BYTES, SPACE, JsonError, Scanner
+from trioetcd.generators import run_to_completion
 
 T = TypeVar("T")
-_SPACE: Final = b" \t\r\n"
 
 VALUE_SIZE_MAX: Final = 4 << 20
 """The default limit for one value. It fits etcd's default maximum request after base64 encoding."""
@@ -32,13 +32,7 @@ class StreamDecoder(Generic[T]):
 
     def feed(self, data: bytes) -> list[T]:
         """Return the messages that `data` completes. Raises JsonError if the first of them is invalid."""
-        slices = self.feed_in_slices(data)
-        while True:
-            try:
-                next(slices)
-            except StopIteration as end:
-                messages: list[T] = end.value
-                return messages
+        return run_to_completion(self.feed_in_slices(data))
 
     def feed_in_slices(self, data: bytes) -> Generator[None, None, list[T]]:
         """Like `feed`, but yield every few milliseconds."""
@@ -59,10 +53,8 @@ class StreamDecoder(Generic[T]):
         """Decode any remaining input at EOF. Raises JsonError if it is incomplete."""
         if self.error is not None:
             raise self.error
-        rest = bytes(self._buffer.strip(_SPACE))
+        rest = bytes(self._buffer.strip(SPACE))
         self._buffer.clear()
-        if rest and not self._scanner.finish():
-            raise JsonError("unexpected EOF")
         return [json_decode.decode(self._cls, rest)] if rest else []
 
     def _decode_complete_values(self, messages: list[T]) -> Generator[None, None, None]:

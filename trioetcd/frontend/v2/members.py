@@ -11,7 +11,6 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.api.go_compat.scanner import JsonError, check
 from trioetcd.api.go_compat.url import BadPeerUrls, normalize_peer_urls
 from trioetcd.api.json_codec.encoder import quote
 from trioetcd.frontend.paths import decode_path
@@ -26,7 +25,6 @@ PREFIX: Final = "/v2/members"
 _METHODS: Final = "GET,POST,DELETE,PUT"
 _ID: Final = re.compile(r"[0-9a-fA-F]{1,16}")
 _JSON_TYPE: Final = "application/json"
-_KINDS: Final = {bool: "bool", int: "number", float: "number", str: "string", list: "array", dict: "object"}
 _CONFLICTS: Final = {
     ErrorKind.MEMBER_EXIST.message: "membership: ID exists",
     ErrorKind.PEER_URL_EXIST.message: "membership: peerURL exists",
@@ -143,34 +141,27 @@ def member_json(member: Member) -> str:
 
 
 async def _peer_urls(connection: ServerConnection, request: Request) -> list[str]:
-    """Parse a `{"peerURLs": [...]}` body, using etcd's error messages."""
+    """Parse a `{"peerURLs": [...]}` body."""
     kind, semicolon, _ = request.headers.get(b"content-type", b"").decode("latin-1").partition(";")
     if semicolon:
         kind = kind.strip().lower()
     if kind != _JSON_TYPE:
         raise _Refused(415, f"Bad Content-Type {kind}, accept {_JSON_TYPE}")
     try:
-        value = json.loads(check(await read_body(connection)))
-    except (JsonError, ValueError, RecursionError) as error:
-        raise _Refused(400, str(error)) from error
+        value = json.loads(await read_body(connection))
+    except (ValueError, RecursionError) as error:
+        raise _Refused(400, f"invalid JSON: {error}") from error
     if value is not None and not isinstance(value, dict):
-        go_type = 'struct { PeerURLs []string "json:\\"peerURLs\\"" }'
-        raise _Refused(400, f"json: cannot unmarshal {_KINDS[type(value)]} into Go value of type {go_type}")
+        raise _Refused(400, "invalid JSON: the message must be an object")
     urls = next((one for name, one in (value or {}).items() if name.lower() == "peerurls"), None) or []
     if not isinstance(urls, list) or not all(isinstance(url, str) for url in urls):
-        wrong, go_type = (urls, "[]string") if not isinstance(urls, list) else (_first_non_string(urls), "string")
-        kind = _KINDS.get(type(wrong), "null")
-        raise _Refused(400, f"json: cannot unmarshal {kind} into Go struct field .peerURLs of type {go_type}")
+        raise _Refused(400, "invalid JSON: peerURLs must be an array of strings")
     if not urls:
         raise _Refused(400, "no valid URLs given")
     try:
         return list(normalize_peer_urls(urls))
     except BadPeerUrls as error:
         raise _Refused(400, next(filter(None, map(_url_refusal, urls)), str(error))) from error
-
-
-def _first_non_string(values: list[object]) -> object:
-    return next(value for value in values if not isinstance(value, str))
 
 
 def _url_refusal(text: str) -> str | None:

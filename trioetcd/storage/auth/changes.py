@@ -54,7 +54,7 @@ def _role(state: AuthState, name: str) -> Role:
 def _password_hash(encoded: str) -> bytes:
     try:
         return go_base64.decode(encoded.encode())
-    except go_base64.Base64Error as error:
+    except ValueError as error:
         raise ApiError(*NO_PASSWORD_USER) from error
 
 

@@ -1,13 +1,6 @@
-"""Validates JSON with the same rules and error messages as Go's encoding/json.
+"""Validates JSON incrementally, and finds where values end. No library parser can pause within a value.
 
-`Scanner` incrementally finds the end of a value. `first_value` checks that a text begins with a value, and `check` that
-it contains exactly one. `_TABLE` defines the state machine:
-
-    state           accepted bytes               error for any other byte
-    value           { [ " - 0 1-9 t f n space    looking for beginning of value
-    first key       " } space                    looking for beginning of object key string
-    after member    , } space                    after object key:value pair
-    ...
+`_TABLE` is the state machine: for each state, the bytes that may follow and the state that each leads to.
 """
 
 from __future__ import annotations
@@ -16,15 +9,14 @@ import re
 from functools import cache
 from typing import Final, NamedTuple
 
-from trioetcd.api.go_compat import text as go_text
-
 DEPTH_MAX: Final = 10_000  # Go's maxNestingDepth
 LONG_BYTES: Final = 4096
 SPACE: Final = b" \t\r\n"
+NUMBER: Final = rb"-?(?:0|[1-9][0-9]*+)(?:\.[0-9]++)?(?:[eE][+-]?[0-9]++)?"
 
 
 class JsonError(Exception):
-    """The input is not valid JSON for the message. The text matches etcd 3.5's INVALID_ARGUMENT error."""
+    """The input is not valid JSON for the message."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message)
@@ -32,21 +24,21 @@ class JsonError(Exception):
 
 
 class _Row(NamedTuple):
-    """One state: allowed byte -> (next state, container to open), and Go's error text for any other byte."""
+    """One state: allowed byte -> (next state, container to open), and a description of those bytes for errors."""
 
     follow: dict[int, tuple[str, str | None]]
-    refusal: str
+    expected: str
 
 
 # After "/end" (a scalar) and "/close" (a container), the next state depends on the enclosing container.
-def _row(refusal: str, **groups: str) -> _Row:
+def _row(expected: str, **groups: str) -> _Row:
     """Build a row from `state=bytes` pairs. A state named `next__container` also opens that container."""
     follow: dict[int, tuple[str, str | None]] = {}
     for target, characters in groups.items():
         state, _, container = target.partition("__")
         for byte in characters.encode():
             follow[byte] = (_STATES.get(state, state), container or None)
-    return _Row(follow, refusal)
+    return _Row(follow, expected)
 
 
 _STATES: Final = {
@@ -79,33 +71,32 @@ def _word_rows(word: str) -> dict[str, _Row]:
     """Return the states for parsing `true`, `false` or `null`, keyed by the prefix read so far."""
     rows = {}
     for length in range(1, len(word)):
-        expected = word[length]
         target = word[: length + 1] if length + 1 < len(word) else "end"
-        rows[word[:length]] = _row(f"in literal {word} (expecting '{expected}')", **{target: expected})
+        rows[word[:length]] = _row(word, **{target: word[length]})
     return rows
 
 
 _TABLE: Final[dict[str, _Row]] = {
-    "value": _row("looking for beginning of value", value=_BLANKS, **_VALUE),
-    "first element": _row("looking for beginning of value", first_element=_BLANKS, close="]", **_VALUE),
-    "first key": _row("looking for beginning of object key string", first_key=_BLANKS, string='"', close="}"),
-    "key": _row("looking for beginning of object key string", key=_BLANKS, string='"'),
-    "after key": _row("after object key", after_key=_BLANKS, value=":"),
-    "after member": _row("after object key:value pair", after_member=_BLANKS, key=",", close="}"),
-    "after element": _row("after array element", after_element=_BLANKS, value=",", close="]"),
-    "string": _row("in string literal", end='"', escape="\\"),
-    "escape": _row("in string escape code", string='bfnrt\\/"', u="u"),
-    "u": _row("in \\u hexadecimal character escape", uu=_HEX),
-    "uu": _row("in \\u hexadecimal character escape", uuu=_HEX),
-    "uuu": _row("in \\u hexadecimal character escape", uuuu=_HEX),
-    "uuuu": _row("in \\u hexadecimal character escape", string=_HEX),
-    "minus": _row("in numeric literal", zero="0", int_="123456789"),
+    "value": _row("a value", value=_BLANKS, **_VALUE),
+    "first element": _row("a value", first_element=_BLANKS, close="]", **_VALUE),
+    "first key": _row("a quoted name", first_key=_BLANKS, string='"', close="}"),
+    "key": _row("a quoted name", key=_BLANKS, string='"'),
+    "after key": _row("':'", after_key=_BLANKS, value=":"),
+    "after member": _row("',' or '}'", after_member=_BLANKS, key=",", close="}"),
+    "after element": _row("',' or ']'", after_element=_BLANKS, value=",", close="]"),
+    "string": _row("an escaped control character", end='"', escape="\\"),
+    "escape": _row("an escape sequence", string='bfnrt\\/"', u="u"),
+    "u": _row("a hexadecimal digit", uu=_HEX),
+    "uu": _row("a hexadecimal digit", uuu=_HEX),
+    "uuu": _row("a hexadecimal digit", uuuu=_HEX),
+    "uuuu": _row("a hexadecimal digit", string=_HEX),
+    "minus": _row("a digit", zero="0", int_="123456789"),
     "zero": _row("", point=".", exponent="eE"),
     "int": _row("", int_=_DIGITS, point=".", exponent="eE"),
-    "point": _row("after decimal point in numeric literal", fraction=_DIGITS),
+    "point": _row("a digit", fraction=_DIGITS),
     "fraction": _row("", fraction=_DIGITS, exponent="eE"),
-    "exponent": _row("in exponent of numeric literal", sign="+-", power=_DIGITS),
-    "sign": _row("in exponent of numeric literal", power=_DIGITS),
+    "exponent": _row("a digit", sign="+-", power=_DIGITS),
+    "sign": _row("a digit", power=_DIGITS),
     "power": _row("", power=_DIGITS),
     **_word_rows("true"),
     **_word_rows("false"),
@@ -118,10 +109,7 @@ _NUMBER_MAY_END: Final = frozenset(("zero", "int", "fraction", "power"))
 _TEXT: Final = rb'(?>[^"\\\x00-\x1f]*+(?:\\(?:["\\/bfnrt]|u[0-9a-fA-F]{4})[^"\\\x00-\x1f]*+){0,256})'
 PLAIN_TEXT: Final = re.compile(_TEXT)
 _BLANK: Final = rb"[ \t\r\n]*+"
-_SCALAR: Final = (
-    rb"%b(?:-?(?:0|[1-9][0-9]*+)(?:\.[0-9]++)?(?:[eE][+-]?[0-9]++)?|"
-    rb'"%b"|true|false|null|\{\}|\[\])%b' % (_BLANK, _TEXT, _BLANK)
-)
+_SCALAR: Final = rb'%b(?:%b|"%b"|true|false|null|\{\}|\[\])%b' % (_BLANK, NUMBER, _TEXT, _BLANK)
 _NAME: Final = rb'%b"%b"%b:' % (_BLANK, _TEXT, _BLANK)
 
 
@@ -146,17 +134,15 @@ _LEAPS: Final = {
 _LEAP_STATES: Final = frozenset(state for state, _ in _LEAPS)
 
 
-def _refused(byte: int, where: str) -> JsonError:
-    return JsonError(f"invalid character {go_text.quote_byte(byte)} {where}")
-
-
 class Scanner:
     """Incrementally finds the end of one JSON value.
 
-    `long_ends` maps start offsets to end offsets for strings, objects and arrays longer than `LONG_BYTES`.
+    `long_ends` maps start offsets to end offsets for strings, objects and arrays longer than `long_bytes`. Objects and
+    arrays of a few scalars may be missing.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, long_bytes: int = LONG_BYTES) -> None:
+        self.long_bytes = long_bytes
         self.long_ends: dict[int, int] = {}
         self._starts: list[int] = []  # start offsets of the open containers
         self._quote = 0  # start offset of the current string
@@ -189,7 +175,7 @@ class Scanner:
             follow = row.follow.get(byte)
             if follow is None:
                 if state not in _NUMBER_MAY_END:
-                    raise _refused(byte, row.refusal)
+                    raise JsonError(f"invalid JSON at byte {position}: expected {row.expected}, got {chr(byte)!a}")
                 if not self._open:
                     return position
                 state = self._after_value()
@@ -197,13 +183,12 @@ class Scanner:
             if byte == 0x22 and state != "escape":
                 if state != "string":
                     self._quote = position
-                elif position - self._quote >= LONG_BYTES:
+                elif position - self._quote >= self.long_bytes:
                     self.long_ends[self._quote] = position + 1
             position += 1
             state, opens = follow
             if opens is not None:
-                self._enter(opens, byte)
-                self._starts.append(position - 1)
+                self._enter(opens, position - 1)
             elif state == "/end":
                 if not self._open:
                     return position
@@ -211,7 +196,7 @@ class Scanner:
             elif state == "/close":
                 self._open.pop()
                 start = self._starts.pop()
-                if position - start > LONG_BYTES:
+                if position - start > self.long_bytes:
                     self.long_ends[start] = position
                 if not self._open:
                     return position
@@ -223,46 +208,16 @@ class Scanner:
         self._state = state
         return None
 
-    def finish(self) -> bool:
-        """Return True if EOF completes the value, which is only the case for a top-level number."""
-        return self._state in _NUMBER_MAY_END and not self._open
+    def finish(self) -> None:
+        """Raise JsonError unless EOF completes the value, which is only the case for a top-level number."""
+        if self._state not in _NUMBER_MAY_END or self._open:
+            raise JsonError("invalid JSON: the input ends within a value")
 
     def _after_value(self) -> str:
         return f"after {self._open[-1]}"
 
-    def _enter(self, container: str, byte: int) -> None:
+    def _enter(self, container: str, start: int) -> None:
         if len(self._open) == DEPTH_MAX:
-            raise _refused(byte, "exceeded max depth")
+            raise JsonError(f"invalid JSON at byte {start}: nested more than {DEPTH_MAX} levels deep")
         self._open.append(container)
-
-
-def first_value(data: bytes) -> bytes | None:
-    """Return the first JSON value without surrounding whitespace, or None if `data` is blank."""
-    scanner = Scanner()
-    return scanned_value(scanner, data, scanner.scan(data, 0))
-
-
-def scanned_value(scanner: Scanner, data: bytes, end: int | None) -> bytes | None:
-    """Like `first_value`, given the result `end` of scanning all of `data`."""
-    if end is None:
-        if not data.strip(SPACE):
-            return None
-        if not scanner.finish():
-            raise JsonError("unexpected EOF")
-        end = len(data)
-    return data[:end].strip(SPACE)
-
-
-def check(data: bytes) -> bytes:
-    """Check that `data` is exactly one JSON value, and return it without surrounding whitespace."""
-    scanner = Scanner()
-    end = scanner.scan(data, 0)
-    if end is None:
-        if not scanner.finish():
-            scanner.scan(b" ", 0)  # Go appends a space at EOF, which can appear in the error
-            raise JsonError("unexpected end of JSON input")
-        end = len(data)
-    rest = data[end:].lstrip(SPACE)
-    if rest:
-        raise _refused(rest[0], "after top-level value")
-    return data[:end].strip(SPACE)
+        self._starts.append(start)

@@ -1,26 +1,26 @@
-"""Decodes large JSON in slices of about a millisecond, with the same results and errors as `exact.py`.
+"""Decodes any JSON that etcd accepts, in slices of about a millisecond, and reports what is wrong with the rest.
 
-The scanner first validates the text incrementally and records where long values end. Long values can then be split
-level by level without rescanning, and short values are passed to the regular decoders.
+The scanner first validates the text and records where long values end. Long values can then be split level by level
+without rescanning. A short value goes to the generated decoders. If they decline it, it is decoded here with every
+value counted as long. Unknown fields are skipped, so a hostile body with a million values does not create a million
+objects.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Generator, Iterator
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from pybase64 import b64decode
 
-from trioetcd import json_text
-from trioetcd.api.go_compat import json as go_json
-from trioetcd.api.go_compat.scanner import LONG_BYTES, PLAIN_TEXT, Scanner, scanned_value
-from trioetcd.api.json_codec import exact as json_exact
-from trioetcd.api.json_codec.compiled import DECODERS
-from trioetcd.api.json_codec.errors import too_deep
+from trioetcd.api.json_codec.compiled import decode_single
+from trioetcd.api.json_codec.errors import too_deep, wrong_value
+from trioetcd.api.json_codec.scalars import decode_scalar, unquote
+from trioetcd.api.json_codec.scanner import LONG_BYTES, PLAIN_TEXT, SPACE, Scanner
 from trioetcd.api.proto_codec.encoder import encoded_size
 from trioetcd.api.proto_codec.wire import is_packed
-from trioetcd.api.schema import NESTING_MAX, FieldSpec, WireType, contains_itself, fields_of
+from trioetcd.api.schema import NESTING_MAX, FieldSpec, WireType, fields_of
 from trioetcd.varint import varint_size
 
 T = TypeVar("T")
@@ -28,11 +28,20 @@ Slices = Generator[None, None, T]
 
 _GAP: Final = re.compile(rb"[ \t\r\n,:]*+")
 _SCALAR: Final = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"|[^ \t\r\n,:{}\[\]"]++')
+_BRACKETS: Final = re.compile(  # a run of strings and containers that hold only numbers, or one bracket
+    rb'(?:(?:"[^"\\]*+(?:\\.[^"\\]*+)*+"|\{[^{}\[\]"]*+\}|\[[^{}\[\]"]*+\])[^{}\[\]"]*+){1,256}|[{}\[\]]'
+)
 _PARTS_PER_SLICE: Final = 256
 _DROPPED_PER_SLICE: Final = 4096
-_PIECE_BYTES: Final = 65_536
-"""The number of string bytes decoded per slice."""
+_STRING_SLICE_BYTES: Final = 65_536
 Part = tuple[int, int] | None
+
+
+class _Place(NamedTuple):
+    """Where a message occurs: the name of its field, for errors, and its nesting level."""
+
+    name: str
+    depth: int
 
 
 def decode_in_slices(cls: type[T], data: bytes, *, size_max: int) -> Slices[tuple[T, int]]:
@@ -40,37 +49,46 @@ def decode_in_slices(cls: type[T], data: bytes, *, size_max: int) -> Slices[tupl
 
     If the size exceeds `size_max`, repeated fields may be incomplete and the caller must reject the message.
     """
-    scanner = Scanner()
+    return _decode(cls, data, _Place("the message", 0), long_bytes=LONG_BYTES, size_max=size_max)
+
+
+def _decode(cls: type[T], data: bytes, place: _Place, *, long_bytes: int, size_max: int) -> Slices[tuple[T, int]]:
+    scanner = Scanner(long_bytes)
     end = None
-    for start in range(0, len(data), LONG_BYTES):
-        end = scanner.scan(data, start, min(start + LONG_BYTES, len(data)))
+    for position in range(0, len(data), LONG_BYTES):
+        end = scanner.scan(data, position, min(position + LONG_BYTES, len(data)))
         if end is not None:
             break
         yield
-    text = scanned_value(scanner, data, end)
-    if text is None:
+    start = len(data) - len(data.lstrip(SPACE))
+    if start == len(data):
         return cls(), 0
-    shift = data.index(text[:1])  # length of the leading whitespace
-    large = _SlicedDecoder(text, {start - shift: end - shift for start, end in scanner.long_ends.items()}, size_max)
-    return (yield from large.message(cls, 0, len(text), 0))
+    if end is None:
+        scanner.finish()
+    return (yield from _Decoder(data, scanner, size_max).message(cls, start, end or len(data), place))
 
 
-class _SlicedDecoder:
-    """An incremental decoder for validated JSON."""
+class _Decoder:
+    """Decodes the text that a scanner has validated."""
 
-    def __init__(self, text: bytes, long_ends: dict[int, int], size_max: int) -> None:
+    def __init__(self, text: bytes, scanner: Scanner, size_max: int) -> None:
         self._text = text
-        self._long_ends = long_ends
+        self._long_ends = scanner.long_ends
+        self._long_bytes = scanner.long_bytes
         self._size_max = size_max
 
-    def message(self, cls: type[T], start: int, end: int, depth: int) -> Slices[tuple[T, int]]:
+    def message(self, cls: type[T], start: int, end: int, place: _Place) -> Slices[tuple[T, int]]:
         """Decode the message between two offsets, and return it with its protobuf size."""
-        text = self._text
-        if end - start <= LONG_BYTES:
-            message = _decode_short(cls, text[start:end], depth)
+        text, depth = self._text, place.depth
+        if text.startswith(b"null", start):
+            return cls(), 0
+        if not text.startswith(b"{", start):
+            raise wrong_value(place.name, "an object")
+        if end - start <= self._long_bytes:
+            message = decode_single(cls, text[start:end], depth)
+            if message is None:
+                return (yield from _decode(cls, text[start:end], place, long_bytes=0, size_max=self._size_max))
             return message, encoded_size(message)
-        if text[start] != 0x7B:
-            raise json_exact.mismatch(go_json.kind_of(text[start : start + 1]), "map[string]json.RawMessage")
         if depth > NESTING_MAX:
             raise too_deep()
         names = {name.encode() for spec in fields_of(cls) for name in (spec.name, spec.camel_name)}
@@ -80,7 +98,7 @@ class _SlicedDecoder:
             if part is None:
                 yield
             elif name is None:
-                name = go_json.unquote(text[slice(*part)]).encode()
+                name = unquote(text[slice(*part)]).encode()
             else:
                 if name in names:
                     members[name] = part
@@ -100,15 +118,15 @@ class _SlicedDecoder:
                 if not is_packed(spec):
                     sizes[spec.name] = size
             elif spec.message is not None:
-                values[spec.name], size = yield from self.message(spec.message(), start, end, depth + 1)
+                values[spec.name], size = yield from self.message(
+                    spec.message(), start, end, _Place(spec.name, depth + 1)
+                )
                 sizes[spec.name] = _field_size(spec, size)
             else:
-                value = None
-                if spec.wire_type is WireType.BYTES and end - start > _PIECE_BYTES and self._text[start] == 0x22:
-                    value = yield from self._long_bytes(start + 1, end - 1)
-                if value is None:
-                    value = json_exact.decode_single(spec, go_json.Raw(self._text[start:end]), depth)
-                if value is json_exact.ABSENT:
+                value: object = None
+                if spec.wire_type is WireType.BYTES and end - start > _STRING_SLICE_BYTES and self._text[start] == 0x22:
+                    value = yield from self._long_base64(start + 1, end - 1)
+                if value is None and (value := decode_scalar(spec, self._text[start:end])) is None:
                     continue
                 values[spec.name] = value
             if spec.oneof is not None:
@@ -124,7 +142,7 @@ class _SlicedDecoder:
         """Decode a repeated field and return it with its size. The list is emptied if it exceeds the limit."""
         text = self._text
         if text[start] != 0x5B:
-            raise json_exact.mismatch(go_json.kind_of(text[start : start + 1]), "[]json.RawMessage")
+            raise wrong_value(spec.name, "an array")
         values: list[Any] = []
         size = 0
         value: Any
@@ -134,11 +152,13 @@ class _SlicedDecoder:
                 continue
             at, end = part
             if spec.message is not None:
-                value, value_size = yield from self.message(spec.message(), at, end, depth + 1)
+                value, value_size = yield from self.message(
+                    spec.message(), at, end, _Place(f"each element of {spec.name}", depth + 1)
+                )
                 size += _field_size(spec, value_size)
             else:
-                value = json_exact.decode_single(spec, go_json.Raw(text[at:end]), depth)
-                if value is json_exact.ABSENT:
+                value = decode_scalar(spec, text[at:end])
+                if value is None:
                     continue
                 size += encoded_size(cls(**{spec.name: [value]}))
             if size <= self._size_max:
@@ -148,15 +168,15 @@ class _SlicedDecoder:
             yield
         return values, size
 
-    def _long_bytes(self, start: int, end: int) -> Slices[bytes | None]:
+    def _long_base64(self, start: int, end: int) -> Slices[bytes | None]:
         """Decode a long base64 string, or return None if it is not standard padded base64."""
         decoded: list[bytes] = []
         rest = b""
         while start < end:
-            plain = PLAIN_TEXT.match(self._text, start, min(start + _PIECE_BYTES, end))  # never splits an escape
+            plain = PLAIN_TEXT.match(self._text, start, min(start + _STRING_SLICE_BYTES, end))  # never splits an escape
             assert plain is not None, "the pattern matches the empty string"
             start = plain.end()
-            rest += go_json.unquote(b'"%b"' % plain.group()).encode().translate(None, b"\r\n")
+            rest += unquote(b'"%b"' % plain.group()).encode().translate(None, b"\r\n")
             aligned = len(rest) // 4 * 4
             if (len(rest) > aligned and start == end) or (b"=" in rest[:aligned] and start < end):
                 return None
@@ -193,7 +213,7 @@ class _SlicedDecoder:
             end = long_ends.get(start)
             if end is None:
                 if first in b"{[":
-                    end = go_json.end_of(text, start)
+                    end = _end_of(text, start)
                 else:
                     scalar = _SCALAR.match(text, start)
                     assert scalar is not None, "validated JSON has no unclosed containers"
@@ -207,13 +227,12 @@ def _field_size(spec: FieldSpec, size: int) -> int:
     return varint_size(spec.number << 3) + varint_size(size) + size
 
 
-def _decode_short(cls: type, text: bytes, depth: int) -> Any:
-    if b"\\u" not in text:
-        deeper = (depth,) if depth and contains_itself(cls) else ()
-        try:
-            message = DECODERS[cls](json_text.loads(text), *deeper)
-        except (ValueError, TypeError):
-            pass  # fall back to `exact.py`
-        else:
-            return message
-    return json_exact.decode_checked(cls, text, depth)
+def _end_of(text: bytes, start: int) -> int:
+    """Return the offset just past the container that begins at `start`."""
+    depth = 1
+    for token in _BRACKETS.finditer(text, start + 1):
+        word = token.group()
+        depth += (word in (b"{", b"[")) - (word in (b"}", b"]"))
+        if depth == 0:
+            return token.end()
+    raise AssertionError("validated JSON has no unclosed containers")
