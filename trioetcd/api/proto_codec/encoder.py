@@ -57,35 +57,6 @@ def tagged(tag: int) -> tuple[bytes, ...]:
     return tuple(varint(tag) + byte for byte in BYTES)
 
 
-_HEADERS_MAX: Final = 1024
-_headers: Final[dict[tuple[int, int, int, int], tuple[bytes, bytes]]] = {}
-
-
-def _encode_header(header: m.ResponseHeader) -> bytes:
-    """Encode a response header, including its tag and length.
-
-    Within a run of 128 revisions only one byte changes, so the rest is cached.
-    """
-    revision = header.revision
-    if revision < 128:
-        return _encode_any_header(header)
-    origin = (header.cluster_id, header.member_id, header.raft_term, revision >> 7)
-    around = _headers.get(origin)
-    if around is None:
-        before = encode(m.ResponseHeader(header.cluster_id, header.member_id)) + _REVISION_TAG
-        after = HIGH_BITS[revision >> 7] + encode(m.ResponseHeader(raft_term=header.raft_term))
-        if len(_headers) >= _HEADERS_MAX:
-            _headers.clear()
-        around = b"\x0a" + varint(len(before) + 1 + len(after)) + before, after
-        _headers[origin] = around
-    return BYTES[revision & 0x7F | 0x80].join(around)
-
-
-def _encode_any_header(header: m.ResponseHeader) -> bytes:
-    encoded = encode(header)
-    return b"\x0a" + varint(len(encoded)) + encoded
-
-
 def _encode_source(cls: type) -> Iterator[str]:
     """Yield the source of `run(message) -> bytes`."""
     for tag in {tag_of(spec, packed=is_packed(spec)) for spec in fields_of(cls)}:
@@ -106,8 +77,6 @@ def _encode_field(spec: FieldSpec) -> Iterator[str]:
         yield from _add_delimited(tag_of(spec, packed=True))
     elif spec.wire_type not in DELIMITED:
         yield f"parts.append({_number('v', spec, tag_of(spec))})"
-    elif spec.message is not None and spec.message() is m.ResponseHeader and spec.number == 1:
-        yield "parts.append(encode_header(v))"
     else:
         if spec.repeated:
             yield "for v in v:"
@@ -178,11 +147,7 @@ def _number_of(spec: FieldSpec, value: str) -> str:
     return value
 
 
-_ENCODERS: Final = Compiled(
-    "proto encoder",
-    _encode_source,
-    {"plain": BYTES, "high": HIGH_BITS, "tagged": tagged, "encode_header": _encode_header},
-)
+_ENCODERS: Final = Compiled("proto encoder", _encode_source, {"plain": BYTES, "high": HIGH_BITS, "tagged": tagged})
 _SIZES: Final = Compiled("proto size", _size_source, {"varint_size": varint_size})
 
 _encode_any_range: Final = _ENCODERS[m.RangeResponse]
@@ -194,14 +159,10 @@ def _encode_range(response: m.RangeResponse) -> bytes:
     if not kvs or type(kvs[0]) is not bytes:
         encoded: bytes = _encode_any_range(response)
         return encoded
-    header = b"" if response.header is None else _encode_header(response.header)
-    count = _COUNT + varint(response.count) if response.count else b""
-    return b"".join((header, *kvs, _MORE if response.more else b"", count))
+    before, after = m.RangeResponse(response.header), m.RangeResponse(more=response.more, count=response.count)
+    return b"".join((_encode_any_range(before), *kvs, _encode_any_range(after)))
 
 
 _ENCODERS[m.RangeResponse] = _encode_range
 
-_MORE: Final = encode(m.RangeResponse(more=True))
-_COUNT: Final = encode(m.RangeResponse(count=1))[:1]
-_REVISION_TAG: Final = encode(m.ResponseHeader(revision=1))[:1]
 _WATCHED_EVENT_TAG: Final = encode(m.WatchResponse(events=[m.Event()]))[:1]

@@ -8,14 +8,12 @@ block the others. A stream's window is replenished by `take`, which limits its b
 `is_fully_read`, it is replenished as data arrives.
 
 We advertise an HPACK table size of 0. Once the server has applied it, header blocks are stateless and can be cached.
-Most responses differ only in their data, and `_Form` parses those in one step.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
-from struct import Struct
 from typing import Any, Final
 
 from hpack import Decoder, HPACKError
@@ -28,7 +26,6 @@ from trioetcd.net.http2.headers import HEADER_LIST_BYTES_MAX
 STREAM_WINDOW: Final = 1 << 20
 _CREDIT_BYTES: Final = 1 << 29  # threshold for a connection-level WINDOW_UPDATE
 _STREAM_CREDIT_BYTES: Final = STREAM_WINDOW // 2
-_FORM: Final = f.END_HEADERS | f.PADDED | f.PRIORITY_FLAG
 _CACHED_BLOCKS_MAX: Final = 1024
 _CACHED_BLOCK_BYTES_MAX: Final = 1024
 _INITIAL_STREAMS_MAX: Final = 100  # until the server's SETTINGS arrive
@@ -69,22 +66,6 @@ class ClientStream:
         self.parts: list[bytes] = []
 
 
-class _Form:
-    """The frame layout of a response with known headers, one DATA frame and known trailers.
-
-    Matching a complete response against this layout is twice as fast as parsing each frame.
-    """
-
-    __slots__ = ("front", "front_bytes", "head", "head_fields", "rear", "rear_bytes", "trailers", "trailers_fields")
-
-    def __init__(self, head: bytes, head_fields: Fields, trailers: bytes, trailers_fields: Fields) -> None:
-        front, rear = Struct(f">5sL{len(head)}sIBL"), Struct(f">5sL{len(trailers)}s")
-        self.head, self.trailers = Block(head), Block(trailers)
-        self.head_fields, self.trailers_fields = head_fields, trailers_fields
-        self.front, self.front_bytes = front.unpack_from, front.size  # before the data
-        self.rear, self.rear_bytes = rear.unpack_from, rear.size  # after the data
-
-
 class ClientConnection:
     def __init__(self) -> None:
         self.streams: Final[dict[int, ClientStream]] = {}
@@ -101,8 +82,6 @@ class ClientConnection:
         self._out: list[bytes] = []
         self._decoder = Decoder(max_header_list_size=HEADER_LIST_BYTES_MAX)
         self._blocks: dict[bytes, Fields] = {}
-        self._last_head = b""  # the most recent cached response headers
-        self._form: _Form | None = None
         self._is_stateless = False
         self._block: tuple[int, int, bytes] | None = None  # stream ID, flags and data of an incomplete block
         self._uncredited = 0
@@ -225,7 +204,7 @@ class ClientConnection:
 
     def _read_frames(self, data: bytes, updated: list[ClientStream]) -> int:
         """Parse all complete frames and return the offset after the last one."""
-        streams, blocks, read_head, end, position = self.streams, self._blocks, f.read_head, len(data), 0
+        streams, read_head, end, position = self.streams, f.read_head, len(data), 0
         while (start := position + 9) <= end:
             size_and_kind, flags, stream_id = read_head(data, position)
             size, kind = size_and_kind >> 8, size_and_kind & 0xFF
@@ -236,9 +215,6 @@ class ClientConnection:
             stop = start + size
             if stop > end:
                 break
-            if kind == f.HEADERS and self._block is None and (after := self._read_matching(data, position, updated)):
-                position = after
-                continue
             position = stop
             if self._block is not None:
                 self._continue_block(kind, flags, stream_id, data[start:stop], updated)
@@ -264,18 +240,6 @@ class ClientConnection:
                     self._credit_stream(stream)
             elif kind == f.HEADERS:
                 block = data[start:stop]
-                fields = blocks.get(block) if flags & _FORM == f.END_HEADERS else None
-                stream = streams.get(stream_id)
-                if fields is not None and stream is not None:  # the common case
-                    if flags & f.END_STREAM:
-                        stream.trailers = fields
-                        self._close(stream)
-                        updated.append(stream)
-                        self._learn_form(stream.head, block, fields)
-                    else:
-                        stream.head = fields
-                        self._last_head = block
-                    continue
                 if flags & (f.PADDED | f.PRIORITY_FLAG):
                     block = f.without_padding(flags, block)
                 if flags & f.END_HEADERS:
@@ -285,48 +249,6 @@ class ClientConnection:
             else:
                 self._read_other(kind, flags, stream_id, data[start:stop], updated)
         return position
-
-    def _read_matching(self, data: bytes, position: int, updated: list[ClientStream]) -> int:
-        """Parse complete responses that match the cached layout. Return the offset after them, or 0 if none match."""
-        form = self._form
-        if form is None:
-            return 0
-        streams, end, after = self.streams, len(data), 0
-        head, trailers = form.head, form.trailers
-        while (data_at := position + form.front_bytes) <= end:
-            start, stream_id, block, size_and_kind, flags, data_id = form.front(data, position)
-            size = size_and_kind >> 8
-            rear_at = data_at + size
-            if (
-                start != head.start
-                or block != head.data
-                or data_id != stream_id
-                or flags
-                or size_and_kind & 0xFF  # not a DATA frame
-                or size > f.FRAME_BYTES_MAX
-                or rear_at + form.rear_bytes > end
-                or form.rear(data, rear_at) != (trailers.last_start, stream_id, trailers.data)
-            ):
-                break
-            position = after = rear_at + form.rear_bytes
-            self._uncredited += size
-            if self._uncredited >= _CREDIT_BYTES:
-                self._credit()
-            stream = streams.pop(stream_id, None)
-            if stream is not None:  # None if we canceled the stream
-                stream.head, stream.trailers = form.head_fields, form.trailers_fields
-                stream.parts.append(data[data_at:rear_at])
-                stream.is_closed, stream.unsent = True, None
-                updated.append(stream)
-        return after
-
-    def _learn_form(self, head_fields: Fields | None, trailers: bytes, trailers_fields: Fields) -> None:
-        """Cache the layout of a response, unless it is already cached."""
-        form, head = self._form, self._last_head
-        if form is not None and form.head_fields is head_fields and form.trailers_fields is trailers_fields:
-            return
-        if head_fields is not None and head_fields is self._blocks.get(head):  # false if responses were interleaved
-            self._form = _Form(head, head_fields, trailers, trailers_fields)
 
     def _continue_block(
         self, kind: int, flags: int, stream_id: int, payload: bytes, updated: list[ClientStream]

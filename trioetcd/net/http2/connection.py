@@ -32,8 +32,6 @@ _CREDIT_FROM: Final = CONNECTION_WINDOW // 2
 _HEAD_BYTES: Final = f.HEAD_BYTES
 _DATA: Final = f.DATA
 _HEADERS: Final = f.HEADERS
-_END_STREAM: Final = f.END_STREAM
-_END_HEADERS: Final = f.END_HEADERS
 _STREAM_MAX: Final = f.STREAM_MAX
 _TOO_LARGE: Final = f.FRAME_BYTES_MAX + 1 << 8
 
@@ -147,19 +145,6 @@ class ServerConnection(Responses):
             if size_and_kind >= _TOO_LARGE:
                 text = f"a frame of {stop - start} bytes exceeds the limit of {f.FRAME_BYTES_MAX}"
                 raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, text)
-            if flags == _END_HEADERS and kind == _HEADERS and (body_at := stop + _HEAD_BYTES) <= end:
-                body_size_and_kind, body_flags, body_id = read_head(data, stop)
-                body_stop = body_at + (body_size_and_kind >> 8)
-                if (
-                    body_flags == _END_STREAM
-                    and body_id == stream_id
-                    and not body_size_and_kind & 0xFF  # DATA
-                    and body_size_and_kind < _TOO_LARGE
-                    and body_stop <= end
-                    and self._read_complete(stream_id, data[start:stop], data[body_at:body_stop], events)
-                ):
-                    position = body_stop
-                    continue
             if stop > end:
                 break
             position = stop
@@ -181,28 +166,6 @@ class ServerConnection(Responses):
         return position
 
     # -- requests
-
-    def _read_complete(self, stream_id: int, block: bytes, body: bytes, events: list[Event]) -> bool:
-        """Parse a HEADERS frame and its final DATA frame together. Return False if they must be parsed separately."""
-        if not self._last_id < stream_id <= _STREAM_MAX or not stream_id & 1 or len(self.streams) >= self._streams_max:
-            return False
-        head, varying = self._heads.known.get(block), None
-        if head is None:
-            if (found := self._heads.find(block)) is None:
-                return False
-            head, varying = found
-        if head.content_length is not None:
-            return False
-        self._last_id = stream_id
-        self._received_frames += 1
-        self._uncredited += len(body)
-        if self._uncredited >= _CREDIT_FROM:
-            self._credit(0)
-        self.streams[stream_id] = stream = Stream(stream_id, head, varying, self._batch)
-        stream.body = body
-        stream.ended = True
-        events.append(stream)
-        return True
 
     def _read_headers(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if (

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from hpack import Decoder, HPACKError
 
 from trioetcd.net.http2 import frames as f
 from trioetcd.net.http2.blocks import TABLE_SIZE_0
-from trioetcd.net.http2.frames import ConnectionFault, ErrorCode, StreamFault
+from trioetcd.net.http2.frames import ConnectionFault, ErrorCode
 from trioetcd.net.http2.headers import DECODED_BYTES_MAX, HeaderBlockCache, RequestHeaders, decode_head
 
 _CONTINUATIONS_MAX: Final = 16
@@ -30,8 +29,6 @@ class HeaderReader:
         self._heads = heads
         self._decoder: Decoder | None = None  # used until the client sets its table size to 0
         self._is_stateless = False
-        self.known: Mapping[bytes, RequestHeaders] = {}
-        """Cached headers by encoded block. Empty while decoding depends on connection state."""
         self.is_gathering = False
         """True while a CONTINUATION frame is expected."""
         self._stream_id = 0
@@ -41,7 +38,7 @@ class HeaderReader:
 
     def gather(self, stream_id: int, flags: int, data: bytes) -> None:
         """Start a header block that spans several frames."""
-        self.is_gathering, self.known = True, {}
+        self.is_gathering = True
         self._stream_id, self._flags, self._data, self._frames = stream_id, flags, data, 0
 
     def add_continuation(self, kind: int, flags: int, stream_id: int, payload: bytes) -> CompleteBlock | None:
@@ -58,23 +55,12 @@ class HeaderReader:
         if not flags & f.END_HEADERS:
             return None
         self.is_gathering = False
-        if self._is_stateless:
-            self.known = self._heads.known
         data, self._data = self._data, b""
         return CompleteBlock(data, self._flags)
 
     def read(self, block: bytes) -> tuple[RequestHeaders, bytes | None]:
         """Decode a block, with the same result and exceptions as `HeaderBlockCache.find`."""
         return self._heads.find(block) if self._is_stateless else self._decode(block)
-
-    def find(self, block: bytes) -> tuple[RequestHeaders, bytes | None] | None:
-        """Decode a valid, stateless block. Return None if the caller must use `read` instead."""
-        if not self._is_stateless or self.is_gathering:
-            return None
-        try:
-            return self._heads.find(block)
-        except StreamFault:  # `read` raises it again
-            return None
 
     def skip(self, block: bytes) -> None:
         """Discard a block while keeping the HPACK table in sync."""
@@ -92,7 +78,6 @@ class HeaderReader:
         if block[:1] == b"\x20" and block[1:2] and block[1] & 0xE0 != TABLE_SIZE_0:
             self._is_stateless = True
             self._decoder = None
-            self.known = self._heads.known
             return self._heads.find(block[1:])
         return decode_head(self._own_decoder(), block), None
 

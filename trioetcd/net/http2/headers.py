@@ -66,7 +66,7 @@ class HeaderBlockCache:
     """Decodes and caches stateless header blocks. The field named `varying` is excluded from the cache key."""
 
     def __init__(self, *, varying: bytes | None = None) -> None:
-        self.known: Final[dict[bytes, RequestHeaders]] = {}
+        self._known: Final[dict[bytes, RequestHeaders]] = {}
         self._cuts: dict[bytes, _Cut] = {}
         self._marks = () if varying is None else _encodings_of_name(varying)
         self._decoder = Decoder(max_header_list_size=DECODED_BYTES_MAX)
@@ -74,14 +74,14 @@ class HeaderBlockCache:
         self._decoder.max_allowed_table_size = 0
 
     def __len__(self) -> int:
-        return len(self.known) + len(self._cuts)
+        return len(self._known) + len(self._cuts)
 
     def find(self, block: bytes) -> tuple[RequestHeaders, bytes | None]:
         """Return the decoded headers, and the encoded value of the varying field if it was extracted.
 
         Raises ConnectionFault for invalid HPACK, and StreamFault for a malformed request.
         """
-        head = self.known.get(block)
+        head = self._known.get(block)
         if head is not None:
             return head, None
         for mark in self._marks:
@@ -101,7 +101,7 @@ class HeaderBlockCache:
                     break
                 return cut.head, block[value_at:end]
         head = decode_head(self._decoder, block)
-        _remember(self.known, block, head)
+        _remember(self._known, block, head)
         return head, None
 
 
