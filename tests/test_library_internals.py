@@ -1,0 +1,109 @@
+"""Every undocumented part of a library that trioetcd uses. pyproject.toml has an upper bound for each library.
+
+If one of these tests fails after an upgrade, adapt the module that it names before raising the bound.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+from pathlib import Path
+
+import click
+import hpack
+import pytest
+import trio
+from cryptography.hazmat.bindings.openssl.binding import Binding
+from OpenSSL import SSL
+
+import trioetcd
+from trioetcd.testing.simulation import simulate
+
+SOURCE = Path(trioetcd.__file__).parent
+
+
+def test_trio_counts_how_often_a_task_was_scheduled() -> None:
+    """Used by `node/diagnostics/task_tree.py`."""
+
+    async def count() -> int:
+        task = trio.lowlevel.current_task()
+        before = task._schedule_points
+        await trio.lowlevel.checkpoint()
+        return task._schedule_points - before
+
+    assert trio.run(count) == 1
+
+
+def test_trio_schedules_tasks_from_a_seedable_generator() -> None:
+    """Used by `testing/simulation.py`, through `_r` and `_ALLOW_DETERMINISTIC_SCHEDULING` in `trio._core._run`."""
+
+    async def task_order() -> list[int]:
+        order = []
+
+        async def record(number: int) -> None:
+            order.append(number)
+
+        async with trio.open_nursery() as nursery:
+            for number in range(20):
+                nursery.start_soon(record, number)
+        return order
+
+    first, again, other = (simulate(task_order, seed=seed) for seed in (1, 1, 2))
+    assert first == again != other
+    assert sorted(first) not in (first, first[::-1]), "Trio ignored the request for deterministic scheduling"
+
+
+def test_hpack_exposes_its_integer_codec() -> None:
+    """Used by `net/http2/blocks.py` and `net/http2/headers.py`. The example is from RFC 7541, C.1.2."""
+    assert hpack.hpack.encode_integer(1337, 5) == b"\x1f\x9a\x0a"
+    assert hpack.hpack.decode_integer(b"\x1f\x9a\x0a\xff", 5) == (1337, 3)
+
+
+def test_hpack_exposes_its_huffman_codec() -> None:
+    """Used by `net/http2/headers.py`. The example is from RFC 7541, C.4.2."""
+    codes = hpack.huffman_constants
+    encoded = hpack.huffman.HuffmanEncoder(codes.REQUEST_CODES, codes.REQUEST_CODES_LENGTH).encode(b"no-cache")
+    assert encoded.hex() == "a8eb10649cbf"
+    assert hpack.huffman_table.decode_huffman(encoded) == b"no-cache"
+
+
+def test_pyopenssl_connections_expose_their_openssl_objects() -> None:
+    """Used by `net/tls/openssl.py`."""
+    ffi, lib = Binding().ffi, Binding().lib
+    connection = SSL.Connection(SSL.Context(SSL.TLS_CLIENT_METHOD))
+    connection.set_connect_state()
+    buffer = ffi.new("char[]", 1)
+    result = lib.SSL_read(connection._ssl, buffer, 1)  # starts the handshake
+    with pytest.raises(SSL.WantReadError):
+        connection._raise_ssl_error(connection._ssl, result)
+    assert lib.BIO_read(connection._from_ssl, buffer, 1) == 1
+    assert buffer[0] == b"\x16", "the output does not start with a handshake record"
+    assert lib.BIO_write(connection._into_ssl, b"\x16", 1) == 1
+
+
+def test_cryptography_binds_the_openssl_functions_that_we_call() -> None:
+    """Used by `net/tls/openssl.py`."""
+    names = set(re.findall(r"\b_lib\.(\w+)", (SOURCE / "net/tls/openssl.py").read_text()))
+    assert names
+    assert {name for name in names if not hasattr(Binding().lib, name)} == set()
+
+
+def test_click_takes_a_commands_options_from_its_callback() -> None:
+    """Used by `cli/ctl/command.py`."""
+
+    def callback() -> None: ...
+
+    first, second = click.Option(["--first"]), click.Option(["--second"])
+    callback.__click_params__ = [second, first]
+    assert click.command()(callback).params == [first, second]
+
+
+def test_no_other_module_imports_library_internals() -> None:
+    internal = re.compile(r"hpack\.|cryptography\.hazmat\.bindings|(?!trioetcd\b)\w+(\.\w+)*\._")
+    importers = {
+        path.relative_to(SOURCE).as_posix()
+        for path in SOURCE.rglob("*.py")
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.ImportFrom) and internal.match(node.module or "")
+    }
+    assert importers == {"net/http2/blocks.py", "net/http2/headers.py", "net/tls/openssl.py", "testing/simulation.py"}
