@@ -15,9 +15,9 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.services import Rpc
 from trioetcd.frontend.member import VersionInfo
 from trioetcd.metrics import UNKNOWN_VERSION, RpcCalls, RpcCounters
-from trioetcd.node.calls import Batched, CallContext, TwoSteps
+from trioetcd.node.calls import CallContext, TwoSteps
+from trioetcd.node.methods import Batched, WatchMessage
 from trioetcd.node.service.registry import methods_of, two_steps_of
-from trioetcd.node.service.watch import WatchMessage
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
 
 HEADER = m.ResponseHeader(cluster_id=1, member_id=2, revision=3, raft_term=4)
@@ -134,7 +134,8 @@ class FakeServices:
     election: object | None = None
 
     def method(self, rpc: Rpc) -> Callable[..., Any] | None:
-        return methods_of(_Partial(self))[rpc.grpc_path] or None
+        method = methods_of(_Partial(self))[rpc.grpc_path]
+        return method if method.serve else None
 
     def two_steps(self, rpc: Rpc) -> TwoSteps | None:
         steps = two_steps_of(_Partial(self.kv), _Partial(self.lease)).get(rpc.grpc_path)

@@ -16,7 +16,7 @@ from trioetcd.api.services import RPCS
 from trioetcd.frontend.pump import StreamRpc
 from trioetcd.frontend.stream_encoding import is_large, json_line, prepare_json_line, prepare_protobuf, protobuf
 from trioetcd.node.calls import ANYONE
-from trioetcd.node.service.watch import WatchMessage
+from trioetcd.node.methods import WatchMessage
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
 
 KEEP_ALIVE = next(rpc for rpc in RPCS if rpc.name == "LeaseKeepAlive")

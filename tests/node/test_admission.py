@@ -19,6 +19,7 @@ from trioetcd.node.admission import Admission
 from trioetcd.node.auth.rules import RULES, Rule
 from trioetcd.node.calls import CallContext, TwoSteps, WouldBlock
 from trioetcd.node.leadership import Leadership
+from trioetcd.node.methods import Unary
 from trioetcd.node.service.registry import methods_of
 from trioetcd.parking import Parked
 from trioetcd.raft.types import StateType
@@ -178,10 +179,10 @@ async def test_the_index_in_a_token_is_not_awaited_while_auth_is_off(
 
 async def test_an_rpc_without_a_rule_is_denied(autojump_clock: MockClock, member: MemoryMember) -> None:
     async def served(request: object, context: CallContext) -> object:
-        raise AssertionError("it must not come here")
+        raise AssertionError("a denied call reached the service")
 
     rpc = Rpc("etcdserverpb.KV", "Peek", m.RangeRequest, m.RangeResponse, ())
-    method = admission_of(member).protect(rpc, served)
+    method = admission_of(member).protect(rpc, Unary(served))
     root = await log_in(member, "root", "rpw")
     for token in (None, root):
         with pytest.raises(ApiError, match="permission denied"):
@@ -198,7 +199,7 @@ async def test_access_is_checked_even_if_a_service_omits_its_own_check(
         return m.RangeResponse(kvs=[m.KeyValue(key=b"secret", value=b"v")])
 
     (rpc,) = (rpc for rpc in RPCS if rpc.name == "Range")
-    method = admission_of(member).protect(rpc, forgetful)
+    method = admission_of(member).protect(rpc, Unary(forgetful))
     alice = await log_in(member, "alice", "apw")
     for token, kind in ((None, ErrorKind.USER_EMPTY), (alice, ErrorKind.PERMISSION_DENIED)):
         with pytest.raises(ApiError) as refused:
@@ -236,7 +237,7 @@ async def test_require_leader_calls_fail_without_a_leader(autojump_clock: MockCl
         )
         request = m.RangeRequest(key=b"a", serializable=True)
         (rpc,) = (rpc for rpc in RPCS if rpc.name == "Range")
-        method = admission.protect(rpc, member.services.kv.range)
+        method = admission.protect(rpc, Unary(member.services.kv.range))
         steps = admission.protect_steps(rpc, TwoSteps(member.services.kv.begin_range, member.services.kv.finish_range))
         assert await method(request, CallContext())
         assert not steps.begin(request, CallContext(), Parked())

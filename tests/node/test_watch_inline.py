@@ -11,7 +11,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from trioetcd.api import messages as m
 from trioetcd.node.calls import CallContext
-from trioetcd.node.service.watch import WatchMessage
+from trioetcd.node.methods import WatchMessage
 from trioetcd.testing.cluster import MemoryCluster
 
 

@@ -34,7 +34,7 @@ from trioetcd.log import null_logger
 from trioetcd.node.calls import ANYONE, CallContext
 from trioetcd.proxy.registry import ProxyAddress, Registry
 from trioetcd.proxy.services import ProxyServices
-from trioetcd.proxy.watches import WatchSession
+from trioetcd.proxy.watches import ProxiedWatch
 from trioetcd.testing.cluster import MemoryCluster
 
 BY_NAME = {rpc.name: rpc for rpc in RPCS}
@@ -55,12 +55,12 @@ async def put(services: ProxyServices, key: bytes, value: bytes = b"v") -> int:
     return (await ask(services, "Put", m.PutRequest(key=key, value=value))).header.revision
 
 
-async def receive(session: WatchSession) -> m.WatchResponse:
+async def receive(session: ProxiedWatch) -> m.WatchResponse:
     header, delivery = await session.receive()
     return delivery.response(header)
 
 
-async def values(session: WatchSession, count: int) -> list[bytes]:
+async def values(session: ProxiedWatch, count: int) -> list[bytes]:
     """Return the values of the next events."""
     found: list[bytes] = []
     while len(found) < count:

@@ -123,7 +123,7 @@ BUGS = [
     Bug(
         "compaction-awaits-no-watcher",
         "watch_hub",
-        "store.compaction.is_awaited = self._awaits_history",
+        "store.compaction.wait_for(self)",
         "pass",
     ),
     Bug(

@@ -56,7 +56,7 @@ class World:
     schedule: dict[int, Fault] = field(repr=False)
 
 
-COMPACTION_STEP = "trioetcd.storage.mvcc.compaction.Compaction.step.__defaults__"
+COMPACTION_SLICE = "trioetcd.storage.mvcc.compaction.Compaction.run_slice.__defaults__"
 # Module constants, with the values that a seed may give them.
 LIMITS = {
     "trioetcd.node.consensus.proposals.BATCH_REQUESTS_MAX": [1, 3],
@@ -72,15 +72,15 @@ LIMITS = {
     "trioetcd.storage.machine._FLUSH_SLICE_KEYS": [2],
     "trioetcd.storage.mvcc.cache._OVERHEAD_BYTES": [4 << 20],  # leaves space for only a few records
     "trioetcd.storage.mvcc.compaction._DELETIONS_PER_WRITE": [3],
-    COMPACTION_STEP: [(2,)],
+    COMPACTION_SLICE: [(2,)],
     "trioetcd.storage.mvcc.hash._HASHES_KEPT": [1],
     "trioetcd.storage.mvcc.journal.ENTRIES_MAX": [8],
     "trioetcd.storage.mvcc.range_index._RECENT_MAX": [0, 1],
     "trioetcd.storage.mvcc.sort_runs.FOLLOWED_MAX": [2],
     "trioetcd.storage.mvcc.sort_runs._MERGED_PER_SLICE": [2],
     "trioetcd.storage.mvcc.watch_delivery.MESSAGE_BYTES_MAX": [600],
-    "trioetcd.storage.mvcc.watch_hub._BYTES_PER_SLICE": [500],
-    "trioetcd.storage.mvcc.watch_hub._CHANGES_PER_STEP": [2],
+    "trioetcd.storage.mvcc.watch_hub._BYTES_PER_REPLAY": [500],
+    "trioetcd.storage.mvcc.watch_hub._CHANGES_PER_SLICE": [2],
     "trioetcd.storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": [1],
     "trioetcd.storage.mvcc.watch_hub._WATCHERS_PER_SLICE": [1, 2],
 }

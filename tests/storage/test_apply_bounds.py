@@ -115,13 +115,13 @@ def deliveries(machine: StateMachine, stream: WatchStream) -> list[Any]:
 @pytest.mark.parametrize("prev_kv", [False, True])
 @pytest.mark.parametrize("name", ["puts", "delete", "revoke"])
 def test_watchers_get_large_previous_values_after_apply(machine, name: str, prev_kv: bool, monkeypatch) -> None:
-    monkeypatch.setattr(watch_hub, "_BYTES_PER_SLICE", 2 * VALUE_BYTES)
+    monkeypatch.setattr(watch_hub, "_BYTES_PER_REPLAY", 2 * VALUE_BYTES)
     stream = WatchStream(machine.watch_hub, lambda: None)
     stream.create(m.WatchCreateRequest(b"k", b"l", prev_kv=prev_kv))
     committed = entry(machine, *ENTRIES[name], m.CompactionRequest(machine.store.revision + 1))
     with allocates_at_most(5 * VALUE_BYTES):
         machine.apply([committed])
-    machine.store.compaction.step()
+    machine.store.compaction.run_slice()
     (delivery,) = deliveries(machine, stream)
     assert [event.kv.key for event in delivery.events] == KEYS
     assert all((event.prev_kv is not None) == prev_kv for event in delivery.events)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,7 +22,7 @@ def flush_forever(engine: BufferedEngine) -> WriteSlices:
 @pytest.mark.parametrize("seed", range(10))
 def test_reads_match_an_unbuffered_engine_at_every_step_of_a_flush(seed: int) -> None:
     random, model, engine = Random(seed), MemoryEngine(), BufferedEngine(MemoryEngine())
-    engine.on_write = lambda: None
+    engine.start_buffering(Mock())
     steps = flush_forever(engine)
     states: list[list[tuple[bytes, bytes]]] = [[]]
     views, ranges = [], []
@@ -50,7 +51,7 @@ def test_reads_match_an_unbuffered_engine_at_every_step_of_a_flush(seed: int) ->
 
 def test_buffered_writes_are_counted_until_their_flush_finishes() -> None:
     engine = BufferedEngine(MemoryEngine())
-    engine.on_write = lambda: None
+    engine.start_buffering(Mock())
     engine.write([(b"key", bytes(10_000))])
     assert engine.base.get(b"key") is None
     for write in filter(None, engine.flush(10)):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from unittest.mock import Mock
 
 import pytest
 
@@ -200,11 +201,9 @@ def test_leases_with_ids_of_any_size_survive_a_restart(machine: StateMachine, en
 
 
 def test_grants_and_revocations_are_reported(machine: StateMachine) -> None:
-    told: list[tuple[str, int]] = []
-    machine.leases.on_granted = lambda lease: told.append(("granted", lease.id))
-    machine.leases.on_revoked = lambda lease: told.append(("revoked", lease.id))
+    machine.leases.set_listener(listener := Mock())
     do(machine, m.LeaseGrantRequest(ID=5, TTL=10), m.LeaseRevokeRequest(ID=5))
-    assert told == [("granted", 5), ("revoked", 5)]
+    assert [(name, lease.id) for name, (lease,), _ in listener.mock_calls] == [("note_granted", 5), ("note_revoked", 5)]
 
 
 def test_lease_expiry_and_checkpoints_apply_only_in_the_term_that_proposed_them(machine: StateMachine) -> None:
@@ -324,11 +323,10 @@ def test_a_reloaded_machine_resumes_at_the_engines_position(machine: StateMachin
 
 
 def test_lease_listeners_survive_a_reload(machine: StateMachine) -> None:
-    told: list[int] = []
-    machine.leases.on_granted = lambda lease: told.append(lease.id)
+    machine.leases.set_listener(listener := Mock())
     machine.reload(MemoryEngine())
     do(machine, m.LeaseGrantRequest(ID=5, TTL=10))
-    assert told == [5]
+    listener.note_granted.assert_called_once_with(machine.leases.all[5])
 
 
 def test_a_key_with_a_long_history_is_compacted_in_slices(machine: StateMachine, engine: CountingEngine) -> None:
@@ -336,7 +334,7 @@ def test_a_key_with_a_long_history_is_compacted_in_slices(machine: StateMachine,
     do(machine, m.CompactionRequest(revision=101))
     engine.writes.clear()
     dropped = []
-    while machine.store.compaction.step(30):
+    while machine.store.compaction.run_slice(30):
         dropped.append(machine.counts.compacted_keys)
     assert dropped == [30, 60, 90]
     while machine.store.compaction.delete_obsolete(101, 30):
@@ -350,12 +348,12 @@ def test_an_interrupted_compaction_resumes_after_a_restart(machine: StateMachine
         do(machine, put(key), put(key))
     do(machine, m.DeleteRangeRequest(key=b"a", range_end=b"\0"))
     do(machine, m.CompactionRequest(revision=8))
-    assert machine.store.compaction.step(2)
+    assert machine.store.compaction.run_slice(2)
     hash_before = machine.store.hash_kv()
     again = StateMachine.open(engine=engine)
     assert again.store.compaction.is_pending
     assert again.store.hash_kv() == hash_before
-    while again.store.compaction.step(1):
+    while again.store.compaction.run_slice(1):
         pass
     assert again.store.hash_kv() == hash_before
     again.store.compaction.finish()

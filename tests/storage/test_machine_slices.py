@@ -157,7 +157,7 @@ def test_sliced_apply_matches_a_single_step(seed: int, monkeypatch: pytest.Monke
                 read_both(plain.machine, machine, random)
                 sliced.hear()
             for member in (plain, sliced):
-                compacted += member.machine.store.compaction.step(5)
+                compacted += member.machine.store.compaction.run_slice(5)
         if machine.is_written and random.random() < 0.5:
             settled += 1
             assert sliced.take_told() == plain.take_told()
@@ -251,10 +251,10 @@ def test_watchers_get_the_events_of_a_large_deletion_despite_a_compaction() -> N
     apply_whole(machine, Committed(4, 1, Proposal(4, (RaftRequest(m.CompactionRequest(revision=43)),))))
     assert (machine.store.revision, machine.store.compact_revision) == (43, 43)
     for _ in range(3):
-        machine.store.compaction.step()
+        machine.store.compaction.run_slice()
         run_to_completion(machine.watch_hub.catch_up_slices())
         write_all(machine)
-    while machine.store.compaction.step():
+    while machine.store.compaction.run_slice():
         run_to_completion(machine.watch_hub.catch_up_slices())
     told = [one for one in iter(stream.take, None) if isinstance(one, WatchDelivery)]
     events = [event for one in told for event in one.response(m.ResponseHeader()).events]
@@ -271,7 +271,7 @@ def test_watchers_with_deferred_events_survive_a_compaction(monkeypatch: pytest.
         stream.create(m.WatchCreateRequest(key=KEYS[0]))
     requests = PUTS[0], PUTS[1], m.CompactionRequest(revision=43)
     machine.apply([Committed(2, 1, Proposal(2, tuple(map(RaftRequest, requests))))])
-    while machine.store.compaction.step():
+    while machine.store.compaction.run_slice():
         run_to_completion(machine.watch_hub.catch_up_slices())
     assert [keys_told(stream) for stream in streams] == [[KEYS[0]]] * 3
 

@@ -21,6 +21,8 @@ from trioetcd.varint import varint
 class SlicedKvs(Protocol):
     """Key-value pairs that are loaded in batches."""
 
+    def __len__(self) -> int: ...
+
     def slices(self, encoding: Encoding | None = None) -> Iterator[list[Any]]:
         """Yield all pairs in non-empty batches.
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, Protocol
+from typing import Protocol
 
 from trioetcd.api.services import Rpc
 from trioetcd.config.version import VersionInfo
 from trioetcd.metrics import UNKNOWN_VERSION, RpcCalls
 from trioetcd.node.calls import CallContext, TwoSteps
+from trioetcd.node.methods import Method
 
 
 class LeaderMonitor(Protocol):
@@ -23,13 +24,8 @@ class LeaderMonitor(Protocol):
 class Services(Protocol):
     """The service layer. A member's is `node.service.registry.Services`."""
 
-    def method(self, rpc: Rpc) -> Callable[..., Any] | None:
-        """Return the function that authorizes and serves an RPC, or None if the RPC is not implemented.
-
-        Unary RPCs use an async function that takes the request and context. Server-streaming RPCs use an async
-        generator with the same arguments. `LeaseKeepAlive` is `Batched`. `Watch` takes only the context and
-        returns a context manager for the session.
-        """
+    def method(self, rpc: Rpc) -> Method | None:
+        """Return the method that authorizes and serves an RPC, or None if the RPC is not implemented."""
         ...
 
     def two_steps(self, rpc: Rpc) -> TwoSteps | None:

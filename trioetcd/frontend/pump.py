@@ -27,7 +27,7 @@ from trioetcd.frontend.stream_calls import (
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http11 import HttpError
 from trioetcd.node.calls import CallContext
-from trioetcd.node.service.watch import InlineSender
+from trioetcd.node.methods import InlineSender
 
 _GONE: Final = (HttpError, trio.BrokenResourceError)
 _REQUESTS_PER_ITERATION: Final = 16

@@ -12,15 +12,16 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, aclosing, asynccontextmanager
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import trio
 
 from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.api.messages import WatchRequest
 from trioetcd.api.services import Rpc
 from trioetcd.frontend.member import Services
-from trioetcd.node.calls import Batched, CallContext
-from trioetcd.node.service.watch import InlineSender, WatchSession
+from trioetcd.node.calls import CallContext
+from trioetcd.node.methods import Batched, InlineSender, OpenWatch, ServerStreaming, Unary, Watching
 from trioetcd.parking import Signal
 
 _REQUESTS_AHEAD_MAX: Final = 16_384
@@ -33,7 +34,7 @@ BATCHED_PER_ITERATION: Final = 256
 class StreamingCall(Protocol):
     """The service side of an open stream, such as `_WatchCall`."""
 
-    async def handle(self, request: Any) -> None: ...
+    async def handle(self, request: object) -> None: ...
 
     def finish_requests(self) -> None:
         """Signal that the client has finished sending."""
@@ -49,17 +50,17 @@ class StreamingCall(Protocol):
 
 OpenCall = Callable[[CallContext], AbstractAsyncContextManager[StreamingCall]]
 _OnLeaderLoss = Callable[[CallContext, Callable[[], None]], AbstractContextManager[None]]
-_ServerStreamingMethod = Callable[[Any, CallContext], AsyncGenerator[object, None]]
 
 
 def find_call(rpc: Rpc, services: Services) -> OpenCall | None:
     """Return the function that opens calls to a streaming RPC, or None if the RPC is not implemented."""
-    method: Any = services.method(rpc)
+    method = services.method(rpc)
+    assert not isinstance(method, Unary), f"{rpc.name} is not a streaming RPC"
     if method is None:
         return None
-    if rpc.name == "Watch":
+    if isinstance(method, Watching):
         return _watch_opener(method)
-    opener = _batched_opener(method) if rpc.client_streaming else _server_streaming_opener(method)
+    opener = _batched_opener(method) if isinstance(method, Batched) else _server_streaming_opener(method)
     return _require_leader_opener(opener, services.lease.on_leader_loss)
 
 
@@ -107,21 +108,22 @@ def has_one_response_per_request(rpc: Rpc) -> bool:
     return rpc.name == "LeaseKeepAlive"
 
 
-def _watch_opener(open_session: Callable[[CallContext], AbstractAsyncContextManager[WatchSession]]) -> OpenCall:
+def _watch_opener(method: Watching) -> OpenCall:
     @asynccontextmanager
     async def open_call(context: CallContext) -> AsyncIterator[StreamingCall]:
-        async with open_session(context) as session:
+        async with method.serve(context) as session:
             yield _WatchCall(session)
 
     return open_call
 
 
 class _WatchCall(StreamingCall):
-    def __init__(self, session: WatchSession) -> None:
+    def __init__(self, session: OpenWatch) -> None:
         self._session = session
         self._received = trio.Event()
 
-    async def handle(self, request: Any) -> None:
+    async def handle(self, request: object) -> None:
+        assert isinstance(request, WatchRequest)
         # The response queue is unbounded, so stop reading from a client that does not consume its responses.
         while not self._session.accepts_more:
             self._received = trio.Event()
@@ -161,7 +163,7 @@ class _BatchedCall(StreamingCall):
         self._queued = Signal()
         self._served = Signal()
 
-    async def handle(self, request: Any) -> None:
+    async def handle(self, request: object) -> None:
         while len(self._requests) >= _REQUESTS_AHEAD_MAX:
             await self._served.wait()
         self._requests.append(request)
@@ -191,7 +193,7 @@ class _BatchedCall(StreamingCall):
         return self._responses.popleft()
 
 
-def _server_streaming_opener(method: _ServerStreamingMethod) -> OpenCall:
+def _server_streaming_opener(method: ServerStreaming) -> OpenCall:
     @asynccontextmanager
     async def open_call(context: CallContext) -> AsyncIterator[StreamingCall]:
         call = _ServerStreamingCall(method, context)
@@ -204,15 +206,15 @@ def _server_streaming_opener(method: _ServerStreamingMethod) -> OpenCall:
 
 
 class _ServerStreamingCall(StreamingCall):
-    def __init__(self, method: _ServerStreamingMethod, context: CallContext) -> None:
+    def __init__(self, method: ServerStreaming, context: CallContext) -> None:
         self._method = method
         self._context = context
         self._requested = trio.Event()
         self._responses: AsyncGenerator[object, None] | None = None
 
-    async def handle(self, request: Any) -> None:
+    async def handle(self, request: object) -> None:
         if self._responses is None:  # extra requests are ignored, as in etcd's gateway
-            self._responses = self._method(request, self._context)
+            self._responses = self._method.serve(request, self._context)
             self._requested.set()
 
     def finish_requests(self) -> None:

@@ -7,7 +7,7 @@ response, without a task (`node/calls.py`). If `InlineCall.begin` returns False,
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from typing import Final
 
 import trio
@@ -19,10 +19,10 @@ from trioetcd.frontend.member import Services
 from trioetcd.metrics import CallMonitor, RpcCalls
 from trioetcd.metrics.rpcs import CallStart
 from trioetcd.node.calls import CallContext, Deferred, WouldBlock
+from trioetcd.node.methods import Batched, ServerStreaming, Unary, Watching
 from trioetcd.parking import Waiter
 
 _OK: Final = int(Code.OK)
-_Method = Callable[[object, CallContext], Awaitable[object]]
 
 
 class UnaryRpc:
@@ -35,7 +35,9 @@ class UnaryRpc:
 
     def __init__(self, *, rpc: Rpc, services: Services, calls: RpcCalls) -> None:
         self._rpc = rpc
-        self._method: _Method | None = services.method(rpc)
+        method = services.method(rpc)
+        assert not isinstance(method, ServerStreaming | Watching), f"{rpc.name} has no single response"
+        self._method = method
         self.calls = calls
         self.clock = calls.durations.clock
         self._latencies = calls.durations.request
@@ -263,7 +265,7 @@ class ObservedCall(InlineCall):
         self._rpc.report_ended(self._message, context, started=self._started, code=code, response=response)
 
 
-async def _call_with_timeout(method: _Method, message: object, context: CallContext, seconds: float) -> object:
+async def _call_with_timeout(method: Unary | Batched, message: object, context: CallContext, seconds: float) -> object:
     with trio.move_on_at(trio.current_time() + seconds):
         await trio.lowlevel.checkpoint()  # an expired deadline also fails calls that never block
         return await method(message, context)

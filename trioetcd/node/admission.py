@@ -9,9 +9,9 @@ health checks, peers, locks and elections, call the services directly.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -20,23 +20,13 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.services import Rpc
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.auth.rules import RULES, Rule
-from trioetcd.node.calls import Batched, CallContext, TwoSteps, WouldBlock, peer_urls_of
+from trioetcd.node.calls import CallContext, TwoSteps, WouldBlock, peer_urls_of
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.membership import MembershipView
+from trioetcd.node.methods import Batched, Method, OpenWatch, ServerStreaming, Unary, Watching
 from trioetcd.parking import Waiter
 
-Method = Callable[..., Any]
-"""A service method.
-
-Unary RPCs are coroutine functions and server-streaming RPCs are async generator functions, both taking a request and a
-context. `Watch` takes only a context and returns an async context manager for the session.
-`LeaseKeepAlive` is `Batched`.
-"""
-
 _CHECKS_PER_ITERATION: Final = 500
-
-_CHECKED_FIRST: Final[dict[str, Callable[[Any], object]]] = {"/etcdserverpb.Cluster/MemberAdd": peer_urls_of}
-"""Request validation that runs before authorization. All other errors are revealed only to authorized callers."""
 
 
 def _learner_serves(request: object) -> bool:
@@ -68,13 +58,15 @@ class Admission:
     def protect(self, rpc: Rpc, method: Method) -> Method:
         """Wrap a method in the checks. An RPC without a rule is always refused."""
         rule = RULES.get(rpc.grpc_path)
-        if rpc.name == "Watch":
-            return self._session(rule, method)
-        if isinstance(method, Batched):
-            return self._batched(rule, method)
-        if rpc.server_streaming:
-            return self._stream(rule, method)
-        return self._unary(rpc, rule, method)
+        match method:
+            case Watching():
+                return self._watching(rule, method)
+            case Batched():
+                return self._batched(rule, method)
+            case ServerStreaming():
+                return self._stream(rule, method)
+            case Unary():
+                return self._unary(rule, method)
 
     def protect_steps(self, rpc: Rpc, steps: TwoSteps) -> TwoSteps:
         """Wrap an inline call in the checks. `WouldBlock` makes the caller fall back to the async method.
@@ -102,23 +94,22 @@ class Admission:
             return TwoSteps(refuse, steps.finish)
         return TwoSteps(begin_admitted, steps.finish)
 
-    def _unary(self, rpc: Rpc, rule: Rule | None, method: Method) -> Method:
+    def _unary(self, rule: Rule | None, method: Unary) -> Unary:
         authenticator = self._authenticator
-        check_first = _CHECKED_FIRST.get(rpc.grpc_path)
 
         async def admitted(request: object, context: CallContext) -> object:
             await self._check_member(request, context)
             if rule is not None and (rule is Rule.OPEN or not authenticator.is_on()):
-                return await method(request, context)
-            if check_first is not None:
-                check_first(request)
+                return await method.serve(request, context)
+            if isinstance(request, m.MemberAddRequest):
+                peer_urls_of(request)  # as in etcd. All other errors are revealed only to authorized callers.
             await self._check_caller(rule, request, context)
-            response = await method(request, context)
+            response = await method.serve(request, context)
             if rule is Rule.READ:
                 authenticator.check(context, request)
             return response
 
-        return admitted
+        return Unary(admitted)
 
     def _batched(self, rule: Rule | None, method: Batched) -> Batched:
         async def admitted(requests: Sequence[object], context: CallContext) -> Sequence[object]:
@@ -141,25 +132,25 @@ class Admission:
                 return index
         return len(requests)
 
-    def _stream(self, rule: Rule | None, method: Method) -> Method:
+    def _stream(self, rule: Rule | None, method: ServerStreaming) -> ServerStreaming:
         async def admitted(request: object, context: CallContext) -> AsyncGenerator[object, None]:
             await self._check_member(request, context)
             await self._check_caller(rule, request, context)
-            async with aclosing(method(request, context)) as responses:
+            async with aclosing(method.serve(request, context)) as responses:
                 async for response in responses:
                     yield response
 
-        return admitted
+        return ServerStreaming(admitted)
 
-    def _session(self, rule: Rule | None, open_session: Method) -> Method:
+    def _watching(self, rule: Rule | None, method: Watching) -> Watching:
         @asynccontextmanager
-        async def admitted(context: CallContext) -> AsyncIterator[Any]:
+        async def admitted(context: CallContext) -> AsyncIterator[OpenWatch]:
             await self._check_member(None, context)
             await self._check_caller(rule, None, context)
-            async with open_session(context) as session:
+            async with method.serve(context) as session:
                 yield session
 
-        return admitted
+        return Watching(admitted)
 
     async def _check_member(self, request: object, context: CallContext) -> None:
         """Refuse calls that a learner does not serve, and calls that require a leader while there is none."""

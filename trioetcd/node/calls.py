@@ -1,4 +1,4 @@
-"""The call context, the two-step form of a unary call, and the batched form of a keep-alive.
+"""The call context, and the two-step form of a unary call.
 
 The most frequent calls wait at most once, for a batch to be applied or for a ReadIndex round. Splitting such a call
 into synchronous steps before and after the wait lets a front end run it inline, without a task. This avoids two event
@@ -7,9 +7,8 @@ loop iterations and a deep await chain. `run_two_steps` runs the same two steps 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
-from typing import Any, NamedTuple, Never, Protocol, TypeVar, cast
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple, Never, Protocol, TypeVar, cast
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
@@ -110,21 +109,6 @@ async def run_two_steps(
     result = await parked.wait() if begin(request, context, parked) else None
     response = finish(request, context, result)  # type: ignore[arg-type] # `begin` determines the type
     return cast("Response_co", await response.resume()) if isinstance(response, Deferred) else response
-
-
-@dataclass(frozen=True)
-class Batched:
-    """A method that serves many requests of one stream in a single round trip. It can also be called with one request.
-
-    `serve(requests, context)` returns the responses to the leading requests, at least one, and the caller passes the
-    rest again. It raises `ApiError` only if the first request fails, so an error never overtakes a response.
-    """
-
-    serve: Callable[[Sequence[Any], CallContext], Awaitable[Sequence[Any]]]
-
-    async def __call__(self, request: object, context: CallContext) -> Any:
-        (response,) = await self.serve([request], context)
-        return response
 
 
 def peer_urls_of(request: m.MemberAddRequest) -> tuple[str, ...]:

@@ -22,7 +22,7 @@ import trio
 from trioetcd import garbage
 from trioetcd.api import messages as m
 from trioetcd.node.leadership import Leadership
-from trioetcd.storage.leases import Lease, Leases
+from trioetcd.storage.leases import Lease, LeaseListener, Leases
 from trioetcd.storage.machine import StateMachine
 
 REVOKE_RATE: Final = 1000
@@ -85,7 +85,7 @@ class LessorStatus(NamedTuple):
     expired: int
 
 
-class Lessor:
+class Lessor(LeaseListener):
     """Tracks lease deadlines, in seconds on Trio's clock, while this member is the leader.
 
     Leadership changes are detected lazily, whenever `term` is read.
@@ -114,9 +114,7 @@ class Lessor:
         self._clearing: Counter[int] = Counter()
         self._gone: dict[int, trio.Event] = {}
         self._granted = self._renewed = self._revoked = self._expired = 0
-        machine.leases.on_granted = self._on_granted
-        machine.leases.on_revoked = self._on_revoked
-        machine.leases.on_checkpointed = self._on_checkpointed
+        machine.leases.set_listener(self)
 
     # -- leadership
 
@@ -163,7 +161,7 @@ class Lessor:
 
     # -- apply callbacks
 
-    def _on_granted(self, lease: Lease) -> None:
+    def note_granted(self, lease: Lease) -> None:
         self._granted += 1
         self._machine.durations.lease_ttl.observe(lease.ttl_seconds)
         if self.term is not None and not lease.expires_at:  # reading `term` may have just scheduled the lease
@@ -172,7 +170,7 @@ class Lessor:
             self._expiries.add(lease.expires_at, lease)
             self._plan_checkpoint(lease, now)
 
-    def _on_revoked(self, lease: Lease) -> None:
+    def note_revoked(self, lease: Lease) -> None:
         self._revoked += 1
         self._to_checkpoint.discard(lease.id)
         self._checkpointed.discard(lease.id)
@@ -183,7 +181,7 @@ class Lessor:
             if len(schedule) > many:
                 schedule.keep(self._is_current)
 
-    def _on_checkpointed(self, lease: Lease) -> None:
+    def note_checkpointed(self, lease: Lease) -> None:
         """Handle a former leader's checkpoint that is applied after this member became leader.
 
         Deadlines were computed from the state applied at promotion. Ignoring later entries from earlier terms could

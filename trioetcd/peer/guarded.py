@@ -1,4 +1,4 @@
-"""A stream wrapper that adds I/O timeouts and a disconnect callback."""
+"""A stream wrapper that adds I/O timeouts, and can cancel a scope when the stream ends."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ SEND_SLICE_BYTES = 256 * 1024
 class GuardedStream(trio.abc.HalfCloseableStream):
     """A stream with timeouts: `receive_seconds` for each receive, and `send_seconds` for each slice sent.
 
-    A timeout raises `trio.BrokenResourceError` and stores the reason in `failure`. If set, `on_end` is called on EOF,
-    on a receive failure or on close.
+    A timeout raises `trio.BrokenResourceError` and stores the reason in `failure`. If set, `end_scope` is cancelled on
+    EOF, on a receive failure or on close.
 
     `send_through` directs writes to a different stream, such as the socket underneath a replaying stream. A send that
     the socket accepts immediately is not a checkpoint.
@@ -32,7 +32,7 @@ class GuardedStream(trio.abc.HalfCloseableStream):
         self.receive_seconds = receive_seconds
         self.received_at = trio.current_time()
         self.failure: str | None = None
-        self.on_end: Callable[[], object] | None = None
+        self.end_scope: trio.CancelScope | None = None
         self.below = stream
         self.send_seconds = send_seconds
         self._send_stream = send_through or stream
@@ -105,5 +105,5 @@ class GuardedStream(trio.abc.HalfCloseableStream):
         self.failure = self.failure or reason
 
     def _ended(self) -> None:
-        if self.on_end is not None:
-            self.on_end()
+        if self.end_scope is not None:
+            self.end_scope.cancel()

@@ -244,9 +244,9 @@ class _HandshakeStream(trio.abc.HalfCloseableStream):
 async def _within_handshake(stream: GuardedStream, handshake: Awaitable[_T]) -> _T:
     """Wait for a handshake, raising `PeerFailure` on timeout or disconnect."""
     with trio.move_on_after(stream.send_seconds + _HANDSHAKE_EXTRA_SECONDS) as scope:
-        stream.on_end = scope.cancel
+        stream.end_scope = scope
         opened = await handshake
-        stream.on_end = None
+        stream.end_scope = None
         return opened
     reason = stream.failure or "the connection was closed or timed out"
     raise PeerFailure(f"the WebSocket handshake failed: {reason}")

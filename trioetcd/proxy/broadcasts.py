@@ -1,6 +1,6 @@
 """The upstream half of watch coalescing: one stream to a member for all clients that have the same credentials.
 
-    WatchSession (a client's stream) --> Watcher --> Broadcast (a watch on the member) --> Broadcaster (its stream)
+    ProxiedWatch (a client's stream) --> Watcher --> Broadcast (a watch on the member) --> Broadcaster (its stream)
 
 Every new watcher starts with its own broadcast, so the member checks its permissions, validates it and chooses its
 starting revision. The proxy decides none of these. A broadcast then merges into another one for the same keys as soon
@@ -34,7 +34,7 @@ _PROGRESS_RETRY_SECONDS: Final = 0.5
 
 
 class Subscriber(Protocol):
-    """A client's watch stream, as seen by a `Broadcaster`. Implemented by `WatchSession`."""
+    """A client's watch stream, as seen by a `Broadcaster`. Implemented by `ProxiedWatch`."""
 
     @property
     def has_pending_requests(self) -> bool: ...

@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -14,7 +14,8 @@ from trioetcd.api import messages as m
 from trioetcd.api.services import Rpc
 from trioetcd.client.transport.methods import METHODS
 from trioetcd.frontend.errors import message_bytes_max
-from trioetcd.node.calls import Batched, CallContext, TwoSteps
+from trioetcd.node.calls import CallContext, TwoSteps
+from trioetcd.node.methods import Batched, Method, ServerStreaming, Unary, Watching
 from trioetcd.proxy.keep_alives import KeepAlives
 from trioetcd.proxy.ranges import RangeCache
 from trioetcd.proxy.registry import Registry
@@ -54,18 +55,21 @@ class ProxyServices:
             upstream=upstream, nursery=nursery, fragment_bytes_max=message_bytes_max(max_request_bytes)
         )
         self.cache = RangeCache(trio.current_time)
-        self._methods: dict[str, Callable[..., Any]] = {
-            "Watch": self.watches.open,
-            "LeaseKeepAlive": Batched(KeepAlives(upstream=upstream, nursery=nursery).serve),
-            "Range": self.range,
-            "RangeStream": self._range_stream,
+        self._methods: dict[str, Method] = {
+            "Watch": Watching(self.watches.open),
+            "LeaseKeepAlive": Batched.of(KeepAlives(upstream=upstream, nursery=nursery).serve),
+            "Range": Unary.of(self.range),
+            "RangeStream": ServerStreaming.of(self._range_stream),
         }
         if registry is not None:
-            self._methods["MemberList"] = registry.list_members
+            self._methods["MemberList"] = Unary.of(registry.list_members)
 
-    def method(self, rpc: Rpc) -> Callable[..., Any]:
-        forward: Callable[..., Any] = self._upstream.stream if rpc.server_streaming else self._forward
-        return self._methods.get(rpc.name) or partial(forward, rpc)
+    def method(self, rpc: Rpc) -> Method:
+        if rpc.name in self._methods:
+            return self._methods[rpc.name]
+        if rpc.server_streaming:
+            return ServerStreaming(partial(self._upstream.stream, rpc))
+        return Unary(partial(self._forward, rpc))
 
     def two_steps(self, _: Rpc) -> TwoSteps | None:
         """Return None: forwarded calls always need a task."""

@@ -20,7 +20,7 @@ from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.proto_codec import encoded_size
 from trioetcd.client.transport.channel import STALE_TOKEN
 from trioetcd.node.calls import CallContext
-from trioetcd.node.service.watch import InlineSender, WatchMessage
+from trioetcd.node.methods import InlineSender, OpenWatch, WatchMessage
 from trioetcd.parking import Signal
 from trioetcd.proxy.broadcasts import Broadcaster, Topic, Watcher
 from trioetcd.proxy.upstream import Upstream
@@ -46,13 +46,13 @@ class Watches:
         self._coalesced_by_closed = 0
 
     @asynccontextmanager
-    async def open(self, context: CallContext) -> AsyncIterator[WatchSession]:
+    async def open(self, context: CallContext) -> AsyncIterator[ProxiedWatch]:
         key = CallContext(context.token, context.require_leader)
         broadcaster = self._broadcasters.get(key)
         if broadcaster is None:
             broadcaster = self._broadcasters[key] = Broadcaster(self._upstream, key)
             self._nursery.start_soon(broadcaster.run)
-        session = WatchSession(broadcaster, self._fragment_bytes_max)
+        session = ProxiedWatch(broadcaster, self._fragment_bytes_max)
         broadcaster.sessions[session] = None
         try:
             yield session
@@ -78,7 +78,7 @@ class Watches:
         return self._coalesced_by_closed + sum(one.responses_coalesced for one in self._broadcasters.values())
 
 
-class WatchSession:
+class ProxiedWatch(OpenWatch):
     """One client's stream. It offers the front end the same interface as a member's session."""
 
     def __init__(self, broadcaster: Broadcaster, fragment_bytes_max: int) -> None:

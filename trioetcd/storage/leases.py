@@ -145,17 +145,25 @@ class LeaseTable(Mapping[int, Lease]):
                 return
 
 
+class LeaseListener:
+    """Is notified of applied changes. This class ignores them; a member's listener is `node.lessor.Lessor`."""
+
+    def note_granted(self, lease: Lease) -> None: ...
+
+    def note_revoked(self, lease: Lease) -> None: ...
+
+    def note_checkpointed(self, lease: Lease) -> None: ...
+
+
 class Leases:
-    """All leases. Modified only by applying log entries. The `on_*` callbacks notify the lessor."""
+    """All leases. Modified only by applying log entries."""
 
     def __init__(self, *, writes: PendingWrites, leases: LeaseTable, leased: Shards[Lease]) -> None:
         self._writes = writes
         self._leases = leases
         self._lease_of = leased
         self._last_ttl_seconds = 0
-        self.on_granted: Callable[[Lease], None] = _ignore
-        self.on_revoked: Callable[[Lease], None] = _ignore
-        self.on_checkpointed: Callable[[Lease], None] = _ignore
+        self._listener = LeaseListener()
         self.without_deleted: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
         """Filters out deleted keys that are still attached because a large deletion is in progress."""
 
@@ -196,7 +204,7 @@ class Leases:
         lease = Lease(lease_id, ttl_seconds)
         self._leases.add(lease)
         self._store(lease)
-        self.on_granted(lease)
+        self._listener.note_granted(lease)
         return lease
 
     def revoke(self, lease_id: int) -> Sequence[bytes]:
@@ -206,16 +214,17 @@ class Leases:
             raise ApiError.of(ErrorKind.LEASE_NOT_FOUND)
         self._leases.remove(lease)
         self._writes.delete(id_key(LEASE_PREFIX, lease_id))
-        self.on_revoked(lease)
+        self._listener.note_revoked(lease)
         keys = self.keys_of(lease)
         lease.detach_all()
         return keys
 
-    def listen_as(self, other: Leases) -> None:
-        """Adopt the callbacks of the instance that a snapshot replaced."""
-        self.on_granted = other.on_granted
-        self.on_revoked = other.on_revoked
-        self.on_checkpointed = other.on_checkpointed
+    def set_listener(self, listener: LeaseListener) -> None:
+        self._listener = listener
+
+    def take_over(self, before: Leases) -> None:
+        """Adopt the listener of the instance that a snapshot replaced."""
+        self._listener = before._listener
 
     def checkpoint(self, checkpoints: Iterable[m.LeaseCheckpoint]) -> None:
         """Record remaining TTLs, skipping leases that no longer exist."""
@@ -224,7 +233,7 @@ class Leases:
             if lease is not None:
                 lease.remaining_ttl_seconds = one.remaining_TTL
                 self._store(lease)
-                self.on_checkpointed(lease)
+                self._listener.note_checkpointed(lease)
 
     def attach(self, lease_id: int, key: bytes) -> None:
         """Attach a key to a lease, which must exist."""
@@ -268,10 +277,6 @@ def load_leases(engine: Reader) -> Iterator[Lease]:
         if ttl != same:
             same = ttl
         yield Lease(_signed(unsigned_id(LEASE_PREFIX, key)), same, remaining)
-
-
-def _ignore(_lease: Lease) -> None:
-    """Do nothing. This is the default until the lessor registers its callbacks."""
 
 
 def _signed(number: int) -> int:

@@ -497,10 +497,11 @@ class StateMachine:
         `scanned` is the result of calling `scan` on the new engine. `store`, `leases` and the other components are
         replaced with new objects. Watch streams stay open and catch up from the new store.
         """
-        leases, components, on_write = self.leases, self._components, self._engine.on_write
+        leases, components, flusher = self.leases, self._components, self._engine.flusher
         self._load(engine, scanned)
-        self._engine.on_write = on_write
-        self.leases.listen_as(leases)
+        if flusher is not None:
+            self._engine.start_buffering(flusher)
+        self.leases.take_over(leases)
         for name, component in self._components.items():
             component.take_over(components[name])
         self.watch_hub.rebind(self.store)

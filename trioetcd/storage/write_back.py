@@ -39,8 +39,8 @@ def begin_writing(descriptor: int, offset: int, size_bytes: int) -> None:
         _HINT(descriptor, offset, size_bytes, _WRITE)
 
 
-def write_in_steps(descriptor: int) -> None:
-    """Write back a file in small steps, so that an fsync of another file waits for at most one step.
+def write_in_slices(descriptor: int) -> None:
+    """Write back a file in small slices, so that an fsync of another file waits for at most one slice.
 
     The caller must still fsync the file. Data appended during the call is included; a LevelDB log is bounded by the
     write buffer size, so the loop terminates. Raises OSError, because fsync will not report the same error again.

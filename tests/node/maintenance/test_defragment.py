@@ -45,11 +45,11 @@ async def running_defragmenter(machine: StateMachine, durations: list[float]) ->
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize("piece_bytes", [500_000, defragment.PIECE_BYTES])
+@pytest.mark.parametrize("slice_bytes", [500_000, defragment.SLICE_BYTES])
 async def test_defragmentation_frees_compacted_history(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, piece_bytes: int
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, slice_bytes: int
 ) -> None:
-    monkeypatch.setattr(defragment, "PIECE_BYTES", piece_bytes)
+    monkeypatch.setattr(defragment, "SLICE_BYTES", slice_bytes)
     machine = StateMachine.open(engine=LevelEngine.open(tmp_path / "db", create=True, write_buffer_bytes=200_000))
     random = Random(1)
     for _ in range(3000):
@@ -81,7 +81,7 @@ async def test_a_compaction_that_starts_during_defragmentation_does_not_delay_it
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Frequent compactions of a large store would starve the pass, and the disk would fill up."""
-    monkeypatch.setattr(defragment, "PIECE_BYTES", 500_000)
+    monkeypatch.setattr(defragment, "SLICE_BYTES", 500_000)
     machine = StateMachine.open(engine=LevelEngine.open(tmp_path / "db", create=True, write_buffer_bytes=200_000))
     for number in range(3000):
         do(machine, m.PutRequest(key=b"%d" % (number % 1500), value=bytes(1000)))
@@ -197,4 +197,4 @@ async def test_a_member_without_free_descriptors_keeps_running(
 def test_pieces_are_cut_by_size_and_always_advance() -> None:
     machine = StateMachine.open(engine=MemoryEngine())
     do(machine, *[m.PutRequest(key=b"k", value=bytes(size)) for size in (1000, 1000, 1000, 9000, 1, 1)])
-    assert [defragment.piece_end(machine.engine, start, 7, 3000) for start in (0, 5, 6, 7)] == [5, 6, 8, 8]
+    assert [defragment.slice_end(machine.engine, start, 7, 3000) for start in (0, 5, 6, 7)] == [5, 6, 8, 8]

@@ -30,14 +30,20 @@ OTHER_HASH = "JDJhJDA1JA=="
 
 
 class Heard:
-    """Records the callbacks that a token store would receive."""
+    """A token store that records its calls."""
 
     def __init__(self, auth: AuthStore) -> None:
         self.all: list[object] = []
-        auth.on_enabled = lambda: self.all.append("enabled")
-        auth.on_disabled = lambda: self.all.append("disabled")
-        auth.on_user_changed = self.all.append
-        auth.on_token_granted = lambda name, token: self.all.append((name, token))
+        auth.set_token_store(self)
+
+    def keep(self, username: str, token: str) -> None:
+        self.all.append((username, token))
+
+    def drop_user(self, username: str) -> None:
+        self.all.append(username)
+
+    def drop_all(self) -> None:
+        self.all.append("disabled")
 
     def take(self) -> list[object]:
         heard, self.all[:] = list(self.all), []
@@ -112,7 +118,7 @@ def test_listeners_are_notified_of_token_invalidation() -> None:
         (m.AuthUserDeleteRequest(name="root"), []),
         (m.AuthDisableRequest(), ["disabled"]),
         (m.AuthDisableRequest(), []),
-        (m.AuthEnableRequest(), ["enabled"]),
+        (m.AuthEnableRequest(), []),
     ]
     for request, expected in steps:
         do(machine, request, "root")
@@ -149,11 +155,11 @@ def test_a_snapshot_keeps_listeners_and_revokes_changed_users_tokens() -> None:
     assert heard.take() == ["other"]
 
 
-def test_a_snapshot_that_toggles_auth_notifies_listeners() -> None:
+def test_a_snapshot_that_disables_auth_drops_all_tokens() -> None:
     machine, enabled = new_machine(), set_up()
     heard = Heard(machine.auth)
     machine.reload(copy_of(enabled))
-    assert heard.take() == ["enabled"]
+    assert heard.take() == []
     assert refused(do(machine, put(b"k"))) == "USER_EMPTY"
     do(enabled, m.AuthDisableRequest(), "root")
     machine.reload(copy_of(enabled))

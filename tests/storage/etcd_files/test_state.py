@@ -48,7 +48,7 @@ def engine() -> MemoryEngine:
     machine = StateMachine.open(engine=engine)
     proposals = [Proposal(number, (RaftRequest(op),)) for number, op in enumerate(REQUESTS)]
     machine.apply([Committed(number + 1, 3, one) for number, one in enumerate(proposals)])
-    machine.store.compaction.step(20)  # it continues after a restore
+    machine.store.compaction.run_slice(20)  # it continues after a restore
     return engine
 
 

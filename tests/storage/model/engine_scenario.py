@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from itertools import islice, pairwise
+from types import SimpleNamespace
 from typing import NamedTuple
 
 from tests.storage.model.scenario import Crash, Scenario, expect_same
@@ -121,7 +122,8 @@ class EngineScenario(Scenario):
         self.contents = dict(self.engine.range(b"", None))
         del self.batches[self.position_of(self.contents, self.durable) :]
         self.promise(len(self.batches))  # LevelDB moves the recovered log into a synced table
-        self.engine.on_write = None if self.random.random() < 0.2 else lambda: None
+        if self.random.random() >= 0.2:
+            self.engine.start_buffering(SimpleNamespace(note_write=lambda: None))
         self.flushing, self.flushed = None, len(self.batches)
 
     def position_of(self, found: Contents, durable: int) -> int:
@@ -212,7 +214,7 @@ class EngineScenario(Scenario):
 
     def write(self, batch: Batch | None = None) -> None:
         self.engine.write(self.record(self.random_batch() if batch is None else batch))
-        if self.engine.on_write is None:
+        if self.engine.flusher is None:
             self.flushed = len(self.batches)
             self.disk.observe()  # so that a log can be cut exactly between two batches
         self.check_keys(self.engine, self.contents, [key for key, _ in self.batches[-1][:12]])

@@ -116,7 +116,7 @@ class MachineScenario(Scenario):
     def run(self) -> None:
         random = self.random
         self.choose_weights(WEIGHTS)
-        self.set(defragment, PIECE_BYTES=random.choice([100_000, 400_000]), OBSOLETE_BYTES_MIN=100_000)
+        self.set(defragment, SLICE_BYTES=random.choice([100_000, 400_000]), OBSOLETE_BYTES_MIN=100_000)
         self.slice_size = random.choice([SliceSize(), SliceSize(300, 50, 100, 100, 50_000)])
         self.model = Keyspace()
         self.entries: list[Committed] = []

@@ -88,6 +88,6 @@ def test_counts_survive_a_reload(machine: StateMachine) -> None:
 def test_keys_removed_by_compaction_are_counted(machine: StateMachine) -> None:
     do(machine, m.PutRequest(b"a"), m.PutRequest(b"a"))
     do(machine, m.CompactionRequest(revision=machine.store.revision))
-    while machine.store.compaction.step():
+    while machine.store.compaction.run_slice():
         pass
     assert machine.counts.compacted_keys == 2

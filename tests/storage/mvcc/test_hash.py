@@ -30,7 +30,7 @@ def test_writes_between_slices_do_not_change_the_hash(machine: StateMachine) -> 
     for _ in range(10):
         next(steps)
         do(machine, m.PutRequest(key=b"k0"), m.PutRequest(key=b"new"))
-        machine.store.compaction.step(1)
+        machine.store.compaction.run_slice(1)
     assert run_to_completion(steps) == expected
     assert machine.store.hash_kv(expected.revision) == expected
     assert machine.store.hash_kv() != expected
@@ -51,7 +51,7 @@ def test_a_concurrent_compaction_does_not_change_the_hash(machine: StateMachine,
     do(machine, m.PutRequest(key=b"new"))
     do(machine, m.CompactionRequest(revision=15 if is_empty else machine.store.revision))
     for _ in range(10):
-        machine.store.compaction.step()
+        machine.store.compaction.run_slice()
     assert run_to_completion(steps) == expected
 
 
@@ -75,7 +75,7 @@ def test_compacted_and_future_revisions_cannot_be_hashed(machine: StateMachine, 
 def test_a_compaction_does_not_change_what_its_revision_hashes_to(machine: StateMachine) -> None:
     store = machine.store
     hashes, compaction = store.compaction_hashes, store.compaction
-    while hashes.step() or compaction.step():
+    while hashes.run_slice() or compaction.run_slice():
         """Finish the first compaction."""
     before = run_to_completion(hashes.for_revision(15))
     assert before.compact_revision == 10
@@ -83,7 +83,7 @@ def test_a_compaction_does_not_change_what_its_revision_hashes_to(machine: State
     assert run_to_completion(hashes.for_revision(15)) == before, (
         "the hash must not change while the compaction is running"
     )
-    while hashes.step() or compaction.step():
+    while hashes.run_slice() or compaction.run_slice():
         """Finish the remaining compactions."""
     assert run_to_completion(hashes.for_revision(15)) == before
     assert run_to_completion(hashes.for_revision(18)).compact_revision == 15
@@ -98,16 +98,16 @@ def test_space_is_reclaimed_while_a_compaction_computes_its_hash(tmp_path) -> No
         store = machine.store
         do(machine, *(m.PutRequest(key=b"k%d" % (number % 50), value=bytes(10_000)) for number in range(200)))
         do(machine, m.CompactionRequest(revision=191))
-        while store.compaction_hashes.step() or store.compaction.step():
+        while store.compaction_hashes.run_slice() or store.compaction.run_slice():
             pass
         expected = store.hash_kv(201)
         do(machine, m.CompactionRequest(revision=201))
         engine.compact()
-        assert store.compaction_hashes.step()
+        assert store.compaction_hashes.run_slice()
 
         assert store.compaction.delete_obsolete(201)
         engine.compact()
-        assert all(store.compaction_hashes.step() for _ in range(8))
+        assert all(store.compaction_hashes.run_slice() for _ in range(8))
         engine.flush()  # LevelDB deletes unused tables after its next flush or merge
 
         assert engine.size_bytes() < 700_000
@@ -119,7 +119,7 @@ def test_the_hashes_of_the_last_compactions_are_kept(machine: StateMachine) -> N
     for _ in range(12):
         do(machine, m.PutRequest(key=b"k0"))
         do(machine, m.CompactionRequest(revision=machine.store.revision))
-        while hashes.step():
+        while hashes.run_slice():
             """Finish each hash."""
     newest = machine.store.revision
     assert run_to_completion(hashes.for_revision(newest - 9)).revision == newest - 9

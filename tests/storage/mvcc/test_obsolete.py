@@ -10,7 +10,7 @@ from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.storage.engine import MemoryEngine, Reader
 from trioetcd.storage.machine import EMPTY_BYTES, StateMachine
-from trioetcd.storage.mvcc.compaction import HELD_STEPS_MAX
+from trioetcd.storage.mvcc.compaction import HELD_SLICES_MAX
 
 
 def records(reader: Reader) -> list[tuple[bytes, bytes]]:
@@ -37,12 +37,12 @@ def test_lazy_deletion_with_restarts_matches_immediate_deletion(seed: int) -> No
                 machine.store.skip_revisions(skipped)
             do(machine, m.CompactionRequest(revision=machine.store.revision - kept))
         eager.store.compaction.finish()
-        lazy.store.compaction.step(random.randrange(1, 9))
+        lazy.store.compaction.run_slice(random.randrange(1, 9))
         lazy.store.compaction.delete_obsolete(random.randrange(lazy.store.revision), random.randrange(1, 6))
         if random.random() < 0.4:
             lazy = StateMachine.open(engine=engine)
         assert lazy.digest() == eager.digest()
-        while lazy.store.compaction.step():
+        while lazy.store.compaction.run_slice():
             pass
         assert lazy.used_bytes == sum(len(record) for _, record in records(eager.engine))
         views.append((lazy.view()[1], records(eager.engine)))
@@ -60,10 +60,10 @@ def test_a_reader_only_holds_back_compactions_that_came_after_it() -> None:
     do(machine, *[m.PutRequest(key=b"k")] * 9, m.CompactionRequest(revision=5))
     with compaction.held():
         do(machine, m.CompactionRequest(revision=8))
-        assert all(compaction.step() for _ in range(5))
+        assert all(compaction.run_slice() for _ in range(5))
         assert compaction.finished_revision == 5
         assert machine.store.index.at(b"k", 5)
-    assert not compaction.step()
+    assert not compaction.run_slice()
     assert not machine.store.index.at(b"k", 5)
 
 
@@ -72,7 +72,7 @@ def test_a_stuck_reader_delays_only_one_compaction_and_only_until_a_timeout() ->
     compaction = machine.store.compaction
     with compaction.held():
         do(machine, *[m.PutRequest(key=b"k")] * 9, m.CompactionRequest(revision=5))
-        assert all(compaction.step() for _ in range(HELD_STEPS_MAX))
-        assert not compaction.step()
+        assert all(compaction.run_slice() for _ in range(HELD_SLICES_MAX))
+        assert not compaction.run_slice()
         do(machine, m.CompactionRequest(revision=8))
-        assert not compaction.step()
+        assert not compaction.run_slice()

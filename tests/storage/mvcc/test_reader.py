@@ -40,7 +40,7 @@ def change(machine: StateMachine, random: Random) -> None:
             machine,
             m.CompactionRequest(revision=random.randint(machine.store.compact_revision + 1, machine.store.revision)),
         )
-    machine.store.compaction.step(random.randint(1, 5))
+    machine.store.compaction.run_slice(random.randint(1, 5))
 
 
 def random_range(machine: StateMachine, random: Random) -> m.RangeRequest:
@@ -137,9 +137,9 @@ def test_compaction_resumes_after_an_abandoned_read() -> None:
     do(machine, *(m.PutRequest(key=b"%d" % (number % 4)) for number in range(20)))
     reading = read_range(machine.store, m.RangeRequest(key=b"\0", range_end=b"\0"))
     do(machine, m.CompactionRequest(revision=machine.store.revision))
-    assert all(machine.store.compaction.step() for _ in range(10))
+    assert all(machine.store.compaction.run_slice() for _ in range(10))
     reading.slices.close()
-    while machine.store.compaction.step():
+    while machine.store.compaction.run_slice():
         continue
     assert machine.store.compaction.finished_revision == machine.store.revision
 
@@ -185,10 +185,10 @@ def test_a_pending_write_response_delays_compaction_until_finished_or_dropped(is
     results = []
     requests = m.DeleteRangeRequest(b"k", b"l", prev_kv=True), m.PutRequest(b"k19"), m.CompactionRequest(23)
     machine.apply([entry(machine, *requests)], lambda _, found: results.extend(found))
-    assert all(machine.store.compaction.step() for _ in range(10))
+    assert all(machine.store.compaction.run_slice() for _ in range(10))
     response = run_to_completion(results[0].slices) if is_finished else None
     results.clear()
-    assert not all(machine.store.compaction.step() for _ in range(10))
+    assert not all(machine.store.compaction.run_slice() for _ in range(10))
     assert response is None or finish(response).prev_kvs == before
 
 
@@ -205,12 +205,12 @@ def test_a_response_that_would_hold_too_much_memory_is_refused(monkeypatch: pyte
 
 
 def test_a_read_that_stalls_compaction_for_too_long_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trioetcd.storage.mvcc.compaction.HELD_STEPS_MAX", 3)
+    monkeypatch.setattr("trioetcd.storage.mvcc.compaction.HELD_SLICES_MAX", 3)
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=1))
     puts = [m.PutRequest(b"k%d" % number) for number in range(5)]
     do(machine, *puts)
     reading = read_range(machine.store, m.RangeRequest(b"k", b"l"))
     do(machine, *puts, m.CompactionRequest(11))
-    assert not all(machine.store.compaction.step() for _ in range(10))
+    assert not all(machine.store.compaction.run_slice() for _ in range(10))
     with pytest.raises(ApiError, match="compacted"):
         complete(reading)

@@ -239,7 +239,7 @@ def test_responses_and_hashes_match_etcd(etcd: Etcd) -> None:
         theirs, mine = etcd.ask(request), ours.ask(request)
         assert plain(mine) == plain(theirs), f"request {number}: {request}"
         if number % 4 == 0:
-            ours.machine.store.compaction.step(2)
+            ours.machine.store.compaction.run_slice(2)
         if number % 100 == 99:
             compare_hashes(etcd, ours, number)
 

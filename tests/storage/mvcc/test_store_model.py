@@ -131,13 +131,13 @@ class StoreMachine(RuleBasedStateMachine):
             assert response == m.CompactionResponse(m.ResponseHeader(revision=self.model.revision))
             self.model.compacted = revision
             if slice_keys:
-                self.machine.store.compaction.step(slice_keys)
+                self.machine.store.compaction.run_slice(slice_keys)
 
     @rule()
     def finish_compaction(self) -> None:
         """Compaction keeps the same records on disk as etcd's rules do."""
         hash_before = self.machine.store.hash_kv()
-        while self.machine.store.compaction.step(1):
+        while self.machine.store.compaction.run_slice(1):
             pass
         assert self.machine.store.hash_kv() == hash_before
         self.machine.store.compaction.finish()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given, settings
@@ -47,7 +48,7 @@ class World:
 
     def compact(self, revision: int) -> None:
         self.do(m.CompactionRequest(revision=revision))
-        while self.machine.store.compaction.step(3):
+        while self.machine.store.compaction.run_slice(3):
             pass
 
 
@@ -265,7 +266,7 @@ def test_a_slow_reader_has_a_bounded_queue_and_misses_no_event() -> None:
     world = World()
     stream = world.stream(events_max=10)
     woken = []
-    world.hub.wake = lambda: woken.append(True)
+    world.hub.set_listener(SimpleNamespace(note_lagging_watcher=lambda: woken.append(True)))
     stream.create(watch(key=b"k"))
     for _ in range(100):
         world.do(put(b"k"))
@@ -467,7 +468,7 @@ def run_step(world: World, readers: list[Reader], step: tuple[object, ...]) -> N
             run_to_completion(world.hub.catch_up_slices(limit))
         case ("compact", int(back)):
             world.do(m.CompactionRequest(revision=revision - back))
-            world.machine.store.compaction.step(2)
+            world.machine.store.compaction.run_slice(2)
         case ("reload",):
             world.machine.reload(world.machine._engine)
 

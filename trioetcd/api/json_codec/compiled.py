@@ -34,7 +34,8 @@ def decode_single(cls: type[T], data: bytes, depth: int = 0) -> T | None:
         return None
     try:
         members, decode = json_text.loads(data), _DECODERS[cls]
-        message: T = decode(members, depth) if depth and contains_itself(cls) else decode(members)
+        kind: type = cls
+        message: T = decode(members, depth) if depth and contains_itself(kind) else decode(members)
     except (ValueError, TypeError):
         return None
     return message

@@ -27,7 +27,7 @@ from trioetcd.metrics import RpcCalls
 from trioetcd.net.http2 import Stream
 from trioetcd.net.sockets import pace
 from trioetcd.node.calls import CallContext
-from trioetcd.node.service.watch import WatchMessage
+from trioetcd.node.methods import WatchMessage
 from trioetcd.node.slicing import run_as_slice
 from trioetcd.parking import Signal
 

@@ -31,10 +31,7 @@ class Authenticator:
         self._tokens: Final = tokens
         self._wait_applied = wait_applied
         self._timeout_seconds = timeout_seconds
-        auth = machine.auth  # these callbacks carry over when a snapshot replaces the store
-        auth.on_token_granted = tokens.keep
-        auth.on_user_changed = tokens.drop_user
-        auth.on_disabled = tokens.drop_all
+        machine.auth.set_token_store(tokens)
 
     def is_on(self) -> bool:
         return self.machine.auth.enabled

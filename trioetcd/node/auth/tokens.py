@@ -12,9 +12,11 @@ from trioetcd.config import MemberConfig
 from trioetcd.config.auth import JwtTokens, SimpleTokens
 from trioetcd.node.auth.simple import KeptTokens
 from trioetcd.storage.auth.access import AuthInfo
+from trioetcd.storage.auth.changes import TokenStore
+from trioetcd.storage.auth.store import NoTokenStore
 
 
-class TokenProvider(Protocol):
+class TokenProvider(TokenStore, Protocol):
     """Issues authentication tokens and resolves them to users."""
 
     def find(self, token: str, revision: int) -> AuthInfo | None:
@@ -36,20 +38,8 @@ class TokenProvider(Protocol):
         """Return the log index that must be applied before the token is recognized, or 0 if there is none."""
         ...
 
-    def keep(self, username: str, token: str) -> None:
-        """Store a token whose grant has been applied."""
-        ...
 
-    def drop_user(self, username: str) -> None:
-        """Invalidate a user's tokens."""
-        ...
-
-    def drop_all(self) -> None:
-        """Invalidate all tokens."""
-        ...
-
-
-class NoTokens:
+class NoTokens(NoTokenStore):
     """The provider for an empty `--auth-token`. As in etcd, authentication always fails."""
 
     def find(self, token: str, revision: int) -> AuthInfo | None:  # noqa: ARG002 # required by TokenProvider
@@ -63,15 +53,6 @@ class NoTokens:
 
     def awaited_index(self, token: str) -> int:  # noqa: ARG002 # required by TokenProvider
         return 0
-
-    def keep(self, username: str, token: str) -> None:
-        pass
-
-    def drop_user(self, username: str) -> None:
-        pass
-
-    def drop_all(self) -> None:
-        pass
 
 
 def make_tokens(

@@ -45,22 +45,22 @@ class Compactor:
         while True:
             await self._scheduled.wait()
             self._started = self._durations.clock()
-            while self._step():
+            while self._run_slice():
                 self._waiters.unpark_all()  # a stream of new compactions may keep this loop running
                 await trio.sleep(PAUSE_SECONDS)
             self._waiters.unpark_all()
 
-    def _step(self) -> bool:
+    def _run_slice(self) -> bool:
         """Hash or compact one slice of keys, and return whether more work remains."""
         store, durations = self._machine.store, self._durations
         started, finished = durations.clock(), store.compaction.finished_revision
-        if store.compaction_hashes.step(store.compaction.target()):
+        if store.compaction_hashes.run_slice(store.compaction.target()):
             durations.compaction_db_pause.observe(durations.clock() - started)
             return True
         if not store.compaction.is_pending:
             return False
         with durations.compaction_index_pause.timing(durations.clock):
-            has_more = store.compaction.step()
+            has_more = store.compaction.run_slice()
         if store.compaction.finished_revision > finished:
             self._report(store.compaction.finished_revision)
         return has_more

@@ -11,20 +11,24 @@ from trioetcd.node.slicing import run_slices
 from trioetcd.parking import Signal
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.mvcc.watch_hub import CatchUpListener
 
 _JITTER = 0.1  # as in etcd, so that members do not all notify simultaneously
 
 
-class WatchResync:
+class WatchResync(CatchUpListener):
     """Replays stored events to unsynced watchers."""
 
     def __init__(self, *, machine: StateMachine) -> None:
         self._hub = machine.watch_hub
         self._work = Signal()
+        self._hub.set_listener(self)
+
+    def note_lagging_watcher(self) -> None:
+        self._work.set()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Replay events in slices whenever a lagging watcher can accept more, until cancelled."""
-        self._hub.wake = self._work.set
         self._work.set()
         task_status.started()
         while True:

@@ -18,7 +18,7 @@ import trio
 
 from trioetcd.node.environment import RunBlocking
 from trioetcd.parking import Signal
-from trioetcd.storage.engine.buffered import WriteSlices
+from trioetcd.storage.engine.buffered import Flusher, WriteSlices
 from trioetcd.storage.machine import StateMachine
 
 FLUSH_SECONDS: Final = 0.1
@@ -34,7 +34,7 @@ HELD_BYTES_MAX: Final = 64 << 20
 """The limit on records that are held back because they must not reach the engine before a large deletion does."""
 
 
-class WriteBehind:
+class WriteBehind(Flusher):
     """Buffers the state machine's writes while `run` is running. `observe` receives each write's duration."""
 
     def __init__(
@@ -96,7 +96,7 @@ class WriteBehind:
         finally:
             self._waiting -= 1
 
-    def _note_write(self) -> None:
+    def note_write(self) -> None:
         self._has_work.set()
         if self._machine.engine.weight >= FLUSH_BYTES:
             self._may_be_due.set()
@@ -104,7 +104,7 @@ class WriteBehind:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Write until cancelled. An engine error stops the member."""
         machine = self._machine
-        machine.engine.on_write = self._note_write
+        machine.engine.start_buffering(self)
         task_status.started()
         while True:
             await self._has_work.wait()

@@ -4,7 +4,7 @@ A pass rewrites all data in use, so it starts automatically only when it will fr
 bounds both the disk use (twice the data in use) and the write amplification. Once the database nears the quota, a pass
 may write up to `AMPLIFICATION_MAX` times what it frees. The Defragment RPC starts a pass immediately.
 
-A pass works in pieces. That limits the extra disk space it needs, and how long snapshots wait for the engine lock.
+A pass works in slices. That limits the extra disk space it needs, and how long snapshots wait for the engine lock.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from trioetcd.storage.engine import Engine, TidyingFailed
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.revision import first_record_of
 
-PIECE_BYTES: Final = 32 << 20
-"""Pieces are small because reads wait for LevelDB's mutex while it unmaps a piece's old tables."""
+SLICE_BYTES: Final = 32 << 20
+"""Slices are small because reads wait for LevelDB's mutex while it unmaps a slice's old tables."""
 
 CHECK_SECONDS: Final = 1.0
 OBSOLETE_BYTES_MIN: Final = 4 << 20
@@ -32,8 +32,8 @@ OBSOLETE_BYTES_MIN: Final = 4 << 20
 QUOTA_PERCENT: Final = 80
 """Space is reclaimed early above this percentage of the quota, because etcd's usual alert fires at 95."""
 AMPLIFICATION_MAX: Final = 8
-_PIECES_PER_QUOTA: Final = 16
-_PIECE_BYTES_MIN: Final = 4 << 20  # one table
+_SLICES_PER_QUOTA: Final = 16
+_SLICE_BYTES_MIN: Final = 4 << 20  # one table
 
 _READERS_SECONDS: Final = 0.01
 
@@ -67,13 +67,13 @@ class Defragmenter:
         self._observe = observe
         self._log = log
         self._quota_bytes = quota_bytes
-        self._piece_bytes = PIECE_BYTES
-        if quota_bytes is not None:  # a piece is on disk twice while it is rewritten
-            self._piece_bytes = min(PIECE_BYTES, max(_PIECE_BYTES_MIN, quota_bytes // _PIECES_PER_QUOTA))
+        self._slice_bytes = SLICE_BYTES
+        if quota_bytes is not None:  # a slice is on disk twice while it is rewritten
+            self._slice_bytes = min(SLICE_BYTES, max(_SLICE_BYTES_MIN, quota_bytes // _SLICES_PER_QUOTA))
         self.running = 0
 
     async def defragment(self) -> None:
-        """Reclaim all unused space now. Cancellation takes effect after the current piece."""
+        """Reclaim all unused space now. Cancellation takes effect after the current slice."""
         began, before = self._clock(), self._machine.size_bytes()
         self._log.info("defragmenting", size_bytes=before)
         self.running += 1
@@ -116,37 +116,37 @@ class Defragmenter:
     async def _tidy(self) -> None:
         """Run the engine's own maintenance, if it needs any. Applied changes stay in the write buffer meanwhile."""
         async with self._engine_lock:
-            steps = self._machine.engine.tidy()
-            if steps is None:
+            slices = self._machine.engine.tidy()
+            if slices is None:
                 return
             async with self._write_behind.paused():
-                with trio.CancelScope(shield=True):  # the engine cannot be written between two steps
-                    for step in steps:
-                        if step is None:
+                with trio.CancelScope(shield=True):  # the engine cannot be written between two slices
+                    for work in slices:
+                        if work is None:
                             await trio.sleep(_READERS_SECONDS)
                         else:
-                            await self._run_blocking(step)
+                            await self._run_blocking(work)
 
     async def _reclaim(self) -> None:
         machine = self._machine
         await self._wait_compacted(machine.store.compact_revision)
         start, last = 0, machine.store.revision
         while start <= last:
-            end = piece_end(machine.engine, start, last, self._piece_bytes)
+            end = slice_end(machine.engine, start, last, self._slice_bytes)
             while machine.store.compaction.delete_obsolete(end):
                 await self._write_behind.flush()
             await self._write_behind.flush()
-            # The first and last pieces extend over the keys that are not revisions.
+            # The first and last slices extend over the keys that are not revisions.
             bounds = first_record_of(start) if start else None, first_record_of(end) if end <= last else None
             async with self._engine_lock:
                 await self._run_blocking(partial(machine.engine.compact, *bounds))
             start = end
 
 
-def piece_end(engine: Engine, start: int, last: int, piece_bytes: int) -> int:
-    """Return the revision in (start, last + 1] that ends a piece of about `piece_bytes` starting at `start`."""
+def slice_end(engine: Engine, start: int, last: int, slice_bytes: int) -> int:
+    """Return the revision in (start, last + 1] that ends a slice of about `slice_bytes` starting at `start`."""
 
     def size_bytes(end: int) -> int:
         return engine.range_bytes(first_record_of(start), first_record_of(end))
 
-    return start + 1 + bisect_left(range(start + 1, last + 1), piece_bytes, key=size_bytes)
+    return start + 1 + bisect_left(range(start + 1, last + 1), slice_bytes, key=size_bytes)

@@ -6,13 +6,13 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar, cast
 
 import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
-from trioetcd.api.sliced import is_sliced
+from trioetcd.api.sliced import SlicedKvs, is_sliced
 from trioetcd.metrics import Durations
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.background.compaction import Compactor
@@ -42,6 +42,7 @@ from trioetcd.storage.standby import READ_ONLY
 
 Response = TypeVar("Response", m.RangeResponse, m.PutResponse, m.DeleteRangeResponse, m.TxnResponse)
 Read = m.RangeRequest | m.TxnRequest
+ReadRequest = TypeVar("ReadRequest", bound=Read)
 
 CATCH_UP_SECONDS: Final = 1.0
 """How long a serializable read waits for a revision. It must get a response even if the member has no quorum."""
@@ -142,8 +143,8 @@ class KvService:
         return response
 
     async def _continue_range(
-        self, unfinished: object, request: object, context: CallContext, started: float
-    ) -> object:
+        self, unfinished: Unfinished[m.RangeResponse], request: m.RangeRequest, context: CallContext, started: float
+    ) -> m.RangeResponse:
         response = None
         try:
             response = await self._continue_read(unfinished, read_range, request, context)
@@ -152,8 +153,12 @@ class KvService:
         return response
 
     async def _continue_read(
-        self, response: Any, read: Callable[[MvccStore, Any], object], request: object, context: CallContext
-    ) -> object:
+        self,
+        response: Response | Unfinished[Response],
+        read: Callable[[MvccStore, ReadRequest], Response | Unfinished[Response]],
+        request: ReadRequest,
+        context: CallContext,
+    ) -> Response:
         """Finish a large read, restarting it if a snapshot replaces the store meanwhile."""
         while isinstance(response, Unfinished):
             try:
@@ -177,7 +182,7 @@ class KvService:
         if not is_sliced(response):
             yield m.RangeStreamResponse(response)
             return
-        kvs: Any = response.kvs
+        kvs = cast("SlicedKvs", response.kvs)
         slices, unsent = kvs.slices(context.encoding), len(kvs)
         try:
             while (part := await next_slice(slices)) is not None:
@@ -217,7 +222,7 @@ class KvService:
         self._headers.complete(applied.header)
         return applied
 
-    async def _continue_response(self, slices: Slices[Any]) -> object:
+    async def _continue_response(self, slices: Slices[Response]) -> Response:
         """Finish the response to an applied write. Errors raised here must not suggest that a retry is safe."""
         try:
             response = await run_slices(slices)

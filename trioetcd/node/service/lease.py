@@ -13,12 +13,13 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.background.leaderless import LeaderlessStreams
-from trioetcd.node.calls import Batched, CallContext, WouldBlock
+from trioetcd.node.calls import CallContext, WouldBlock
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.leader_calls import LeaderCalls
 from trioetcd.node.lease_primary import LeasePrimary
 from trioetcd.node.lessor import Lessor
 from trioetcd.node.maintenance.quota import Quota
+from trioetcd.node.methods import Batched
 from trioetcd.node.protocols import LeaseForwarder
 from trioetcd.node.service.headers import Headers
 from trioetcd.node.service.writes import Writes
@@ -60,7 +61,7 @@ class LeaseService:
         self._primary = primary
         self._forwarder = forwarder
         self._leaderless = leaderless
-        self.lease_keep_alive: Final = Batched(self._keep_alive)
+        self.lease_keep_alive: Final = Batched.of(self._keep_alive)
 
     async def lease_grant(self, request: m.LeaseGrantRequest, context: CallContext) -> m.LeaseGrantResponse:
         """Grant a lease. ID 0 selects a random ID, and a TTL below the minimum is raised to the minimum."""

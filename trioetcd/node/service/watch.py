@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, nullcontext
-from typing import NamedTuple, Protocol
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
@@ -13,6 +12,7 @@ from trioetcd.metrics import Durations
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.background.leaderless import LeaderlessStreams
 from trioetcd.node.calls import CallContext
+from trioetcd.node.methods import InlineSender, OpenWatch, WatchMessage
 from trioetcd.node.service.headers import Headers
 from trioetcd.parking import Signal
 from trioetcd.storage.machine import StateMachine
@@ -33,21 +33,7 @@ def _reason(refusal: ApiError) -> str:
     return shown.as_reason
 
 
-class WatchMessage(NamedTuple):
-    """One watch response and its header."""
-
-    header: m.ResponseHeader
-    delivery: WatchDelivery
-
-
-class InlineSender(Protocol):
-    """Sends a stream's responses from the task that produced them. Implemented by `frontend.pump.Pump`."""
-
-    def send_nowait(self, response: object) -> bool:
-        """Send the response, or return False if that would block."""
-
-
-class WatchSession:
+class WatchSession(OpenWatch):
     """A watch stream. One task may call `handle` while another waits in `receive`."""
 
     def __init__(
@@ -94,7 +80,6 @@ class WatchSession:
 
     @property
     def accepts_more(self) -> bool:
-        """Whether to keep reading requests. This backpressure is the only bound on their queued responses."""
         return self._stream.has_capacity
 
     async def receive(self, sender: InlineSender | None = None) -> WatchMessage:

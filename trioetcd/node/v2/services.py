@@ -11,8 +11,8 @@ import trio
 from trioetcd.api.services import RPCS
 from trioetcd.config import MemberConfig
 from trioetcd.log import Logger
-from trioetcd.node.admission import Method
 from trioetcd.node.components import Components
+from trioetcd.node.methods import Unary
 from trioetcd.node.service.registry import Services
 from trioetcd.node.v2.expiry import V2Expiry
 from trioetcd.node.v2.keys import V2Keys
@@ -82,8 +82,8 @@ class V2Services:
         """Return the commit index and the term."""
         return self._components.driver.status().commit, self._components.leadership.term
 
-    def cluster_method(self, name: str) -> Method:
+    def cluster_method(self, name: str) -> Unary:
         """Return a v3 Cluster method, wrapped in its admission checks."""
         method = self._services.method(_BY_NAME[name])
-        assert method is not None, f"{name} is served"
+        assert isinstance(method, Unary), f"{name} is a unary RPC"
         return method

@@ -22,19 +22,16 @@ NO_PASSWORD_USER: Final = (Code.UNKNOWN, "auth: authentication failed, password 
 
 
 class TokenStore(Protocol):
-    """Holds this member's tokens and is notified of changes that invalidate them."""
+    """Holds this member's tokens. A member's is its `node.auth.tokens.TokenProvider`."""
 
-    def on_enabled(self) -> None:
-        """Called when auth is enabled."""
-        ...
+    def keep(self, username: str, token: str) -> None:
+        """Store a token whose grant has been applied."""
 
-    def on_disabled(self) -> None:
-        """Called when auth is disabled, which invalidates all tokens."""
-        ...
+    def drop_user(self, username: str) -> None:
+        """Invalidate a user's tokens, after a deletion or a password change."""
 
-    def on_user_changed(self, name: str, /) -> None:
-        """Called when a user's deletion or password change invalidates their tokens."""
-        ...
+    def drop_all(self) -> None:
+        """Invalidate all tokens, when auth is disabled."""
 
 
 def _user(state: AuthState, name: str) -> User:
@@ -61,7 +58,7 @@ def _password_hash(encoded: str) -> bytes:
 # -- enabling and disabling auth
 
 
-def _enable(state: AuthState, tokens: TokenStore, _: m.AuthEnableRequest) -> m.AuthEnableResponse:
+def _enable(state: AuthState, _: TokenStore, __: m.AuthEnableRequest) -> m.AuthEnableResponse:
     """Enable auth if it is disabled. Requires a root user with the root role."""
     if not state.enabled:
         root = state.users.get(ROOT_USER)
@@ -70,7 +67,6 @@ def _enable(state: AuthState, tokens: TokenStore, _: m.AuthEnableRequest) -> m.A
         if not root.is_root:
             raise ApiError.of(ErrorKind.ROOT_ROLE_NOT_EXIST)
         state.set_enabled(enabled=True)
-        tokens.on_enabled()
     return m.AuthEnableResponse()
 
 
@@ -79,7 +75,7 @@ def _disable(state: AuthState, tokens: TokenStore, _: m.AuthDisableRequest) -> m
     if state.enabled:
         state.set_enabled(enabled=False)
         state.next_revision()
-        tokens.on_disabled()
+        tokens.drop_all()
     return m.AuthDisableResponse()
 
 
@@ -104,7 +100,7 @@ def _user_delete(state: AuthState, tokens: TokenStore, request: m.AuthUserDelete
     _user(state, request.name)
     state.delete_user(request.name)
     state.next_revision()
-    tokens.on_user_changed(request.name)
+    tokens.drop_user(request.name)
     return m.AuthUserDeleteResponse()
 
 
@@ -116,7 +112,7 @@ def _user_change_password(
     password_hash = b"" if user.no_password else _password_hash(request.hashedPassword)
     state.put_user(user._replace(password_hash=password_hash))
     state.next_revision()
-    tokens.on_user_changed(request.name)
+    tokens.drop_user(request.name)
     return m.AuthUserChangePasswordResponse()
 
 

@@ -6,13 +6,13 @@ because that requires a clock, randomness and a slow bcrypt call.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage.auth.access import NOBODY, Access, AuthInfo
-from trioetcd.storage.auth.changes import CHANGES, NO_PASSWORD_USER
+from trioetcd.storage.auth.changes import CHANGES, NO_PASSWORD_USER, TokenStore
 from trioetcd.storage.auth.records import ROOT_ROLE, Role, User
 from trioetcd.storage.auth.state import AuthState
 from trioetcd.storage.component import Component
@@ -24,21 +24,17 @@ from trioetcd.storage.writes import PendingWrites
 
 
 class AuthStore(Component):
-    """Users, roles and permissions. Modified only by applying log entries.
-
-    The `on_*` callbacks notify this member's token store. A user's tokens are invalidated when the user is deleted or
-    the password changes, and all tokens are invalidated when auth is disabled.
-    """
+    """Users, roles and permissions. Modified only by applying log entries."""
 
     def __init__(self, *, engine: Reader, writes: PendingWrites, leases: Leases) -> None:
         self._state = AuthState(engine=engine, writes=writes)
         self._access = Access(state=self._state, leases=leases)
         self.enabled: bool = self._state.enabled  # cached for fast access; updated by `apply`
         self.changes = dict.fromkeys(CHANGES, self.apply)
-        self.on_enabled: Callable[[], None] = _ignore
-        self.on_disabled: Callable[[], None] = _ignore
-        self.on_user_changed: Callable[[str], None] = _ignore
-        self.on_token_granted: Callable[[str, str], None] = _ignore
+        self._tokens: TokenStore = NoTokenStore()
+
+    def set_token_store(self, tokens: TokenStore) -> None:
+        self._tokens = tokens
 
     @property
     def revision(self) -> int:
@@ -53,7 +49,7 @@ class AuthStore(Component):
         On failure, raises `ApiError` and leaves the state unchanged. As in etcd, `hashedPassword` is a base64-encoded
         bcrypt hash. Plaintext passwords are ignored.
         """
-        response = CHANGES[type(request)](self._state, self, request)
+        response = CHANGES[type(request)](self._state, self._tokens, request)
         self.enabled = self._state.enabled
         return response
 
@@ -71,7 +67,7 @@ class AuthStore(Component):
         if not request.simple_token:
             return m.AuthenticateResponse()
         token = f"{request.simple_token}.{index}"
-        self.on_token_granted(request.name, token)
+        self._tokens.keep(request.name, token)
         return m.AuthenticateResponse(token=token)
 
     def check_request(self, request: RaftRequest) -> None:
@@ -146,9 +142,8 @@ class AuthStore(Component):
     # -- snapshots and consistency checks
 
     def take_over(self, before: AuthStore) -> None:
-        """Adopt the callbacks of the store that a snapshot replaced, and notify them of any differences."""
-        self.on_enabled, self.on_disabled = before.on_enabled, before.on_disabled
-        self.on_user_changed, self.on_token_granted = before.on_user_changed, before.on_token_granted
+        """Adopt the token store of the instance that a snapshot replaced, and drop the tokens that became invalid."""
+        self._tokens = before._tokens
         self._notify_changes(before.users(), was_enabled=before.enabled)
 
     def replace(self, *, users: list[User], roles: list[Role], revision: int, enabled: bool) -> None:
@@ -161,9 +156,9 @@ class AuthStore(Component):
     def _notify_changes(self, former_users: Iterable[User], *, was_enabled: bool) -> None:
         for user in former_users:
             if not self._has_password_of(user):
-                self.on_user_changed(user.name)
-        if self.enabled != was_enabled:
-            (self.on_enabled if self.enabled else self.on_disabled)()
+                self._tokens.drop_user(user.name)
+        if was_enabled and not self.enabled:
+            self._tokens.drop_all()
 
     def users(self) -> Iterable[User]:
         return self._state.users.values()
@@ -176,5 +171,14 @@ class AuthStore(Component):
         return self._state.digest_items()
 
 
-def _ignore(*_: object) -> None:
-    """Do nothing. This is the default until a token store registers its callbacks."""
+class NoTokenStore(TokenStore):
+    """Holds no tokens. It is the default until a running member sets its own store."""
+
+    def keep(self, username: str, token: str) -> None:
+        pass
+
+    def drop_user(self, username: str) -> None:
+        pass
+
+    def drop_all(self) -> None:
+        pass

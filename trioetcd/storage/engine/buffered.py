@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
-from typing import Final, Self
+from typing import Final, Protocol, Self
 
-from trioetcd.storage.engine.protocol import Batch, Engine, LargeBatch, Reader, TidySteps, View
+from trioetcd.storage.engine.protocol import Batch, Engine, LargeBatch, Reader, TidySlices, View
 
 WriteSlices = Iterator[Callable[[], None] | None]
 """Work in slices. A slice that yields a function has blocking I/O to do: run it in a thread before the next slice."""
@@ -22,20 +22,34 @@ _KEY_WEIGHT: Final = 512
 """Added to `weight` per key. It exceeds a key's memory overhead because views and ranges take time per buffered key."""
 
 
+class Flusher(Protocol):
+    """Flushes a `BufferedEngine`. A member's is `node.consensus.write_behind.WriteBehind`."""
+
+    def note_write(self) -> None:
+        """Called after each batch is buffered."""
+
+
 class BufferedEngine:
-    """An `Engine` that buffers writes once `on_write` is set, and passes them straight to `base` until then.
+    """An `Engine` that buffers writes if it has a flusher, and otherwise passes them straight to `base`.
 
     All reads and writes must come from one thread. The buffer is unbounded, so its owner must monitor `weight`.
     """
 
     def __init__(self, base: Engine) -> None:
         self.base = base  # may be replaced by an engine with the same contents while no flush is running
-        self.on_write: Callable[[], None] | None = None
+        self._flusher: Flusher | None = None
         self.accepted_batches = 0
         self.flushed_batches = 0  # <= accepted_batches
         self._active: dict[bytes, bytes | None] = {}
         self._in_flight: dict[bytes, bytes | None] = {}
         self._buffered_bytes = 0
+
+    @property
+    def flusher(self) -> Flusher | None:
+        return self._flusher
+
+    def start_buffering(self, flusher: Flusher) -> None:
+        self._flusher = flusher
 
     @property
     def weight(self) -> int:
@@ -57,7 +71,7 @@ class BufferedEngine:
         return _OverlayView(self.base.view(), changes) if changes else self.base.view()
 
     def write(self, batch: Batch, /, *, sync: bool = False) -> None:
-        if self.on_write is None:
+        if self._flusher is None:
             self.base.write(batch, sync=sync)
             return
         assert not sync, "a buffered write cannot be synced: flush it, then use barrier()"
@@ -68,7 +82,7 @@ class BufferedEngine:
                 size_bytes += len(value)
         self._buffered_bytes += size_bytes
         self.accepted_batches += 1
-        self.on_write()
+        self._flusher.note_write()
 
     def flush(self, keys_max: int) -> WriteSlices:
         """Write everything buffered so far to the base engine, preparing `keys_max` keys per slice."""
@@ -78,9 +92,9 @@ class BufferedEngine:
             self._in_flight, self._active = self._active, {}
             batch, changes = self.base.large_batch(), iter(self._in_flight.items())
             batch.add(list(islice(changes, keys_max)))
-            while piece := list(islice(changes, keys_max)):
+            while part := list(islice(changes, keys_max)):
                 yield None
-                batch.add(piece)
+                batch.add(part)
             yield batch.write
             self._in_flight = {}
         self._buffered_bytes -= size_bytes
@@ -109,7 +123,7 @@ class BufferedEngine:
     def release_removed(self) -> Callable[[], None] | None:
         return self.base.release_removed()
 
-    def tidy(self) -> TidySteps | None:
+    def tidy(self) -> TidySlices | None:
         return self.base.tidy()
 
     def settle(self) -> None:

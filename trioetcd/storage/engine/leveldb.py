@@ -56,7 +56,7 @@ from trioetcd.storage.engine.leveldb_files import (
 from trioetcd.storage.engine.leveldb_log import Cut, LevelDamage, end_of_logs, note_synced, sync_logs
 from trioetcd.storage.engine.leveldb_reader import LevelReader, LevelView
 from trioetcd.storage.engine.live_files import LiveFiles
-from trioetcd.storage.engine.protocol import Batch, TidySteps
+from trioetcd.storage.engine.protocol import Batch, TidySlices
 from trioetcd.storage.filesystem import OsFileSystem
 
 # LevelDB's default of 4 MiB causes write stalls and slows reads of recent data. With 64 MiB, flushing a table delays
@@ -75,7 +75,7 @@ _DATA_PER_BOOKKEEPING_BYTE: Final = 256
 """The database is reopened when LOG and the manifest exceed `BOOKKEEPING_BYTES` plus this fraction of the data."""
 _OVERDUE_FACTOR: Final = 8
 """Open views postpone reopening until the files are this many times too large. Then the views expire."""
-_DRAIN_STEPS: Final = 100
+_DRAIN_SLICES: Final = 100
 _COPY_SUFFIX: Final = ".snap-reopen"
 
 
@@ -244,7 +244,7 @@ class LevelEngine:
     def release_removed(self) -> Callable[[], None] | None:
         return self._files.release_removed()
 
-    def tidy(self) -> TidySteps | None:
+    def tidy(self) -> TidySlices | None:
         is_busy = self._main.has_slow_views or self._copy is not None
         self._main.review_views()
         if self._copy is not None and not self._copy.is_in_use:
@@ -263,13 +263,13 @@ class LevelEngine:
         # LevelDB deletes the tables that a closed view pinned only after its next flush, and the member may be idle.
         return iter([self.flush]) if self._main.has_unpinned() else None
 
-    def _reopen(self, *, is_overdue: bool) -> TidySteps:
+    def _reopen(self, *, is_overdue: bool) -> TidySlices:
         """Close and open the database, while a copy with the same contents serves reads."""
         yield self.settle
         yield self._make_copy
         assert self._copy is not None
         self._reader = self._copy
-        for _ in range(_DRAIN_STEPS):
+        for _ in range(_DRAIN_SLICES):
             if self._main.is_in_use:
                 yield None
         if is_overdue:
@@ -321,23 +321,23 @@ class LevelBatch:
     def __init__(self, new_batch: Callable[[], Any], write: Callable[[Any], None]) -> None:
         self._new_batch = new_batch
         self._write = write
-        self._pieces: deque[Any] = deque()
+        self._parts: deque[Any] = deque()
 
     def add(self, batch: Batch, /) -> None:
-        piece = self._new_batch()
-        self._pieces.append(piece)
-        _add_changes(piece, batch)
+        part = self._new_batch()
+        self._parts.append(part)
+        _add_changes(part, batch)
 
     def write(self) -> None:
-        if len(self._pieces) == 1:
-            self._write(self._pieces.pop())
+        if len(self._parts) == 1:
+            self._write(self._parts.pop())
             return
         combined = self._new_batch()
         # Reserve the memory with `put`, which releases the GIL. `append` does not.
-        combined.put(b"", bytes(sum(piece.approximate_size() for piece in self._pieces)))
+        combined.put(b"", bytes(sum(part.approximate_size() for part in self._parts)))
         combined.clear()
-        while self._pieces:
-            combined.append(self._pieces.popleft())
+        while self._parts:
+            combined.append(self._parts.popleft())
         self._write(combined)
 
 

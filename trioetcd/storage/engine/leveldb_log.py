@@ -29,7 +29,7 @@ from trioetcd.storage import syscalls
 from trioetcd.storage.engine.leveldb_format import BATCH_HEADER, DELETION, Broken, frame_payload, read_payloads
 from trioetcd.storage.filesystem import OsFileSystem, replace_file
 from trioetcd.storage.wal.record import crc32c
-from trioetcd.storage.write_back import write_in_steps
+from trioetcd.storage.write_back import write_in_slices
 from trioetcd.varint import varint
 
 _SYNCED: Final = struct.Struct("<QQ")
@@ -125,7 +125,7 @@ def _log_files(directory: Path) -> dict[int, Path]:
 def _sync_file(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        write_in_steps(descriptor)
+        write_in_slices(descriptor)
         if os.fstat(descriptor).st_nlink:  # skip a file that was deleted in the meantime
             syscalls.sync_data(descriptor)
     finally:

@@ -8,8 +8,8 @@ from typing import Protocol, Self
 Batch = Collection[tuple[bytes, bytes | None]]
 """(key, value) pairs to write in order. A value of None deletes the key."""
 
-TidySteps = Iterator[Callable[[], None] | None]
-"""Run each function in a thread before taking the next step. For None, let readers proceed for a few milliseconds."""
+TidySlices = Iterator[Callable[[], None] | None]
+"""Run each function in a thread before the next slice. For None, let readers proceed for a few milliseconds."""
 
 
 class Reader(Protocol):
@@ -103,10 +103,10 @@ class Engine(Reader, Protocol):
         """
         ...
 
-    def tidy(self) -> TidySteps | None:
+    def tidy(self) -> TidySlices | None:
         """Limit what open views and the engine's own bookkeeping keep on disk. Call this about once per second.
 
-        If steps are returned, run all of them. Only reads may run meanwhile. This and any step may raise
+        If slices are returned, run all of them. Only reads may run meanwhile. This and any slice may raise
         `TidyingFailed`.
         """
         ...

@@ -12,10 +12,10 @@ from itertools import islice
 Pairs = Iterator[tuple[bytes, bytes]]
 
 
-def scan_in_pieces(scan_from: Callable[[bytes], Pairs], start: bytes, pairs_max: int) -> Pairs:
+def rescan_in_slices(scan_from: Callable[[bytes], Pairs], start: bytes, pairs_max: int) -> Pairs:
     """Like `scan_from(start)`, but continue with a new iterator after every `pairs_max` pairs.
 
-    Later pieces see the writes made meanwhile, unless `scan_from` reads a view.
+    Later slices see the writes made meanwhile, unless `scan_from` reads a view.
     """
     while True:
         pairs = scan_from(start)

@@ -68,13 +68,13 @@ def write_pairs(source: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
     yield STREAM_MAGIC
     crc = pairs = total = 0
     for flat in _slices(source):
-        piece, crc = _frame(_SLICE, pack(flat), crc)
-        digest.update(piece)
+        frame, crc = _frame(_SLICE, pack(flat), crc)
+        digest.update(frame)
         pairs += len(flat) // 2
         total += sum(map(len, flat))
-        yield piece
-    piece, _ = _frame(_END, pack((pairs, total, digest.digest())), crc)
-    yield piece
+        yield frame
+    frame, _ = _frame(_END, pack((pairs, total, digest.digest())), crc)
+    yield frame
 
 
 class TransferReader:

@@ -24,8 +24,8 @@ NESTING_MAX: Final = 128
 
 KEYS_READ_MAX: Final = 25_000
 KEYS_RETURNED_MAX: Final = 200_000
-"""Limits for a writing transaction. Compares are evaluated in one step on every member. Members before 0.3.0 also
-read the ranges in that step."""
+"""Limits for a writing transaction. Compares are evaluated in one slice on every member. Members before 0.3.0 also
+read the ranges in that slice."""
 
 COPIED_BYTES_MAX: Final = 64 << 20
 """Limit on the stored values that one transaction rewrites with `ignore_value`."""

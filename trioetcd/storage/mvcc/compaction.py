@@ -1,8 +1,8 @@
 """Compaction: discarding the history before a revision, in three stages.
 
 1. Applying the request advances `revision`. From then on, reads of earlier revisions are refused.
-2. `step` drops the unreachable revisions from the index, in slices and at each member's own pace. Their records become
-   obsolete: the quota no longer charges them and snapshots omit them. This stage does not read the engine.
+2. `run_slice` drops the unreachable revisions from the index, at each member's own pace. Their records become obsolete:
+   the quota no longer charges them and snapshots omit them. This stage does not read the engine.
 3. `delete_obsolete` removes the records from the engine, usually many compactions later (see `obsolete.py`).
 
 A restart rebuilds the index from all stored records, including obsolete ones, so it repeats stage 2. The result depends
@@ -12,9 +12,9 @@ only on the index and the revision.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, Protocol
 
 from trioetcd.storage.engine import Engine
 from trioetcd.storage.mvcc.counts import OpCounts
@@ -27,10 +27,17 @@ from trioetcd.storage.schema import META_COMPACT_FINISHED, META_COMPACT_SCHEDULE
 from trioetcd.storage.writes import PendingWrites
 
 NEVER: Final = -1
-_STEP_RECORDS: Final = 500  # 2 to 3 ms
+_SLICE_RECORDS: Final = 500  # 2 to 3 ms
 _DELETIONS_PER_WRITE: Final = 2000
-HELD_STEPS_MAX: Final = 30_000
+HELD_SLICES_MAX: Final = 30_000
 """How long readers may delay a compaction: about a minute. A client that stops reading would hold it forever."""
+
+
+class HistoryReader(Protocol):
+    """Can delay a compaction. A member's is `WatchHub`."""
+
+    def awaits_history(self, revision: int) -> bool:
+        """Return True while it still needs history that a compaction at `revision` would drop."""
 
 
 class Compaction:
@@ -45,8 +52,7 @@ class Compaction:
         self.kept_revision = NEVER
         """The index is still complete from this revision on."""
         self.finished_revision = NEVER  # <= kept_revision <= revision
-        self.is_awaited: Callable[[int], bool] = _no_readers
-        """Returns True while a watcher still needs history that a compaction at the given revision would drop."""
+        self._reader: HistoryReader | None = None
         self.is_paused = False
         """True while a large deletion is unfinished, and the index and the engine lack its tombstones."""
         self.obsolete = ObsoleteRecords()
@@ -57,12 +63,15 @@ class Compaction:
         self._dropped: deque[int] = deque()  # revisions of `_key` that have left the index, not yet in `obsolete`
         self._key = b""
         self._holds: list[int] = []  # the compact revision at the start of each `held` block
-        self._held_steps = 0
+        self._held_slices = 0
         self._target = NEVER
+
+    def wait_for(self, reader: HistoryReader) -> None:
+        self._reader = reader
 
     @property
     def is_pending(self) -> bool:
-        """True if `step` has work to do."""
+        """True if `run_slice` has work to do."""
         return self.finished_revision < self.revision
 
     @property
@@ -71,7 +80,7 @@ class Compaction:
         return self.finished_revision < self._opened_revision
 
     def target(self) -> int:
-        """Return the revision that `step` works toward.
+        """Return the revision that `run_slice` works toward.
 
         It advances only once it is reached. Otherwise, a stream of compactions could postpone them all indefinitely.
         """
@@ -81,7 +90,7 @@ class Compaction:
 
     @contextmanager
     def held(self) -> Iterator[None]:
-        """Keep all currently readable revisions in the index during the block, for up to `HELD_STEPS_MAX` steps.
+        """Keep all currently readable revisions in the index during the block, for up to `HELD_SLICES_MAX` slices.
 
         The hold has expired once `kept_revision` is above the compact revision at the start of the block.
         """
@@ -105,18 +114,18 @@ class Compaction:
             self._begin(self.revision)
 
     def _begin(self, revision: int) -> None:
-        self.kept_revision, self._held_steps = revision, 0
+        self.kept_revision, self._held_slices = revision, 0
         self._remaining = self._index.compactable()
 
-    def step(self, records_max: int = _STEP_RECORDS) -> bool:
+    def run_slice(self, records_max: int = _SLICE_RECORDS) -> bool:
         """Compact up to `records_max` keys and revisions, and return whether work remains. Call between batches."""
         if not self.is_pending or self.is_paused:
             return self.is_pending
         if self.finished_revision == self.kept_revision:
-            self._held_steps += 1
-            holds = self._holds if self._held_steps <= HELD_STEPS_MAX else ()
+            self._held_slices += 1
+            holds = self._holds if self._held_slices <= HELD_SLICES_MAX else ()
             revision = min([self.target(), *(held for held in holds if held >= self.kept_revision)])
-            if revision <= self.kept_revision or self.is_awaited(revision):
+            if revision <= self.kept_revision or (self._reader is not None and self._reader.awaits_history(revision)):
                 return True
             self._begin(revision)
         for _ in range(records_max):
@@ -147,12 +156,8 @@ class Compaction:
 
     def finish(self) -> None:
         """Run all remaining stages without pausing. For offline tools, which have no concurrent readers."""
-        while self.step() or self.delete_obsolete(self.revision):
+        while self.run_slice() or self.delete_obsolete(self.revision):
             pass
-
-
-def _no_readers(_: int) -> bool:
-    return False
 
 
 def _load(engine: Engine, key: bytes) -> int:

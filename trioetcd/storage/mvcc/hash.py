@@ -60,7 +60,7 @@ class CompactionHashes:
         if len(waiting) > _HASHES_KEPT:
             del self._due[waiting[0]]  # the later hashes would evict it anyway
 
-    def step(self, revision_max: float = math.inf) -> bool:
+    def run_slice(self, revision_max: float = math.inf) -> bool:
         """Hash one slice, or return False if no work remains up to `revision_max`, which may then be compacted."""
         if not self._due:
             return False
@@ -85,7 +85,7 @@ class CompactionHashes:
         """Return the hash for a HashKV request (0 or less means the latest). Raises like `hash_in_slices`."""
         while revision in self._due:
             _require_written(self._store, revision)
-            self.step()
+            self.run_slice()
             yield
         if revision in self._hashes:
             return self._hashes[revision]
@@ -135,7 +135,7 @@ def _hash(
     count = read_bytes = 0
     # A compaction waits for its own hash, so no record that counts can be deleted meanwhile. Other hashes may be
     # overtaken once their hold expires, and need one consistent iterator.
-    for pair in store.records_in_pieces(revision) if is_compacting else store.records(0, revision):
+    for pair in store.records_in_slices(revision) if is_compacting else store.records(0, revision):
         record, raw = pair
         rev = revision_of_record(record)
         if main_of(rev) > compacted or (

@@ -19,13 +19,13 @@ class MvccStore(Versions):
         self.compaction_hashes = CompactionHashes(self)
 
     def compact(self, main: int) -> None:
-        """Schedule a compaction. `compaction_hashes.step` must finish before `compaction.step` runs."""
+        """Schedule a compaction. `compaction_hashes.run_slice` must finish before `compaction.run_slice` runs."""
         compacted = self.compact_revision
         super().compact(main)
         self.compaction_hashes.schedule(main, compacted)
 
     def range(self, request: m.RangeRequest) -> m.RangeResponse:
-        """Read a whole range into memory in one step, without a header. Raises COMPACTED and FUTURE_REV."""
+        """Read a whole range into memory in one slice, without a header. Raises COMPACTED and FUTURE_REV."""
         response = complete(read_range(self, request))
         return m.RangeResponse(None, list(response.kvs), response.more, response.count)
 

@@ -16,7 +16,7 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage.containers import SortedKeys
 from trioetcd.storage.engine import Engine, View
 from trioetcd.storage.engine.protocol import LargeBatch
-from trioetcd.storage.engine.scans import scan_in_pieces
+from trioetcd.storage.engine.scans import rescan_in_slices
 from trioetcd.storage.leases import Leases
 from trioetcd.storage.mvcc.cache import RecordCache
 from trioetcd.storage.mvcc.compaction import Compaction
@@ -112,7 +112,7 @@ class Versions:
         self.unwritten_from: int | None = None
         """The first revision missing from the engine while a large deletion is written in the background."""
         self.keys_left = math.inf
-        """How many more keys this step may delete or compare. Larger deletions are left to `finish_deletions`."""
+        """How many more keys this slice may delete or compare. Larger deletions are left to `finish_deletions`."""
         self.revision = max(scanned.revision, self.compaction.revision)
         """The newest committed revision."""
         self.position = position_after(self.revision)
@@ -175,7 +175,7 @@ class Versions:
             self._delete_now(self.index.live(key, end_of(range_end)))
 
     def _is_deferred(self, count: int) -> bool:
-        """Return whether deleting `count` keys is too much work for the current step."""
+        """Return whether deleting `count` keys is too much work for the current slice."""
         return count > max(self.keys_left, self.slice_size.deletions // _PENDING_COST)
 
     def _delete_now(self, keys: Sequence[bytes]) -> None:
@@ -208,7 +208,7 @@ class Versions:
     def finish_deletions(self, batch: LargeBatch) -> Iterator[None]:
         """Complete pending deletions in slices, updating leases and the index and adding tombstones to `batch`.
 
-        New deletions may be added between steps. Call `end_deletion` once the batch is committed.
+        New deletions may be added between slices. Call `end_deletion` once the batch is committed.
         """
         while self._in_deletion is not None and (deletions := self._in_deletion.deletions):
             index, deletion = self._in_deletion, deletions[0]
@@ -298,15 +298,15 @@ class Versions:
         """
         return self._engine.range(first_record_of(first), first_record_of(last + 1))
 
-    def records_in_pieces(self, last: int) -> Iterator[tuple[bytes, bytes]]:
+    def records_in_slices(self, last: int) -> Iterator[tuple[bytes, bytes]]:
         """Like `records` from the first revision, but records that are deleted during the scan may be missing."""
         end, pairs_max = first_record_of(last + 1), _SLICES_PER_ITERATOR * self.slice_size.keys
-        return scan_in_pieces(lambda start: self._engine.range(start, end), first_record_of(0), pairs_max)
+        return rescan_in_slices(lambda start: self._engine.range(start, end), first_record_of(0), pairs_max)
 
     # -- compaction
 
     def compact(self, main: int) -> None:
-        """Compact the history before revision `main`. `compaction.step` removes it later."""
+        """Compact the history before revision `main`. `compaction.run_slice` removes it later."""
         if main <= self.compact_revision:
             raise ApiError.of(ErrorKind.COMPACTED)
         if main > self.revision:

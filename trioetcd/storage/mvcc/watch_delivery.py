@@ -112,8 +112,8 @@ def split_delivery(
 ) -> Iterator[WatchDelivery]:
     """Split a delivery into messages that the client can receive.
 
-    A watcher that asked for fragments gets pieces below `bytes_max`, as measured by `size_of`, with at least one event
-    each; all but the last have `fragment` set. Other watchers get whole revisions, so a message exceeds
+    A watcher that asked for fragments gets fragments below `bytes_max`, as measured by `size_of`, with at least one
+    event each; all but the last have `fragment` set. Other watchers get whole revisions, so a message exceeds
     `MESSAGE_BYTES_MAX` only if a single revision does.
     """
     if not delivery.may_split:

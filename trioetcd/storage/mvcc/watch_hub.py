@@ -18,9 +18,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Sequence
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from trioetcd.api import messages as m
+from trioetcd.storage.mvcc.compaction import HistoryReader
 from trioetcd.storage.mvcc.deletion import PendingDeletion
 from trioetcd.storage.mvcc.records import decode_record, key_of
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, main_of, revision_of_record
@@ -34,15 +35,15 @@ INVALID_ID: Final = -1
 _WATCHERS_PER_SLICE: Final = 512
 _NOTIFIED_INLINE_MAX: Final = 1_000
 """The maximum number of watchers notified in the event loop iteration that applies a change."""
-_CHANGES_PER_SLICE: Final = 1_000
+_CHANGES_PER_REPLAY: Final = 1_000
 """Matches etcd's limit on revisions per response."""
-_BYTES_PER_SLICE: Final = 10 << 20
+_BYTES_PER_REPLAY: Final = 10 << 20
 _PREFERRED_BYTES: Final = 1 << 20
 _FEW_EVENTS: Final = 32
-"""A slice of history ends early once its events reach both this size and this number, because sending makes several
+"""A replay ends early once its events reach both this size and this number, because sending makes several
 copies of it. A few large values are still delivered together, as they are by etcd."""
-_CHANGES_PER_STEP: Final = 500
-_BYTES_PER_STEP: Final = 4 << 20
+_CHANGES_PER_SLICE: Final = 500
+_BYTES_PER_SLICE: Final = 4 << 20
 
 PREVIOUS_BYTES_MAX: Final = 256 << 20
 """Limit on the previous values of one revision, which is delivered as a whole. One small deletion could otherwise load
@@ -59,7 +60,14 @@ class WatchStatus(NamedTuple):
     events_sent: int
 
 
-class WatchHub:
+class CatchUpListener(Protocol):
+    """Runs `WatchHub.catch_up_slices`. A member's is `node.background.watches.WatchResync`."""
+
+    def note_lagging_watcher(self) -> None:
+        """Called when an unsynced watcher may be ready for more events."""
+
+
+class WatchHub(HistoryReader):
     """All streams and watchers of a member."""
 
     def __init__(self, *, store: Versions) -> None:
@@ -71,12 +79,19 @@ class WatchHub:
         self._prefers_keeping_up = False  # alternates, so that neither kind of watcher starves the other
         self._progress_requested: dict[Receiver, None] = {}
         self.events_sent = 0  # total dequeued for sending since startup
-        self.wake: Callable[[], None] = _ignore
-        """Called when `catch_up_slices` has new work. It wakes `WatchResync.run`."""
+        self._listener: CatchUpListener | None = None
+
+    def set_listener(self, listener: CatchUpListener) -> None:
+        self._listener = listener
+
+    def wake(self) -> None:
+        """Report that `catch_up_slices` has new work."""
+        if self._listener is not None:
+            self._listener.note_lagging_watcher()
 
     def _follow(self, store: Versions) -> None:
         self._store = store
-        store.compaction.is_awaited = self._awaits_history
+        store.compaction.wait_for(self)
 
     @property
     def store(self) -> Versions:
@@ -164,7 +179,7 @@ class WatchHub:
                     watcher.next_revision = max(watcher.next_revision, revision)
                     self._unsynced[watcher] = self._keeping_up[watcher] = None
 
-    def _awaits_history(self, revision: int) -> bool:
+    def awaits_history(self, revision: int) -> bool:
         """Return whether a compaction must wait for watchers that need its history and whose clients keep up.
 
         The previous values of the events at `revision` are part of that history. If the queues of all these watchers
@@ -181,10 +196,10 @@ class WatchHub:
             self.wake()
 
     def _match(self, changes: Sequence[Change]) -> tuple[dict[Watcher, list[SharedEvent]], bool]:
-        """Return each watcher's events, and whether the previous values that they need fit into one step."""
+        """Return each watcher's events, and whether the previous values that they need fit into one replay."""
         matched: dict[Watcher, list[SharedEvent]] = {}
         watchers_of = self._synced.of
-        bytes_left = _BYTES_PER_SLICE
+        bytes_left = _BYTES_PER_REPLAY
         for kv, previous in changes:
             shared: SharedEvent | None = None
             for watcher in watchers_of(kv.key):
@@ -214,7 +229,7 @@ class WatchHub:
 
     # -- unsynced watchers
 
-    def catch_up_slices(self, limit: int = _CHANGES_PER_SLICE) -> Generator[None, None, bool]:
+    def catch_up_slices(self, limit: int = _CHANGES_PER_REPLAY) -> Generator[None, None, bool]:
         """Replay about `limit` changes to a batch of unsynced watchers. Return whether more work is ready.
 
         Each watcher receives its events in one delivery, and a revision is never split. Watchers with full queues are
@@ -230,7 +245,7 @@ class WatchHub:
         self._deliver(replay)
         for watcher in ready:
             if watcher not in self._unsynced:
-                continue  # canceled between steps
+                continue  # canceled between slices
             reached = replay.stops.get(watcher.stream, last + 1)
             watcher.next_revision = max(watcher.next_revision, reached)
             del self._unsynced[watcher]
@@ -274,7 +289,7 @@ class WatchHub:
 
     def _deliver(self, replay: _Replay) -> None:
         for watcher, events in replay.events.items():
-            if events and watcher in self._unsynced:  # otherwise it was canceled between two steps
+            if events and watcher in self._unsynced:  # otherwise it was canceled between two slices
                 watcher.stream.push_events(watcher, events, self._store.revision)
         for watcher, revision in replay.oversized.items():
             if watcher in self._unsynced:
@@ -292,7 +307,7 @@ class WatchHub:
         """Send progress notifications to the watchers that requested them."""
         watchers = 0
         for stream in tuple(self._streams):
-            if stream in self._streams:  # it may have closed between steps
+            if stream in self._streams:  # it may have closed between slices
                 stream.notify_progress(only_idle=only_idle)
                 watchers += stream.watcher_count
             if watchers >= _WATCHERS_PER_SLICE:
@@ -325,7 +340,7 @@ class WatchHub:
 
 
 class _Replay:
-    """Distributes one slice of history among unsynced watchers."""
+    """Distributes one replay's history among unsynced watchers."""
 
     def __init__(self, watchers: list[Watcher], previous_of: Callable[[m.KeyValue], m.KeyValue | None]) -> None:
         self._watchers = WatcherSet(watchers)
@@ -340,22 +355,22 @@ class _Replay:
 
     def read(self, records: Iterable[tuple[bytes, bytes]], limit: int) -> Generator[None, None, int | None]:
         """Read whole revisions, up to about `limit` records. Return the last revision read, or None if none remain."""
-        read_bytes = step_bytes = 0
+        read_bytes = slice_bytes = 0
         for number, (engine_key, record) in enumerate(records, 1):
             revision = revision_of_record(engine_key) >> MAIN_SHIFT
             if revision != self._revision:
                 has_enough = self._event_bytes >= _PREFERRED_BYTES and self._event_count >= _FEW_EVENTS
-                if has_enough or number > limit or read_bytes >= _BYTES_PER_SLICE:
+                if has_enough or number > limit or read_bytes >= _BYTES_PER_REPLAY:
                     return self._revision
                 self._revision, self._previous_bytes = revision, 0
             if watchers := self._watchers.of(key_of(record)):
                 loaded_bytes = self._add(decode_record(record), watchers)
                 self._previous_bytes += loaded_bytes
-                step_bytes += loaded_bytes
+                slice_bytes += loaded_bytes
             read_bytes += len(record)
-            step_bytes += len(record)
-            if not number % _CHANGES_PER_STEP or step_bytes >= _BYTES_PER_STEP:
-                step_bytes = 0
+            slice_bytes += len(record)
+            if not number % _CHANGES_PER_SLICE or slice_bytes >= _BYTES_PER_SLICE:
+                slice_bytes = 0
                 yield
         return None
 
@@ -386,7 +401,3 @@ class _Replay:
         self._watchers.remove(watcher)
         self.oversized[watcher] = self._revision
         self.events[watcher] = [event for event in self.events[watcher] if event.mod_revision < self._revision]
-
-
-def _ignore() -> None:
-    """Do nothing. This is the default until the catch-up task sets `wake`."""
