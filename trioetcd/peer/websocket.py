@@ -1,7 +1,10 @@
 """WebSocket connections between members. Each binary message carries one frame of `framing`.
 
-trio-websocket performs the handshake. After that, its protocol library, wsproto, is driven directly by the stream's
-own tasks, which saves two scheduler turns per message. Any message that is not binary ends the stream.
+The obvious design is trio-websocket's `send_message` and `get_message`. They pass each message through a lock, a reader
+task and a channel, so a Raft round can neither send without yielding nor take all received frames together. In paired
+`bench workloads` runs, that version had 0.74 to 0.84 of this one's write throughput. So trio-websocket performs only
+the handshake, and the stream's own tasks then drive its protocol library, wsproto. A message that is not binary ends
+the stream.
 
 A stream is closed without a closing handshake, so that a dead peer cannot delay it. Library errors and connections
 that end during the handshake are reported as `PeerFailure`.

@@ -1,4 +1,10 @@
-"""The entry point of the protobuf codec."""
+"""Encodes and decodes protobuf, with functions that are generated from the dataclasses in `api/messages/`.
+
+The obvious choice is Google's protobuf package. Those dataclasses are the client's API and also serve JSON and the Raft
+log, so each message would have to be copied to or from Google's classes. Decoding a Kubernetes update and encoding its
+response then takes 10 µs, compared with 7 µs here. Google's parser also cannot pause within a large message, or send
+stored records without decoding them. The tests use it as the reference implementation.
+"""
 
 from __future__ import annotations
 

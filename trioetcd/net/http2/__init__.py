@@ -1,4 +1,10 @@
-"""A sans-I/O HTTP/2 client and server, independent of the application protocol."""
+"""A sans-I/O HTTP/2 client and server, independent of the application protocol.
+
+The obvious choice is h2. Receiving and answering one unary gRPC call takes it about 150 µs, as much as all the rest of
+a linearizable read, and takes this package 5 µs. Most of the difference is HPACK: we announce a table size of 0, so a
+header block always means the same and is decoded once for all connections. grpcio is no alternative, because it runs
+its own threads and cannot share a port with HTTP/1.1. The tests use both as independent clients.
+"""
 
 from __future__ import annotations
 

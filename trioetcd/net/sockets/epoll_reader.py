@@ -1,8 +1,11 @@
 """Reads many sockets through one epoll instance and serves their connections inline.
 
-Trio makes two `epoll_ctl` calls each time it waits for a socket. Here, each socket is registered once, edge-triggered,
-with a private epoll instance, and a single Trio task waits on that instance. Requests need no `epoll_ctl` calls, and a
-burst of requests needs only one wait.
+The obvious design is a task per connection that waits in `trio.lowlevel.wait_readable`, which platforms without epoll
+use. That costs a task switch and two `epoll_ctl` calls per request. With 64 connections, `bench load` serves 1.5 to 2.8
+times as many requests through this reader. With a few busy gRPC connections the two designs are equally fast.
+
+Each socket is registered once, edge-triggered, with a private epoll instance, and a single Trio task waits on that
+instance. Requests need no `epoll_ctl` calls, and a burst of requests needs only one wait.
 
 A connection can pass a callback to `wait`, which runs instead of waking its task and so saves a task switch.
 
