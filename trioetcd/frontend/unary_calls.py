@@ -31,7 +31,7 @@ class UnaryRpc:
     As in etcd, metrics count only calls that reach the service. The transport records byte counts.
     """
 
-    __slots__ = ("_latencies", "_method", "_monitor", "_rpc", "begin", "calls", "clock", "finish", "steps")
+    __slots__ = ("_latencies", "_method", "_monitor", "_rpc", "calls", "clock", "steps")
 
     def __init__(self, *, rpc: Rpc, services: Services, calls: RpcCalls) -> None:
         self._rpc = rpc
@@ -43,8 +43,6 @@ class UnaryRpc:
         self._latencies = calls.durations.request
         self._monitor = calls.monitor
         self.steps = services.two_steps(rpc)
-        if self.steps is not None:
-            self.begin, self.finish = self.steps.begin, self.steps.finish  # avoids a lookup on each call
 
     @property
     def is_observed(self) -> bool:
@@ -127,8 +125,8 @@ class UnaryRpc:
 class InlineCall(Waiter):
     """A call without a task of its own. Its transport subclasses it, in `grpc/unary.py` or `v3_http.py`.
 
-    `wake`, `fail` and `note_slow` run in the task that has the result: `Applier.run` or `LinearizableReads.run`. They
-    never raise: unexpected errors are passed to `abort`.
+    `wake`, `fail` and `note_slow` run in whichever task has the outcome, usually `Applier.run` or
+    `LinearizableReads.run`. So they never raise: unexpected errors are passed to `abort`.
     """
 
     __slots__ = ("_began_at", "_context", "_message", "_rpc", "is_waiting")
@@ -166,7 +164,7 @@ class InlineCall(Waiter):
         if rpc.steps is None:
             return False
         try:
-            waits = rpc.begin(self._message, self._context, self)
+            waits = rpc.steps.begin(self._message, self._context, self)
         except WouldBlock:
             return False
         except ApiError as error:
@@ -186,7 +184,8 @@ class InlineCall(Waiter):
         rpc = self._rpc
         try:
             try:
-                response = rpc.finish(self._message, self._context, value)
+                assert rpc.steps is not None, "the call has begun"
+                response = rpc.steps.finish(self._message, self._context, value)
             except ApiError as error:
                 rpc.handled(error.code, self._began_at)
                 self.refuse(error)

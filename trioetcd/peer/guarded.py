@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from typing import Protocol, runtime_checkable
 
 import trio
 
 SEND_SLICE_BYTES = 256 * 1024
 """The send timeout applies per slice of this size, so a large frame on a slow link times out only if it stalls."""
+
+
+@runtime_checkable
+class NonBlockingSender(Protocol):
+    """A stream that can send without a checkpoint. In production it is `net.sockets.LeanSocketStream`."""
+
+    def send_nowait(self, data: bytes | memoryview) -> int:
+        """Send as much as possible without blocking, and return the number of bytes sent."""
 
 
 class GuardedStream(trio.abc.HalfCloseableStream):
@@ -36,7 +44,7 @@ class GuardedStream(trio.abc.HalfCloseableStream):
         self.below = stream
         self.send_seconds = send_seconds
         self._send_stream = send_through or stream
-        self._send_nowait: Callable[[bytes | memoryview], int] | None = getattr(self._send_stream, "send_nowait", None)
+        self._non_blocking = self._send_stream if isinstance(self._send_stream, NonBlockingSender) else None
         self._sending = trio.Lock()  # held while a task finishes a partial send
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
@@ -65,9 +73,9 @@ class GuardedStream(trio.abc.HalfCloseableStream):
 
     def send_nowait(self, data: bytes | memoryview) -> int:
         """Send without blocking and return the number of bytes sent, which is 0 while another task is sending."""
-        if self._send_nowait is None or self._sending.locked():
+        if self._non_blocking is None or self._sending.locked():
             return 0
-        return self._send_nowait(data)
+        return self._non_blocking.send_nowait(data)
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """Send all data, with a timeout per slice. Concurrent calls do not interleave."""

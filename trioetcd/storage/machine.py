@@ -214,7 +214,7 @@ class StateMachine:
         """Return whether a proposal deletes or compares enough keys to need `apply_in_slices`. Implies `cost` > 1."""
         return sum(self._count_keys(request.op) for request in proposal.requests) > self._slice_size.deletions
 
-    def _count_keys(self, op: Any) -> int:
+    def _count_keys(self, op: object) -> int:
         if type(op) is m.TxnRequest:
             keys = 0
             for compare in op.compare:

@@ -1,6 +1,7 @@
 """Buffers the writes from a batch of log entries and commits them to the engine atomically.
 
-Reads within the batch check this buffer first.
+Reads within the batch check this buffer first. The state machine's engine is a `BufferedEngine`, so in a running member
+a commit does not wait for the disk.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ _PARTIAL_BYTES_MAX: Final = 256 << 20
 
 
 class MessageMethod(Method):
-    """Passes the complete request message to `serve`."""
+    """Passes the complete request message to `serve`, which for etcd's RPCs is `UnaryMethod.serve` in `unary.py`."""
 
     def __init__(self, message_bytes_max: int) -> None:
         self.message_bytes_max = message_bytes_max

@@ -112,7 +112,10 @@ class GrpcSession(Session, InlineReceiver):
         sessions: Sessions,
         make_http1: MakeSession,
     ) -> None:
-        """While running, the session registers itself in `sessions`, whose owner calls `tick`."""
+        """While running, the session registers itself in `sessions`, whose owner calls `tick`.
+
+        `find_route` looks up a request's method in the table that `methods.build_methods` returns.
+        """
         self.connection = ServerConnection(heads=heads, clock=trio.current_time, streams_max=streams_max)
         self.make_http1 = make_http1
         self._stream = stream

@@ -10,7 +10,11 @@ from trioetcd.net.http2.headers import RequestHeaders
 
 
 class StreamOwner:
-    """Base class of calls in progress. `Stream.owner` receives the events of its stream."""
+    """Base class of calls in progress. `Stream.owner` receives the events of its stream, and ignores them by default.
+
+    The subclasses are in `frontend/grpc/`: `_PartialRequest` in `message_method.py` gathers a unary request,
+    `_InlineCall` in `unary.py` awaits its result, and `GrpcWire` in `streaming.py` carries a streaming call.
+    """
 
     __slots__ = ()
 

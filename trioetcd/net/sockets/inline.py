@@ -33,7 +33,8 @@ class InlineCalls:
 class InlineStream(trio.abc.HalfCloseableStream):
     """A stream that can be read and written without waking its connection's task.
 
-    If `is_shared` is false, only `send_nowait`, `send_soon` and the standard stream methods may be used.
+    `LeanSocketStream` implements it. If `is_shared` is false, only `send_nowait`, `send_soon` and the standard stream
+    methods may be used.
     """
 
     unsent: bytes | memoryview

@@ -123,7 +123,10 @@ class Applier:
             raise
 
     def when_applied(self, index: int, call: Callable[[], None]) -> None:
-        """Schedule `call` for when `index` is applied. The index must not have been applied yet."""
+        """Schedule `call` for when `index` is applied. The index must not have been applied yet.
+
+        `LinearizableReads.confirm` and `RaftDriver` use this to continue without a task of their own.
+        """
         self._applied_waiters.append((index, call))
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

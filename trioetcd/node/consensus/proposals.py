@@ -196,7 +196,7 @@ class Proposals:
         for waiter, result in zip(batch.waiters, results, strict=True):
             if not waiter.is_waiting:
                 self._failed += 1
-            elif type(result) is not int and isinstance(result, ApiError):  # most are revisions
+            elif isinstance(result, ApiError):
                 waiter.fail(result)
             else:
                 waiter.wake(result)

@@ -102,7 +102,7 @@ class WatchSession(OpenWatch):
                 self._sender = None
 
     def _note_queued(self) -> None:
-        """Send the queued messages inline, or wake the stream's task. Runs in the applier, so it must not raise."""
+        """Send the queued messages inline, or wake the stream's task. The applier calls it, so it must not raise."""
         if self._sender is not None and not self._is_leaderless:
             try:
                 while (message := self._next_message()) is not None:

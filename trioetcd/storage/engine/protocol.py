@@ -13,7 +13,10 @@ TidySlices = Iterator[Callable[[], None] | None]
 
 
 class Reader(Protocol):
-    """Read access to an engine or a view. Any read may raise `EngineDamage`."""
+    """Read access to an engine or a view. Any read may raise `EngineDamage`.
+
+    A member's reads end in `leveldb_reader.py`.
+    """
 
     def get(self, key: bytes, /) -> bytes | None:
         """Return a key's value, or None if it does not exist."""
@@ -43,7 +46,7 @@ class View(Reader, Protocol):
 
 
 class LargeBatch(Protocol):
-    """A batch that is built incrementally and then written atomically."""
+    """A batch that is built incrementally and then written atomically. A member's is in `leveldb.py`."""
 
     def add(self, batch: Batch, /) -> None:
         """Append changes to the batch."""
@@ -55,7 +58,10 @@ class LargeBatch(Protocol):
 
 
 class Engine(Reader, Protocol):
-    """An ordered key-value store. Any thread may read at any time, but only one thread at a time may write."""
+    """An ordered key-value store. Any thread may read at any time, but only one thread at a time may write.
+
+    A member's engine is `leveldb.LevelEngine`, which the state machine uses through a `buffered.BufferedEngine`.
+    """
 
     def write(self, batch: Batch, /, *, sync: bool = False) -> None:
         """Apply a batch atomically. With `sync`, it and all earlier batches are durable on return."""
