@@ -11,7 +11,7 @@ Each level outlives the levels inside it. A graceful shutdown transfers leadersh
 the other levels from the inside out. An exception in a connection's task closes only that connection, unless it means
 that storage or Raft has failed (`node/errors.py`). An exception in any other task stops the member.
 
-`assembly.py` constructs the objects whose tasks run here.
+The `assembly` package constructs the objects whose tasks run here.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import Final
 
 import trio
 
-from trioetcd.assembly import Assembly, make_hash_fetcher
+from trioetcd.assembly.member import Assembly, make_hash_fetcher
 from trioetcd.config import MemberConfig, join_urls
 from trioetcd.node.consensus.ticking import advance_first_election, tick_loop
 from trioetcd.node.environment import Environment, RunBlocking

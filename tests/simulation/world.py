@@ -66,8 +66,8 @@ LIMITS = {
     "trioetcd.node.maintenance.defragment.OBSOLETE_BYTES_MIN": [1],
     "trioetcd.node.maintenance.space_monitor.WARNING_PERCENTS": [(1, 2, 3)],
     "trioetcd.node.background.purge.INTERVAL_SECONDS": [0.5],
-    "trioetcd.node.components._MESSAGE_BYTES_MAX": [1000],
-    "trioetcd.node.components._INFLIGHT_MESSAGES_MAX": [8],
+    "trioetcd.assembly.components._MESSAGE_BYTES_MAX": [1000],
+    "trioetcd.assembly.components._INFLIGHT_MESSAGES_MAX": [8],
     "trioetcd.storage.containers.SortedKeys.PART_KEYS": [4],
     "trioetcd.storage.machine._FLUSH_SLICE_KEYS": [2],
     "trioetcd.storage.mvcc.cache._OVERHEAD_BYTES": [4 << 20],  # leaves space for only a few records

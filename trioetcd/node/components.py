@@ -1,18 +1,15 @@
-"""The Raft loop and the components around it. `assembly.py` connects them to peers and clients."""
+"""The parts of a member that services and monitoring use. `assembly/components.py` constructs them."""
 
 from __future__ import annotations
 
-import math
 from collections import Counter
-from typing import Final
 
 import trio
 
-from trioetcd.config import MemberConfig
 from trioetcd.metrics import Durations
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.auth.passwords import Passwords
-from trioetcd.node.auth.tokens import make_tokens
+from trioetcd.node.auth.tokens import TokenProvider
 from trioetcd.node.background.compaction import Compactor
 from trioetcd.node.background.leaderless import LeaderlessStreams
 from trioetcd.node.consensus.applier import Applier
@@ -22,14 +19,11 @@ from trioetcd.node.consensus.fast_failover import FastFailover
 from trioetcd.node.consensus.handover import Handover
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
-from trioetcd.node.consensus.request_ids import RequestIds
 from trioetcd.node.consensus.snapshotting import Snapshotter
-from trioetcd.node.consensus.timeouts import TimeoutExplainer
 from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.diagnostics.slow_work import SlowWork
 from trioetcd.node.diagnostics.task_tree import TaskTimes
-from trioetcd.node.environment import Environment
 from trioetcd.node.known_requests import KnownRequests
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.lease_primary import LeasePrimary
@@ -38,297 +32,49 @@ from trioetcd.node.maintenance.defragment import Defragmenter
 from trioetcd.node.maintenance.downgrade import Downgrades
 from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.membership import MembershipView
-from trioetcd.node.protocols import Transport
 from trioetcd.node.reconfig.changes import Reconfiguration
 from trioetcd.node.reconfig.check import ReconfigCheck
 from trioetcd.node.reconfig.promotion import Promotion
-from trioetcd.node.startup.bootstrap import Recovered
-from trioetcd.parking import Signal
-from trioetcd.raft import Config, RawNode
-from trioetcd.storage.growth import PUT_OVERHEAD_BYTES
-
-# These match etcd's Raft settings (server/etcdserver/raft.go).
-_MESSAGE_BYTES_MAX: Final = 1 << 20
-_INFLIGHT_MESSAGES_MAX: Final = 512
-
-_INFLIGHT_BYTES_MAX: Final = 64 << 20
-"""Bounds the entries that a follower holds in memory while its disk is stalled."""
+from trioetcd.raft import RawNode
+from trioetcd.storage.machine import StateMachine
 
 
 class Components:
-    """A member's components. Must be constructed inside `trio.run`, because they use Trio's clock."""
-
-    def __init__(
-        self,
-        *,
-        config: MemberConfig,
-        environment: Environment,
-        recovered: Recovered,
-        transport: Transport,
-        durations: Durations,
-    ) -> None:
-        self._config = config
-        self._environment = environment
-        self._recovered = recovered
-        self._transport = transport
-        self._work = Signal()
-        self._ids = RequestIds(member_id=recovered.member_id, wall_seconds=environment.wall_seconds())
-        self.machine = recovered.machine
-        self.durations = self.machine.durations = durations
-        self.write_behind = WriteBehind(
-            machine=self.machine,
-            run_blocking=environment.run_blocking,
-            clock=environment.stopwatch,
-            observe=durations.backend_commit.observe,
-        )
-        self.raw_node = self._make_core()
-        self.leadership = Leadership(member_id=recovered.member_id, clock=trio.current_time)
-        self.membership = MembershipView(
-            member_id=recovered.member_id,
-            machine=self.machine,
-            transport=transport,
-            initial_peers=recovered.initial_peers,
-            joins_as_learner=recovered.joins_as_learner,
-        )
-        self.task_times = TaskTimes()
-        self.corruption_checks: Counter[str] = Counter()
-        self.compactor = Compactor(
-            machine=self.machine, durations=durations, wall_seconds=environment.wall_seconds, log=environment.log
-        )
-        self.leaderless = LeaderlessStreams(
-            leadership=self.leadership, election_timeout_seconds=config.election_timeout_ms / 1000
-        )
-        self.slow_work = SlowWork(
-            clock=environment.stopwatch, log=environment.log, apply_seconds=config.slow_apply_seconds
-        )
-        self.wal_writer = self._make_wal_writer(durations)
-        self.known_requests = KnownRequests(
-            machine=self.machine,
-            leadership=self.leadership,
-            transport=transport,
-            timeout_seconds=config.request_timeout_seconds,
-        )
-        self.proposals = self._make_proposals()
-        self.engine_lock = trio.Lock()
-        self.snapshotter = self._make_snapshotter(durations)
-        self.quota = self._make_quota()
-        self._make_reconfiguration()
-        self.defragmenter = self._make_defragmenter(durations)
-        self.applier = self._make_applier()
-        self._make_auth()
-        self.reads = self._make_reads()
-        self.downgrades = Downgrades(machine=self.machine, reads=self.reads, proposals=self.proposals)
-        self.lessor = self._make_lessor()
-        self.lease_primary = LeasePrimary(
-            machine=self.machine, lessor=self.lessor, reads=self.reads, proposals=self.proposals
-        )
-        self.commit_notices = CommitNotices(raw_node=self.raw_node)
-        self.driver = self._make_driver()
-        self.handover = Handover(
-            raw_node=self.raw_node,
-            driver=self.driver,
-            wal_writer=self.wal_writer,
-            applier=self.applier,
-            leadership=self.leadership,
-            transport=transport,
-            election_ticks=config.election_ticks,
-            log=environment.log,
-        )
-        self.fast_failover = self._make_fast_failover()
-
-    def _make_core(self) -> RawNode:
-        """Create the Raft core, starting from the state machine's applied index."""
-        return RawNode(
-            Config(
-                id=self._recovered.member_id,
-                election_tick=self._config.election_ticks,
-                heartbeat_tick=1,
-                storage=self._recovered.raft_log,
-                random=self._environment.random,
-                applied=self.machine.applied.index,
-                max_size_per_msg=_MESSAGE_BYTES_MAX,
-                max_inflight_msgs=_INFLIGHT_MESSAGES_MAX,
-                max_inflight_bytes=_INFLIGHT_BYTES_MAX,
-                async_storage_writes=True,
-                delay_commit_notices=True,
-                check_quorum=True,
-                pre_vote=self._config.pre_vote,
-                first_forward_number=self._ids.next(),
-            )
-        )
-
-    def _make_wal_writer(self, durations: Durations) -> WalWriter:
-        def observe_sync(seconds: float) -> None:
-            durations.wal_fsync.observe(seconds)
-            self.slow_work.note_sync(seconds)
-
-        return WalWriter(
-            wal=self._recovered.wal,
-            snapshot_files=self._recovered.snapshot_files,
-            raft_log=self._recovered.raft_log,
-            hard_state=self._recovered.hard_state,
-            work=self._work,
-            stopwatch=self._environment.stopwatch,
-            observe_write=durations.wal_write.observe,
-            observe_sync=observe_sync,
-        )
-
-    def _make_proposals(self) -> Proposals:
-        return Proposals(
-            next_id=self._ids.next,
-            work=self._work,
-            clock=trio.lowlevel.current_clock().current_time,  # faster than `trio.current_time`
-            timeout_seconds=self._config.request_timeout_seconds,
-            probe_seconds=self._config.election_timeout_ms / 1000,
-            request_bytes_max=self._config.max_request_bytes,
-            slow_seconds=self._config.slow_request_seconds or math.inf,
-            explain_timeout=TimeoutExplainer(
-                leadership=self.leadership,
-                transport=self._transport,
-                election_timeout_seconds=self._config.election_timeout_ms / 1000,
-            ),
-        )
-
-    def _make_quota(self) -> Quota:
-        return Quota(
-            machine=self.machine,
-            member_id=self._recovered.member_id,
-            proposals=self.proposals,
-            limit_bytes=self._config.quota_bytes,
-            request_growth_bytes_max=self._config.max_request_bytes + PUT_OVERHEAD_BYTES * self._config.max_txn_ops,
-            log=self._environment.log,
-        )
-
-    def _make_snapshotter(self, durations: Durations) -> Snapshotter:
-        return Snapshotter(
-            engine_folder=self._environment.engine_folder,
-            files=self._recovered.snapshot_files,
-            wal_writer=self.wal_writer,
-            raft_log=self._recovered.raft_log,
-            machine=self.machine,
-            write_behind=self.write_behind,
-            snapshot_count=self._config.snapshot_count,
-            catchup_entries=self._config.snapshot_catchup_entries,
-            log_bytes_max=self._config.raft_log_bytes,
-            engine_lock=self.engine_lock,
-            run_blocking=self._environment.run_blocking,
-            durations=durations,
-            log=self._environment.log,
-        )
-
-    def _make_reconfiguration(self) -> None:
-        self.reconfiguration = Reconfiguration(
-            machine=self.machine,
-            next_id=self._ids.next,
-            work=self._work,
-            repeat_ticks=self._config.election_ticks,
-        )
-        self.reconfig_check = ReconfigCheck(
-            enabled=self._config.strict_reconfig_check,
-            member_id=self._recovered.member_id,
-            machine=self.machine,
-            transport=self._transport,
-            clock=trio.current_time,
-        )
-        self.promotion = Promotion(
-            raw_node=self.raw_node, reconfiguration=self.reconfiguration, check=self.reconfig_check
-        )
-
-    def _make_defragmenter(self, durations: Durations) -> Defragmenter:
-        return Defragmenter(
-            machine=self.machine,
-            write_behind=self.write_behind,
-            wait_compacted=self.compactor.wait_compacted,
-            engine_lock=self.engine_lock,
-            run_blocking=self._environment.run_blocking,
-            clock=self._environment.stopwatch,
-            observe=durations.defragment.observe,
-            log=self._environment.log,
-            quota_bytes=self._config.quota_bytes,
-        )
-
-    def _make_applier(self) -> Applier:
-        return Applier(
-            machine=self.machine,
-            raw_node=self.raw_node,
-            wal_writer=self.wal_writer,
-            proposals=self.proposals,
-            reconfiguration=self.reconfiguration,
-            snapshotter=self.snapshotter,
-            membership=self.membership,
-            wake_compactor=self.compactor.wake,
-            quota=self.quota,
-            write_behind=self.write_behind,
-            clock=self._environment.stopwatch,
-            slow_seconds=self._config.slow_apply_seconds,
-            note_slow=self.slow_work.note_apply,
-        )
-
-    def _make_auth(self) -> None:
-        config, environment = self._config, self._environment
-        self.tokens = make_tokens(
-            config,
-            replayed_index=self._recovered.raft_log.last_index(),
-            secrets=environment.secrets,
-            clock=trio.current_time,
-            wall_seconds=environment.wall_seconds,
-            read_file=environment.read_file,
-        )
-        self.authenticator = Authenticator(
-            machine=self.machine,
-            tokens=self.tokens,
-            wait_applied=self.applier.wait_applied,
-            timeout_seconds=config.request_timeout_seconds,
-        )
-        self.passwords = Passwords(
-            cost=config.bcrypt_cost, secrets=environment.secrets, run_blocking=environment.run_blocking
-        )
-
-    def _make_reads(self) -> LinearizableReads:
-        return LinearizableReads(
-            core=self.raw_node,
-            leadership=self.leadership,
-            applied=self.applier,
-            next_id=self._ids.next,
-            membership=self.membership,
-            timeout_seconds=self._config.request_timeout_seconds,
-            slow_seconds=self._config.slow_request_seconds or math.inf,
-        )
-
-    def _make_lessor(self) -> Lessor:
-        return Lessor(
-            machine=self.machine,
-            leadership=self.leadership,
-            clock=trio.current_time,
-            extension_seconds=self._config.election_timeout_ms / 1000,
-            checkpoint_interval_seconds=self._config.lease_checkpoint_interval_seconds,
-        )
-
-    def _make_driver(self) -> RaftDriver:
-        return RaftDriver(
-            raw_node=self.raw_node,
-            raft_log=self._recovered.raft_log,
-            wal_writer=self.wal_writer,
-            work=self._work,
-            transport=self._transport,
-            proposals=self.proposals,
-            reconfiguration=self.reconfiguration,
-            reads=self.reads,
-            applier=self.applier,
-            commit_notices=self.commit_notices,
-            leadership=self.leadership,
-            election_ticks=self._config.election_ticks,
-            log=self._environment.log,
-        )
-
-    def _make_fast_failover(self) -> FastFailover:
-        return FastFailover(
-            driver=self.driver,
-            leadership=self.leadership,
-            random=self._environment.random,
-            clock=trio.current_time,
-            pre_vote=self._config.pre_vote,
-            heartbeat_seconds=self._config.heartbeat_interval_ms / 1000,
-            election_seconds=self._config.election_timeout_ms / 1000,
-            log=self._environment.log,
-        )
+    # The Raft loop
+    raw_node: RawNode
+    driver: RaftDriver
+    wal_writer: WalWriter
+    applier: Applier
+    proposals: Proposals
+    reads: LinearizableReads
+    commit_notices: CommitNotices
+    # Leadership and membership
+    leadership: Leadership
+    handover: Handover
+    fast_failover: FastFailover
+    leaderless: LeaderlessStreams
+    membership: MembershipView
+    reconfiguration: Reconfiguration
+    reconfig_check: ReconfigCheck
+    promotion: Promotion
+    known_requests: KnownRequests
+    downgrades: Downgrades
+    # Storage
+    machine: StateMachine
+    write_behind: WriteBehind
+    snapshotter: Snapshotter
+    compactor: Compactor
+    defragmenter: Defragmenter
+    quota: Quota
+    engine_lock: trio.Lock
+    # Leases and auth
+    lessor: Lessor
+    lease_primary: LeasePrimary
+    tokens: TokenProvider
+    authenticator: Authenticator
+    passwords: Passwords
+    # Monitoring
+    durations: Durations
+    task_times: TaskTimes
+    slow_work: SlowWork
+    corruption_checks: Counter[str]

@@ -1,21 +1,17 @@
-"""Constructs a member and connects its layers. Nothing here runs: `nursery_server` starts the tasks.
-
-The order is the transport, the Raft loop and the components around it (`node/components.py`), the services, monitoring,
-and the client front end.
-"""
+"""Constructs the transport, monitoring, the client front end and the background tasks, and connects all layers."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final
 
+from trioetcd.assembly.components import AssembledComponents
+from trioetcd.assembly.services import make_services
 from trioetcd.config import MemberConfig
 from trioetcd.config.version import MIN_CLUSTER_VERSION, SERVER_VERSION
 from trioetcd.frontend.clients import ClientFrontEnd
 from trioetcd.metrics import Durations, Metrics
 from trioetcd.net.sockets import BusyPoll, EpollReader
-from trioetcd.node.admission import Admission
 from trioetcd.node.background.auto_compaction import AutoCompactor
 from trioetcd.node.background.file_descriptors import DescriptorMonitor
 from trioetcd.node.background.lease_expiry import LeaseExpiry
@@ -26,28 +22,13 @@ from trioetcd.node.background.versions import VersionMonitor
 from trioetcd.node.background.watches import ProgressNotifier, WatchResync
 from trioetcd.node.components import Components
 from trioetcd.node.environment import Environment
-from trioetcd.node.leader_calls import LeaderCalls
 from trioetcd.node.maintenance.corruption import CorruptionCheck
-from trioetcd.node.maintenance.leader_transfer import LeaderTransfer
 from trioetcd.node.maintenance.space_monitor import SpaceMonitor
 from trioetcd.node.monitoring.member_view import MemberView
 from trioetcd.node.monitoring.metrics import MemberMetricsSource
 from trioetcd.node.monitoring.observers import Observers
 from trioetcd.node.monitoring.overview import ClusterOverview, MemberOverview
 from trioetcd.node.peer_handler import PeerHandler
-from trioetcd.node.service.auth import AuthService
-from trioetcd.node.service.cluster import ClusterService
-from trioetcd.node.service.concurrency import KeyQueues
-from trioetcd.node.service.election import ElectionService
-from trioetcd.node.service.headers import Headers
-from trioetcd.node.service.kv import KvService
-from trioetcd.node.service.lease import LeaseService
-from trioetcd.node.service.lock import LockService
-from trioetcd.node.service.maintenance import MaintenanceService
-from trioetcd.node.service.registry import Services
-from trioetcd.node.service.standby import StandbyService
-from trioetcd.node.service.watch import WatchService
-from trioetcd.node.service.writes import Writes
 from trioetcd.node.startup.bootstrap import Recovered
 from trioetcd.node.startup.preflight import Listeners
 from trioetcd.node.v2.services import V2Services
@@ -57,11 +38,8 @@ from trioetcd.peer.leases import LeaseForwarder
 from trioetcd.peer.listener import PeerListener
 from trioetcd.peer.metrics import follower_stats, peer_metrics
 from trioetcd.peer.overviews import OverviewFetcher
-from trioetcd.peer.promotion import PromotionForwarder
 from trioetcd.peer.timeouts import PeerTimeouts
 from trioetcd.peer.transport import Transport
-
-_FRAGMENT_OVERHEAD_BYTES: Final = 512 * 1024  # etcd splits watch responses at the size of its largest gRPC message
 
 Run = Callable[..., Awaitable[None]]
 """A component's `run` method, suitable for `nursery.start`."""
@@ -104,14 +82,15 @@ class Assembly:
         )
         self._lease_forwarder = LeaseForwarder(transport=self.transport)
         durations = Durations(environment.stopwatch)
-        self.components = components = Components(
+        self.components: Components = AssembledComponents(
             config=config,
             environment=environment,
             recovered=recovered,
             transport=self.transport,
             durations=durations,
         )
-        services = _make_services(config, environment, components, self.transport, self._lease_forwarder)
+        components = self.components
+        services = make_services(config, environment, components, self.transport, self._lease_forwarder)
         self._v2 = V2Services(
             config=config,
             components=components,
@@ -249,119 +228,3 @@ class Assembly:
                 Collector(tracer=tracer, address=config.tracing.address, dialer=environment.dialer, log=log).run
             )
         return runs
-
-
-def _make_services(
-    config: MemberConfig, environment: Environment, components: Components, transport: Transport, leases: LeaseForwarder
-) -> Services:
-    headers = Headers(
-        cluster_id=transport.local.cluster_id,
-        member_id=transport.local.member_id,
-        machine=components.machine,
-        leadership=components.leadership,
-    )
-    leader_calls = LeaderCalls(leadership=components.leadership, timeout_seconds=config.request_timeout_seconds)
-    writes = Writes(
-        authenticator=components.authenticator,
-        reads=components.reads,
-        quota=components.quota,
-        proposals=components.proposals,
-    )
-    kv = KvService(
-        machine=components.machine,
-        durations=components.durations,
-        proposals=components.proposals,
-        writes=writes,
-        reads=components.reads,
-        headers=headers,
-        authenticator=components.authenticator,
-        compactor=components.compactor,
-        quota=components.quota,
-        max_txn_ops=config.max_txn_ops,
-    )
-    watch = WatchService(
-        machine=components.machine,
-        durations=components.durations,
-        headers=headers,
-        authenticator=components.authenticator,
-        leaderless=components.leaderless,
-        fragment_bytes_max=config.max_request_bytes + _FRAGMENT_OVERHEAD_BYTES,
-    )
-    lease = LeaseService(
-        proposals=components.proposals,
-        headers=headers,
-        authenticator=components.authenticator,
-        random=environment.random,
-        ttl_seconds_min=_lease_ttl_seconds_min(config),
-        quota=components.quota,
-        writes=writes,
-        leader_calls=leader_calls,
-        lessor=components.lessor,
-        primary=components.lease_primary,
-        forwarder=leases,
-        leaderless=components.leaderless,
-    )
-    queues = KeyQueues(kv=kv, watch=watch, lease=lease, authenticator=components.authenticator)
-    return Services(
-        kv=kv,
-        watch=watch,
-        lease=lease,
-        lock=LockService(queues=queues, kv=kv),
-        election=ElectionService(queues=queues, kv=kv, headers=headers),
-        cluster=ClusterService(
-            machine=components.machine,
-            reads=components.reads,
-            headers=headers,
-            reconfiguration=components.reconfiguration,
-            check=components.reconfig_check,
-            promotion=components.promotion,
-            proposals=components.proposals,
-            known_requests=components.known_requests,
-            max_learners=config.max_learners,
-            leader_calls=leader_calls,
-            forwarder=PromotionForwarder(transport=transport),
-            wall_clock=environment.wall_seconds,
-        ),
-        maintenance=MaintenanceService(
-            machine=components.machine,
-            durations=components.durations,
-            driver=components.driver,
-            leadership=components.leadership,
-            membership=components.membership,
-            writes=writes,
-            headers=headers,
-            defragmenter=components.defragmenter,
-            leader_transfer=LeaderTransfer(
-                machine=components.machine,
-                driver=components.driver,
-                leadership=components.leadership,
-                timeout_seconds=config.request_timeout_seconds,
-            ),
-            downgrades=components.downgrades,
-            quota=components.quota,
-        ),
-        auth=AuthService(
-            machine=components.machine,
-            proposals=components.proposals,
-            writes=writes,
-            reads=components.reads,
-            headers=headers,
-            authenticator=components.authenticator,
-            tokens=components.tokens,
-            passwords=components.passwords,
-            log=environment.log,
-        ),
-        standby=StandbyService(components=components, headers=headers),
-        admission=Admission(
-            authenticator=components.authenticator,
-            leadership=components.leadership,
-            membership=components.membership,
-            election_timeout_seconds=config.election_timeout_ms / 1000,
-        ),
-    )
-
-
-def _lease_ttl_seconds_min(config: MemberConfig) -> int:
-    """Return 1.5 election timeouts, rounded up to seconds, so that a lease survives a leader change."""
-    milliseconds = 3 * config.election_ticks * config.heartbeat_interval_ms // 2
-    return -(-milliseconds // 1000)
