@@ -105,7 +105,7 @@ async def test_a_stop_ends_streams_immediately_and_gives_requests_a_grace_period
         nursery.cancel_scope.cancel()
 
 
-async def test_a_stop_without_requests_takes_no_time(autojump_clock: MockClock) -> None:
+async def test_a_stop_without_pending_requests_is_immediate(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         (member,) = cluster.members
         await member.client.put("key", "value")

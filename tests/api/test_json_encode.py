@@ -68,7 +68,7 @@ def test_text_is_escaped_as_go_escapes_it() -> None:
     assert json_codec.encode(m.AuthRoleAddRequest(name=text)) == b'{"name":%b}' % expected.encode()
 
 
-def test_a_header_encodes_the_same_alone_as_inside_a_message() -> None:
+def test_a_header_has_the_same_encoding_standalone_and_inside_a_message() -> None:
     assert json_codec.encode(HEADER) == HEADER_JSON
     assert json_codec.encode(m.ResponseHeader()) == b"{}"
     for member_id in range(200):  # more members than the header cache holds

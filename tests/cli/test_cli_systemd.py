@@ -63,7 +63,7 @@ async def test_notifying_without_systemd_is_harmless(variables: dict[str, str]) 
 def test_systemd_accepts_the_unit_file(tmp_path: Path) -> None:
     verifier = shutil.which("systemd-analyze")
     if verifier is None:
-        pytest.skip("no systemd-analyze: Debian's package systemd brings it")
+        pytest.skip("systemd-analyze is not installed: install Debian's systemd package")
     unit = tmp_path / "trioetcd.service"
     unit.write_text(UNIT.read_text().replace("/usr/local/bin/trioetcd", sys.executable))  # the program must exist
     result = subprocess.run([verifier, "verify", str(unit)], capture_output=True, text=True, check=False)
@@ -108,7 +108,7 @@ def test_a_real_systemd_starts_and_stops_the_unit() -> None:
         check=False,
     )
     if done.returncode == 77 or "unshare failed" in done.stderr:
-        pytest.skip("no systemd can run here")
+        pytest.skip("systemd cannot run in this environment")
     assert done.returncode == 0, done.stdout + done.stderr
     assert done.stdout.startswith('{"health":"true"')
     assert {"StateDirectory=trioetcd", "Result=success", "ExecMainStatus=0"} <= set(done.stdout.split())

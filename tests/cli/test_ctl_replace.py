@@ -22,7 +22,10 @@ async def test_replace_can_be_rerun_after_the_new_member_has_started(
         leader = await cluster.wait_leader()
         old, other = cluster.others(leader)
         new = await cluster.add_member(is_learner=True)
-        await cluster.wait_for(lambda: all(one.name for one in leader.parts.machine.members.members()), "its start")
+        await cluster.wait_for(
+            lambda: all(one.name for one in leader.parts.machine.members.members()),
+            "the new member to publish its name",
+        )
         if is_promoted:
             await cluster.promote_member(new)
         if is_removed:

@@ -104,7 +104,7 @@ async def test_a_lock_needs_permission_on_its_prefix(autojump_clock: MockClock) 
             assert written.succeeded
         with pytest.raises(etcd.PermissionDenied):
             async with client.lock("elsewhere"):
-                raise AssertionError("it may not")
+                raise AssertionError("the lock was acquired without permission")
         assert (await client.get("a/lock/", prefix=True)).kvs == []
 
 

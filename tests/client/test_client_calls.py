@@ -122,7 +122,7 @@ async def test_down_members_are_skipped_and_the_working_one_is_reused(
 
 async def test_the_unavailable_error_lists_each_endpoints_failure(autojump_clock: trio.testing.MockClock) -> None:
     async def handle(call: Call) -> None:
-        raise AssertionError("nobody is there")
+        raise AssertionError("a request reached the handler although no member is reachable")
 
     async with cluster_of(handle) as (client, cluster):
         cluster.down.update({"one", "two"})

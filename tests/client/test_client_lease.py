@@ -126,7 +126,7 @@ async def test_a_grant_cancelled_before_its_response_is_revoked(autojump_clock: 
     async with cluster_of(handle) as (client, _):
         with trio.move_on_after(1):
             async with client.lease(600):
-                raise AssertionError("it was not granted")
+                raise AssertionError("the block was entered although the grant got no response")
         assert granted == revoked
         assert trio.current_time() == pytest.approx(1, abs=0.1)
 

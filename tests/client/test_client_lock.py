@@ -52,7 +52,7 @@ async def test_a_lock_is_exclusive_and_fifo(autojump_clock: MockClock) -> None:
         for number in range(6):
             nursery.start_soon(work, number)
             await trio.sleep(0.5)
-        await cluster.wait_for(lambda: len(turns) == 6, "all turns", timeout_seconds=60)
+        await cluster.wait_for(lambda: len(turns) == 6, "all six workers to get the lock", timeout_seconds=60)
         assert turns == list(range(6))
         assert revisions == sorted(revisions)
 
@@ -84,7 +84,7 @@ async def test_a_cancelled_waiter_leaves_the_queue(autojump_clock: MockClock) ->
     async with MemoryCluster(1) as cluster, cluster.client.lock("l"):
         with trio.move_on_after(3) as scope:
             async with cluster.client.lock("l"):
-                raise AssertionError("two hold it")
+                raise AssertionError("the lock was acquired while another caller held it")
         assert scope.cancelled_caught
         assert await line(cluster) == 1
 
@@ -110,7 +110,7 @@ async def test_a_waiter_whose_key_is_deleted_fails(autojump_clock: MockClock) ->
         async def wait_in_vain() -> None:
             with pytest.raises(etcd.LeaseLost, match="deleted while waiting in the queue"):
                 async with cluster.client.lock("l"):
-                    raise AssertionError("it has no key")
+                    raise AssertionError("the lock was acquired although the waiter's key was deleted")
             refused.set()
 
         async with cluster.client.lock("l") as lock:
@@ -135,10 +135,10 @@ async def test_client_and_server_locks_exclude_each_other(autojump_clock: MockCl
             nursery.start_soon(ask_the_server)
             await trio.sleep(2)
             assert answers == []
-        await cluster.wait_for(lambda: answers, "the server's turn")
+        await cluster.wait_for(lambda: answers, "the server-side lock to be acquired")
         with trio.move_on_after(2) as scope:
             async with cluster.client.lock("l"):
-                raise AssertionError("two hold it")
+                raise AssertionError("the lock was acquired while another caller held it")
         assert scope.cancelled_caught
         await cluster.client.call(m.UnlockRequest(key=answers[0].key))
         async with cluster.client.lock("l"):
@@ -164,7 +164,7 @@ async def test_an_election_is_observed_through_a_sequence_of_leaders(autojump_cl
             for value in ("a", "b", "c"):
                 candidates.start_soon(stand, value)
                 await trio.sleep(0.5)
-        await cluster.wait_for(lambda: len(told) == 6, "all that was said")
+        await cluster.wait_for(lambda: len(told) == 6, "the observer to receive all six values")
         assert told == [b"a", b"a speaks", b"b", b"b speaks", b"c", b"c speaks"]
         assert await election.leader() is None
         nursery.cancel_scope.cancel()
@@ -191,7 +191,7 @@ async def test_observe_survives_member_failures_and_compactions(autojump_clock: 
         client = cluster.client
         for number in range(3):
             async with client.election("e").campaign(str(number)):
-                await cluster.wait_for(partial(has_told, told, number + 1), "the leader")
+                await cluster.wait_for(partial(has_told, told, number + 1), "the observer to report the new leader")
                 if number == 1:
                     for member in cluster.members:
                         cluster.network.partition("client", member.name)

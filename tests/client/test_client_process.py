@@ -44,7 +44,7 @@ with connect(sys.argv[1:], random=random.Random(1)) as client:
 
 
 @pytest.mark.process
-def test_a_forked_child_reconnects_and_leaves_the_parents_lock_alone() -> None:
+def test_a_forked_child_reconnects_and_does_not_release_the_parents_lock() -> None:
     with MemoryServer() as etcd:
         command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", FORKING, *etcd.endpoints]
         done = subprocess.run(command, capture_output=True, text=True, check=False)

@@ -38,7 +38,9 @@ async def test_readers_share_a_lock_and_writers_are_exclusive(autojump_clock: Mo
         for name in ("r1", "r2", "w1", "r3", "r4", "w2"):
             nursery.start_soon(hold, name)
             await trio.sleep(1)
-        await cluster.wait_for(lambda: len(log) == 12, "all turns", timeout_seconds=120)
+        await cluster.wait_for(
+            lambda: len(log) == 12, "every reader and writer to acquire and release the lock", timeout_seconds=120
+        )
         assert log[:6] == ["+r1", "+r2", "-r1", "-r2", "+w1", "-w1"]
         assert {*log[6:8]} == {"+r3", "+r4"}
         assert log[10:] == ["+w2", "-w2"]
@@ -224,7 +226,7 @@ async def test_a_registration_survives_a_nospace_alarm(autojump_clock: MockClock
             await client.call(replace(alarm, action=m.AlarmAction.ACTIVATE))
             with pytest.raises(etcd.NoSpace):
                 async with client.register("other", ttl=5):
-                    raise AssertionError("it was told that there is no space")
+                    raise AssertionError("the registration succeeded during a NOSPACE alarm")
             await client.lease_revoke((await client.get("s")).kvs[0].lease)
             await trio.sleep(5)
             assert await client.get_value("s") is None

@@ -38,7 +38,10 @@ async def wait_for_all(what: str, pending: Callable[[], list[object]]) -> None:
 async def wait_progress(history: stress.History) -> None:
     """Wait until every recipe has succeeded three more times."""
     start = len(history.completed)
-    await wait_for_all("recipes", lambda: [one for one in stress.RECIPES if history.completed[start:].count(one) < 3])
+    await wait_for_all(
+        "every recipe to succeed three more times",
+        lambda: [one for one in stress.RECIPES if history.completed[start:].count(one) < 3],
+    )
 
 
 async def find_leader(client: Client, servers: list[Server]) -> Server:

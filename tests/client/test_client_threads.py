@@ -82,7 +82,7 @@ def test_blocking_recipes_work(client: blocking.Client) -> None:
 def test_an_expired_deadline_leaks_no_resources(client: blocking.Client) -> None:
     with client.lock("l"):
         with pytest.raises(TimeoutError, match="no response within"), client.within(0.1).lock("l"):
-            raise AssertionError("two hold it")
+            raise AssertionError("the lock was acquired while another caller held it")
         assert client.get("l/", prefix=True).count == 1
     with client.within(0.1).watch("k") as watch:
         with pytest.raises(TimeoutError):
@@ -170,7 +170,7 @@ def test_a_context_manager_entered_at_the_deadline_is_still_exited(thread: TrioT
             left.set()
 
     with pytest.raises(TimeoutError, match="no response within"), blocking_runner.Runner(thread, 0.001).hold(context()):
-        raise AssertionError("it came too late")
+        raise AssertionError("the block was entered after its deadline")
     assert left.is_set()
 
 

@@ -21,7 +21,7 @@ KEYS = [b"k/%03d" % number for number in range(100)]
 @pytest.mark.parametrize("module", ["aio", "blocking"])
 def test_the_generated_module_is_up_to_date(module):
     is_current = wrappers.path_of(module).read_text() == wrappers.generate(module)
-    assert is_current, "run `.venv/bin/python -m tests.client.wrappers`"
+    assert is_current, "the generated wrappers are out of date: run `.venv/bin/python -m tests.client.wrappers`"
 
 
 @pytest.mark.parametrize("module", [aio, blocking], ids=["asyncio", "blocking"])

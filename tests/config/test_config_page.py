@@ -20,7 +20,7 @@ def test_the_configuration_page_matches_the_flags() -> None:
 @pytest.mark.parametrize("kind", ["etcd", "newest-etcd"])
 def test_every_etcd_flag_is_recognized(kind: str) -> None:
     if kind == "etcd" and etcd_binary() is None:
-        pytest.skip("no etcd whose flags could be asked for")
+        pytest.skip("etcd is not installed, so its flags cannot be listed")
     done = subprocess.run([*command_of(kind), "--help"], capture_output=True, text=True, check=True)
     names = set(re.findall(r"^ *--([a-zA-Z0-9-]+)", done.stdout + done.stderr, re.MULTILINE))
     assert len(names) > 80

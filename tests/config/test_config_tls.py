@@ -56,7 +56,7 @@ peer-transport-security:
         assert config.client_tls.own is None
 
 
-def test_errors_name_the_flag_or_variable_that_gave_a_file() -> None:
+def test_errors_name_the_flag_or_variable_that_specified_the_file() -> None:
     flags = configure(HTTPS | {"cert-file": "c", "key-file": "k"})
     assert flags.client_tls.own == KeyPair(NamedFile("--cert-file", Path("c")), NamedFile("--key-file", Path("k")))
     variables = configure(HTTPS, {"ETCD_CERT_FILE": "c", "ETCD_KEY_FILE": "k"})

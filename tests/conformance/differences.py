@@ -3,8 +3,8 @@
 `ON_PURPOSE` lists the conformance cases whose results differ. They are still run, and must still differ. `DELIBERATE`
 lists requests that cannot be sent to etcd 3.5.1, with the response expected from trioetcd.
 
-The keys are case names from the `test_conformance_*.py` files. In them, "nobody" is a caller without a token and
-"alice" is a user with limited permissions. Each reason states trioetcd's behavior and how etcd compares.
+The keys are case names from the `test_conformance_*.py` files. In them, "alice" is a user with limited
+permissions. Each reason states trioetcd's behavior and how etcd compares.
 """
 
 from __future__ import annotations
@@ -25,28 +25,31 @@ class Deliberate:
     reason: str
 
 
-STRANGERS = ("nobody", "a bad token", "alice")
+STRANGERS = ("anonymous", "a bad token", "alice")
 REFUSED_WATCHES = (
     *(("secret", None), ("k", "m"), ("j", "l"), ("", None), ("", "\0"), ("\0", "\0"), ("w", "x"), ("w5", "\0")),
     *(("fop", "foo"), ("foo", "foo\0\0")),
 )
 
 ON_PURPOSE: dict[str, str] = {
-    "request with a future watch": (
+    "progress request with a future watch": (
         "The progress notification is withheld, because a client would resume from a revision before the watch's "
         "start. etcd 3.6.2 also withholds it (etcd issues 19487 and 20221)."
     ),
     **dict.fromkeys(
         (
-            *("closed to nobody: /v3/kv/compaction", "closed to nobody: /v3/lease/grant"),
-            *("closed to nobody: /v3/lease/timetolive", "closed to nobody: /v3/lease/leases"),
-            *("closed to nobody: /v3/lease/keepalive", "closed to nobody: /v3/lease/revoke"),
-            *("closed to nobody: /v3/cluster/member/list", "closed to nobody: /v3/maintenance/status"),
-            *("closed to nobody: /v3/maintenance/alarm", "closed to nobody: /v3/maintenance/transfer-leadership"),
-            *("closed to nobody: /v3/maintenance/downgrade", "closed to alice: /v3/lease/timetolive"),
-            *("closed to alice: /v3/lease/leases", "closed to alice: /v3/lease/keepalive"),
-            *("closed to alice: /v3/kv/compaction", "closed to alice: /v3/maintenance/alarm"),
-            *("closed to alice: /v3/maintenance/transfer-leadership", "closed to alice: /v3/maintenance/downgrade"),
+            *("denied without a token: /v3/kv/compaction", "denied without a token: /v3/lease/grant"),
+            *("denied without a token: /v3/lease/timetolive", "denied without a token: /v3/lease/leases"),
+            *("denied without a token: /v3/lease/keepalive", "denied without a token: /v3/lease/revoke"),
+            *("denied without a token: /v3/cluster/member/list", "denied without a token: /v3/maintenance/status"),
+            *(
+                "denied without a token: /v3/maintenance/alarm",
+                "denied without a token: /v3/maintenance/transfer-leadership",
+            ),
+            *("denied without a token: /v3/maintenance/downgrade", "denied to alice: /v3/lease/timetolive"),
+            *("denied to alice: /v3/lease/leases", "denied to alice: /v3/lease/keepalive"),
+            *("denied to alice: /v3/kv/compaction", "denied to alice: /v3/maintenance/alarm"),
+            *("denied to alice: /v3/maintenance/transfer-leadership", "denied to alice: /v3/maintenance/downgrade"),
         ),
         "With auth enabled, these calls require a user with permission. etcd 3.5.1 does not check the caller; 3.5.28 "
         "and later do (CVE-2026-33413, CVE-2023-32082).",
@@ -74,7 +77,7 @@ ON_PURPOSE: dict[str, str] = {
         "These auth errors have a specific status code, as in etcd 3.7. etcd 3.5.1 returns UNKNOWN.",
     ),
     **dict.fromkeys(
-        ("nobody, /v3/auth/status 6", "alice, /v3/auth/status 6", "auth status without a token"),
+        ("anonymous, /v3/auth/status 6", "alice, /v3/auth/status 6", "auth status without a token"),
         "AuthStatus needs no token, as in etcd 3.7, because clients use it to decide whether to log in.",
     ),
     **dict.fromkeys(
@@ -118,11 +121,11 @@ ON_PURPOSE: dict[str, str] = {
                 str(b'{"key":"aw==","range_end":"bA==","sort_order":%b}' % name)
                 for name in (b'"2"', b'"descend"', b'""', b'"a\\"b\\\\c\\n"')
             ),
-            *("a bad enum in a compare", "a bad result in a compare", "an enum of a nested message in numbers"),
-            *("text with < > & within an error", "an unknown filter name"),
-            *("target in lower case", "result in lower case", "sort given in digits as text"),
+            *("a bad target in a compare", "a bad result in a compare", "a compare target as a numeric string"),
+            *("an invalid enum name with HTML characters", "an unknown filter name"),
+            *("target in lower case", "result in lower case", "sort order as a numeric string"),
             *("sort order in lower case", "sort target in lower case"),
-            *("unknown alarm actions and types", "an unknown downgrade action", "unknown kinds of permissions"),
+            *("unknown alarm actions and types", "an unknown downgrade action", "unknown permission types"),
         ),
         "An unknown enum name is treated as an unset field, as in etcd 3.6 and later.",
     ),
@@ -136,7 +139,7 @@ ON_PURPOSE: dict[str, str] = {
         "A rejected watch is reported with ID -1, as in later etcd releases. etcd 3.5.1 reports the ID of another "
         "watch, which then appears to be canceled."
     ),
-    "a signed token whose revision is old": (
+    "key requests with a token from an old auth revision": (
         "A token with an old auth revision gets the error that clients of later etcd releases recognize. etcd 3.5.1 "
         "returns an internal error message."
     ),
@@ -144,7 +147,9 @@ ON_PURPOSE: dict[str, str] = {
         "Permissions are still checked during a NOSPACE alarm. etcd 3.5.1 skips the checks, so that even an "
         "unauthenticated caller can add users."
     ),
-    "Bearer": "A token may have the `Bearer` prefix that HTTP clients send, as in later etcd 3.5 releases.",
+    "a token with the Bearer prefix": (
+        "A token may have the `Bearer` prefix that HTTP clients send, as in later etcd 3.5 releases."
+    ),
     "a token while auth is off": (
         "Tokens are ignored while auth is disabled, as in later etcd releases. etcd 3.5.1 rejects them."
     ),
@@ -156,7 +161,7 @@ ON_PURPOSE: dict[str, str] = {
         "A transaction that needs no space is served when the quota is exceeded, as in etcd 3.5.7 and later. etcd "
         "3.5.1 rejects it."
     ),
-    "elected without its lease": (
+    "a waiting candidate's lease is revoked": (
         "A campaign fails if the candidate's key was deleted while it waited, as a lock request does. etcd reports "
         "that the candidate was elected."
     ),
@@ -171,7 +176,7 @@ ON_PURPOSE: dict[str, str] = {
     "text instead of a message": (
         "A JSON string in place of a message is rejected at its closing quote. etcd waits for the next byte."
     ),
-    "the line b'PRI * HTTP/2.0'": (
+    "the request line b'PRI * HTTP/2.0'": (
         "An invalid HTTP/2 preface gets an HTTP/2 response, as RFC 9113 section 3.4 allows. etcd closes the "
         "connection without responding."
     ),
@@ -180,13 +185,13 @@ ON_PURPOSE: dict[str, str] = {
 
 OVER_GRPC: dict[str, str] = {
     **ON_PURPOSE,
-    "a token in other fields": "Whitespace around a token is ignored, as it is over HTTP/1.1.",
+    "a token in other headers": "Whitespace around a token is ignored, as it is over HTTP/1.1.",
 }
 """The equivalent of `ON_PURPOSE` for cases sent over gRPC."""
 
 BESIDE_NEWEST: dict[str, str] = {
-    **{name: ON_PURPOSE[name] for name in ("elected without its lease", "a waiter's key is recreated")},
-    "a token in other fields": OVER_GRPC["a token in other fields"],
+    **{name: ON_PURPOSE[name] for name in ("a waiting candidate's lease is revoked", "a waiter's key is recreated")},
+    "a token in other headers": OVER_GRPC["a token in other headers"],
     **dict.fromkeys(
         ("8 keys", "14 keys", "45 keys"),
         "Keys that tie in a sort are ordered as in etcd 3.5.1. The order depends on Go's sort algorithm, which "
@@ -196,7 +201,12 @@ BESIDE_NEWEST: dict[str, str] = {
         "A keys-only range includes lease IDs, as in etcd 3.5. etcd 3.7 serves it from its index, which has none."
     ),
     **dict.fromkeys(
-        ("progress request without a watch", "request in camel case", "request after a cancel", "two requests in one"),
+        (
+            "progress request without a watch",
+            "progress request in camel case",
+            "progress request after a cancel",
+            "create and progress requests in one message",
+        ),
         "A progress request on a stream without watches returns the revision, as in etcd 3.5. etcd 3.7 does not "
         "respond.",
     ),
@@ -218,7 +228,7 @@ DELIBERATE: tuple[Deliberate, ...] = (
     ),
     *(
         Deliberate(
-            f"a put with {keep} of a key that its own transaction deletes from a key on",
+            f"a put with {keep} after an open-ended delete of its key in the same transaction",
             (put("gone"), txn(success=(op_delete("gone", "\0"), {"request_put": {"key": b64("gone"), keep: True}}))),
             400,
             "etcdserver: key not found",
@@ -234,7 +244,7 @@ DELIBERATE: tuple[Deliberate, ...] = (
             "etcdserver: unknown alarm",
             "etcd 3.5.1 panics.",
         )
-        for what, body in {"action": {"action": 7}, "kind": {"action": "ACTIVATE", "alarm": 7}}.items()
+        for what, body in {"action": {"action": 7}, "type": {"action": "ACTIVATE", "alarm": 7}}.items()
     ),
     Deliberate(
         "HashKV has its own path",

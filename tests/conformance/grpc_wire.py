@@ -65,7 +65,9 @@ def metadata_of(headers: Mapping[str, str]) -> list[tuple[str, str]]:
 def decode(rpc: Rpc, data: bytes) -> bytes:
     """Convert a response from protobuf to JSON."""
     message = proto_codec.decode(rpc.response, data)
-    assert proto_codec.encoded_size(message) == len(data), f"{data[:200]!r} holds more than a {rpc.response.__name__}"
+    assert proto_codec.encoded_size(message) == len(data), (
+        f"{data[:200]!r} has bytes that are not part of a {rpc.response.__name__}"
+    )
     return json_codec.encode(message)
 
 

@@ -88,7 +88,7 @@ def watching(*messages: Any) -> Open:
 
 
 SETUP = case(
-    "users, roles, keys, leases; then auth is on",
+    "create users, roles, keys and leases, then enable auth",
     *(put(key, "v") for key in ("foo", "k1", "k2", "secret", "w1", "a", "b", "c")),
     lease("grant", TTL=3600, ID=99),
     put("leased", lease=99),
@@ -118,13 +118,13 @@ NESTED: tuple[Call, ...] = (
 )  # fmt: skip
 
 RULES_OF_KEYS = (
-    *(case(f"nobody, keys {number}", call) for number, call in enumerate(KEYS)),
-    *(case(f"a bad token, keys {number}", *bogus(call)) for number, call in enumerate(KEYS)),
-    case("alice, keys", ALICE, *alice(*KEYS, *NESTED)),
-    case("root, keys", ROOT, *root(*KEYS, *NESTED)),
-    case("a user without a password to speak of", login("empty", "", "EMPTY"), *by("EMPTY", *KEYS)),
+    *(case(f"anonymous, key request {number}", call) for number, call in enumerate(KEYS)),
+    *(case(f"a bad token, key request {number}", *bogus(call)) for number, call in enumerate(KEYS)),
+    case("alice, all key requests", ALICE, *alice(*KEYS, *NESTED)),
+    case("root, all key requests", ROOT, *root(*KEYS, *NESTED)),
+    case("a user with an empty password", login("empty", "", "EMPTY"), *by("EMPTY", *KEYS)),
     case(
-        "at a past revision",
+        "alice reads at past and future revisions",
         ALICE,
         *alice(
             get("k1", revision=2), get("secret", revision=2), get("secret", revision=99999), get("k1", revision=99999)
@@ -143,27 +143,27 @@ ADMINISTRATION: tuple[Call, ...] = (
 )  # fmt: skip
 
 RULES_OF_ADMINISTRATION = (
-    *(case(f"nobody, {call.path} {number}", call) for number, call in enumerate(ADMINISTRATION)),
+    *(case(f"anonymous, {call.path} {number}", call) for number, call in enumerate(ADMINISTRATION)),
     *(case(f"a bad token, {call.path} {number}", *bogus(call)) for number, call in enumerate(ADMINISTRATION)),
     *(case(f"alice, {call.path} {number}", ALICE, *alice(call)) for number, call in enumerate(ADMINISTRATION)),
-    *(case(f"a member with bad URLs, of {who}", *before, *who_asks(*(Call("/v3/cluster/member/add", body) for body in ({}, {"peerURLs": ["bad"]})))) for who, before, who_asks in (("nobody", (), lambda *steps: steps), ("a bad token", (), bogus), ("alice", (ALICE,), alice), ("root", (ROOT,), root))),
+    *(case(f"member add with bad URLs, caller: {who}", *before, *who_asks(*(Call("/v3/cluster/member/add", body) for body in ({}, {"peerURLs": ["bad"]})))) for who, before, who_asks in (("anonymous", (), lambda *steps: steps), ("a bad token", (), bogus), ("alice", (ALICE,), alice), ("root", (ROOT,), root))),
     case("snapshot without a token", SNAPSHOT),
     case("snapshot as alice", ALICE, *alice(SNAPSHOT)),
     case("snapshot with a bad token", *bogus(SNAPSHOT)),
-    case("root looks", ROOT, *root(auth("status"), auth("user/get", name="alice"), auth("user/get", name="none"), auth("user/list"), auth("role/get", role="r1"), auth("role/get", role="none"), auth("role/list"), auth("role/get", role="root"), Call("/v3/maintenance/alarm", {}), Call("/v3/cluster/member/list", {}, hide=("ID",)), Call("/v3/maintenance/status", {}, hide=SIZES))),
-    case("root may not end itself", ROOT, *root(auth("user/delete", name="root"), auth("user/revoke", name="root", role="root"), auth("role/delete", role="root"), auth("enable"), auth("status"))),
+    case("root reads users, roles and cluster state", ROOT, *root(auth("status"), auth("user/get", name="alice"), auth("user/get", name="none"), auth("user/list"), auth("role/get", role="r1"), auth("role/get", role="none"), auth("role/list"), auth("role/get", role="root"), Call("/v3/maintenance/alarm", {}), Call("/v3/cluster/member/list", {}, hide=("ID",)), Call("/v3/maintenance/status", {}, hide=SIZES))),
+    case("the root user and role cannot be removed", ROOT, *root(auth("user/delete", name="root"), auth("user/revoke", name="root", role="root"), auth("role/delete", role="root"), auth("enable"), auth("status"))),
     case("health", Call("/health", None, "GET"), Call("/version", None, "GET", hide=("etcdserver", "etcdcluster"))),
 )  # fmt: skip
 
 TOKENS = (
     *(case(f"log in as {name!r}", login(name, password)) for name, password in (("root", "rpw"), ("root", "no"), ("root", ""), ("none", "x"), ("", ""), ("cert", ""), ("cert", "x"), ("empty", ""), ("empty", "x"))),
-    case("log in with a token of no use", *bogus(login("root", "rpw"))),
-    case("a token in other fields", ALICE, *(replace(get("foo"), headers=headers) for headers in ({"authorization": "$ALICE"}, {"Grpc-Metadata-Token": "$ALICE"}, {"Grpc-Metadata-Authorization": "$ALICE"}, {"Grpc-Metadata-Token": "$ALICE", "Authorization": "bogus.1"}, {"Grpc-Metadata-Token": "bogus.1", "Authorization": "$ALICE"}, {"Authorization": ""}, {"Grpc-Metadata-Token": ""}, {"Grpc-Metadata-Token": "", "Authorization": "$ALICE"}, {"Authorization": "$ALICE "}, {"Authorization": "$ALICEx"}, {"Authorization": "basic $ALICE"}))),
-    *(case(f"a token that is none: {token!r}", replace(get("foo"), headers={"Authorization": token})) for token in ("bogus", "a.b", "a.1.2", "x.-1", ".1", "1.", "a.0", "a." + "9" * 30)),
-    case("tokens outlive changes that are not theirs", ALICE, ROOT, *root(auth("role/add", name="tmp"), auth("role/delete", role="tmp")), *alice(get("foo")), *root(get("foo"))),
-    case("a new password ends tokens", ROOT, *root(auth("user/add", name="carol", password="one")), login("carol", "one", "CAROL"), *by("CAROL", get("foo"), auth("user/get", name="carol")), *root(auth("user/changepw", name="carol", password="two")), *by("CAROL", get("foo"), auth("user/get", name="carol")), login("carol", "one"), login("carol", "two", "CAROL"), *by("CAROL", auth("user/get", name="carol")), *root(auth("user/delete", name="carol")), *by("CAROL", get("foo"))),
-    case("a user that is there again", ROOT, *root(auth("user/add", name="dave", password="one")), login("dave", "one", "DAVE"), *root(auth("user/delete", name="dave"), auth("user/add", name="dave", password="one")), *by("DAVE", get("foo")), login("dave", "one", "DAVE"), *by("DAVE", get("foo")), *root(auth("user/delete", name="dave"))),
-    case("roles come and go", ROOT, *root(auth("user/add", name="erin", password="e")), login("erin", "e", "ERIN"), *by("ERIN", get("foo")), *root(auth("user/grant", user="erin", role="r1")), *by("ERIN", get("foo"), put("foo"), get("z")), *root(auth("role/add", name="rz"), grant("rz", "READ", "z"), auth("user/grant", user="erin", role="rz")), *by("ERIN", get("z"), put("z")), *root(grant("rz", "WRITE", "z")), *by("ERIN", get("z"), put("z")), *root(grant("rz", 2, "z")), *by("ERIN", get("z"), put("z")), *root(revoke("rz", "z")), *by("ERIN", get("z")), *root(grant("rz", "READ", "z", "zz"), auth("role/delete", role="rz"), auth("user/get", name="erin")), *by("ERIN", get("z")), *root(auth("user/revoke", name="erin", role="r1")), *by("ERIN", get("foo")), *root(auth("user/grant", user="erin", role="root")), *by("ERIN", get("z"), put("z"), auth("user/list"), auth("user/delete", name="erin"), get("z"))),
+    case("log in while sending a bad token", *bogus(login("root", "rpw"))),
+    case("a token in other headers", ALICE, *(replace(get("foo"), headers=headers) for headers in ({"authorization": "$ALICE"}, {"Grpc-Metadata-Token": "$ALICE"}, {"Grpc-Metadata-Authorization": "$ALICE"}, {"Grpc-Metadata-Token": "$ALICE", "Authorization": "bogus.1"}, {"Grpc-Metadata-Token": "bogus.1", "Authorization": "$ALICE"}, {"Authorization": ""}, {"Grpc-Metadata-Token": ""}, {"Grpc-Metadata-Token": "", "Authorization": "$ALICE"}, {"Authorization": "$ALICE "}, {"Authorization": "$ALICEx"}, {"Authorization": "basic $ALICE"}))),
+    *(case(f"a malformed token: {token!r}", replace(get("foo"), headers={"Authorization": token})) for token in ("bogus", "a.b", "a.1.2", "x.-1", ".1", "1.", "a.0", "a." + "9" * 30)),
+    case("tokens survive unrelated auth changes", ALICE, ROOT, *root(auth("role/add", name="tmp"), auth("role/delete", role="tmp")), *alice(get("foo")), *root(get("foo"))),
+    case("a password change revokes tokens", ROOT, *root(auth("user/add", name="carol", password="one")), login("carol", "one", "CAROL"), *by("CAROL", get("foo"), auth("user/get", name="carol")), *root(auth("user/changepw", name="carol", password="two")), *by("CAROL", get("foo"), auth("user/get", name="carol")), login("carol", "one"), login("carol", "two", "CAROL"), *by("CAROL", auth("user/get", name="carol")), *root(auth("user/delete", name="carol")), *by("CAROL", get("foo"))),
+    case("a user is deleted and recreated", ROOT, *root(auth("user/add", name="dave", password="one")), login("dave", "one", "DAVE"), *root(auth("user/delete", name="dave"), auth("user/add", name="dave", password="one")), *by("DAVE", get("foo")), login("dave", "one", "DAVE"), *by("DAVE", get("foo")), *root(auth("user/delete", name="dave"))),
+    case("roles are granted and revoked", ROOT, *root(auth("user/add", name="erin", password="e")), login("erin", "e", "ERIN"), *by("ERIN", get("foo")), *root(auth("user/grant", user="erin", role="r1")), *by("ERIN", get("foo"), put("foo"), get("z")), *root(auth("role/add", name="rz"), grant("rz", "READ", "z"), auth("user/grant", user="erin", role="rz")), *by("ERIN", get("z"), put("z")), *root(grant("rz", "WRITE", "z")), *by("ERIN", get("z"), put("z")), *root(grant("rz", 2, "z")), *by("ERIN", get("z"), put("z")), *root(revoke("rz", "z")), *by("ERIN", get("z")), *root(grant("rz", "READ", "z", "zz"), auth("role/delete", role="rz"), auth("user/get", name="erin")), *by("ERIN", get("z")), *root(auth("user/revoke", name="erin", role="r1")), *by("ERIN", get("foo")), *root(auth("user/grant", user="erin", role="root")), *by("ERIN", get("z"), put("z"), auth("user/list"), auth("user/delete", name="erin"), get("z"))),
     case("passwords", ROOT, *root(auth("user/add", name="p1", password="x" * 72)), login("p1", "x" * 73), login("p1", "x" * 72), login("p1", "x" * 71), login("p1", "x" * 100), *root(auth("user/changepw", name="p1", password="a\0b")), login("p1", "a\0b"), login("p1", "a\0c"), login("p1", "a"), *root(auth("user/changepw", name="p1", password="päß€")), login("p1", "päß€"), *root(auth("user/changepw", name="p1")), login("p1", ""), login("p1", "päß€"), *root(auth("user/changepw", name="p1", hashedPassword="YWJj")), login("p1", ""), login("p1", "abc"), *root(auth("user/add", name="p2", hashedPassword="YWJj")), login("p2", ""), *root(auth("user/add", name="p3", password="x", options={"no_password": True})), login("p3", "x"), *root(auth("user/changepw", name="p3", password="y")), login("p3", "y"), *root(auth("user/delete", name="p1"), auth("user/delete", name="p2"), auth("user/delete", name="p3"))),
 )  # fmt: skip
 
@@ -177,14 +177,14 @@ WATCHES = (
 )  # fmt: skip
 
 LEASES = (
-    case("leases of alice's", ALICE, *alice(lease("grant", TTL=1000, ID=500), put("foo", lease=500), lease("timetolive", ID=500, keys=True), lease("timetolive", ID=7), lease("revoke", ID=500), lease("revoke", ID=500), lease("grant", TTL=1000, ID=99)), Call("/v3/lease/keepalive", {"ID": 501}, headers={"Authorization": "$ALICE"})),
-    case("leases of root's", ROOT, *root(lease("grant", TTL=1000, ID=600), put("secret2", lease=600), lease("timetolive", ID=600, keys=True), lease("leases"), lease("revoke", ID=600))),
-    case("a lease that holds what is not alice's", ALICE, ROOT, *root(put("leased", lease=99)), *alice(lease("revoke", ID=99), put("foo", lease=99)), *root(get("leased"))),
+    case("lease calls as alice", ALICE, *alice(lease("grant", TTL=1000, ID=500), put("foo", lease=500), lease("timetolive", ID=500, keys=True), lease("timetolive", ID=7), lease("revoke", ID=500), lease("revoke", ID=500), lease("grant", TTL=1000, ID=99)), Call("/v3/lease/keepalive", {"ID": 501}, headers={"Authorization": "$ALICE"})),
+    case("lease calls as root", ROOT, *root(lease("grant", TTL=1000, ID=600), put("secret2", lease=600), lease("timetolive", ID=600, keys=True), lease("leases"), lease("revoke", ID=600))),
+    case("alice uses a lease with a key that she cannot write", ALICE, ROOT, *root(put("leased", lease=99)), *alice(lease("revoke", ID=99), put("foo", lease=99)), *root(get("leased"))),
 )  # fmt: skip
 
 CONCURRENCY = tuple(
     case(f"{who}, {path} {number}", *before, *who_asks(Call(path, body)))
-    for who, before, who_asks in (("nobody", (), lambda *steps: steps), ("a bad token", (), bogus), ("alice", (ALICE,), alice))
+    for who, before, who_asks in (("anonymous", (), lambda *steps: steps), ("a bad token", (), bogus), ("alice", (ALICE,), alice))
     for number, (path, body) in enumerate(
         (
             ("/v3/lock/lock", {"name": b64("l"), "lease": 99}),
@@ -200,16 +200,16 @@ CONCURRENCY = tuple(
 
 # Later 3.5 releases restrict these calls or respond differently from 3.5.1. Each case is listed in ON_PURPOSE.
 CLOSED = (
-    *(case(f"closed to nobody: {call.path}", call) for call in (
+    *(case(f"denied without a token: {call.path}", call) for call in (
         compact(2), lease("grant", TTL=1000, ID=700), lease("timetolive", ID=99, keys=True), lease("timetolive", ID=99), lease("leases"), lease("keepalive", ID=99), lease("revoke", ID=701), Call("/v3/cluster/member/list", {}, hide=("ID",)), Call("/v3/maintenance/status", {}, hide=SIZES), Call("/v3/maintenance/alarm", {}),
         Call("/v3/maintenance/transfer-leadership", {"targetID": 5}), Call("/v3/maintenance/downgrade", {"action": "VALIDATE", "version": "3.4.0"}),
     )),
-    *(case(f"closed to alice: {call.path}", ALICE, ROOT, *root(put("leased", lease=99)), *alice(call)) for call in (
+    *(case(f"denied to alice: {call.path}", ALICE, ROOT, *root(put("leased", lease=99)), *alice(call)) for call in (
         lease("timetolive", ID=99, keys=True), lease("leases"), lease("keepalive", ID=99), compact(1), Call("/v3/maintenance/alarm", {"action": "DEACTIVATE", "alarm": "NOSPACE"}), Call("/v3/maintenance/transfer-leadership", {"targetID": 5}), Call("/v3/maintenance/downgrade", {"action": "VALIDATE", "version": "3.4.0"}),
     )),
     case("an anonymous nested transaction", txn(success=({"request_txn": {"success": [op_get("secret")]}},))),
     case("alice's nested transaction", ALICE, *alice(txn(success=({"request_txn": {"failure": [op_get("secret")]}},)))),
-    case("Bearer", ALICE, replace(get("foo"), headers={"Authorization": "Bearer $ALICE"})),
+    case("a token with the Bearer prefix", ALICE, replace(get("foo"), headers={"Authorization": "Bearer $ALICE"})),
     case("a watch with a bad token", *bogus(watching(watch("foo"))), Take()),
     case("an open-ended watch with permission for only its first key", ALICE, *alice(watching(watch("foo", "\0"))), Take()),
     case("a rejected watch next to an active one", ALICE, *alice(watching(watch("foo"), watch("secret"))), Take(2)),
@@ -232,7 +232,7 @@ def test_disabling_and_reenabling_auth_matches_etcd(check: Callable[[Case], None
     """Disabling auth invalidates all tokens."""
     off = (ALICE, ROOT, *root(auth("disable")), auth("status"), get("secret"), auth("disable"), put("foo"))
     on = (auth("enable"), *alice(get("foo")), ALICE, *alice(get("foo")), ROOT, *root(auth("status")))
-    check(case("off and on", *off, *on))
+    check(case("disable and re-enable auth", *off, *on))
 
 
 @pytest.mark.parametrize("case", CLOSED, ids=lambda case: case.name)

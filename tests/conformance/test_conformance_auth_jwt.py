@@ -23,7 +23,7 @@ REVISION = 7
 """The auth store's revision after SETUP."""
 
 SETUP = case(
-    "users and a role; then auth is on",
+    "create users and a role, then enable auth",
     put("foo", "bar"),
     put("secret", "s"),
     auth("user/add", name="root", password="rpw"),
@@ -45,17 +45,17 @@ def made(name: str = "alice", revision: float = REVISION, **claims: Any) -> dict
 
 
 TOKENS: tuple[tuple[str, dict[str, str]], ...] = (
-    ("as it should be", made()),
-    ("root's", made("root")),
-    ("a user's that is not there", made("none")),
-    ("with more claims", made(aud="x", sub=5, more=[1])),
-    ("not yet", made(nbf=FAR)),
+    ("a valid token", made()),
+    ("a token for root", made("root")),
+    ("a token for an unknown user", made("none")),
+    ("a token with extra claims", made(aud="x", sub=5, more=[1])),
+    ("a token that is not valid yet", made(nbf=FAR)),
     ("a token issued in the future", made(iat=FAR)),
-    ("long over", signed(username="alice", revision=REVISION, exp=1_000_000_000)),
-    ("of another secret", signed(secret=b"x" * 64, username="alice", revision=REVISION, exp=FAR)),
-    ("of another method", signed("HS512", username="alice", revision=REVISION, exp=FAR)),
-    ("not signed", signed("none", None, username="alice", revision=REVISION, exp=FAR)),
-    ("no token", {"Authorization": "a.b.c"}),
+    ("an expired token", signed(username="alice", revision=REVISION, exp=1_000_000_000)),
+    ("a token signed with another secret", signed(secret=b"x" * 64, username="alice", revision=REVISION, exp=FAR)),
+    ("a token signed with another method", signed("HS512", username="alice", revision=REVISION, exp=FAR)),
+    ("an unsigned token", signed("none", None, username="alice", revision=REVISION, exp=FAR)),
+    ("a malformed JWT", {"Authorization": "a.b.c"}),
 )
 CALLS = (get("foo"), get("secret"), get("foo", serializable=True), put("foo"), put("secret"), delete("secret"), txn(), auth("user/list"), auth("user/get", name="alice"))  # fmt: skip
 
@@ -67,8 +67,8 @@ def with_headers(call: Call, headers: dict[str, str]) -> Call:
 CASES = (
     case("log in", login("alice", "apw"), login("alice", "no"), login("none", "x"), ALICE, *alice(*CALLS), ROOT, *root(*CALLS)),
     *(case(name, *(with_headers(call, headers) for call in CALLS)) for name, headers in TOKENS),
-    case("administration at an earlier revision", *(with_headers(call, made(revision=1)) for call in CALLS[-2:])),
-    case("a signed token whose revision is old", *(with_headers(call, made(revision=1)) for call in CALLS)),
+    case("auth requests with a token from an old auth revision", *(with_headers(call, made(revision=1)) for call in CALLS[-2:])),
+    case("key requests with a token from an old auth revision", *(with_headers(call, made(revision=1)) for call in CALLS)),
     case("a watch", Open((watch("foo"),), headers=made()), Take()),
     case("a watch as an unknown user", Open((watch("foo"),), headers=made("none")), Take()),
 )  # fmt: skip
@@ -85,4 +85,4 @@ def test_an_auth_change_revokes_key_access_for_existing_signed_tokens(check: Cal
         *root(auth("role/add", name="more"), auth("user/list"), auth("status")),
         *alice(auth("user/get", name="alice")),
     )
-    check(case("a change", ALICE, ROOT, *changed, ALICE, *alice(get("foo"))))
+    check(case("existing tokens after an auth change", ALICE, ROOT, *changed, ALICE, *alice(get("foo"))))

@@ -14,7 +14,7 @@ from tests.harness.servers import etcd_binary
 
 pytestmark = [
     pytest.mark.conformance,
-    pytest.mark.skipif(etcd_binary() is None, reason="no etcd to compare with"),
+    pytest.mark.skipif(etcd_binary() is None, reason="etcd is not installed"),
 ]
 
 SETUP = (

@@ -78,34 +78,34 @@ def waiting(name: str, call: Call, key: str) -> tuple[Step, ...]:
 
 LOCKS = (
     case("lock and unlock", lock("l", 99), get("l/63"), lock("l", 99), unlock("l/63"), unlock("l/63"), get("l/63")),
-    case("unlock of nothing", Call("/v3/lock/unlock", {})),
-    case("unlock of a key that is no lock", put("no lock"), unlock("no lock"), get("no lock")),
+    case("unlock without a key", Call("/v3/lock/unlock", {})),
+    case("unlock of a key that is not a lock", put("no lock"), unlock("no lock"), get("no lock")),
     case("lock without a name", Call("/v3/lock/lock", {"lease": 99})),
-    case("lock of bytes that are no text", lock(b"\xff\x00", 99)),
+    case("lock with a binary name", lock(b"\xff\x00", 99)),
     case("lock with an unknown lease", lock("x", 7)),
     case("lock with a negative lease", lock("neg", -7), get("neg/-7")),
-    case("lock with a lease of its own", lock("own", hide=("key",)), hiding(get("own/", "own0"), "key", "lease")),
-    case("lock beside other keys", put("n"), put("n."), put("n0"), lock("n", 99)),
-    case("lock again with what the key held", put("held/63", "text"), lock("held", 99), get("held/63")),
+    case("lock with a server-created lease", lock("own", hide=("key",)), hiding(get("own/", "own0"), "key", "lease")),
+    case("lock with similarly named keys present", put("n"), put("n."), put("n0"), lock("n", 99)),
+    case("lock whose key already exists with a value", put("held/63", "text"), lock("held", 99), get("held/63")),
     case("lock, bad JSON", Call("/v3/lock/lock", b"{xx"), Call("/v3/lock/lock", {"name": "%"}), Call("/v3/lock/lock", {"lease": "x"})),
-    case("lock, too large a name", lock("x" * 1_600_000, 99)),
+    case("lock with an oversized name", lock("x" * 1_600_000, 99)),
     case("unlock, bad JSON", Call("/v3/lock/unlock", b"[]")),
 )  # fmt: skip
 
 LOCKS_THAT_WAIT = (
-    case("three in a line", lock("w1", 1), *waiting("b", lock("w1", 2), "w1/2"), *waiting("c", lock("w1", 3), "w1/3"), unlock("w1/1"), Answered("b"), silent("c"), unlock("w1/2"), Answered("c"), get("w1/", "w10")),
-    case("the holder's lease ends", grant(11), lock("w2", 11), *waiting("b", lock("w2", 2), "w2/2"), revoke(11), Answered("b")),
-    case("a waiter's lease ends", grant(12), lock("w3", 1), *waiting("b", lock("w3", 12), "w3/c"), *waiting("c", lock("w3", 3), "w3/3"), revoke(12), silent("b"), silent("c"), unlock("w3/1"), Answered("b"), Answered("c")),
-    case("a waiter hangs up", lock("w4", 1), *waiting("b", lock("w4", 2), "w4/2"), *waiting("c", lock("w4", 3), "w4/3"), HangUp("b"), vanishes("w4/2"), silent("c"), unlock("w4/1"), Answered("c")),
-    case("a waiter's time is up", lock("w5", 1), lock("w5", 2, headers={"Grpc-Timeout": "300m"}), vanishes("w5/2"), lock("w5", 1), unlock("w5/1")),
-    case("one lease waits twice", lock("w6", 1), *waiting("b", lock("w6", 2), "w6/2"), *waiting("c", lock("w6", 2), "w6/2"), unlock("w6/1"), Answered("b"), Answered("c")),
-    case("a key without a lease", put("w7/x"), *waiting("b", lock("w7", 2), "w7/2"), put("w7/x", "again"), silent("b"), delete("w7/x"), Answered("b")),
-    case("a waiter is unlocked", lock("w8", 1), *waiting("b", lock("w8", 2), "w8/2"), unlock("w8/2"), silent("b"), unlock("w8/1"), Answered("b")),
-    case("a compaction meanwhile", lock("w9", 1), *waiting("b", lock("w9", 2), "w9/2"), put("foo"), compact("$REV"), unlock("w9/1"), Answered("b")),
-    case("a lease of its own", lock("wa", 1), Ask("b", lock("wa")), Until(get("wa/", "wa0"), '"count":"2"'), silent("b"), unlock("wa/1"), Answered("b", hide=("key",))),
-    case("a name within a name", lock("wc/x/", 1), *waiting("b", lock("wc", 2), "wc/2"), unlock("wc/x//1"), Answered("b")),
+    case("a holder and two waiters", lock("w1", 1), *waiting("b", lock("w1", 2), "w1/2"), *waiting("c", lock("w1", 3), "w1/3"), unlock("w1/1"), Answered("b"), silent("c"), unlock("w1/2"), Answered("c"), get("w1/", "w10")),
+    case("the holder's lease is revoked", grant(11), lock("w2", 11), *waiting("b", lock("w2", 2), "w2/2"), revoke(11), Answered("b")),
+    case("a waiter's lease is revoked", grant(12), lock("w3", 1), *waiting("b", lock("w3", 12), "w3/c"), *waiting("c", lock("w3", 3), "w3/3"), revoke(12), silent("b"), silent("c"), unlock("w3/1"), Answered("b"), Answered("c")),
+    case("a waiter disconnects", lock("w4", 1), *waiting("b", lock("w4", 2), "w4/2"), *waiting("c", lock("w4", 3), "w4/3"), HangUp("b"), vanishes("w4/2"), silent("c"), unlock("w4/1"), Answered("c")),
+    case("a waiter times out", lock("w5", 1), lock("w5", 2, headers={"Grpc-Timeout": "300m"}), vanishes("w5/2"), lock("w5", 1), unlock("w5/1")),
+    case("two waiters share a lease", lock("w6", 1), *waiting("b", lock("w6", 2), "w6/2"), *waiting("c", lock("w6", 2), "w6/2"), unlock("w6/1"), Answered("b"), Answered("c")),
+    case("a key without a lease blocks the lock", put("w7/x"), *waiting("b", lock("w7", 2), "w7/2"), put("w7/x", "again"), silent("b"), delete("w7/x"), Answered("b")),
+    case("a waiter's key is unlocked", lock("w8", 1), *waiting("b", lock("w8", 2), "w8/2"), unlock("w8/2"), silent("b"), unlock("w8/1"), Answered("b")),
+    case("a compaction while a caller waits", lock("w9", 1), *waiting("b", lock("w9", 2), "w9/2"), put("foo"), compact("$REV"), unlock("w9/1"), Answered("b")),
+    case("a waiter with a server-created lease", lock("wa", 1), Ask("b", lock("wa")), Until(get("wa/", "wa0"), '"count":"2"'), silent("b"), unlock("wa/1"), Answered("b", hide=("key",))),
+    case("one lock name is a prefix of another", lock("wc/x/", 1), *waiting("b", lock("wc", 2), "wc/2"), unlock("wc/x//1"), Answered("b")),
     case("a waiter's key is recreated", lock("wd", 1), *waiting("b", lock("wd", 2), "wd/2"), delete("wd/2"), *waiting("c", lock("wd", 2), "wd/2"), unlock("wd/1"), Answered("b")),
-    case("all keys are deleted at once", lock("wb", 1), *waiting("b", lock("wb", 2), "wb/2"), *waiting("c", lock("wb", 3), "wb/3"), delete("wb/", "wb0"), Answered("b"), Answered("c")),
+    case("one request deletes all lock keys", lock("wb", 1), *waiting("b", lock("wb", 2), "wb/2"), *waiting("c", lock("wb", 3), "wb/3"), delete("wb/", "wb0"), Answered("b"), Answered("c")),
 )  # fmt: skip
 
 
@@ -135,10 +135,10 @@ def observe(name: str) -> tuple[Step, ...]:
 
 CREATED = {"CREATED": "leader.rev"}
 ELECTIONS = (
-    case("leader of none", leader("none")),
-    case("leader of no name", Call("/v3/election/leader", {})),
+    case("leader of an election without candidates", leader("none")),
+    case("leader request without a name", Call("/v3/election/leader", {})),
     case(
-        "a term of office",
+        "campaign, observe, proclaim and resign",
         campaign("el", 99, "v1", save=CREATED),
         leader("el"),
         *observe("el"),
@@ -158,7 +158,7 @@ ELECTIONS = (
     case("campaign again, another value", campaign("e3", 1, "v"), campaign("e3", 1, "w"), get("e3/1")),
     case("campaign without a value", Call("/v3/election/campaign", {"name": b64("e4"), "lease": 1}), leader("e4")),
     case("campaign without a name", Call("/v3/election/campaign", {"lease": 99})),
-    case("campaign with a lease of its own", campaign("e5", hide=("key", "lease")), hiding(get("e5/", "e50"), "key", "lease")),
+    case("campaign with a server-created lease", campaign("e5", hide=("key", "lease")), hiding(get("e5/", "e50"), "key", "lease")),
     case("campaign with an unknown lease", campaign("e6", 7)),
     case("campaign with a negative lease", campaign("e7", -7)),
     case("proclaim without a leader", Call("/v3/election/proclaim", {"value": b64("v")})),
@@ -173,12 +173,12 @@ ELECTIONS = (
     case("resign with an unknown lease", campaign("ed", 1, save=CREATED), resign({**leader_key("ed", 1), "lease": 7}), get("ed/1")),
     case("election, bad JSON", *(Call(f"/v3/election/{path}", b"{xx") for path in ("campaign", "proclaim", "leader", "resign")), Call("/v3/election/proclaim", {"leader": 5})),
     case("observe, bad JSON", Open((b"{xx",), path="/v3/election/observe"), Finish(), Take(2)),
-    case("leases that sessions leave", Call("/v3/lease/leases", {}, hide=("ID",), unordered=("leases",))),
+    case("server-created leases remain listed", Call("/v3/lease/leases", {}, hide=("ID",), unordered=("leases",))),
 )  # fmt: skip
 
 ELECTIONS_THAT_WAIT = (
     case(
-        "one leader after the other",
+        "candidates are elected in order",
         *observe("f1"),
         campaign("f1", 1, "a", save=CREATED),
         Take(),
@@ -199,10 +199,10 @@ ELECTIONS_THAT_WAIT = (
         Take(),
     ),
     case("a candidate proclaims", campaign("f2", 1, "a"), *waiting("b", campaign("f2", 2, "b"), "f2/2"), get("f2/2"), proclaim(leader_key("f2", 2, "$REV")), get("f2/2"), leader("f2"), delete("f2/1"), Answered("b"), leader("f2")),
-    case("a candidate hangs up", campaign("f3", 1, "a"), *waiting("b", campaign("f3", 2, "b"), "f3/2"), HangUp("b"), vanishes("f3/2"), delete("f3/1"), leader("f3")),
+    case("a candidate disconnects", campaign("f3", 1, "a"), *waiting("b", campaign("f3", 2, "b"), "f3/2"), HangUp("b"), vanishes("f3/2"), delete("f3/1"), leader("f3")),
     case("a candidate campaigns again", campaign("f4", 1, "a"), *waiting("b", campaign("f4", 2, "b"), "f4/2"), Ask("c", campaign("f4", 2, "c")), Until(get("f4/2"), '"version":"2"'), silent("c"), delete("f4/1"), Answered("b"), Answered("c"), leader("f4")),
-    case("the leader's lease ends", grant(21), campaign("f5", 21, "a"), *waiting("b", campaign("f5", 2, "b"), "f5/2"), *observe("f5"), Take(), revoke(21), Answered("b"), Take()),
-    case("elected without its lease", grant(22), campaign("f6", 1, "a"), *waiting("b", campaign("f6", 22, "b"), "f6/16"), revoke(22), silent("b"), delete("f6/1"), Answered("b")),
+    case("the leader's lease is revoked", grant(21), campaign("f5", 21, "a"), *waiting("b", campaign("f5", 2, "b"), "f5/2"), *observe("f5"), Take(), revoke(21), Answered("b"), Take()),
+    case("a waiting candidate's lease is revoked", grant(22), campaign("f6", 1, "a"), *waiting("b", campaign("f6", 22, "b"), "f6/16"), revoke(22), silent("b"), delete("f6/1"), Answered("b")),
 )  # fmt: skip
 
 

@@ -13,7 +13,7 @@ from tests.harness.servers import Server, lone_member, running
 
 pytestmark = [
     pytest.mark.conformance,
-    pytest.mark.skipif(subject_kind() != "trioetcd", reason="etcd is compared with itself"),
+    pytest.mark.skipif(subject_kind() != "trioetcd", reason="the server under test is etcd, not trioetcd"),
 ]
 
 

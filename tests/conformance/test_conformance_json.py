@@ -193,7 +193,7 @@ BODIES: tuple[bytes, ...] = (
 )  # fmt: skip
 
 OTHERS = (
-    case("no body and no length", Call(RANGE, NO_BODY)),
+    case("no body and no Content-Length", Call(RANGE, NO_BODY)),
     case("uint64 below zero", Call("/v3/maintenance/transfer-leadership", {"targetID": "-1"})),
     case("uint64 too large", Call("/v3/maintenance/transfer-leadership", {"targetID": "18446744073709551616"})),
     case("value in url-safe base64", Call(PUT, {"key": "-_8=", "value": "-_-_"})),
@@ -202,23 +202,23 @@ OTHERS = (
     case("prev_kv as text", Call(PUT, {"key": b64("a"), "prev_kv": "yes"})),
     case("compare as an object", Call(TXN, {"compare": {}})),
     case("compare as text", Call(TXN, {"compare": "x"})),
-    case("compare of numbers", Call(TXN, {"compare": [1]})),
-    case("compare of text", Call(TXN, {"compare": ["x"]})),
+    case("compare as a list of numbers", Call(TXN, {"compare": [1]})),
+    case("compare as a list of strings", Call(TXN, {"compare": ["x"]})),
     case("operation as text", Call(TXN, {"success": ["x"]})),
-    case("operation member as text", Call(TXN, {"success": [{"request_put": "x"}]})),
-    case("operation member as a list", Call(TXN, {"success": [{"request_put": []}]})),
-    case("an unknown member", Call(TXN, {"success": [{"request_nosuch": {}}]})),
-    case("a bad value deep within", Call(TXN, {"success": [{"request_txn": {"success": [{"request_put": {"key": "!"}}]}}]})),
-    case("a bad enum in a compare", Call(TXN, {"compare": [{"target": "X"}]})),
+    case("request_put as a string", Call(TXN, {"success": [{"request_put": "x"}]})),
+    case("request_put as a list", Call(TXN, {"success": [{"request_put": []}]})),
+    case("an unknown operation type", Call(TXN, {"success": [{"request_nosuch": {}}]})),
+    case("a bad key in a nested transaction", Call(TXN, {"success": [{"request_txn": {"success": [{"request_put": {"key": "!"}}]}}]})),
+    case("a bad target in a compare", Call(TXN, {"compare": [{"target": "X"}]})),
     case("a bad result in a compare", Call(TXN, {"compare": [{"result": "X"}]})),
     case("compaction as an array", Call("/v3/kv/compaction", [])),
     case("deleterange with a bad key", Call("/v3/kv/deleterange", {"key": "x"})),
     case("member list with a bad field", Call("/v3/cluster/member/list", {"linearizable": "x"})),
-    case("status with unknown fields", Call("/v3/maintenance/status", [1])),
-    case("an enum of a nested message in numbers", Call(TXN, {"compare": [{"target": "2", "key": b64("foo")}]})),
+    case("status with an array as the body", Call("/v3/maintenance/status", [1])),
+    case("a compare target as a numeric string", Call(TXN, {"compare": [{"target": "2", "key": b64("foo")}]})),
     case("keys with every byte", put(bytes(range(256)), bytes(range(255, -1, -1))), get(bytes(range(256)))),
     case("white space everywhere", Call(RANGE, b' \t\r\n{ "key" \n:\t"Zm9v" , "limit" : 1 }\n')),
-    case("text with < > & within an error", Call(RANGE, b'{"key":"Zm9v","sort_order":"<a>&\\u2028"}')),
+    case("an invalid enum name with HTML characters", Call(RANGE, b'{"key":"Zm9v","sort_order":"<a>&\\u2028"}')),
 )  # fmt: skip
 
 

@@ -50,12 +50,12 @@ def health(query: str = "") -> Call:
 STATUS = maintain("status", {}, hide=SIZES, unordered=("errors",))
 
 ALARMS = (
-    case("none", alarm()),
-    case("none, empty body", maintain("alarm", None)),
-    case("of each kind there is none", alarm("GET", "NOSPACE"), alarm(0, 2), alarm("GET", "NONE")),
-    case("of a kind that is none", alarm("GET", 7), alarm("DEACTIVATE", 7), alarm("GET", -1)),
-    case("none is raised", alarm("ACTIVATE", "NONE"), alarm("ACTIVATE"), alarm("ACTIVATE", "NONE", 4), alarm()),
-    case("none is taken back", alarm("DEACTIVATE", "NONE"), alarm("DEACTIVATE"), alarm("DEACTIVATE", "CORRUPT")),
+    case("list alarms when none is active", alarm()),
+    case("list alarms with an empty body", maintain("alarm", None)),
+    case("list alarms by type when none is active", alarm("GET", "NOSPACE"), alarm(0, 2), alarm("GET", "NONE")),
+    case("an unknown numeric alarm type", alarm("GET", 7), alarm("DEACTIVATE", 7), alarm("GET", -1)),
+    case("activate the alarm type NONE", alarm("ACTIVATE", "NONE"), alarm("ACTIVATE"), alarm("ACTIVATE", "NONE", 4), alarm()),
+    case("deactivate an alarm that is not active", alarm("DEACTIVATE", "NONE"), alarm("DEACTIVATE"), alarm("DEACTIVATE", "CORRUPT")),
     case("unknown alarm actions and types", alarm("RAISE"), alarm("ACTIVATE", "FULL"), alarm("ACTIVATE", "nospace"), maintain("alarm", {"memberID": "x"}), maintain("alarm", {"member_id": 3, "extra": 1})),
     case(
         "NOSPACE",
@@ -98,7 +98,7 @@ ALARMS = (
         health(),
     ),
     case(
-        "NOSPACE of two members",
+        "NOSPACE alarms for two members",
         alarm("ACTIVATE", "NOSPACE", 4),
         alarm("ACTIVATE", "NOSPACE", 2**64 - 1),
         alarm(1, 1, 4),
@@ -137,17 +137,17 @@ ALARMS = (
         alarm("DEACTIVATE", "CORRUPT", 77),
         put("ns"),
     ),
-    case("both alarms", alarm("ACTIVATE", "NOSPACE", 4), alarm("ACTIVATE", "CORRUPT", 77), put("ns"), delete("ns"), STATUS, alarm(), health("?exclude=CORRUPT"), health("?exclude=NOSPACE")),
+    case("NOSPACE and CORRUPT together", alarm("ACTIVATE", "NOSPACE", 4), alarm("ACTIVATE", "CORRUPT", 77), put("ns"), delete("ns"), STATUS, alarm(), health("?exclude=CORRUPT"), health("?exclude=NOSPACE")),
     case("one of two alarms is disarmed", alarm("DEACTIVATE", "CORRUPT", 77), put("", "v"), Call("/v3/lease/grant", {"TTL": 10, "ID": 99})),
-    case("both alarms, the other is taken back", alarm("DEACTIVATE", "NOSPACE", 4), alarm(), put("ns")),
+    case("the second of two alarms is disarmed", alarm("DEACTIVATE", "NOSPACE", 4), alarm(), put("ns")),
 )  # fmt: skip
 
 LEADERSHIP = (
-    case("move to nobody", maintain("transfer-leadership", {}), maintain("transfer-leadership", None), maintain("transfer-leadership", {"targetID": "0"})),
-    case("move to who is not there", maintain("transfer-leadership", {"targetID": "1"}), maintain("transfer-leadership", {"targetID": str(2**64 - 1)})),
-    case("move to no number", maintain("transfer-leadership", {"targetID": "x"}), maintain("transfer-leadership", {"targetID": -1})),
+    case("leadership transfer without a target", maintain("transfer-leadership", {}), maintain("transfer-leadership", None), maintain("transfer-leadership", {"targetID": "0"})),
+    case("leadership transfer to an unknown member", maintain("transfer-leadership", {"targetID": "1"}), maintain("transfer-leadership", {"targetID": str(2**64 - 1)})),
+    case("leadership transfer to an invalid ID", maintain("transfer-leadership", {"targetID": "x"}), maintain("transfer-leadership", {"targetID": -1})),
     case(
-        "move to itself",
+        "leadership transfer to the current leader",
         Call("/v3/cluster/member/list", {}, hide=("ID",), save={"SELF": "members.0.ID"}),
         maintain("transfer-leadership", {"targetID": "$SELF"}),
         maintain("transfer-leadership", {"target_i_d": "$SELF"}),
@@ -156,11 +156,11 @@ LEADERSHIP = (
 
 OTHERS = (
     case("status", STATUS),
-    case("status, more than nothing", maintain("status", {"x": 1}, hide=SIZES)),
+    case("status with an unknown field", maintain("status", {"x": 1}, hide=SIZES)),
     case("defragment", maintain("defragment", {}), maintain("defragment", None), maintain("defragment", {"x": 1}), get("foo")),
-    case("defragment, no JSON", maintain("defragment", b"x")),
+    case("defragment with invalid JSON", maintain("defragment", b"x")),
     case("hash", maintain("hash", {}, hide=("hash",)), maintain("hash", None, hide=("hash",)), maintain("hash", {"revision": 5}, hide=("hash",))),
-    case("other methods", maintain("defragment", None, method="GET"), maintain("snapshot", None, method="GET"), maintain("alarm", {}, method="PUT")),
+    case("HTTP methods other than POST", maintain("defragment", None, method="GET"), maintain("snapshot", None, method="GET"), maintain("alarm", {}, method="PUT")),
 )  # fmt: skip
 
 
@@ -195,10 +195,10 @@ VERSIONS = (
 )
 DOWNGRADES = (
     *(case(f"validate {version!r}", downgrade("VALIDATE", version)) for version in VERSIONS),
-    case("no version", downgrade("VALIDATE"), downgrade("ENABLE"), maintain("downgrade", {}), maintain("downgrade", None)),
-    case("no action", maintain("downgrade", {"version": "3.2.0"})),
+    case("downgrade without a version", downgrade("VALIDATE"), downgrade("ENABLE"), maintain("downgrade", {}), maintain("downgrade", None)),
+    case("downgrade without an action", maintain("downgrade", {"version": "3.2.0"})),
     case("an unknown downgrade action", downgrade(7, "3.2.0"), downgrade("BEGIN", "3.2.0")),
-    case("enable, refused", downgrade("ENABLE", "3.2.0"), downgrade("ENABLE", "3.5.0"), downgrade("ENABLE", "x")),
+    case("enable a downgrade to an invalid version", downgrade("ENABLE", "3.2.0"), downgrade("ENABLE", "3.5.0"), downgrade("ENABLE", "x")),
     case("cancel without a downgrade in progress", downgrade("CANCEL"), downgrade("CANCEL", "3.2.0")),
 )  # fmt: skip
 
@@ -234,7 +234,7 @@ LATER = (
         *hashes(),
     ),
     case(
-        "nested puts without any room",
+        "nested puts during a NOSPACE alarm",
         alarm("ACTIVATE", "NOSPACE"),
         nested(success=[op_put("ns")]),
         nested(failure=[op_put("ns")]),
@@ -275,7 +275,7 @@ def test_downgrades_match_etcd(check: Callable[[Case], None], case: Case) -> Non
     check(case)
 
 
-@pytest.mark.parametrize("request_body", [{}, {"x": 1}], ids=["nothing", "more than nothing"])
+@pytest.mark.parametrize("request_body", [{}, {"x": 1}], ids=["empty request", "unknown field"])
 def test_snapshots_match_etcd(check: Callable[[Case], None], request_body: dict[str, int]) -> None:
     """If both databases fit in one blob, the streams differ only in the blob contents."""
     hidden = Take(hide=("blob",))
@@ -287,6 +287,9 @@ def test_snapshots_match_etcd(check: Callable[[Case], None], request_body: dict[
 def test_a_snapshot_request_with_invalid_json_matches_etcd(check: Callable[[Case], None]) -> None:
     check(
         case(
-            "snapshot, no JSON", maintain("snapshot", b"x"), maintain("snapshot", b'{"a":'), maintain("snapshot", b"[]")
+            "snapshot with invalid JSON",
+            maintain("snapshot", b"x"),
+            maintain("snapshot", b'{"a":'),
+            maintain("snapshot", b"[]"),
         )
     )

@@ -42,10 +42,10 @@ ITSELF = "http://127.0.0.1:1"
 
 REFUSED = (
     *(
-        case(f"{rpc} of {what}", SETTLE, members(rpc, **fields))
+        case(f"{rpc} with {what}", SETTLE, members(rpc, **fields))
         for rpc in ("remove", "update", "promote")
         for what, fields in (
-            ("nobody", {"ID": "55"}),
+            ("an unknown ID", {"ID": "55"}),
             ("no ID", {}),
             ("the ID 0", {"ID": 0}),
             ("the highest ID", {"ID": "18446744073709551615"}),
@@ -53,20 +53,20 @@ REFUSED = (
             ("an ID beyond 64 bits", {"ID": "18446744073709551616"}),
             ("an ID in hexadecimal", {"ID": "8e9e05c52164694d"}),
             ("an empty ID", {"ID": ""}),
-            ("null", {"ID": None}),
+            ("a null ID", {"ID": None}),
         )
     ),
-    case("update of nobody, to bad URLs", SETTLE, members("update", ID="55", peerURLs=["bad", ""])),
-    case("removal of the last", SELF, SETTLE, members("remove", ID="$SELF")),
+    case("update of an unknown member with bad URLs", SETTLE, members("update", ID="55", peerURLs=["bad", ""])),
+    case("removal of the last member", SELF, SETTLE, members("remove", ID="$SELF")),
     case("promotion of a voter", SELF, members("promote", ID="$SELF")),
-    case("the names in snake case", members("add", peer_urls=[NOWHERE], is_learner=True)),
+    case("field names in snake case", members("add", peer_urls=[NOWHERE], is_learner=True)),
     case("no URL", members("add")),
     case("no URL, as a learner", members("add", isLearner=True)),
-    case("null", members("add", peerURLs=None)),
-    case("URLs that are one text", members("add", peerURLs=NOWHERE)),
-    case("URLs that are numbers", members("add", peerURLs=[1])),
-    case("a URL among bad ones", refused(NOWHERE, "bad")),
-    case("a learner that is a text", members("add", peerURLs=["bad"], isLearner="true")),
+    case("peerURLs is null", members("add", peerURLs=None)),
+    case("peerURLs as a string", members("add", peerURLs=NOWHERE)),
+    case("peerURLs as a list of numbers", members("add", peerURLs=[1])),
+    case("one valid and one invalid URL", refused(NOWHERE, "bad")),
+    case("isLearner as a string", members("add", peerURLs=["bad"], isLearner="true")),
     *(
         case(f"the URL {url!r}", refused(url))
         for url in (
@@ -98,7 +98,7 @@ TAKEN = (
 
 MOVED = (
     case(
-        "a member is moved",
+        "a member's peer URLs are updated",
         SELF,
         *(
             step
@@ -115,7 +115,7 @@ MOVED = (
         members("list", linearizable=True),
     ),
     case(
-        "to where another one is",
+        "a peer URL that another member uses",
         SELF,
         add("http://n:1", "http://n:2"),
         SETTLE,
@@ -132,7 +132,7 @@ MOVED = (
 
 LEARNERS = (
     case(
-        "a learner comes and goes",
+        "a learner is added and removed",
         add("http://l:1"),
         SETTLE,
         refused("http://l:2"),

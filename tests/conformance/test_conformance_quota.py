@@ -21,7 +21,7 @@ def hidden(call: Call) -> Call:
 
 
 FULL = case(
-    "full, and the way back",
+    "exceed the quota and recover",
     Call("/v3/lease/grant", {"TTL": 3600, "ID": 99}, hide=HIDDEN),
     hidden(put("small", "v")),
     Until(put("k", BIG), "database space exceeded", seconds=30.0),

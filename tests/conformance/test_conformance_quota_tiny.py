@@ -24,7 +24,7 @@ def lease(path: str, **fields: object) -> Call:
 
 NAMED = {"name": b64("n"), "lease": 5}
 FULL = case(
-    "no room at all",
+    "a quota smaller than the empty database",
     get("a"),
     delete("a"),
     alarm("GET"),

@@ -28,7 +28,7 @@ def test_two_etcd_servers_compare_equal(keeper: PairKeeper) -> None:
 
 def test_the_comparison_detects_a_difference(keeper: PairKeeper) -> None:
     pair = keeper.pair()
-    pair.difference(case("on one side only", put("k", "v")))
+    pair.difference(case("a put on only one server", put("k", "v")))
     pair.reference, reference = pair.subject, pair.reference
     pair.subject = pair.reference
     assert pair.difference(case("the same server twice", put("k", "v"))) is not None, (

@@ -76,7 +76,7 @@ def scraped(address: tuple[str, int]) -> tuple[dict[str, str], dict[str, float]]
 
 
 COUNTED = case(
-    "what metrics count",
+    "requests that the metrics count",
     put("a", "xx"),
     Call("/v3/kv/put", {"key": "YQ==", "value": "eA==", "prev_kv": True}),
     Call("/v3/kv/put", {"key": "YQ==", "ignore_value": True}),

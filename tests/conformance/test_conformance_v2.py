@@ -263,11 +263,11 @@ def read(*paths: str) -> tuple[V2, ...]:
 
 
 NOWHERE = "http://127.0.0.1:31096"
-PATHS = case("paths without a meaning", *read("", "stats", "stats/", "stats/nope", "auth", "auth/", "nope"))
+PATHS = case("unknown and incomplete paths", *read("", "stats", "stats/", "stats/nope", "auth", "auth/", "nope"))
 MEMBERS = (
-    case("members listed", *read("members", "members/", "members/leader", "members/12", "machines", "stats/leader")),
+    case("list members", *read("members", "members/", "members/leader", "members/12", "machines", "stats/leader")),
     case(
-        "methods that members have not",
+        "unsupported methods on member paths",
         *(
             V2("PATCH", "/v2/members"),
             V2("HEAD", "/v2/members"),
@@ -277,12 +277,12 @@ MEMBERS = (
         *(V2("PUT", "/v2/members"), V2("DELETE", "/v2/members/"), V2("POST", "/v2/stats/self")),
     ),
     case(
-        "members that are not there",
+        "unknown member IDs",
         *(V2("DELETE", "/v2/members/zz"), V2("DELETE", "/v2/members/%ff"), V2("DELETE", "/v2/members/12")),
         send_json("PUT", "/v2/members/12", {"peerURLs": [NOWHERE]}),
     ),
     case(
-        "members that cannot be",
+        "invalid member definitions",
         *(
             send_json("POST", "/v2/members", {"peerURLs": urls})
             for urls in (["zz"], ["http://a"], ["http://a:1/x"], [], 5, [5], None)

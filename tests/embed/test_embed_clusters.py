@@ -35,7 +35,7 @@ def _short_socket_paths(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
     ids=["new", "existing", "join"],
 )
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_a_lone_member_refuses_the_settings_of_another_cluster(flavor: str, settings: dict[str, Any]) -> None:
+def test_a_single_member_rejects_the_settings_of_another_cluster(flavor: str, settings: dict[str, Any]) -> None:
     async def test() -> None:
         async with EMBED[flavor]("data") as client:
             await client.put("k", "v")
@@ -65,7 +65,7 @@ async def test_the_original_settings_work_after_membership_changes() -> None:
         assert await a.get_value("k") == b"v"
 
 
-async def test_a_lone_member_grows_into_a_cluster() -> None:
+async def test_a_single_member_grows_into_a_cluster() -> None:
     async with embed("a") as a:
         await a.put("k", "v")
     first = {"name": "a", "listen_peer_urls": "unix://a:1", "listen_client_urls": "unix://a:2", **FAST}

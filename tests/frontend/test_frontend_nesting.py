@@ -27,4 +27,7 @@ async def test_a_transaction_nested_128_levels_deep_is_handled(autojump_clock: o
                 body = body.replace(b'"aw=="', b'"\\u0061w=="')
             response = json_codec.decode(m.TxnResponse, (await client.exchange("POST", "/v3/kv/txn", body)).data)
         assert response.succeeded
-        await cluster.wait_for(lambda: all(one.parts.machine.store.revision == 2 for one in cluster.members), "the put")
+        await cluster.wait_for(
+            lambda: all(one.parts.machine.store.revision == 2 for one in cluster.members),
+            "every member to apply the put",
+        )

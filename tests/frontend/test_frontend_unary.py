@@ -142,7 +142,7 @@ ELEMENTS = b",".join([b'{"a":1}'] * 40_000)
         ("/v3/kv/txn", b'{"success":[%b]}' % ELEMENTS, 501),
     ],
 )
-async def test_others_are_served_while_a_large_body_is_decoded(
+async def test_other_clients_are_served_while_a_large_body_is_decoded(
     autojump_clock, serve, path: str, body: bytes, status: int
 ) -> None:
     answers: list[tuple[str, int]] = []
@@ -181,7 +181,7 @@ async def test_oversized_bodies_are_rejected(autojump_clock, serve, member: Fake
     assert json.loads(body) == {"error": text, "code": 8, "message": text}
 
 
-async def test_pipelined_calls_are_answered_in_order(autojump_clock, serve) -> None:
+async def test_pipelined_calls_get_responses_in_order(autojump_clock, serve) -> None:
     request = b"POST /v3/kv/%b HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%b"
     bodies = ((b"put", b'{"key":"YQ=="}'), (b"range", b'{"key":"Yg=="}'), (b"put", b"{}"))
     async with serve() as server:

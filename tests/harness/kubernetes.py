@@ -58,7 +58,12 @@ class KubeApiServer:
             self._process = subprocess.Popen(self._command, stdout=log, stderr=log)
         with contextlib.ExitStack() as on_failure:
             on_failure.push(self)
-            wait_for(self._is_ready, f"kube-apiserver (see {self.log_path})", seconds_max=START_SECONDS_MAX, every=0.5)
+            wait_for(
+                self._is_ready,
+                f"kube-apiserver to be ready (see {self.log_path})",
+                seconds_max=START_SECONDS_MAX,
+                every=0.5,
+            )
             on_failure.pop_all()
         return self
 

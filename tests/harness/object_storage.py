@@ -99,7 +99,7 @@ def s3_server(folder: Path, certificates: Certificates | None = None) -> Iterato
         return True
 
     try:
-        wait_for(is_ready, f"SeaweedFS (see {folder})", seconds_max=120, every=0.5)
+        wait_for(is_ready, f"SeaweedFS to be ready (see {folder})", seconds_max=120, every=0.5)
         yield ports["s3.port"] if certificates is None else tls_port
     finally:
         process.kill()

@@ -74,13 +74,13 @@ async def test_candidates_are_elected_in_order_while_raft_leaders_fail(autojump_
         await raft_leader.kill()
         await cluster.wait_leader()
         await resign(other, elected[0])
-        await cluster.wait_for(lambda: len(elected) == 2, "the second")
+        await cluster.wait_for(lambda: len(elected) == 2, "the second candidate to be elected")
         request = m.ProclaimRequest(leader=elected[1], value=b"2, a word")
         await other.services.election.proclaim(request, ANYONE)
         with pytest.raises(ApiError, match="election: not leader"):
             await other.services.election.proclaim(m.ProclaimRequest(leader=elected[0], value=b"late"), ANYONE)
         await resign(other, elected[1])
-        await cluster.wait_for(lambda: len(observer.told) == 4, "all that was to be observed")
+        await cluster.wait_for(lambda: len(observer.told) == 4, "the observer to receive all four values")
         assert observer.values == [b"1", b"2", b"2, a word", b"3"]
         assert sorted(observer.told) == observer.told
         nursery.cancel_scope.cancel()
@@ -96,7 +96,7 @@ async def test_an_observer_sees_even_short_lived_leaders(autojump_clock: MockClo
         keys = [b"e/%d" % number for number in range(6)]
         for key in keys:
             await kv.put(m.PutRequest(key=key, value=key), ANYONE)
-        await cluster.wait_for(lambda: observer.values == [b"e/0"], "the first")
+        await cluster.wait_for(lambda: observer.values == [b"e/0"], "the observer to see the first leader")
         async with trio.open_nursery() as batch:
             for key in keys[:5]:
                 batch.start_soon(kv.delete_range, m.DeleteRangeRequest(key=key), ANYONE)
@@ -106,7 +106,7 @@ async def test_an_observer_sees_even_short_lived_leaders(autojump_clock: MockClo
             leader = (await kv.range(first, ANYONE)).kvs[0].key
             if leader not in leaders:
                 leaders.append(leader)
-        await cluster.wait_for(lambda: observer.values == leaders, f"the leaders {leaders}")
+        await cluster.wait_for(lambda: observer.values == leaders, f"the observer to see the leaders {leaders}")
         assert leaders[-1] == b"e/5"
         nursery.cancel_scope.cancel()
 
@@ -124,7 +124,7 @@ async def test_an_observer_that_keeps_up_is_unaffected_by_compactions(autojump_c
             await member.client.compact((await member.client.put("other")).header.revision)  # type: ignore[union-attr] # there is a header
             await resign(member, leader)
         await campaign(member, 1, b"3")
-        await cluster.wait_for(lambda: observer.values == [b"1", b"2", b"3"], "all three")
+        await cluster.wait_for(lambda: observer.values == [b"1", b"2", b"3"], "the observer to see all three leaders")
         nursery.cancel_scope.cancel()
 
 
@@ -161,7 +161,7 @@ async def test_a_candidate_without_a_key_cannot_win(autojump_clock: MockClock) -
         await trio.sleep(8)
         assert refused == []
         await resign(member, leader)
-        await cluster.wait_for(lambda: refused == ["election: not leader"], "the refusal")
+        await cluster.wait_for(lambda: refused == ["election: not leader"], "the campaign to fail with 'not leader'")
         with pytest.raises(ApiError, match="election: no leader"):
             await member.services.election.leader(m.LeaderRequest(name=b"e"), ANYONE)
 
@@ -176,6 +176,8 @@ async def test_require_leader_fails_without_a_raft_leader(autojump_clock: MockCl
         nursery.start_soon(demanding.run)
         await trio.sleep(1)
         cluster.isolate(member)
-        await cluster.wait_for(lambda: demanding.error == "etcdserver: no leader", "the refusal")
+        await cluster.wait_for(
+            lambda: demanding.error == "etcdserver: no leader", "the observer to fail with 'no leader'"
+        )
         assert patient.error == ""
         nursery.cancel_scope.cancel()

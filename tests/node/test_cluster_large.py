@@ -133,7 +133,8 @@ async def test_a_large_deletion_does_not_block_on_the_engine(autojump_clock: Moc
         assert keys_of((await client.get("k", prefix=True, limit=1)).kvs) == [b"k2"]
         await cluster.call_member_add()
         await cluster.wait_for(
-            lambda: all(len(member.parts.machine.members.members()) == 4 for member in cluster.members), "the member"
+            lambda: all(len(member.parts.machine.members.members()) == 4 for member in cluster.members),
+            "every member to list the new member",
         )
         assert trio.current_time() - began < 1
         assert not any(member.parts.machine.is_written for member in cluster.members)

@@ -77,7 +77,7 @@ async def test_every_member_serves_leases_and_they_expire_on_time(autojump_clock
             response = await time_to_live(member, 7)
             assert (response.TTL, response.grantedTTL, response.keys) == (1, 10, [b"a"]), member.name
             assert await leases(member) == [7]
-        await cluster.wait_for(lambda: is_gone_somewhere(cluster, 7), "its end")
+        await cluster.wait_for(lambda: is_gone_somewhere(cluster, 7), "the lease to expire")
         assert 10 <= trio.current_time() - kept_at < 10 + SLACK_SECONDS
         for member in cluster.members:
             assert await keep_alive(member, 7) == 0
@@ -97,7 +97,7 @@ async def test_a_leader_change_resets_the_ttl(autojump_clock: MockClock) -> None
         new = await cluster.wait_leader()
         elected_at = trio.current_time()
         assert (await time_to_live(new, 7)).TTL == 10
-        await cluster.wait_for(lambda: is_gone_somewhere(cluster, 7), "its end")
+        await cluster.wait_for(lambda: is_gone_somewhere(cluster, 7), "the lease to expire")
         since = trio.current_time() - elected_at
         assert 10 <= since < 10 + ELECTION_SECONDS + SLACK_SECONDS
 
@@ -118,7 +118,7 @@ async def test_checkpointed_leases_expire_despite_leader_changes(autojump_clock:
             await cluster.wait_leader()
             await leader.start()
             await cluster.wait_converged()
-        await cluster.wait_for(lambda: is_gone_somewhere(cluster, 7), "its end", timeout_seconds=20)
+        await cluster.wait_for(lambda: is_gone_somewhere(cluster, 7), "the lease to expire", timeout_seconds=20)
         assert 30 <= trio.current_time() - granted_at < 50
         await trio.sleep_until(kept_at + 29.9)
         assert not is_gone_somewhere(cluster, 8)
@@ -135,7 +135,7 @@ async def test_a_keep_alive_clears_the_checkpoint(autojump_clock: MockClock) -> 
         kept_at = trio.current_time()
         await leader.kill()
         await cluster.wait_leader()
-        await cluster.wait_for(lambda: is_gone_somewhere(cluster, 7), "its end", timeout_seconds=60)
+        await cluster.wait_for(lambda: is_gone_somewhere(cluster, 7), "the lease to expire", timeout_seconds=60)
         assert trio.current_time() - kept_at >= 30
 
 
@@ -148,7 +148,7 @@ async def test_a_stalled_leader_does_not_expire_a_lease_renewed_elsewhere(autoju
         async with trio.open_nursery() as nursery:
             nursery.start_soon(message_of, lambda: put(old, b"b", 0))  # an entry to persist
             others = cluster.others(old)
-            await cluster.wait_for(lambda: any(one.is_leader for one in others), "another leader")
+            await cluster.wait_for(lambda: any(one.is_leader for one in others), "a new leader")
             new = next(one for one in others if one.is_leader)
             assert await keep_alive(old, 7) == 5
             for number in range(8):
@@ -169,7 +169,7 @@ async def test_a_deposed_leaders_lease_entries_are_rejected(autojump_clock: Mock
         term = old.parts.leadership.term
         others = cluster.others(old)
         cluster.isolate(old)
-        await cluster.wait_for(lambda: any(one.is_leader for one in others), "another leader")
+        await cluster.wait_for(lambda: any(one.is_leader for one in others), "a new leader")
         cluster.heal()
         new = await cluster.wait_leader()
         await cluster.wait_converged()

@@ -55,11 +55,13 @@ class Turns:
     async def wait(self, member: MemoryMember, lease: int) -> None:
         """Request the lock through a member, and return once the request is queued."""
         self._nursery.start_soon(self._ask, member, lease)
-        await self._cluster.wait_for(lambda: b"l/%x" % lease in line_at(member), f"{lease:x} in the line")
+        await self._cluster.wait_for(
+            lambda: b"l/%x" % lease in line_at(member), f"lease {lease:x} to join the lock queue"
+        )
 
     async def expect(self, *told: int | tuple[int, str]) -> None:
         """Wait for these acquisitions, and check that no others follow."""
-        await self._cluster.wait_for(lambda: len(self.told) >= len(told), f"the turns {told}")
+        await self._cluster.wait_for(lambda: len(self.told) >= len(told), f"the lock results {told}")
         await trio.sleep(0.5)
         assert self.told == list(told)
 
@@ -132,7 +134,7 @@ async def test_a_waiter_with_an_expired_lease_never_gets_the_lock(autojump_clock
         assert set(line_at(member)) == {b"l/1", b"l/3"}
         await turns.expect(1)
         await unlock(member, 1)
-        await cluster.wait_for(lambda: len(turns.told) == 3, "the answers")
+        await cluster.wait_for(lambda: len(turns.told) == 3, "all three lock calls to return")
         assert set(turns.told) == {1, (2, EXPIRED), 3}
         with pytest.raises(ApiError, match="requested lease not found"):
             await lock(member, 2)
@@ -151,7 +153,7 @@ async def test_a_recreated_lock_key_queues_as_a_new_waiter(autojump_clock: MockC
         await grant(member, 2)
         await turns.wait(other, 2)
         await unlock(member, 1)
-        await cluster.wait_for(lambda: len(turns.told) == 3, "the answers")
+        await cluster.wait_for(lambda: len(turns.told) == 3, "all three lock calls to return")
         assert turns.told[0] == 1
         assert set(turns.told[1:]) == {2, (2, EXPIRED)}
         assert set(line_at(member)) == {b"l/2"}
@@ -168,7 +170,7 @@ async def test_a_disconnected_waiter_leaves_the_queue(autojump_clock: MockClock,
         await turns.wait(member, 1)
         async with trio.open_nursery() as leaver:
             leaver.start_soon(member.client.call, m.LockRequest(name=b"l", lease=2))
-            await cluster.wait_for(lambda: b"l/2" in line_at(member), "its key")
+            await cluster.wait_for(lambda: b"l/2" in line_at(member), "the waiter's key to be created")
             await turns.wait(member, 3)
             await trio.sleep(after_seconds)
             assert set(line_at(member)) == {b"l/1", b"l/2", b"l/3"}
@@ -214,9 +216,11 @@ async def test_a_stop_removes_waiters_from_the_queue(autojump_clock: MockClock) 
                 await member.client.call(m.LockRequest(name=b"l", lease=2))
 
         nursery.start_soon(wait_in_vain)
-        await cluster.wait_for(lambda: b"l/2" in line_at(other), "its key")
+        await cluster.wait_for(lambda: b"l/2" in line_at(other), "the waiter's key to be created")
         await member.stop()
-        await cluster.wait_for(lambda: set(line_at(other)) == {b"l/1"}, "its leaving", timeout_seconds=2)
+        await cluster.wait_for(
+            lambda: set(line_at(other)) == {b"l/1"}, "the waiter to leave the queue", timeout_seconds=2
+        )
 
 
 async def test_there_is_never_more_than_one_holder(autojump_clock: MockClock) -> None:

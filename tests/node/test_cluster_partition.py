@@ -110,7 +110,9 @@ async def test_a_minority_serves_only_serializable_reads_and_status(autojump_clo
         lonely, *rest = cluster.members
         for member in rest:
             await member.kill()
-        await cluster.wait_for(lambda: not lonely.parts.leadership.has_leader, "the loss of the leader")
+        await cluster.wait_for(
+            lambda: not lonely.parts.leadership.has_leader, "the member to notice that it has no leader"
+        )
         assert (await lonely.client.get("key", serializable=True)).kvs[0].value == b"value"
         assert (await lonely.client.status()).errors == [ErrorKind.NO_LEADER.message]
         needs_leader = CallContext(require_leader=True)
@@ -124,7 +126,9 @@ async def test_a_write_without_a_leader_fails_at_its_deadline(autojump_clock: Mo
         lonely, *rest = cluster.members
         for member in rest:
             await member.kill()
-        await cluster.wait_for(lambda: not lonely.parts.leadership.has_leader, "the loss of the leader")
+        await cluster.wait_for(
+            lambda: not lonely.parts.leadership.has_leader, "the member to notice that it has no leader"
+        )
         began = trio.current_time()
         message = await message_of(lambda: put(lonely, b"key", b"value"))
         assert message == ErrorKind.PROPOSAL_DEADLINE.message == "context deadline exceeded"

@@ -62,7 +62,7 @@ async def one_far_behind(**settings: Any) -> AsyncIterator[tuple[MemoryCluster, 
         yield cluster, behind
 
 
-async def test_a_member_far_behind_is_caught_up_by_a_snapshot(autojump_clock: MockClock) -> None:
+async def test_a_member_that_lags_too_far_catches_up_from_a_snapshot(autojump_clock: MockClock) -> None:
     async with one_far_behind() as (cluster, behind):
         seen: list[str] = []
         installs(behind, seen)
@@ -92,7 +92,7 @@ async def test_a_snapshot_that_is_due_at_startup_is_taken_without_a_quorum(autoj
             await member.stop()
         member.config = replace(member.config, **SETTINGS)
         await member.start()
-        await cluster.wait_for(lambda: member.parts.driver.status().snapshot_index, "a snapshot")
+        await cluster.wait_for(lambda: member.parts.driver.status().snapshot_index, "the member to take a snapshot")
 
 
 async def test_even_a_fast_disk_is_synced_only_in_threads(
@@ -137,7 +137,9 @@ async def test_a_member_takes_part_in_raft_while_its_snapshot_is_pending(
         nursery.start_soon(behind.client.call, m.DefragmentRequest())  # nothing is installed while that runs
         applied, last = behind.parts.applier.applied_index, leader.parts.applier.applied_index
         cluster.heal()
-        await cluster.wait_for(lambda: behind.parts.driver.status().commit >= last, "the snapshot")
+        await cluster.wait_for(
+            lambda: behind.parts.driver.status().commit >= last, "the lagging member to receive the snapshot"
+        )
         (other,) = set(cluster.others(leader)) - {behind}
         cluster.isolate(other)
         with trio.fail_after(1):
@@ -270,7 +272,9 @@ async def test_a_member_installs_snapshots_in_quick_succession(autojump_clock: M
             before = behind.parts.machine.store.revision
             cluster.heal()
             await cluster.wait_for(
-                lambda before=before: behind.parts.machine.store.revision > before, "a snapshot", timeout_seconds=10
+                lambda before=before: behind.parts.machine.store.revision > before,
+                "the lagging member to install a snapshot",
+                timeout_seconds=10,
             )
             assert any("db.snap" in what for what in seen)
             await fall_behind(cluster, behind)

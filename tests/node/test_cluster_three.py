@@ -127,7 +127,7 @@ async def test_the_cluster_version_and_the_members_are_published(autojump_clock:
     async with MemoryCluster(3) as cluster:
         await cluster.wait_for(
             lambda: all(member.view.version().etcdcluster == "3.7.0" for member in cluster.members),
-            "a cluster version",
+            "every member to report the cluster version",
         )
         listed = (await cluster.client.call(m.MemberListRequest(linearizable=True))).members
         assert sorted((one.name, tuple(one.clientURLs)) for one in listed) == [

@@ -67,7 +67,7 @@ async def test_history_is_compacted_on_all_members(autojump_clock: MockClock) ->
         await cluster.wait_converged()
         await cluster.wait_for(
             lambda: all(one.parts.machine.store.compaction.finished_revision == 25 for one in cluster.members),
-            "the removal on all members",
+            "the compaction to finish on all members",
         )
         hashes = set()
         for member in cluster.members:

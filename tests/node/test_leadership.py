@@ -34,10 +34,10 @@ class StillTransport:
         self._peers = peers
 
     def send(self, messages: object) -> None:
-        raise AssertionError("nothing is sent here")
+        raise AssertionError("no message may be sent in this test")
 
     def reconcile(self, peers: object, removed: object) -> None:
-        raise AssertionError("nobody joins or leaves here")
+        raise AssertionError("the peers must not change in this test")
 
     def status(self) -> TransportStatus:
         return TransportStatus(self._peers)

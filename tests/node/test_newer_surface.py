@@ -76,7 +76,9 @@ async def test_range_streams_reject_sorting_and_filters(autojump_clock: MockCloc
 async def test_status_has_the_fields_of_later_releases(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         member = cluster.members[0]
-        await cluster.wait_for(lambda: member.view.version().etcdcluster == "3.7.0", "a version of the cluster")
+        await cluster.wait_for(
+            lambda: member.view.version().etcdcluster == "3.7.0", "the member to report the cluster version"
+        )
         await ask(member, m.DowngradeRequest(action=m.DowngradeAction.ENABLE, version="3.6"))
         status = await ask(member, m.StatusRequest())
         assert (status.version, status.storageVersion) == (SERVER_VERSION, "3.7.0")

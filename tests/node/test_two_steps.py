@@ -306,7 +306,7 @@ async def test_a_write_abandoned_after_its_proposal_is_applied_without_a_respons
 # -- both steps in a coroutine
 
 
-async def test_run_steps_waits_only_if_the_first_step_asks_to() -> None:
+async def test_run_steps_waits_only_if_the_first_step_requires_it() -> None:
     def answer(*given: object) -> tuple[object, ...]:
         return given
 
@@ -335,6 +335,8 @@ async def test_cancelling_run_steps_stops_the_wait() -> None:
         return True
 
     with trio.move_on_after(0):
-        await run_two_steps(keep, lambda *_: pytest.fail("there was no result"), "request", ANYONE)
+        await run_two_steps(
+            keep, lambda *_: pytest.fail("the second step ran although the call was cancelled"), "request", ANYONE
+        )
     assert not waiters[0].is_waiting
     waiters[0].wake("too late")

@@ -31,7 +31,7 @@ async def test_a_watch_response_exceeds_4_mib_only_for_a_single_revision(
             message = await session.receive()
             revisions = [event.mod_revision for event in message.delivery.events]
             assert len(protobuf(message)) <= 4 << 20 or revisions == [35] * 30
-            assert revisions[0] not in seen, "a revision is never split"
+            assert revisions[0] not in seen, "a revision must not be split across responses"
             assert message.header.revision >= revisions[-1]
             seen += revisions
         assert seen == sorted([*range(2, 35)] * 3) + [35] * 30

@@ -198,7 +198,9 @@ def check_corruption_is_detected(servers: list[Server]) -> None:
     victim.command = command
     victim.spawn()
     alarms = wait_for(lambda: alarms_of(leader), "the CORRUPT alarm", seconds_max=START_SECONDS_MAX, every=0.5)
-    assert alarms == [{"memberID": member_id, "alarm": "CORRUPT"}], f"{victim.name} is corrupt, but got {alarms}"
+    assert alarms == [{"memberID": member_id, "alarm": "CORRUPT"}], (
+        f"expected one CORRUPT alarm for {victim.name}, got {alarms}"
+    )
     print(f"The startup check and the periodic check both detected a changed value on {victim.name}")
 
 

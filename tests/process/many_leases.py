@@ -50,7 +50,7 @@ def endpoint(route: str, members: list[Server]) -> Iterator[str]:
     (port,) = free_ports(1)
     flags = f"--endpoints={follower.client_url}", f"--listen-addr=127.0.0.1:{port}"
     with background(sys.executable, "-m", "trioetcd", "grpc-proxy", "start", *flags):
-        wait_for(lambda: healthy(("127.0.0.1", port)) or None, "the proxy", seconds_max=60, every=0.1)
+        wait_for(lambda: healthy(("127.0.0.1", port)) or None, "the proxy to be healthy", seconds_max=60, every=0.1)
         yield f"http://127.0.0.1:{port}"
 
 

@@ -101,7 +101,7 @@ class Page:
         """Wait until a condition holds."""
         deadline = time.monotonic() + SECONDS_MAX
         while not look():
-            assert time.monotonic() < deadline, f"{what}\n{self.logs()}"
+            assert time.monotonic() < deadline, f"timed out waiting for {what}\n{self.logs()}"
             time.sleep(0.1)
 
     def kill(self, *names: str) -> None:

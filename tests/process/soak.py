@@ -154,7 +154,9 @@ class Soak:
         response = self._request("/v3/kv/txn", {"compare": [compare], "success": [count, *operations]})
         self._revision += 1
         self._contents[_COUNTER] = b"1", self._revision
-        assert revision_of(response) == self._revision, f"revision {revision_of(response)}, not {self._revision}"
+        assert revision_of(response) == self._revision, (
+            f"expected revision {self._revision}, got {revision_of(response)}"
+        )
 
     def put(self) -> None:
         random = self._random
@@ -233,7 +235,7 @@ class Soak:
     def _check_member(self, server: Server) -> None:
         expect_same(server.name, contents_of(request(server, "/v3/kv/range", ALL_KEYS)), self._contents)
         leases = [int(lease["ID"]) for lease in request(server, "/v3/lease/leases", {}).get("leases", [])]
-        assert leases == [self._lease] * (self._lease % 2), f"{server.name} has the leases {leases}"
+        assert leases == [self._lease] * (self._lease % 2), f"{server.name} has the wrong leases: {leases}"
 
     def check(self) -> None:
         self._write([])  # the hash at the compact revision differs on a member that has restarted since

@@ -92,7 +92,7 @@ def wait_until(what: str, condition: Callable[[], bool], seconds_max: float = 60
     """Poll a condition that depends on other processes. On timeout, fail with its description."""
     deadline = time.monotonic() + seconds_max
     while not condition():
-        assert time.monotonic() < deadline, f"timed out after {seconds_max} s waiting for: {what}"
+        assert time.monotonic() < deadline, f"timed out after {seconds_max} s waiting for {what}"
         time.sleep(0.05)
 
 
@@ -108,7 +108,7 @@ def raft_index(servers: list[Server]) -> int:
 def wait_for_entries(servers: list[Server], count: int) -> None:
     """Wait until the members' log has grown by the given number of entries."""
     target = raft_index(servers) + count
-    wait_until(f"{count} entries more", lambda: raft_index(servers) >= target)
+    wait_until(f"{count} more log entries", lambda: raft_index(servers) >= target)
 
 
 @contextlib.contextmanager
@@ -128,7 +128,7 @@ def load(servers: list[Server]) -> Iterator[tuple[list[Writer], list[Watcher]]]:
         for thread in threads[: len(writers)]:
             thread.join(15)
         last = max(event.revision for writer in writers for event in writer.acknowledged)
-        wait_until("every watcher has seen the last write", lambda: all(w.next_revision > last for w in watchers))
+        wait_until("every watcher to see the last write", lambda: all(w.next_revision > last for w in watchers))
     finally:
         stop_writing.set()
         stop_watching.set()
@@ -147,7 +147,9 @@ def progress(writers: list[Writer], count: int) -> None:
 
 def check_everything_is_there(servers: list[Server], writers: list[Writer], watchers: list[Watcher]) -> None:
     """Check that the members agree, and that no acknowledged write is missing, altered or delivered twice."""
-    wait_until("the members have one revision", lambda: len({everything(server)[0] for server in servers}) == 1)
+    wait_until(
+        "all members to reach the same revision", lambda: len({everything(server)[0] for server in servers}) == 1
+    )
     states = [everything(server) for server in servers]
     assert states[0] == states[1] == states[2]
     revision, kvs = states[0]
@@ -162,9 +164,9 @@ def check_everything_is_there(servers: list[Server], writers: list[Writer], watc
     last_values = {event.key: (event.value, event.revision) for event in history}
     assert kvs == last_values, "the stored keys must match the watch events"
     missing = {event for writer in writers for event in writer.acknowledged} - set(history)
-    assert not missing, f"acknowledged, but not in the history: {sorted(missing)[:5]}"
+    assert not missing, f"acknowledged writes are missing from the history: {sorted(missing)[:5]}"
     values = Counter(event.value for event in history)
-    assert max(values.values()) == 1, f"written more than once: {values.most_common(3)}"
+    assert max(values.values()) == 1, f"values were written more than once: {values.most_common(3)}"
 
 
 def first_difference(got: list[Event], expected: list[Event]) -> str:

@@ -99,7 +99,7 @@ class Pod:
             assert self.process.poll() is None, self.log()
             return all(get(self.address, ports[one["port"]], one["path"]) == 200 for one in probes) or None
 
-        wait_for(passes, f"the probes of {self.name} (see {self._folder})", seconds_max=SECONDS_MAX, every=0.2)
+        wait_for(passes, f"the probes of {self.name} to pass (see {self._folder})", seconds_max=SECONDS_MAX, every=0.2)
 
     def execute(self, *command: str) -> str:
         """Run a command as `kubectl exec` would."""
@@ -123,7 +123,7 @@ class Pod:
 def pods(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[Pod]]:
     """Three ready Pods. The fixture's parameter lists their name servers."""
     service = manifests()[f"Service {STATEFUL_SET['serviceName']}"]["spec"]
-    assert service["publishNotReadyAddresses"], "`Pod.start` publishes its name immediately"
+    assert service["publishNotReadyAddresses"], "the Service must publish unready addresses, as `Pod.start` assumes"
     with pod_network() as network, ExitStack() as stack:
         pods = [Pod(number, network, tmp_path, request.param) for number in range(STATEFUL_SET["replicas"])]
         for number, pod in enumerate(pods):

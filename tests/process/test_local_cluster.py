@@ -61,7 +61,7 @@ def test_a_cluster_runs_until_interrupted(tmp_path: Path, stop: signal.Signals) 
     assert 'max-txn-ops: "7"' in (folder / "m2.yaml").read_text()
 
 
-def test_clusters_that_start_at_once_choose_different_ports(tmp_path: Path) -> None:
+def test_clusters_that_start_concurrently_choose_different_ports(tmp_path: Path) -> None:
     with ExitStack() as reserved, ExitStack() as reserved_by_other:
         members = configure(2, tmp_path / "one", {}, reserved) + configure(2, tmp_path / "other", {}, reserved_by_other)
     listed = [line for one in members for line in one.file.read_text().splitlines() if line.startswith("listen-")]

@@ -66,7 +66,7 @@ def wait_for_voters(page: Page, server: Server, *names: str) -> None:
             return False
         return sorted(one.get("name", "") for one in listed if not one.get("isLearner")) == [*names]
 
-    page.wait_for(look, f"the voters {names}")
+    page.wait_for(look, f"the voters to be {names}")
 
 
 def remove(page: Page, *names: str) -> None:
@@ -157,7 +157,7 @@ def fill(server: Server) -> int:
             if "database space exceeded" not in str(refused):
                 raise
             return number - 1
-    raise AssertionError("it is never full")
+    raise AssertionError("the database never exceeded its quota")
 
 
 def test_a_full_database_accepts_writes_again_after_recovery(page: Page, first: Server) -> None:

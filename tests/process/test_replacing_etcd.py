@@ -261,7 +261,7 @@ def test_an_etcd_that_starts_during_the_conversion_keeps_its_directory(
         before = snap.stat().st_mtime_ns
         etcd.spawn()
         stack.callback(etcd.stop)
-        wait_for(lambda: snap.stat().st_mtime_ns != before or None, "etcd to reach its database", seconds_max=60)
+        wait_for(lambda: snap.stat().st_mtime_ns != before or None, "etcd to open its database", seconds_max=60)
         import_source(*args, **options)
 
     with ExitStack() as stack, monkeypatch.context() as patch:

@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.process, pytest.mark.slow]
 @pytest.fixture
 def page(tmp_path: Path) -> Iterator[Page]:
     if shutil.which("openssl") is None:
-        pytest.skip("no openssl: Debian's package openssl brings it")
+        pytest.skip("openssl is not installed: install Debian's openssl package")
     found = Page("TLS.md", tmp_path)
     yield found
     found.stop_all()
@@ -53,7 +53,7 @@ def test_certificates_are_renewed_while_clients_are_served(page: Page) -> None:
     for command in serving:
         page.start(command)
     with connect(urls, tls=tls) as standing:
-        page.wait_for(lambda: is_served(standing), "a first write")
+        page.wait_for(lambda: is_served(standing), "the first write to succeed")
 
         def write(key: str) -> None:
             """Write over both an existing connection and a new one."""
@@ -67,15 +67,16 @@ def test_certificates_are_renewed_while_clients_are_served(page: Page) -> None:
             renewed = (page.folder / "member.pem").read_text()
             assert renewed not in shown
             page.wait_for(
-                lambda: {ssl.get_server_certificate(address) for address in addresses} == {renewed}, "the new one"
+                lambda: {ssl.get_server_certificate(address) for address in addresses} == {renewed},
+                "every member to present the renewed certificate",
             )
             before = len(writer.acknowledged)
-            page.wait_for(lambda: len(writer.acknowledged) > before + 5, "writes")
+            page.wait_for(lambda: len(writer.acknowledged) > before + 5, "more writes to succeed")
         assert writer.failures == []
         page.kill("m3")
         page.start(serving[2])  # the members accept each other's new certificates
         with connect(urls[2:], tls=tls) as restarted:
-            page.wait_for(lambda: is_served(restarted), "the restarted member")
+            page.wait_for(lambda: is_served(restarted), "the restarted member to serve requests")
             for kind in ("standing", "new"):
                 found = {pair.key.decode() for pair in restarted.get(f"{kind}/", prefix=True).kvs}
                 assert found >= {f"{kind}/{key}" for key in writer.acknowledged}

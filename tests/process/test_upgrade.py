@@ -58,7 +58,7 @@ def let_lead(server: Server, servers: list[Server]) -> None:
                     call(one, "/v3/maintenance/transfer-leadership", {"targetID": own_id})
         return False
 
-    wait_until(f"{server.name} leads", leads)
+    wait_until(f"{server.name} to become the leader", leads)
 
 
 def applied_snapshots(server: Server) -> int:
@@ -82,7 +82,7 @@ def test_a_cluster_is_upgraded_member_by_member(tmp_path: Path, earlier: list[st
                 server.stop()
                 wait_for_entries([one for one in servers if one is not server], ENTRIES_BEHIND)
                 start_as(server, version)
-                wait_until(f"{server.name} was sent a snapshot", lambda server=server: applied_snapshots(server) == 1)
+                wait_until(f"{server.name} to apply a snapshot", lambda server=server: applied_snapshots(server) == 1)
                 progress(writers, 20)
             restart_as(first, earlier)
             progress(writers, 20)

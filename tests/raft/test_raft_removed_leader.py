@@ -17,7 +17,7 @@ def group_led_by_a_removed_member() -> tuple[TestGroup, TestMember, TestMember]:
     return group, removed, group[2]
 
 
-def test_a_removed_leader_does_not_confirm_reads_alone() -> None:
+def test_a_removed_leader_does_not_confirm_reads_without_a_voter() -> None:
     """The only remaining voter is another member, which may have committed more entries as the next leader."""
     group, removed, voter = group_led_by_a_removed_member()
     group.cut_off(1)

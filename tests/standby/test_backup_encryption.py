@@ -103,7 +103,7 @@ def test_a_key_file_may_have_a_bom_and_crlf(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("size_bytes", [10, 1 << 20])
-def test_a_full_disk_is_reported_as_such(tmp_path: Path, size_bytes: int) -> None:
+def test_the_error_names_a_full_disk_as_the_cause(tmp_path: Path, size_bytes: int) -> None:
     class Full(BytesIO):
         def write(self, _: object) -> int:
             raise OSError(errno.ENOSPC, "No space left on device")

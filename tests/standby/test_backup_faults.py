@@ -177,4 +177,6 @@ async def test_a_backlog_is_recorded_over_a_slow_link(autojump_clock: MockClock,
     await pair.source_client.txn(success=[put_op(f"k{number}", bytes(100_000)) for number in range(12)])
     limit_bandwidth(pair.source, 20_000)
     async with archive.recording():
-        await pair.source.wait_for(lambda: archive.status().revision == 3, "the backlog", timeout_seconds=200)
+        await pair.source.wait_for(
+            lambda: archive.status().revision == 3, "the backlog to be backed up", timeout_seconds=200
+        )

@@ -81,7 +81,7 @@ def test_drill_restore_from_s3_after_losing_every_host(page: Page) -> None:
                 before = client.get("", prefix=True).kvs
                 page.run(f"{save}trioetcd utl snapshot status backup.snap")
                 deleted = client.delete("", prefix=True).header.revision
-                page.wait_for(lambda: is_backed_up(metrics_port, deleted), "the deletion")
+                page.wait_for(lambda: is_backed_up(metrics_port, deleted), "the deletion to be backed up")
             for process in (backup, *source):
                 process.kill()
         report = page.run(*page.blocks("Verifying"))
@@ -116,9 +116,9 @@ def test_etcd_restores_the_state_before_everything_was_deleted(page: Page) -> No
             client.put(f"k{number % 20}", "v", lease=client.lease_grant(900).ID)
         before = client.call(m.HashKVRequest())
         client.delete("", prefix=True)
-        page.wait_for(lambda: is_backed_up(port, 53), "the deletion")
+        page.wait_for(lambda: is_backed_up(port, 53), "the deletion to be backed up")
         client.call(m.AlarmRequest(m.AlarmAction.ACTIVATE, 7, m.AlarmType.CORRUPT))
-        page.wait_for(lambda: "fenced" in get(port, "/health"), "the fence")
+        page.wait_for(lambda: "fenced" in get(port, "/health"), "the health check to report the fence")
         backup.terminate()
         assert backup.wait(30) == 0
     report = page.run("trioetcd backup verify backups --restore")
@@ -158,9 +158,11 @@ def test_a_backup_written_by_0_3_0_is_restored_and_continued(page: Page) -> None
             command = [*old_program, "backup", "run", directory, f"--endpoints={urls(source)}"]
             with subprocess.Popen(command, cwd=page.folder) as old:
                 try:
-                    page.wait_for((directory / f"generation-000001/{number:06}.changes").exists, "a segment")
+                    page.wait_for(
+                        (directory / f"generation-000001/{number:06}.changes").exists, "a segment to be written"
+                    )
                     write()
-                    page.wait_for(lambda: f" to {max(hashes)}, " in run("verify"), "the write")
+                    page.wait_for(lambda: f" to {max(hashes)}, " in run("verify"), "the write to be backed up")
                 finally:
                     old.kill()
         assert '"format":1' in (directory / "generation-000001/manifest.json").read_text()

@@ -108,7 +108,7 @@ async def test_a_standby_over_its_quota_is_not_promoted(autojump_clock: MockCloc
         assert machine_of(pair.standby).standby.active
 
 
-async def test_a_member_that_has_not_started_blocks_nothing(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_an_unstarted_member_does_not_block_a_forced_promotion(autojump_clock: MockClock, pair: Pair) -> None:
     """This is the state while `member replace` waits for the new host."""
     await pair.standby.call_member_add(is_learner=True)
     async with pair.following():

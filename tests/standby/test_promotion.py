@@ -113,7 +113,9 @@ async def test_an_unknown_outcome_keeps_the_fence(autojump_clock: MockClock, pai
 
 
 @pytest.mark.parametrize("winner", ["source", "standby"])
-async def test_a_concurrent_command_wins_cleanly(autojump_clock: MockClock, pair: Pair, winner: str) -> None:
+async def test_a_command_that_races_a_promotion_leaves_one_cluster_writable(
+    autojump_clock: MockClock, pair: Pair, winner: str
+) -> None:
     with pytest.raises(PromotionFailed):
         await pair.promote(switch=lambda: unfence(**pair.arguments) if winner == "source" else pair.promote())
     assert await writable(pair) == [winner]
@@ -240,7 +242,7 @@ async def test_a_fence_that_would_disable_permission_checks_is_refused(
     assert await writable(pair) == ["source" if is_refused else "standby"]
 
 
-async def test_auth_changes_behind_an_unsafe_fence_are_not_copied(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_auth_changes_made_after_an_unsafe_fence_are_not_copied(autojump_clock: MockClock, pair: Pair) -> None:
     async def fence_then_add_user(request: object) -> object:
         response = await pair.source_client.call(request)
         await pair.source_client.call(m.AuthUserAddRequest(name="behind", password="pw"))

@@ -237,7 +237,9 @@ async def test_a_backlog_is_copied_over_a_slow_link(autojump_clock: MockClock, p
     limit_bandwidth(getattr(pair, side), 20_000)
     async with background() as nursery:
         nursery.start_soon(pair.follow)
-        await pair.standby.wait_for(lambda: machine_of(pair.standby).store.get(b"k0"), "the keys", timeout_seconds=200)
+        await pair.standby.wait_for(
+            lambda: machine_of(pair.standby).store.get(b"k0"), "the keys to reach the standby", timeout_seconds=200
+        )
 
 
 async def test_a_rejected_password_is_reported_and_can_be_corrected(autojump_clock: MockClock, pair: Pair) -> None:

@@ -44,7 +44,9 @@ def staged_chunks(pair: Pair) -> int:
     return len([*machine_of(pair.standby).engine.range(META_STANDBY_SNAPSHOT, prefix_end(META_STANDBY_SNAPSHOT))])
 
 
-async def test_a_standby_behind_a_compaction_recovers(autojump_clock: MockClock, tmp_path: Path) -> None:
+async def test_a_standby_resyncs_after_the_source_compacts_past_its_revision(
+    autojump_clock: MockClock, tmp_path: Path
+) -> None:
     async with open_pair(tmp_path, 3) as pair:
         client, random = pair.source_client, Random(1)
         async with pair.following():
@@ -90,7 +92,7 @@ async def test_the_standby_survives_a_power_loss_at_any_point_of_the_swap(
             revision = machine_of(pair.source).store.revision
             await pair.standby.wait_for(
                 lambda at=revision: not member.is_running or (member.parts.applier.applied_index and is_done(pair, at)),
-                "the resync",
+                "the resync to finish",
             )
         member.before_operation = None
         if member.is_running:
@@ -175,7 +177,9 @@ async def test_failback_after_a_fenced_promotion(autojump_clock: MockClock, pair
     assert await pair.source_client.get_value("leased") == b"v"
 
 
-async def test_writes_that_a_forced_promotion_lost_need_confirmation(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_discarding_writes_lost_by_a_forced_promotion_needs_confirmation(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     async with pair.following():
         pass
     await pair.source_client.put("first", "never copied")
@@ -195,7 +199,9 @@ async def test_writes_that_a_forced_promotion_lost_need_confirmation(autojump_cl
     assert await pair.source_client.get_value("first") == b"1"
 
 
-async def test_a_user_added_behind_the_fence_needs_confirmation(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_rejoin_needs_confirmation_if_a_user_was_added_after_fencing(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     await pair.promote()
     await pair.source_client.call(m.AuthUserAddRequest(name="alice", password="pw"))
     with pytest.raises(Diverged, match="users or roles changed"):

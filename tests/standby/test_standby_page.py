@@ -272,7 +272,9 @@ def test_a_standby_of_the_previous_release_continues_and_resyncs(page: Page) -> 
             page.talk(follow)
             wait_copied("missed")
             with Connection(("127.0.0.1", port)) as http:
-                page.wait_for(lambda: b"resyncs_total 1.0" in http.request("GET", "/metrics").body, "the resync")
+                page.wait_for(
+                    lambda: b"resyncs_total 1.0" in http.request("GET", "/metrics").body, "the resync to be counted"
+                )
                 assert http.request("GET", "/health").status == 200
             set_switch(page, "true")
             assert "hashes matched at revision 6" in page.run(page.blocks("Promoting")[0])

@@ -97,7 +97,7 @@ def test_an_entry_with_many_range_compares_is_applied_in_steps() -> None:
 
 
 @pytest.mark.parametrize("name", ["ranges", "nested", "puts with prev_kv", "delete with prev_kv"])
-def test_a_large_response_is_never_held_in_memory_at_once(machine: StateMachine, name: str, monkeypatch) -> None:
+def test_a_large_response_is_never_fully_held_in_memory(machine: StateMachine, name: str, monkeypatch) -> None:
     monkeypatch.setattr(sliced, "KEPT_BYTES_MAX", VALUE_BYTES)
     results = []
     machine.apply([entry(machine, *ENTRIES[name])], lambda _, found: results.extend(found))

@@ -84,7 +84,7 @@ def test_a_large_batch_is_atomic(engine: Engine) -> None:
     engine.close()
 
 
-def test_a_barrier_covers_what_was_written_before_it(tmp_path: Path) -> None:
+def test_a_barrier_makes_earlier_writes_durable(tmp_path: Path) -> None:
     engine = LevelEngine.open(tmp_path / "db", create=True)
     engine.write([(b"a", bytes(100))])
     make_durable = engine.barrier()
@@ -101,7 +101,7 @@ def test_a_barrier_covers_what_was_written_before_it(tmp_path: Path) -> None:
         assert [key for key, _ in engine.range(b"", None)] == [b"a"]
 
 
-def test_a_range_does_not_see_what_is_written_while_it_runs(engine: Engine) -> None:
+def test_a_range_does_not_see_concurrent_writes(engine: Engine) -> None:
     engine.write([(b"a", b"1"), (b"b", b"1"), (b"c", b"1")])
     pairs = engine.range(b"", None)
     assert next(pairs) == (b"a", b"1")

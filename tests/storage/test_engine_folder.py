@@ -225,7 +225,7 @@ def test_an_engine_is_installed_on_overlayfs(tmp_path: Path) -> None:
     mount = "mount -t overlay overlay -o lowerdir=lower,upperdir=upper,workdir=work,userxattr merged"
     in_namespace = ["unshare", "--map-root-user", "--mount", "sh", "-c"]
     if shutil.which("unshare") is None or subprocess.run([*in_namespace, mount], cwd=tmp_path, check=False).returncode:
-        pytest.skip("this machine allows no overlayfs")
+        pytest.skip("this machine does not allow mounting overlayfs")
     repository = Path(__file__).resolve().parents[2]
     command = f'{mount} && merged="$PWD/merged" && cd "$1" && exec "$2" -c "$3" "$merged"'
     done = subprocess.run(

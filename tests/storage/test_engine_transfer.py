@@ -128,4 +128,4 @@ def test_a_received_engine_has_a_small_log_to_replay(tmp_path: Path) -> None:
         receiver.feed(piece)
     receiver.finish()
     left = sum(file.stat().st_size for file in (tmp_path / "db").glob("*.log"))
-    assert left < 12 << 20, "replaying a larger log would stall the follower"
+    assert left < 12 << 20, "the received log must be small, or replaying it would stall the follower"

@@ -71,7 +71,7 @@ def write_with_snapshot(path: Path, compression: str | None) -> list[bytes]:
             database.delete(end)
             database.compact_range(start=start, stop=end)
         revived = [key for key, _ in database]
-    assert len(revived) > 1, "the directory must be one in which LevelDB revives keys"
+    assert len(revived) > 1, "the test directory must reproduce the LevelDB bug that revives deleted keys"
     return revived
 
 

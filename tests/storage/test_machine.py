@@ -83,7 +83,9 @@ def test_a_rejection_does_not_keep_its_request_in_memory(machine: StateMachine) 
     [refusal] = told
     assert refusal == of(ErrorKind.LEASE_NOT_FOUND)
     assert isinstance(refusal, ApiError)
-    assert refusal.__traceback__ is None, "its frames would hold the request until a garbage collection"
+    assert refusal.__traceback__ is None, (
+        "the error must have no traceback, whose frames would keep the request in memory"
+    )
 
 
 def test_state_partially_modified_by_a_bug_is_not_written(machine: StateMachine, engine: CountingEngine) -> None:

@@ -111,7 +111,7 @@ def test_a_duplicate_change_is_applied_once() -> None:
     assert cluster.try_change(moved) == SUPERSEDED
     assert cluster.try_change(change(UPDATE, member(2), based_on=at)) == SUPERSEDED
     assert cluster.try_change(change(ADD, member(1), based_on=at + 1)) == of(ErrorKind.MEMBER_EXIST)
-    assert cluster.machine.members.changed_at == at + 1, "a refusal changes nothing"
+    assert cluster.machine.members.changed_at == at + 1, "a rejected change must not update changed_at"
 
 
 def test_membership_survives_a_restart() -> None:

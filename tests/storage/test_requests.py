@@ -62,7 +62,9 @@ proposals = st.builds(Proposal, st.integers(0, 2**64 - 1), st.lists(raft_request
 def test_proposals_round_trip(proposal: Proposal) -> None:
     data = encode_proposal(proposal)
     assert decode_proposal(data) == proposal
-    assert msgpack.packb(msgpack.unpackb(data)) == data, "earlier releases encode with msgpack"
+    assert msgpack.packb(msgpack.unpackb(data)) == data, (
+        "the encoding must match the msgpack library, which earlier releases use"
+    )
     assert proposal_id(data) == proposal.id
     assert join_proposal(proposal.id, [encode_request(one) for one in proposal.requests]) == data
 

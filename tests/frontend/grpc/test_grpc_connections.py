@@ -138,7 +138,7 @@ async def test_reading_pauses_for_a_client_that_does_not_read(tcp: bool) -> None
         with trio.move_on_after(2):
             for _ in range(5000):
                 await client.start(RANGE, m.RangeRequest(key=b"k"), end=True)
-            pytest.fail("25 MB of answers were held for a client that reads none")
+            pytest.fail("the server buffered 25 MB of responses for a client that does not read")
         assert len(member.services.kv.calls) < 5000
         assert (await (await server.client()).call(PUT, m.PutRequest(key=b"k"))).status == (0, "")
         await stream.aclose()
@@ -341,7 +341,7 @@ async def test_idle_connections_stay_open(
         assert (await clients[0].call(PUT, m.PutRequest(key=b"k"))).status == (0, "")
 
 
-@pytest.mark.parametrize("waits", [False, True], ids=["answered at once", "all woken in one turn"])
+@pytest.mark.parametrize("waits", [False, True], ids=["immediate responses", "responses released in one turn"])
 async def test_large_responses_do_not_starve_other_clients(
     tcp: bool, monkeypatch: pytest.MonkeyPatch, waits: bool
 ) -> None:

@@ -233,7 +233,7 @@ async def test_http1_is_served_on_the_same_port(tcp: bool) -> None:
         await stream.aclose()
 
 
-async def test_others_are_served_while_a_large_message_is_decoded() -> None:
+async def test_other_clients_are_served_while_a_large_message_is_decoded() -> None:
     answers: list[tuple[str, int]] = []
     member = FakeMember()
 

@@ -63,7 +63,7 @@ def test_conflicting_lengths_are_rejected_after_equal_ones_were_accepted(other, 
         post(b"x", fields=f"X: {'y' * 3000}\r\n"),
         b"GET /v3/watch HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
     ],
-    ids=["close", "expect", "chunked", "old", "long", "upgrade"],
+    ids=["close", "expect", "chunked", "HTTP/1.0", "long header", "upgrade"],
 )
 def test_unusual_headers_are_not_cached(data: bytes) -> None:
     known = HeaderCache()

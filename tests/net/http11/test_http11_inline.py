@@ -104,7 +104,7 @@ async def test_an_immediate_response_does_not_wake_the_connection_task(rig: Rig)
     assert rig.reader.calls.count == 0
 
 
-async def test_a_pending_request_is_answered_from_another_task(rig: Rig) -> None:
+async def test_another_task_can_respond_to_a_pending_request(rig: Rig) -> None:
     call = await rig.begin_one()
     assert await rig.received() == b""
     assert rig.connection.phase is Phase.BUSY
@@ -145,7 +145,9 @@ async def test_without_an_epoll_reader_the_task_serves_all_requests() -> None:
     connection = ServerConnection(theirs, date=DATE)
     for _ in range(2):
         await ours.send_all(post(b"now"))
-        request = await connection.next_request(lambda *_: pytest.fail("nobody may begin it"))
+        request = await connection.next_request(
+            lambda *_: pytest.fail("the inline handler was called without an epoll reader")
+        )
         assert request is not None
         await connection.respond_prepared(HEAD, b"")
 

@@ -97,7 +97,7 @@ async def test_a_204_response_has_no_content_length() -> None:
     assert await peer.received() == b"HTTP/1.1 204 No Content\r\n%b\r\n" % DATE_LINE
 
 
-async def test_pipelined_requests_are_answered_in_order() -> None:
+async def test_pipelined_requests_get_responses_in_order() -> None:
     peer = Peer()
     await peer.send(GET + b"POST /2 HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc" + GET.replace(b"path", b"3"))
     await peer.close()
@@ -430,7 +430,7 @@ async def test_slow_headers_and_idle_connections_time_out(autojump_clock: MockCl
             assert ended.is_set()
 
 
-@pytest.mark.parametrize("waits", [False, True], ids=["idle", "its request waits"])
+@pytest.mark.parametrize("waits", [False, True], ids=["idle", "request pending"])
 async def test_idle_connections_are_not_polled(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock, *, waits: bool
 ) -> None:

@@ -233,6 +233,6 @@ def test_random_server_frames_raise_no_exception(seed: int) -> None:
             client.receive(f.settings({}))
 
 
-def test_a_ping_is_answered() -> None:
+def test_a_ping_is_acknowledged() -> None:
     client, _ = opened(f.ping(b"12345678"))
     assert client.take_output() == f.PING_ACK_HEAD + b"12345678"

@@ -37,7 +37,7 @@ def test_invalid_requests_get_a_reset_or_goaway(frames: bytes) -> None:
     assert kinds in ({f.GOAWAY}, {f.RST_STREAM})
 
 
-def test_refuses_streams_above_the_limit() -> None:
+def test_complete_requests_above_the_stream_limit_are_refused() -> None:
     server = opened()
     server.receive(request(3, block(), b"later") + request(5, block()))
     assert split(server.take_output()) == [(f.RST_STREAM, 0, 5, f.ErrorCode.REFUSED_STREAM.to_bytes(4))]

@@ -92,7 +92,9 @@ async def test_eof_that_arrives_with_the_last_data_is_detected(stream: LeanSocke
         assert await stream.receive_some() == b""
 
 
-async def test_eof_alone_wakes_the_reader(stream: LeanSocketStream, peer: socket.socket, nursery: trio.Nursery) -> None:
+async def test_eof_without_data_wakes_the_reader(
+    stream: LeanSocketStream, peer: socket.socket, nursery: trio.Nursery
+) -> None:
     async def leave() -> None:
         await wait_all_tasks_blocked()
         peer.close()
@@ -247,7 +249,7 @@ async def test_responses_are_batched_while_at_least_three_connections_are_busy(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(connections[0][0].receive_some)
             await wait_all_tasks_blocked()
-            assert not reader.is_gathering(), "a connection that waits for its client is not busy"
+            assert not reader.is_gathering(), "a connection that is waiting for its client must not count as busy"
             connections[0][1].sendall(b"request")
             await trio.sleep(0.5)
             assert reader.is_gathering()
@@ -300,7 +302,7 @@ class Answering:
         return True
 
     async def finish_sending(self) -> None:
-        raise AssertionError("everything has left")
+        raise AssertionError("finish_sending was called although no data was left to send")
 
 
 @pytest.mark.parametrize(("clients", "expected"), [(1, ["left", "answered"]), (3, ["answered"] * 3 + ["left"] * 3)])
@@ -423,7 +425,7 @@ async def test_batched_data_is_sent_before_eof(reader: EpollReader) -> None:
 def read_exactly(peer: socket.socket, size: int) -> None:
     while size:
         received = peer.recv(size)
-        assert received, f"the connection ended {size} bytes too soon"
+        assert received, f"the connection closed with {size} bytes still expected"
         size -= len(received)
 
 

@@ -18,7 +18,7 @@ async def open_pair() -> tuple[LeanSocketStream, trio.SocketStream]:
     return LeanSocketStream.take_over(trio.SocketStream(ours)), trio.SocketStream(theirs)
 
 
-async def test_it_passes_trios_stream_check_once_send_all_is_a_checkpoint(autojump_clock: object) -> None:
+async def test_the_stream_passes_trios_checks_if_send_all_is_made_a_checkpoint(autojump_clock: object) -> None:
     class Yielding(LeanSocketStream):
         async def send_all(self, data: bytes) -> None:
             await trio.lowlevel.checkpoint()
@@ -31,7 +31,7 @@ async def test_it_passes_trios_stream_check_once_send_all_is_a_checkpoint(autoju
         await check_one_way_stream(make_pair, None)
 
 
-async def test_bytes_both_ways_and_eof() -> None:
+async def test_data_and_eof_are_delivered_in_both_directions() -> None:
     lean, plain = await open_pair()
     async with lean, plain:
         await plain.send_all(b"ping")
@@ -90,7 +90,7 @@ async def test_closing_wakes_waiters() -> None:
         await lean.aclose()
 
 
-async def test_a_refused_upload_still_reads_its_answer() -> None:
+async def test_the_response_to_a_rejected_upload_reaches_the_client() -> None:
     listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
     address = listeners[0].socket.getsockname()
 

@@ -40,7 +40,7 @@ def load(pair: KeyPair) -> None:
         lambda text: text.replace("\n", "\r\n").encode(),
         lambda text: b"  Subject: \xe9\n" + text.encode() + b"\n\n",
     ],
-    ids=["byte order mark", "UTF-16", "CRLF", "text around"],
+    ids=["byte order mark", "UTF-16", "CRLF", "surrounding text"],
 )
 def test_pem_formatting_variants_are_loaded(pair: KeyPair, saved: object) -> None:
     for file in pair:

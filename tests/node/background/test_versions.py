@@ -21,7 +21,7 @@ class Asked:
         self.versions: list[str] = []
 
     async def submit(self, request: Any, *, bounded: bool = True) -> None:
-        assert not bounded, "a queue that clients keep full would reject every attempt"
+        assert not bounded, "the version update must bypass the queue limit, or busy clients could block it"
         self.versions.append(request.op.version)
 
 

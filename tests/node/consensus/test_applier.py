@@ -163,7 +163,7 @@ async def test_a_snapshot_does_not_replace_an_engine_that_is_in_use(autojump_clo
         await parts.write_behind.flush()
         async with parts.write_behind.paused() if user == "writer" else parts.engine_lock:
             cluster.heal()
-            await cluster.wait_for(lambda: parts.driver.status().commit >= last, "the snapshot")
+            await cluster.wait_for(lambda: parts.driver.status().commit >= last, "the member to receive the snapshot")
             await trio.sleep(1)
             assert parts.machine.engine is engine
         await cluster.wait_converged()

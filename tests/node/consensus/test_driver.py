@@ -71,7 +71,7 @@ async def test_writes_that_arrive_during_an_fsync_share_the_next_one(autojump_cl
         for waiter in waiters:
             await waiter.wait()
         assert sum(one.startswith("sync ") and "/wal/" in one for one in operations) == 2
-        assert trio.current_time() - started == pytest.approx(0.1), "all members sync in parallel"
+        assert trio.current_time() - started == pytest.approx(0.1), "all members must sync in parallel"
 
 
 async def test_a_round_may_commit_more_entries_than_fit_in_one_ready(autojump_clock):

@@ -36,7 +36,7 @@ async def test_a_call_waits_for_a_short_election(autojump_clock, how, name):
         assert follower.parts.leadership.has_leader
 
 
-async def test_a_long_leaderless_member_rejects_calls_immediately(autojump_clock):
+async def test_a_member_rejects_calls_immediately_after_a_long_time_without_a_leader(autojump_clock):
     async with MemoryCluster(3) as cluster:
         follower = cluster.others(await cluster.wait_leader())[0]
         cluster.isolate(follower)

@@ -146,7 +146,9 @@ async def test_one_followers_false_alarm_does_not_depose_the_leader(autojump_clo
         for _ in range(20):
             follower.parts.fast_failover.note(leader.parts.leadership.member_id)
             await trio.sleep(0.15)
-        await cluster.wait_for(lambda: follower.parts.leadership.has_leader, "the leader is heard again")
+        await cluster.wait_for(
+            lambda: follower.parts.leadership.has_leader, "the follower to hear from the leader again"
+        )
         assert leader.is_leader
         assert leader.parts.leadership.term == follower.parts.leadership.term == term
 
@@ -228,7 +230,7 @@ async def test_a_learner_forgets_the_leader_without_campaigning(autojump_clock: 
             await leader.kill()
             begin = trio.current_time()
             if len(cluster.running) > 2:
-                await cluster.wait_for(lambda: learner.parts.leadership.has_leader, "a leader, as the learner sees it")
+                await cluster.wait_for(lambda: learner.parts.leadership.has_leader, "the learner to see a leader")
                 assert trio.current_time() - begin < ELECTION_SECONDS
         await trio.sleep(3 * ELECTION_SECONDS)
         assert not learner.is_leader
@@ -279,5 +281,5 @@ async def test_a_lease_keeps_its_ttl_across_a_fast_election(autojump_clock: Mock
         assert trio.current_time() - kept_at < ELECTION_SECONDS
         await trio.sleep_until(kept_at + 3.9)
         assert 7 in new.parts.machine.leases
-        await cluster.wait_for(lambda: 7 not in new.parts.machine.leases, "its end")
+        await cluster.wait_for(lambda: 7 not in new.parts.machine.leases, "the lease to expire")
         assert trio.current_time() - kept_at < 4 + 3 * ELECTION_SECONDS

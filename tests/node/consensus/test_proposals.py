@@ -67,10 +67,10 @@ class Held:
     is_waiting = True
 
     def wake(self, value: object) -> None:
-        raise AssertionError("nobody is told here")
+        raise AssertionError("this waiter must not be woken")
 
     def fail(self, error: Exception) -> None:
-        raise AssertionError("nothing fails here")
+        raise AssertionError("this waiter must not receive an error")
 
 
 class Submissions:

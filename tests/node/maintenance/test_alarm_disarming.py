@@ -34,7 +34,7 @@ async def test_only_the_automatic_alarm_of_a_removed_member_is_disarmed(autojump
         first, _, leaving = cluster.members
         await (raise_as_operator(first, leaving.id) if is_manual else exceed_quota(leaving))
         await leaving.kill()
-        assert await remaining_alarms(first) == [leaving.id], "the member may return with a full database"
+        assert await remaining_alarms(first) == [leaving.id], "the alarm must stay while its member is down"
         await cluster.remove_member(leaving, through=first.client)
         assert await remaining_alarms(first) == ([leaving.id] if is_manual else [])
 
@@ -52,7 +52,7 @@ async def test_an_operator_alarm_raised_just_after_an_automatic_disarm_stays_act
     async with MemoryCluster(1, quota_backend_bytes=QUOTA) as cluster:
         (member,) = cluster.members
         await exceed_quota(member)
-        await cluster.wait_for(lambda: not member.parts.machine.alarms.any, "the automatic disarm")
+        await cluster.wait_for(lambda: not member.parts.machine.alarms.any, "the alarm to be disarmed automatically")
         await raise_as_operator(member, member.id)
         assert await remaining_alarms(member) == [member.id]
 

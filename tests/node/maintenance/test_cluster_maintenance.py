@@ -123,7 +123,7 @@ async def read_snapshot(member: MemoryMember) -> bytes:
         sent += len(one.blob)
         assert one.remaining_bytes == total - sent
     stream = b"".join(one.blob for one in blobs)
-    assert len(stream) % 512 == 0, "etcdctl treats any other length as a truncated snapshot"
+    assert len(stream) % 512 == 0, "the snapshot size must be a multiple of 512, or etcdctl treats it as truncated"
     assert (digest.remaining_bytes, digest.blob) == (0, sha256(stream).digest())
     return stream
 

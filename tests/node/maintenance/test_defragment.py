@@ -194,7 +194,7 @@ async def test_a_member_without_free_descriptors_keeps_running(
         await member.stop()
 
 
-def test_pieces_are_cut_by_size_and_always_advance() -> None:
+def test_defragmentation_slices_are_limited_by_size_and_never_empty() -> None:
     machine = StateMachine.open(engine=MemoryEngine())
     do(machine, *[m.PutRequest(key=b"k", value=bytes(size)) for size in (1000, 1000, 1000, 9000, 1, 1)])
     assert [defragment.slice_end(machine.engine, start, 7, 3000) for start in (0, 5, 6, 7)] == [5, 6, 8, 8]

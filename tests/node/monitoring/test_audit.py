@@ -165,7 +165,7 @@ async def test_the_subject_of_each_action_is_recorded(
         m.MemberAddRequest(peerURLs=["x" * 500] * 500),
         nested(puts([b"x" * 500] * 8), depth=2, width=8),
     ],
-    ids=["login", "list", "transaction"],
+    ids=["login", "member add", "transaction"],
 )
 async def test_anonymous_callers_cannot_write_long_lines(autojump_clock: MockClock, message: object) -> None:
     async with audited() as server:

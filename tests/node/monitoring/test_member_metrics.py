@@ -35,7 +35,9 @@ async def test_open_watchers_are_counted(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         async with cluster.client.watch("a"), cluster.client.watch("b"):
             assert await values(cluster, *names) == [2, 2]
-        await cluster.wait_for(lambda: not cluster.members[0].parts.machine.watch_hub.status().streams, "no stream")
+        await cluster.wait_for(
+            lambda: not cluster.members[0].parts.machine.watch_hub.status().streams, "the watch stream to close"
+        )
         assert await values(cluster, *names) == [0, 0]
 
 

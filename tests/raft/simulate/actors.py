@@ -226,7 +226,7 @@ class Actors:
             if not node.machine.index == node.core.log.committed == last or node.core.term != leader.core.term
         ]
         if behind or not probed:
-            return f"{leader.id} leads {leader.core.term} with {last} entries, " + ", ".join(behind)
+            return f"{leader.id} is the leader of term {leader.core.term} with {last} entries, " + ", ".join(behind)
         return ""
 
 

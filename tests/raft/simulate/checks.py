@@ -55,7 +55,7 @@ _RELIED_ON = frozenset(  # with asynchronous storage, only these wait for the sa
 )
 
 
-SAVED_FIRST = "nothing is sent before what it depends on is saved"
+SAVED_FIRST = "a message is sent only after the state that it depends on is durable"
 
 
 class Violation(Exception):
@@ -135,13 +135,13 @@ class Checks:
             return
         self._seen[node.id] = Seen(term, vote, state, committed)
         if term < seen.term:
-            self._fail("a term never goes back", f"{node.id} went from {seen.term} to {term}")
+            self._fail("the term never decreases", f"{node.id} went from {seen.term} to {term}")
         if term == seen.term and seen.vote not in (vote, NO_NODE):
-            self._fail("one vote a term", f"{node.id} changed its vote in {term} from {seen.vote} to {vote}")
+            self._fail("one vote per term", f"{node.id} changed its vote in {term} from {seen.vote} to {vote}")
         if state is _LEADS and (seen.state is not _LEADS or term != seen.term):
             self._elected(node, core)
         if committed < seen.committed:
-            self._fail("a commit index never goes back", f"{node.id} went from {seen.committed} to {committed}")
+            self._fail("the commit index never decreases", f"{node.id} went from {seen.committed} to {committed}")
         if committed > seen.committed:
             self._committed(node, core)
         log = core.log
@@ -149,13 +149,16 @@ class Checks:
             self._fail("applied <= committed <= last", f"{node.id}: {log.applied} {committed} {log.last_index()}")
         stored = node.disk.live.last_index()
         if log.unstable.last_entry is None and log.unstable.snapshot is None and log.last_index() != stored:
-            self._fail("what is saved ends where the log ends", f"{node.id}: {stored} {log.last_index()}")
+            self._fail(
+                "the stored log and the in-memory log end at the same index",
+                f"{node.id}: stored {stored}, in memory {log.last_index()}",
+            )
 
     def _elected(self, node: Node, core: Core) -> None:
         term = core.term
         leader = self._leaders.setdefault(term, node.id)
         if leader != node.id:
-            self._fail("one leader a term", f"{leader} and {node.id} both lead term {term}")
+            self._fail("one leader per term", f"{leader} and {node.id} both lead term {term}")
         granted = set(self._granted[node.id, term])
         hard_state = node.disk.durable.hard_state
         if hard_state.term == term and hard_state.vote == node.id:
@@ -185,7 +188,7 @@ class Checks:
         last = self.last_chosen
         if index > last:
             if core.state is not _LEADS:
-                self._fail("a leader commits first", f"{node.id} committed {index}, chosen is {last}")
+                self._fail("only a leader commits new entries", f"{node.id} committed {index}, chosen is {last}")
             self._require_chosen(node, core, last, "committed entries never change")
             self.chosen += core.log.slice(last + 1, index + 1, NO_LIMIT)
         else:
@@ -195,7 +198,7 @@ class Checks:
         term = core.log.term(index)
         if term != core.term:
             self._fail(
-                "a leader commits by an entry of its own term",
+                "a leader commits only at an entry of its own term",
                 f"{node.id} in term {core.term} committed {index} of term {term}",
             )
         configuration = core.tracker.configuration
@@ -203,7 +206,7 @@ class Checks:
             durable = {member for member in half if self._nodes[member].disk.durable.holds(index, term)}
             if half and not is_majority(durable, half):
                 self._fail(
-                    "what is committed is durable on a quorum",
+                    "committed entries are durable on a quorum",
                     f"{node.id} in term {term} committed {index}, durable on {durable} of {configuration}",
                 )
 
@@ -234,7 +237,7 @@ class Checks:
         for index in range(min(new), min(self.last_chosen, live.last_index()) + 1):
             chosen = self.chosen[index - self.first_index].term
             if live.stored_term(index) == chosen != new.get(index):
-                self._fail("a save keeps what is chosen", f"{node.id} replaces {index} of {chosen}: {new}")
+                self._fail("a save never removes a chosen entry", f"{node.id} replaces {index} of {chosen}: {new}")
 
     def saved(self, node: Node) -> None:
         """Check a member whose disk was just synced."""
@@ -245,7 +248,7 @@ class Checks:
     def _vote(self, member: int, term: int, candidate: int) -> None:
         given = self._votes.setdefault((member, term), candidate)
         if given != candidate:
-            self._fail("one vote a term", f"{member} voted for {given} and {candidate} in {term}")
+            self._fail("one vote per term", f"{member} voted for {given} and {candidate} in {term}")
 
     def started(self, node: Node) -> None:
         """Check a member that has just started or restarted."""
@@ -253,11 +256,11 @@ class Checks:
         self._nodes[node.id] = node
         hard_state = node.disk.durable.hard_state
         if (core.term, core.vote) != hard_state[:2] or core.log.committed < hard_state.commit:
-            self._fail("a restart begins with what was durable", f"{node.id}: {hard_state}")
+            self._fail("a restart recovers the durable state", f"{node.id}: {hard_state}")
         if core.term < self._said_term[node.id]:
             self._fail(
-                "a term never goes back over a restart",
-                f"{node.id} starts in {core.term}, it spoke in {self._said_term[node.id]}",
+                "the term never decreases across a restart",
+                f"{node.id} starts in term {core.term}, but sent messages in term {self._said_term[node.id]}",
             )
         if self._votes.get((node.id, core.term), core.vote) != core.vote:
             self._fail("a vote is never forgotten", f"{node.id} starts in {core.term} with the vote {core.vote}")
@@ -267,7 +270,7 @@ class Checks:
     def _require_configuration(self, conf_state: ConfState, node: Node) -> None:
         if node.machine.index and conf_state != self.configuration_at(node.machine.index):
             self._fail(
-                "one configuration an index",
+                "one configuration per index",
                 f"{node.id} has {conf_state} at {node.machine.index}, "
                 f"others had {self.configuration_at(node.machine.index)}",
             )
@@ -307,12 +310,14 @@ class Checks:
         """Check an entry that a member applied."""
         index = entry.index
         if index > self.last_chosen or self.chosen[index - self.first_index] != entry:
-            self._fail("only what is chosen is applied", f"{node.id} applied {entry}, chosen to {self.last_chosen}")
+            self._fail(
+                "only chosen entries are applied", f"{node.id} applied {entry}, last chosen is {self.last_chosen}"
+            )
         if not node.disk.durable.holds(index, entry.term):
-            self._fail("what is applied is durable here", f"{node.id} applied {index} of {entry.term}")
+            self._fail("applied entries are locally durable", f"{node.id} applied {index} of {entry.term}")
         digest = node.machine.digest
         if self.digests.get(index - 1) is None or self.digests.setdefault(index, digest) != digest:
-            self._fail("the same entries in the same order", f"{node.id} at {index} of {entry.term}")
+            self._fail("all members apply the same entries in the same order", f"{node.id} at {index} of {entry.term}")
         if entry.type is not EntryType.NORMAL and not node.machine.is_overtaken:
             if index > self.configured_at[-1]:
                 self.configured_at.append(index)
@@ -329,7 +334,7 @@ class Checks:
         if pending is None or pending.metadata.index == metadata.index:
             self._require_configuration(node.core.tracker.configuration.conf_state(), node)
         if not node.disk.durable.holds(metadata.index, metadata.term):
-            self._fail("what is applied is durable here", f"{node.id} installed {metadata}")
+            self._fail("applied entries are locally durable", f"{node.id} installed {metadata}")
 
     def compacted(self, node: Node) -> None:
         """Check a snapshot that a member created."""
@@ -345,11 +350,11 @@ class Checks:
         self.reads_answered += 1
         floor = self._reads.get((node.id, context), -1)
         if floor < 0:
-            self._fail("a read that nobody asked for", f"{node.id} was answered {context!r}")
+            self._fail("every read response has a request", f"{node.id} got a response for {context!r}")
         if index < floor:
             self._fail(
-                "a read is no older than what was acknowledged before",
-                f"{node.id} was answered {index}, {floor} was committed when it asked ({context!r})",
+                "a read index covers all earlier commits",
+                f"{node.id} got read index {index}, but {floor} was committed before the request ({context!r})",
             )
 
 

@@ -27,7 +27,7 @@ from trioetcd.raft import (
 CONVERGENCE_TICKS_MAX = 400
 """The time within which a healed group must elect a leader and converge."""
 
-STUCK_REMOVAL = "removal that not all voters know of"
+STUCK_REMOVAL = "removal unknown to some voters"
 """Counted instead of a failure: see `Actors.is_beyond_repair`."""
 
 STEPS_MAX = 200_000
@@ -138,7 +138,7 @@ class World:
             except Violation as broken:
                 violation = broken
             except RaftInvariantError as broken:
-                violation = Violation("the core's own invariants", str(broken))
+                violation = Violation("the core's internal invariants hold", str(broken))
         self.counts["term with a leader"] = self.checks.leaders
         self.counts["read answered"] = self.checks.reads_answered
         self.counts["entry chosen"] = len(self.checks.chosen)
@@ -182,7 +182,7 @@ class World:
             self._fingerprint = hash((self._fingerprint, self.now, order))
             action(*arguments)
             if self._steps > STEPS_MAX:
-                raise Violation("a run ends", f"{self._steps} steps at {self.now}")
+                raise Violation("every run terminates", f"{self._steps} steps at {self.now}")
         self.now = end
 
     def _converge(self) -> int:

@@ -63,7 +63,9 @@ def test_entries_after_an_index_are_read(log: Log) -> None:
     assert indexes(log.folder, 0) == [(1, 1), (2, 1), (3, 1), (4, 1), (5, 1)]
     assert indexes(log.folder, 4) == [(5, 1)]
     assert indexes(log.folder, 5) == []
-    assert read_log(log.folder, 0).committed == 2, "the recorded commit index lags behind acknowledged writes in etcd"
+    assert read_log(log.folder, 0).committed == 2, (
+        "the commit index must be the recorded one, although later entries exist"
+    )
 
 
 def test_a_later_leader_replaces_entries(log: Log) -> None:

@@ -72,7 +72,7 @@ def test_compacted_and_future_revisions_cannot_be_hashed(machine: StateMachine, 
     assert caught.value == ApiError.of(kind)
 
 
-def test_a_compaction_does_not_change_what_its_revision_hashes_to(machine: StateMachine) -> None:
+def test_a_compaction_does_not_change_the_hash_at_its_revision(machine: StateMachine) -> None:
     store = machine.store
     hashes, compaction = store.compaction_hashes, store.compaction
     while hashes.run_slice() or compaction.run_slice():

@@ -54,7 +54,7 @@ def test_lazy_deletion_with_restarts_matches_immediate_deletion(seed: int) -> No
         assert records(view) == expected
 
 
-def test_a_reader_only_holds_back_compactions_that_came_after_it() -> None:
+def test_a_reader_delays_only_compactions_requested_after_it_started() -> None:
     machine = StateMachine.open(engine=MemoryEngine())
     compaction = machine.store.compaction
     do(machine, *[m.PutRequest(key=b"k")] * 9, m.CompactionRequest(revision=5))

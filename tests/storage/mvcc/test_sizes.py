@@ -35,7 +35,7 @@ def test_compaction_accounts_for_records_without_reading_them(monkeypatch, is_re
     assert machine.used_bytes == sum(map(len, kept))
 
 
-def test_removed_sizes_free_their_memory() -> None:
+def test_removing_record_sizes_frees_their_memory() -> None:
     random = Random(1)
     added = [(revision(2**60 + main, sub), random.randrange(9999)) for main in range(2000) for sub in range(10)]
     removed = random.sample(added, len(added) - 10)

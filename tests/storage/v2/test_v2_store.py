@@ -94,7 +94,7 @@ def test_the_store_survives_a_restart(seed: int, engine: MemoryEngine, machine: 
     while machine.v2.tree.has_garbage:
         do(machine, sync())
     assert records(engine, V2_NODE_PREFIX) == files(machine.v2.tree.root) - 2, (
-        "the two top-level directories have no record"
+        "every node except the two top-level directories must have a record"
     )
 
 
