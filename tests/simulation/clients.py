@@ -208,7 +208,9 @@ class Clients:
             if is_serializable:
                 return
             if route.user == GUEST:
-                assert any(self.permissions(request, start.access_changes)), f"a read was not permitted: {request}"
+                assert any(self.permissions(request, start.access_changes)), (
+                    f"a read succeeded without permission: {request}"
+                )
         oldest = start.visible_revision
         assert revision >= oldest, f"a response was stale: {route} returned {revision} after {oldest}"
         self.revision = max(self.revision, revision)

@@ -179,7 +179,7 @@ class Monitor:
         is_full = 100 * machine.used_bytes >= DISARM_PERCENT * monitor._quota.limit_bytes
         assert not is_full, f"an alarm was disarmed without free space: {op}"
         is_responsible = op.member_id == monitor._member_id or machine.members.get(op.member_id) is None
-        assert is_responsible, f"a member disarmed the alarm of another: {op}"
+        assert is_responsible, f"a member disarmed another member's alarm: {op}"
 
     def _on_promotion(self, _: None, promotion: Promotion, member_id: int) -> None:
         core = promotion._raw_node._core
@@ -239,7 +239,9 @@ class Monitor:
                 case MessageType.VOTE | MessageType.VOTE_RESP if not message.reject:
                     vote = sender if message.type is MessageType.VOTE else message.to
                     assert log.remembers(message.term, vote), f"a vote was sent before it was durable: {message}"
-                    assert self._votes.setdefault((sender, message.term), vote) == vote, f"voted twice: {message}"
+                    assert self._votes.setdefault((sender, message.term), vote) == vote, (
+                        f"a member voted twice: {message}"
+                    )
                     self.note("vote", sender)
                 case MessageType.APP_RESP if not message.reject and log.hard_state.term <= message.term:
                     is_durable = message.index <= log.snapshot_index or message.index in log.terms
@@ -270,7 +272,7 @@ class Monitor:
             voters = driver._raw_node._core.tracker.configuration.voters
             assert not voters & self.unpromoted, f"a learner counts as a voter: {voters}"
             copies = sum(self._logs[voter].has(index, term) for voter in voters)
-            assert copies > len(voters) // 2, f"committed without a durable quorum: entry {index} in term {term}"
+            assert copies > len(voters) // 2, f"entry {index} was committed before it was durable on a quorum"
 
     def _on_committed(self, _: None, applier: Applier, entries: Sequence[Entry]) -> None:
         member_id, compacted = applier._raw_node._core.id, self._model.compacted

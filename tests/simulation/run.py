@@ -228,7 +228,9 @@ class _Simulation:
         await cluster.wait_for(lambda: not model.leases, "leases to expire", timeout_seconds=TTL_SECONDS_MAX + 2)
         if self._random.random() < 0.25:
             await self._check_timely_expiry()
-        await cluster.wait_for(lambda: all(map(Watcher.is_caught_up, watchers)), "watchers", timeout_seconds=15)
+        await cluster.wait_for(
+            lambda: all(map(Watcher.is_caught_up, watchers)), "every watcher to catch up", timeout_seconds=15
+        )
         assert self.monitor.reached["new leader"] == elections, "a healthy cluster changed its leader"
 
     async def _check_timely_expiry(self) -> None:

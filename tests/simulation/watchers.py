@@ -51,7 +51,9 @@ class Crowd:
                     [(one.kv, has_new_store or one.prev_kv) for one in events]
                     for events in (delivery.events, [one for one in missed if one.kv.key == KEYS[0]])
                 )
-                assert actual == expected, f"a crowd got wrong events: {actual}, not {expected}"
+                assert actual == expected, (
+                    f"one of many watchers on a key got the wrong events: {actual}, not {expected}"
+                )
                 self._next_revisions[delivery.watch_id] = last + 1
 
 
@@ -126,7 +128,7 @@ class Watcher:
                 return
             is_permitted = ErrorKind.PERMISSION_DENIED.message not in response.cancel_reason
             expected = self._clients.permissions(request, access_changes) if user == GUEST else [True]
-            assert is_permitted in expected, f"a watch got the wrong permission: {request}: {response}"
+            assert is_permitted in expected, f"a watch was wrongly allowed or denied: {request}: {response}"
             if is_permitted:
                 await self._receive(stream, response, records, can_send=route.transport == "grpc" and user != GUEST)
 
@@ -157,7 +159,7 @@ class Watcher:
                 active[watch_id] = records[watch_id]
                 active[watch_id].created_revision = response.header.revision
             else:
-                assert watch_id in (*active, _ALL_WATCHES), f"a response is for no active watch: {response}"
+                assert watch_id in (*active, _ALL_WATCHES), f"a response names a watch that is not active: {response}"
                 for record in active.values() if watch_id == _ALL_WATCHES else [active[watch_id]]:
                     self._record(record, response)
             if can_send and (response.created or self._random.random() < 0.2):
@@ -195,7 +197,9 @@ class Watcher:
                         while self._model.events[position].kv.mod_revision < start:
                             position += 1
                         expected = self._model.events[position].kv
-                        assert event.kv == expected, f"a resumed watch went wrong: {event.kv}, not {expected}"
+                        assert event.kv == expected, (
+                            f"a resumed watch delivered the wrong event: {event.kv}, not {expected}"
+                        )
                         self.revision, position = expected.mod_revision, position + 1
             except Compacted as error:
                 assert start < error.revision <= self._model.compacted, f"a watch was wrongly canceled: {error!r}"  # noqa: PT017

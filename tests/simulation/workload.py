@@ -196,7 +196,7 @@ class Workload:
         if lease and (won := await call(kind(name=b"lock", lease=lease.ID))):
             # As in etcd, a campaign reports the revision at which it joined the queue.
             states = self._model.states[won.header.revision :][: 1 if kind is m.LockRequest else None]
-            assert lease.ID in map(_lock_owner, states), f"a lock was granted out of turn: {won}"
+            assert lease.ID in map(_lock_owner, states), f"a lock was granted out of queue order: {won}"
             await trio.sleep(self._random.random())
             if kind is m.CampaignRequest:
                 await self._proclaim(won.leader)
@@ -208,7 +208,7 @@ class Workload:
         if done := await self._clients.call(m.ProclaimRequest(leader=leader, value=value)):
             kv = self._model.states[done.header.revision].get(leader.key, m.KeyValue())
             actual = kv.value, kv.create_revision, kv.lease
-            assert actual == (value, leader.rev, leader.lease), f"a proclamation went wrong: {leader}: {kv}"
+            assert actual == (value, leader.rev, leader.lease), f"Proclaim stored the wrong key: {leader}: {kv}"
 
     async def _guest_request(self) -> None:
         choice = self._random.choice

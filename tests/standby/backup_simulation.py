@@ -134,10 +134,8 @@ class BackupSimulation(Simulation):
     def _check_complete(self, revision: int, until: float) -> None:
         if revision < self._model.revision:
             committed_at = self._model.committed_at[revision + 1]
-            assert until <= committed_at + 0.002, (
-                f"the backup claims a time for which revision {revision + 1} is missing"
-            )
-        assert until <= self._promoted_at, "the backup claims a time after the standby was promoted"
+            assert until <= committed_at + 0.002, f"the backup is reported complete, but lacks revision {revision + 1}"
+        assert until <= self._promoted_at, "the backup is reported complete past the standby's promotion"
 
     def _check_files(self) -> None:
         """A crash leaves no damage, and loses nothing that was reported as stored."""
@@ -164,14 +162,18 @@ class BackupSimulation(Simulation):
             except BackupError:  # in a gap, or outside the retention period
                 continue
             revision = self._check_point(point)
-            assert self._model.committed_at[revision] <= seconds, f"a restore includes later writes: at {seconds} s"
+            assert self._model.committed_at[revision] <= seconds, (
+                f"a restore by time includes later writes: {seconds} s"
+            )
             reached["restored time"] += 1
 
     def _check_point(self, point: Point, hash_at: Point | None = None) -> int:
         machine, synced_ms = restore(point, MemoryEngine(), hash_at=hash_at)
         revision = machine.store.revision
         assert revision == point.revision
-        assert keys_of(machine) == self._model.states[revision], f"a restore differs from the model: at {revision}"
+        assert keys_of(machine) == self._model.states[revision], (
+            f"a restore differs from the model: revision {revision}"
+        )
         self._check_complete(revision, synced_ms / 1000 - START_OF_TIME)
         return revision
 

@@ -265,7 +265,7 @@ class Simulation:
         try:
             await self._disturbed(pair).rejoin()
         except Diverged:
-            assert own.revision > promoted, "rejoin asked for confirmation without a reason"
+            assert own.revision > promoted, "rejoin required confirmation although it would discard no writes"
             self.history.reached["discarded writes"] += 1
             await self._disturbed(pair).rejoin(may_discard=True)
         else:

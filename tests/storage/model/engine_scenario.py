@@ -432,8 +432,10 @@ class EngineScenario(Scenario):
         self.check_all("after compacting")
         pairs = between(self.contents, start, end or None)
         size_bytes = self.engine.range_bytes(start, end or b"\xff\xff")
-        assert size_bytes <= 1.1 * size_of(pairs) + 20 * len(pairs) + 100_000, "compacting left garbage"
-        assert size_bytes >= 0.2 * size_of(pairs) - 100_000, "range_bytes misses data"
+        assert size_bytes <= 1.1 * size_of(pairs) + 20 * len(pairs) + 100_000, (
+            "the range is too large on disk after compaction"
+        )
+        assert size_bytes >= 0.2 * size_of(pairs) - 100_000, "range_bytes underestimates the range"
 
     def compact_in_pieces(self) -> None:
         self.flush()

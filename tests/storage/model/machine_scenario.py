@@ -257,7 +257,9 @@ class MachineScenario(Scenario):
 
     async def read(self) -> None:
         machine, model = self.machine, self.model
-        assert machine.store.revision == model.revision, f"revision {machine.store.revision}, not {model.revision}"
+        assert machine.store.revision == model.revision, (
+            f"expected revision {model.revision}, got {machine.store.revision}"
+        )
         self.start_range()()
         expect_same("the leases", sorted(one.id for one in machine.leases.all.values()), sorted(model.leases))
         expect_same("the roles", machine.auth.role_list().roles, sorted(model.roles))

@@ -176,7 +176,9 @@ class Scenario:
                     self.promise(position)
             finally:
                 receiver.abort()
-            assert self.folder.has_received(position) == (self.snapshot == position), "has_received is wrong"
+            assert self.folder.has_received(position) == (self.snapshot == position), (
+                "has_received disagrees with the model"
+            )
 
     def expect_refused(self, receiver) -> None:
         try:
