@@ -6,7 +6,7 @@
 #   docker run --env ETCD_QUOTA_BACKEND_BYTES=8589934592 trioetcd:0.4.0 serve --name m1
 FROM python:3.12-slim AS build
 COPY . /source
-RUN python -m venv /opt/trioetcd && /opt/trioetcd/bin/pip install --no-cache-dir --constraint /source/constraints.txt /source
+RUN python -m venv /opt/trioetcd && /opt/trioetcd/bin/pip install --no-cache-dir --constraint /source/constraints.txt "/source[backup]"
 
 FROM python:3.12-slim
 COPY --from=build /opt/trioetcd /opt/trioetcd

@@ -57,7 +57,8 @@ def test_a_follower_forwards_writes_immediately_after_the_clock_jumps(seed: int)
                 await etcd.advance(30, jump=trio.lowlevel.current_clock().jump)
                 for _ in range(steps):
                     await trio.lowlevel.checkpoint()
-                await follower.services.kv.put(m.PutRequest(key=b"k"), CallContext())
+                with trio.fail_after(0.5):  # less than an election timeout
+                    await follower.services.kv.put(m.PutRequest(key=b"k"), CallContext())
                 await trio.sleep(0.3)  # the streams reconnect
 
     simulate(main, seed=seed)

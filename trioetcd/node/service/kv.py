@@ -189,7 +189,9 @@ class KvService:
                 unsent -= len(part)
                 yield m.RangeStreamResponse(m.RangeResponse(kvs=part) if unsent else replace(response, kvs=part))
         except EngineClosed as error:
-            raise ApiError(Code.UNAVAILABLE, "etcdserver: a snapshot replaced the store; please retry") from error
+            raise ApiError(
+                Code.UNAVAILABLE, "etcdserver: the store was replaced or rewritten during the read; please retry"
+            ) from error
 
     async def probe(self, *, serializable: bool) -> None:
         """Read one key as a health check, bypassing permissions and learner restrictions."""

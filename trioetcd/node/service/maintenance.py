@@ -134,7 +134,9 @@ class MaintenanceService:
                         async for blob in blobs:
                             yield blob
             except EngineClosed as error:
-                raise ApiError(Code.UNAVAILABLE, "etcdserver: a snapshot replaced the store; please retry") from error
+                raise ApiError(
+                    Code.UNAVAILABLE, "etcdserver: the store was replaced or rewritten during the read; please retry"
+                ) from error
 
     async def move_leader(self, request: m.MoveLeaderRequest, _: CallContext) -> m.MoveLeaderResponse:
         """Transfer leadership to another member. Must be called on the leader. The response has no header."""
