@@ -213,7 +213,7 @@ def _outcome(decode: Callable[[type, bytes], Any], cls: type, text: bytes) -> ob
 @pytest.mark.parametrize("cls", _WRONG)
 @settings(FAST, max_examples=150)
 @given(data=st.data())
-def test_the_compiled_and_general_decoders_agree(cls: type, data: st.DataObject) -> None:
+def test_the_compiled_json_decoder_agrees_with_the_general_purpose_decoder(cls: type, data: st.DataObject) -> None:
     names = [name for spec in fields_of(cls) for name in (spec.name, spec.camel_name)]
     values = st.sampled_from(
         [0, -0.0, 1, 1.0, "0", "-0", "1", "01", " 1", "1\n", "a", "YQ==", "YQ", "PUT", "NONE", None]
@@ -235,7 +235,7 @@ def test_the_compiled_and_general_decoders_agree(cls: type, data: st.DataObject)
 @pytest.mark.parametrize("cls", [m.TxnRequest, m.RangeResponse, m.WatchCreateRequest, m.Compare, m.StatusResponse])
 @settings(FAST, max_examples=150)
 @given(data=st.data())
-def test_damaged_protobuf_is_rejected_or_decoded_like_googles_library(cls: type, data: st.DataObject) -> None:
+def test_corrupt_protobuf_is_rejected_or_decodes_as_in_google_protobuf(cls: type, data: st.DataObject) -> None:
     encoded = bytearray(proto_codec.encode(data.draw(messages_of(cls))))
     for _ in range(data.draw(st.integers(1, 4))):
         position = data.draw(st.integers(0, len(encoded)))
@@ -255,7 +255,7 @@ def test_damaged_protobuf_is_rejected_or_decoded_like_googles_library(cls: type,
     assert proto_codec.encode(ours) == theirs.SerializeToString(deterministic=True)
 
 
-def test_the_message_table_matches_etcd() -> None:
+def test_message_definitions_match_the_etcd_schema() -> None:
     golden = (Path(__file__).parent / "golden_messages.txt").read_text().splitlines()
     assert sorted(_described()) == sorted(_grouped(golden))
 

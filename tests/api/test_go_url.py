@@ -58,7 +58,7 @@ def test_invalid_urls_are_rejected(url: str) -> None:
         normalize_peer_url(url)
 
 
-def test_urls_are_sorted_and_required() -> None:
+def test_peer_urls_are_sorted_and_an_empty_list_is_rejected() -> None:
     assert normalize_peer_urls(["http://b:2", "http://a:1", "http://a:1"]) == ("http://a:1", "http://a:1", "http://b:2")
     with pytest.raises(BadPeerUrls, match="no peer URL was given"):
         normalize_peer_urls([])

@@ -151,7 +151,7 @@ def test_put_field_validation_matches_etcd(gateway: Gateway, name: bytes) -> Non
 
 
 @pytest.mark.parametrize("name", [b"compare", b"success", b"failure"])
-def test_message_list_validation_matches_etcd(gateway: Gateway, name: bytes) -> None:
+def test_txn_list_field_validation_matches_etcd(gateway: Gateway, name: bytes) -> None:
     bodies = _members(name)
     bodies += [b'{"%b":[%b]}' % (name, value) for value in VALUES]
     assert _disagreements(gateway, m.TxnRequest, bodies) == []
@@ -173,7 +173,7 @@ def test_unsigned_field_validation_matches_etcd(gateway: Gateway) -> None:
     assert _disagreements(gateway, m.AlarmRequest, _members(b"memberID")) == []
 
 
-def test_repeated_and_aliased_fields_are_validated_as_in_etcd(gateway: Gateway) -> None:
+def test_duplicate_and_camel_case_json_keys_are_validated_as_in_etcd(gateway: Gateway) -> None:
     bodies = [
         b'{"serializable":1,"limit":"x","key":5}',
         b'{"serializable":1,"limit":"x"}',
@@ -195,7 +195,7 @@ SEEDS = {
 
 
 @pytest.mark.parametrize("cls", SEEDS, ids=lambda cls: cls.__name__)
-def test_truncated_and_mutated_body_validation_matches_etcd(gateway: Gateway, cls: type) -> None:
+def test_truncated_and_mutated_bodies_are_validated_as_in_etcd(gateway: Gateway, cls: type) -> None:
     seed = SEEDS[cls]
     randomness = random.Random(f"bodies of {cls.__name__}")
     bodies = [seed[:length] for length in range(1, len(seed))]
@@ -256,7 +256,7 @@ def test_encoding_matches_etcd(gateway: Gateway) -> None:
 
 
 @pytest.mark.parametrize("path", ["/v3/watch", "/v3/lease/keepalive"])
-def test_an_invalid_first_stream_message_is_also_rejected_by_etcd(gateway: Gateway, path: str) -> None:
+def test_etcd_also_rejects_the_stream_requests_that_our_decoder_rejects(gateway: Gateway, path: str) -> None:
     cls = m.WatchRequest if path == "/v3/watch" else m.LeaseKeepAliveRequest
     field = b"create_request" if path == "/v3/watch" else b"ID"
     for value in VALUES:

@@ -23,7 +23,7 @@ INT64 = f"an integer from {-(2**63)} to {2**63 - 1}"
 @pytest.mark.parametrize(
     "body", [b"", b" \r\n\t", b"null", b"null x", b"{}", b"{} trailing", b"{}{", b'{"unknown":{"key":[1]}}']
 )
-def test_empty_null_and_unknown_fields_decode_to_an_empty_message(body: bytes) -> None:
+def test_a_body_without_known_field_values_decodes_to_an_empty_message(body: bytes) -> None:
     assert json_codec.decode(m.RangeRequest, body) == m.RangeRequest()
 
 
@@ -117,7 +117,7 @@ def test_invalid_bodies_are_rejected(body: bytes, message: str) -> None:
         (b'{"success":[{"requestPut":[]}]}', "request_put must be an object"),
     ],
 )
-def test_an_error_in_a_nested_message_names_its_field(body: bytes, message: str) -> None:
+def test_an_error_in_a_nested_message_names_the_invalid_field(body: bytes, message: str) -> None:
     with pytest.raises(json_codec.JsonError, match=message):
         json_codec.decode(m.TxnRequest, body)
 
@@ -128,14 +128,14 @@ def test_minus_zero_is_rejected_for_unsigned_fields() -> None:
     assert json_codec.decode(m.AlarmRequest, b'{"memberID":0}') == m.AlarmRequest()
 
 
-def test_the_last_declared_oneof_member_wins() -> None:
+def test_the_oneof_field_declared_last_in_the_schema_wins_when_several_are_set() -> None:
     operation = json_codec.decode(m.RequestOp, b'{"request_put":{"key":"YQ=="},"request_range":{"key":"Yg=="}}')
     assert operation == m.RequestOp(request_put=m.PutRequest(key=b"a"))
     compare = json_codec.decode(m.Compare, b'{"lease":"0","value":"","version":1}')
     assert compare == m.Compare(lease=0)
 
 
-def test_null_in_a_list_is_an_empty_element() -> None:
+def test_null_in_a_list_decodes_to_a_default_element() -> None:
     assert json_codec.decode(m.TxnRequest, b'{"success":[null,{}]}') == m.TxnRequest(
         success=[m.RequestOp(), m.RequestOp()]
     )
@@ -146,7 +146,7 @@ def test_an_unknown_enum_name_in_a_list_is_skipped() -> None:
     assert json_codec.decode(m.WatchCreateRequest, b'{"filters":["NOSUCH","NODELETE"]}').filters == [1]
 
 
-def test_an_oversized_message_is_measured_without_being_decoded() -> None:
+def test_decoding_an_oversized_message_returns_only_its_size() -> None:
     body = b'{"success":[%b]}' % b",".join([b'{"request_put":{"key":"YQ=="}}'] * 1000)
     size = proto_codec.encoded_size(json_codec.decode(m.TxnRequest, body))
     for size_max, count in ((size, 1000), (size - 1, 0)):
@@ -165,7 +165,7 @@ def test_an_oversized_message_is_measured_without_being_decoded() -> None:
         (b'\\b\\f\\n\\r\\t\\/\\\\\\"', '\b\f\n\r\t/\\"'),
     ],
 )
-def test_invalid_unicode_is_replaced(text: bytes, expected: str) -> None:
+def test_invalid_unicode_decodes_to_the_replacement_character(text: bytes, expected: str) -> None:
     assert json_codec.decode(m.AuthRoleAddRequest, b'{"name":"%b"}' % text) == m.AuthRoleAddRequest(name=expected)
 
 
@@ -173,7 +173,7 @@ def _nested_transaction(depth: int) -> bytes:
     return b'{"success":[{"request_txn":' * depth + b"{}" + b"}]}" * depth
 
 
-def test_both_decoders_limit_message_nesting() -> None:
+def test_messages_decode_up_to_the_nesting_limit_and_are_rejected_beyond_it() -> None:
     deepest = _nested_transaction(128)
     for decode in (json_codec.decode, _decode_generally):
         assert json_codec.encode(decode(m.TxnRequest, deepest)) == deepest
@@ -185,7 +185,7 @@ def test_both_decoders_limit_message_nesting() -> None:
 @pytest.mark.parametrize(
     "body", [b"", b"null", b"7", b'{"ID":"7"}{}', b'{"ID":"7"} x', b'{"ID":7', b'{"ID":"\\u0037"}']
 )
-def test_decode_single_declines_input_that_may_hold_several_messages(body: bytes) -> None:
+def test_decode_single_returns_none_for_input_that_needs_the_full_parser(body: bytes) -> None:
     assert json_codec.decode_single(m.LeaseKeepAliveRequest, body) is None
 
 

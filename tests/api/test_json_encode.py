@@ -47,7 +47,7 @@ def test_messages_encode_to_the_expected_json(message: object, expected: bytes) 
 
 
 @pytest.mark.parametrize("left_out", [set(left) for size in range(7) for left in combinations(range(6), size)])
-def test_an_empty_key_value_is_encoded(left_out: set[int]) -> None:
+def test_empty_fields_of_a_key_value_message_are_omitted(left_out: set[int]) -> None:
     texts = {
         "key": ("aw==", b"k"),
         "create_revision": ("2", 2),
@@ -62,7 +62,7 @@ def test_an_empty_key_value_is_encoded(left_out: set[int]) -> None:
     assert json_codec.encode(message) == f"{{{expected}}}".encode()
 
 
-def test_text_is_escaped_as_go_escapes_it() -> None:
+def test_strings_are_escaped_as_in_go() -> None:
     text = 'a"\\/<b>&\n\r\t\b\f\x00\x7f\u00e9\u2028\U0001f600\ud800'
     expected = '"a\\"\\\\/\\u003cb\\u003e\\u0026\\n\\r\\t\\u0008\\u000c\\u0000\x7f\u00e9\\u2028\U0001f600\\ufffd"'
     assert json_codec.encode(m.AuthRoleAddRequest(name=text)) == b'{"name":%b}' % expected.encode()
@@ -77,7 +77,7 @@ def test_a_header_has_the_same_encoding_standalone_and_inside_a_message() -> Non
 
 
 @pytest.mark.parametrize("count", [0, 1, 3])
-def test_a_watch_response_is_assembled_from_encoded_events(count: int) -> None:
+def test_a_watch_response_built_from_pre_encoded_events_matches_the_normal_encoding(count: int) -> None:
     events = [m.Event(kv=PAIR, prev_kv=PAIR), m.Event(type=1, kv=PAIR), m.Event()][:count]
     whole = m.WatchResponse(header=HEADER, watch_id=5, fragment=True, cancel_reason="<", events=events)
     without_events = replace(whole, events=[])

@@ -35,7 +35,7 @@ def test_a_value_is_returned_as_soon_as_it_is_complete() -> None:
         (b"[]", "the message must be an object"),
     ],
 )
-def test_values_before_an_invalid_one_are_still_returned(bad: bytes, message: str) -> None:
+def test_values_that_precede_invalid_json_are_still_returned(bad: bytes, message: str) -> None:
     decoder = json_codec.StreamDecoder(m.WatchRequest)
     assert decoder.feed(b'{"create_request":{"key":"Zm9v"}}' + bad) == [CREATE]
     assert decoder.error is not None
@@ -68,7 +68,7 @@ def test_an_unterminated_value_is_rejected_at_the_size_limit() -> None:
     ("data", "count"),
     [(b"{}" * 20_000, 20_000), (b'{"x":[%b{}]}' % (b"{}," * 20_000), 1), (b'{"x":[%b' % (b"{}," * 20_000), 0)],
 )
-def test_large_input_is_decoded_in_steps(data: bytes, count: int) -> None:
+def test_large_input_is_decoded_incrementally(data: bytes, count: int) -> None:
     steps = json_codec.StreamDecoder(m.WatchRequest).feed_in_slices(data)
     for _ in range(9):
         next(steps)

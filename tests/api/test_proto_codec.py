@@ -73,7 +73,7 @@ def test_decode_errors_name_the_problem(encoded: str, message: str) -> None:
     assert caught.value.go_message == "proto: cannot parse invalid wire-format data"
 
 
-def test_text_must_be_utf8() -> None:
+def test_a_string_field_with_invalid_utf8_is_rejected() -> None:
     with pytest.raises(proto_codec.NotUtf8, match=r"AuthRoleAddRequest\.name: not UTF-8") as caught:
         proto_codec.decode(m.AuthRoleAddRequest, b"\n\x01\xff")
     assert caught.value.go_message == "string field contains invalid UTF-8"
@@ -81,7 +81,7 @@ def test_text_must_be_utf8() -> None:
         proto_codec.decode(m.AuthRoleAddRequest, b"\n\x02\xff")
 
 
-def test_cached_headers_are_correct_for_any_revision() -> None:
+def test_cached_response_headers_encode_correctly_for_any_revision() -> None:
     """Headers are assembled from cached parts."""
     for revision in (0, -1, 1, 127, 128, 129, 255, 256, 16_383, 16_384, 1 << 40, (1 << 63) - 1):
         for term in (0, 7):
@@ -90,7 +90,7 @@ def test_cached_headers_are_correct_for_any_revision() -> None:
             assert proto_codec.encode(m.PutResponse(header=header)) == b"\x0a" + bytes([len(encoded)]) + encoded
 
 
-def test_nesting_has_a_limit() -> None:
+def test_messages_nested_deeper_than_256_levels_are_rejected() -> None:
     data = b""
     for _ in range(129):  # two levels each
         data = proto_codec.encode(m.RequestOp(request_txn=m.TxnRequest()))[:1] + _delimited(b"\x12" + _delimited(data))
@@ -112,7 +112,7 @@ def test_headers_round_trip(cluster_id: int) -> None:
             assert proto_codec.decode(m.ResponseHeader, proto_codec.encode(header)) == header
 
 
-def test_modifying_a_decoded_header_does_not_affect_others() -> None:
+def test_modifying_a_decoded_header_does_not_affect_headers_decoded_later() -> None:
     data = proto_codec.encode(m.ResponseHeader(1 << 63, 1 << 62, 1000, 2))
     proto_codec.decode(m.ResponseHeader, data).cluster_id = 0
     assert proto_codec.decode(m.ResponseHeader, data).cluster_id == 1 << 63
@@ -157,7 +157,7 @@ class _Counted(bytes):
         return _Counted(super().__add__(other))
 
 
-def test_repeated_occurrences_of_a_message_are_merged_without_recopying() -> None:
+def test_duplicates_of_a_message_field_are_merged_without_copying_bytes_twice() -> None:
     data = _Counted(b"\x0a\x03\x0a\x01a" * 1000)
     assert proto_codec.decode(m.RequestOp, data) == m.RequestOp(request_range=m.RangeRequest(key=b"a"))
     assert _Counted.copied <= len(data)
@@ -182,7 +182,7 @@ def test_memory_use_does_not_grow_with_nesting(depth: int) -> None:
     tracemalloc.start()
     try:
         next(proto_codec.decode_in_slices(m.TxnRequest, data))
-        assert tracemalloc.get_traced_memory()[1] < len(data), "the first step runs outside the concurrency limit"
+        assert tracemalloc.get_traced_memory()[1] < len(data), "the first decoding step must not copy the input"
         decoded, _ = _decode_in_steps(m.TxnRequest, data)
         assert tracemalloc.get_traced_memory()[1] < 2 * len(data)
     finally:
@@ -190,7 +190,7 @@ def test_memory_use_does_not_grow_with_nesting(depth: int) -> None:
     assert proto_codec.encode(decoded) == data
 
 
-def test_a_long_packed_field_is_decoded_in_steps() -> None:
+def test_a_long_packed_field_is_decoded_incrementally() -> None:
     request = m.WatchCreateRequest(filters=[1, 300, -1] * 10_000)
     decoded, steps = _decode_in_steps(m.WatchCreateRequest, proto_codec.encode(request))
     assert decoded == request
@@ -198,6 +198,6 @@ def test_a_long_packed_field_is_decoded_in_steps() -> None:
 
 
 @pytest.mark.parametrize("encoded", ["1202 0a02 7800", "1201 18 7800", "1202 1880 7800"])
-def test_a_nested_field_cannot_extend_into_its_parent(encoded: str) -> None:
+def test_a_field_that_overruns_its_enclosing_message_is_rejected(encoded: str) -> None:
     with pytest.raises(proto_codec.ProtoError, match="PutRequest: a field is truncated"):
         proto_codec.decode(m.RequestOp, bytes.fromhex(encoded))

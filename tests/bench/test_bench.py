@@ -86,7 +86,7 @@ def test_a_disconnect_raises_the_server_gone_error() -> None:
         (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n", 0),
     ],
 )
-def test_the_end_of_a_response_is_detected(data: bytes, end: int) -> None:
+def test_the_load_generator_finds_the_end_of_an_http_response(data: bytes, end: int) -> None:
     assert generator.response_end(data) == end
 
 
@@ -98,13 +98,13 @@ def test_percentiles_are_computed() -> None:
     assert percentile([], 0.5) == 0
 
 
-def test_figures_are_shown_side_by_side_with_their_ratio() -> None:
+def test_the_report_shows_the_ratio_of_trioetcd_to_etcd_results() -> None:
     rows = (("size", "size", "{:.0f}"),)
     assert "| 1.50" in side_by_side(rows, {"etcd": {"size": 2}, "trioetcd": {"size": 3}})
     assert "| -" in side_by_side(rows, {"trioetcd": {"size": 3}})
 
 
-def test_process_usage_is_measured(tmp_path: Path) -> None:
+def test_cpu_memory_and_disk_usage_are_measured(tmp_path: Path) -> None:
     used = Usage.of(os.getpid())
     assert used.cpu_seconds > 0
     assert used.resident_bytes > used.private_bytes > 1_000_000

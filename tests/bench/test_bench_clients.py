@@ -12,7 +12,7 @@ from bench.measure import BenchError
 from trioetcd.testing.server import MemoryServer
 
 
-def test_a_client_is_measured() -> None:
+def test_the_client_benchmark_reports_throughput_latency_and_cpu_use() -> None:
     with MemoryServer() as server:
         port = int(server.endpoints[0].rpartition(":")[2])
         figures = clients.run("trioetcd", "get", 0.2, port=port, pid=os.getpid())
@@ -25,14 +25,14 @@ def test_a_client_is_measured() -> None:
 
 
 @pytest.mark.slow
-def test_scans_and_watches_are_measured() -> None:
+def test_the_client_benchmark_times_scans_and_watches() -> None:
     with MemoryServer() as server:
         reads = clients.measure_reads(server.port, items=200, rounds=1)
     assert [*reads] == [*clients.READS]
     assert all(seconds > 0 for by_client in reads.values() for seconds in by_client.values())
 
 
-def test_the_report_shows_the_speedup() -> None:
+def test_the_report_shows_the_speedup_over_other_client_libraries() -> None:
     figures = {"rate": 1000.0, "p50_ms": 1.0, "p99_ms": 2.0, "client_cores": 0.5, "server_cores": 1.0}
     by_client = {name: figures | {"rate": 3000.0 if name == clients.OURS else 1000.0} for name in CLIENTS}
     reads = {"etcd": {"scan": {"Trio": 0.2, "asyncio": 0.3, "blocking": 0.1, "aetcd": 0.2}}}

@@ -32,12 +32,12 @@ Latency distribution:
 """
 
 
-def test_the_last_summary_in_the_output_is_used() -> None:
+def test_the_last_summary_printed_by_the_etcd_benchmark_tool_is_parsed() -> None:
     told = grpc.parse(OUTPUT, cpu_seconds=1.0)
     assert (told.operations, told.seconds, told.generator_cores) == (3001, 2, 0.5)
     assert (told.p50, told.p90, told.p99, told.worst) == pytest.approx((2000, 4000, 9000, 250_000))
 
 
-def test_a_run_without_a_summary_is_an_error() -> None:
+def test_benchmark_output_without_a_summary_raises_an_error() -> None:
     with pytest.raises(BenchError, match="dial error"):
         grpc.parse("dial error: no such host", cpu_seconds=1.0)

@@ -10,7 +10,7 @@ from bench.options import parse_arguments
 
 @pytest.mark.process
 @pytest.mark.slow
-def test_a_short_soak_raises_no_alarm_and_reclaims_space() -> None:
+def test_a_short_soak_run_reclaims_disk_space_and_raises_no_alarm() -> None:
     arguments = ["rewrite", "--servers=trioetcd", "--members=1", "--scale=0.02", "--soak-minutes=0.0001"]
     results = rewrite.measure(parse_arguments([("rewrite", "")], arguments))
     found = results["members"]["trioetcd"]

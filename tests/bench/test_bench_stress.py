@@ -23,7 +23,7 @@ def test_no_request_fails_or_is_duplicated_when_the_leader_fails(scenario):
     assert (figures["errors"], figures["duplicates"]) == (0, 0)
 
 
-def test_an_overload_is_reported_with_its_call_counts():
+def test_a_write_flood_causes_no_errors_and_the_report_shows_the_request_count():
     result = run("flood-writes")
     (figures,) = result["samples"]["flood-writes"]["trioetcd"]
     assert figures["load_calls"] >= 300

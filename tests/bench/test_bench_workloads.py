@@ -17,13 +17,13 @@ def parse(*arguments: str) -> Options:
     return parse_arguments([("workloads", "")], ["workloads", *arguments])
 
 
-def test_servers_and_workloads_are_put_in_run_order() -> None:
+def test_servers_and_workloads_are_ordered_independently_of_the_command_line() -> None:
     options = parse("--servers=trioetcd,0.2.0,etcd", "--lines=lock,replay")
     assert options.kinds == ("etcd", "0.2.0", "trioetcd")
     assert options.lines == ("replay", "lock")
 
 
-def test_table_has_medians_of_paired_ratios_and_their_geometric_mean() -> None:
+def test_the_report_shows_median_ratios_to_etcd_and_their_geometric_mean() -> None:
     def turns(*rates: float) -> list[dict[str, float]]:
         return [{"rate": rate, "p50_ms": 1, "p99_ms": 2, "cpu_us": 1000 / rate, "peak_rss_mb": 50} for rate in rates]
 
@@ -53,7 +53,7 @@ def test_every_workload_runs_on_three_members_with_slow_disks() -> None:
 @pytest.mark.parametrize(
     ("line", "error"), [("get", "wrong version"), ("list", "wrong size"), ("update", "wrong key or value")]
 )
-def test_unexpected_data_fails_the_run(line: str, error: str) -> None:
+def test_a_workload_fails_when_it_reads_data_that_it_did_not_write(line: str, error: str) -> None:
     require("go")
     options = parse("--objects=1", "--seconds=0.1", "--turns=1", f"--lines={line}")
     with workloads.start("trioetcd", 1, options) as subject:

@@ -34,6 +34,6 @@ print(sum(count_faults() for _ in range(10)) / first)
         ({"GLIBC_TUNABLES": "glibc.malloc.arena_max=2"}, False),
     ],
 )
-def test_the_allocator_is_tuned_to_reuse_buffers_unless_the_operator_configured_it(environment, is_reused) -> None:
+def test_malloc_reuses_freed_buffers_unless_environment_variables_override_the_tuning(environment, is_reused) -> None:
     output = subprocess.check_output([sys.executable, "-c", PROGRAM], env=environment, text=True)
     assert (float(output) < 1) == is_reused

@@ -34,7 +34,7 @@ def automatic(tmp_path: Path) -> MemberConfig:
     )
 
 
-async def test_certificates_are_reused_until_they_expire(automatic: MemberConfig) -> None:
+async def test_auto_tls_certificates_are_reused_until_they_expire(automatic: MemberConfig) -> None:
     tls = make(automatic)
     assert None not in tls
     folder = automatic.data_dir / "fixtures"
@@ -51,7 +51,7 @@ async def test_certificates_are_reused_until_they_expire(automatic: MemberConfig
     assert not set(first) & {file.read_bytes() for file in files}
 
 
-async def test_nothing_is_written_to_another_programs_directory(automatic: MemberConfig) -> None:
+async def test_auto_tls_writes_no_certificates_to_a_data_dir_created_by_etcd(automatic: MemberConfig) -> None:
     (automatic.data_dir / "member" / "snap").mkdir(parents=True)
     (automatic.data_dir / "member" / "snap" / "db").write_bytes(b"etcd")
     with pytest.raises(StartRefused, match="data directory of etcd"):
@@ -59,7 +59,7 @@ async def test_nothing_is_written_to_another_programs_directory(automatic: Membe
     assert not (automatic.data_dir / "fixtures").exists()
 
 
-async def test_a_bad_certificate_fails_only_a_tls_listener(tmp_path: Path) -> None:
+async def test_missing_certificate_files_are_an_error_only_if_a_listener_uses_tls(tmp_path: Path) -> None:
     assert make(MemberConfig(data_dir=tmp_path)) == (None, None, None)
     own = KeyPair(NamedFile("--cert-file", tmp_path / "c"), NamedFile("--key-file", tmp_path / "k"))
     clear = MemberConfig(data_dir=tmp_path, client_tls=TlsConfig(own=own))

@@ -33,7 +33,7 @@ def test_every_command_has_a_description_in_its_help(path: tuple[str, ...]) -> N
     assert usage.startswith(f"Usage: {' '.join(('main', *path))}")
     assert not rest.startswith("Options:"), "the help has no description"
     assert not re.search(r"^  [a-z-]+  .*\.\.\.$", rest, re.MULTILINE), "a command summary is truncated"
-    assert "\\b" not in shown.output, "click did not process a no-wrap marker"
+    assert "\\b" not in shown.output, "a literal \\b marker appeared in the help text"
 
 
 def test_help_keeps_the_line_breaks_of_the_txn_example() -> None:
@@ -54,7 +54,7 @@ def test_help_keeps_the_line_breaks_of_the_txn_example() -> None:
         (["make-mirror"], "--dest-p", ["--dest-prefix", "--dest-password"]),
     ],
 )
-def test_commands_and_options_are_completed(words: list[str], begun: str, found: list[str]) -> None:
+def test_shell_completion_offers_commands_and_options(words: list[str], begun: str, found: list[str]) -> None:
     items = ShellComplete(main, {}, "trioetcd", "_TRIOETCD_COMPLETE").get_completions(words, begun)
     assert [item.value for item in items] == found
 

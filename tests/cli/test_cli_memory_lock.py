@@ -16,7 +16,7 @@ print(Path("/proc/self/status").read_text())
 """
 
 
-def test_memory_is_locked_or_the_error_names_the_limit() -> None:
+def test_mlock_either_succeeds_or_fails_with_a_ulimit_hint() -> None:
     said = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True).stdout
     (locked,) = re.findall(r"^VmLck:\s+(\d+) kB", said, re.MULTILINE)
     assert int(locked) > 1000 or "ulimit -l unlimited" in said

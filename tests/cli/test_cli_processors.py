@@ -25,7 +25,9 @@ V1 = "5:memory:/m\n1:cpu,cpuacct:/a/b\n0::/\n"
         ("", {}, False),
     ],
 )
-def test_the_cpu_quota_is_detected(tmp_path: Path, membership: str, files: dict[str, str], *, expected: bool) -> None:
+def test_a_cgroup_cpu_quota_is_detected(
+    tmp_path: Path, membership: str, files: dict[str, str], *, expected: bool
+) -> None:
     (tmp_path / "membership").write_text(membership)
     for name, text in files.items():
         file = tmp_path / "cgroups" / name

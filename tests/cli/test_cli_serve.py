@@ -57,7 +57,7 @@ class FakeMember:
         await stop.wait()
 
 
-def test_startup_objects_are_frozen_for_the_gc() -> None:
+def test_serve_freezes_startup_objects_and_sets_the_gc_thresholds() -> None:
     gc.unfreeze()  # Python 3.12 and other tests may already have frozen objects
     assert serve_member({}, {}, run=FakeMember()) == 0
     assert gc.get_freeze_count() > 10_000
@@ -80,7 +80,7 @@ def test_a_signal_stops_the_member_gracefully(capfd: pytest.CaptureFixture[str])
     assert "stopped" in messages
 
 
-def test_a_members_files_are_owner_only() -> None:
+def test_serve_sets_an_owner_only_umask() -> None:
     serve_member({}, {}, run=FakeMember())
     assert os.umask(0o077) == 0o077
 
@@ -93,7 +93,9 @@ def test_a_members_files_are_owner_only() -> None:
         ExceptionGroup("tree", [ExceptionGroup("core", [StartRefused("the directory is foreign")])]),
     ],
 )
-def test_an_expected_startup_failure_prints_one_line(failure: Exception, capfd: pytest.CaptureFixture[str]) -> None:
+def test_an_expected_startup_failure_prints_a_one_line_error(
+    failure: Exception, capfd: pytest.CaptureFixture[str]
+) -> None:
     assert serve_member({"log-level": "error"}, {}, run=FakeMember(before=failure)) == 1
     assert capfd.readouterr().err == "trioetcd: the directory is foreign\n"
 
@@ -211,7 +213,7 @@ def test_an_unparsable_command_line_exits_2_with_usage(invoke: Any, arguments: t
         ("--listen-client-urls", "http://127.0.0.1:1"),
     ],
 )
-def test_a_failed_start_exits_1_with_one_line(invoke: Any, arguments: tuple[str, ...]) -> None:
+def test_an_invalid_configuration_exits_1_with_a_one_line_error(invoke: Any, arguments: tuple[str, ...]) -> None:
     result = invoke(*arguments)
     assert result.exit_code == 1
     assert result.output.startswith("trioetcd: ")
@@ -219,7 +221,7 @@ def test_a_failed_start_exits_1_with_one_line(invoke: Any, arguments: tuple[str,
     assert result.output.count("\n") == 1
 
 
-def test_flags_without_a_command_start_a_member(invoke: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_server_flags_without_a_subcommand_start_a_member(invoke: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Only the program name has to change in a unit file written for etcd."""
     assert invoke("--max-wals=7").config.max_wals == 7
     for arguments in (["--max-wals=8"], ["-max-wals", "8", "--debug=false"]):
@@ -229,10 +231,12 @@ def test_flags_without_a_command_start_a_member(invoke: Any, monkeypatch: pytest
     assert CliRunner().invoke(main, []).exit_code == 0
     assert invoke.member.config == MemberConfig()
     assert CliRunner().invoke(main, ["--nosuch"]).exit_code == 2
-    assert CliRunner().invoke(main, ["--max-wals=8", "get", "a"]).exit_code == 1, "the exit code must match etcdctl's"
+    assert CliRunner().invoke(main, ["--max-wals=8", "get", "a"]).exit_code == 1, (
+        "an unknown client flag must exit 1, as in etcdctl"
+    )
 
 
-def test_all_errors_are_reported_together(invoke: Any) -> None:
+def test_all_invalid_flags_are_reported_together(invoke: Any) -> None:
     result = invoke("--max-wals", "x", "--discovery", "http://a", "--snapshot-count=0", "--election-timeout=200")
     assert result.exit_code == 2
     assert [line.partition(" ")[2][:20] for line in result.output.splitlines()[1:]] == [

@@ -61,7 +61,7 @@ def files_of(directory: Path) -> dict[str, bytes]:
     return {str(path): path.read_bytes() for path in directory.rglob("*") if path.is_file() and path.name != "lock"}
 
 
-def test_an_intact_member_passes_the_check_and_is_not_modified(members: list[Path]) -> None:
+def test_the_check_command_accepts_an_intact_data_dir_without_modifying_it(members: list[Path]) -> None:
     before = files_of(members[1])
     result = run("check", members[1])
     assert result.exit_code == 0
@@ -73,7 +73,7 @@ def test_an_intact_member_passes_the_check_and_is_not_modified(members: list[Pat
     assert files_of(members[1]) == before
 
 
-def test_the_check_names_each_damaged_part(members: list[Path]) -> None:
+def test_the_check_command_reports_corruption_in_both_the_wal_and_the_database(members: list[Path]) -> None:
     (log,) = (members[0] / "member" / "wal").glob("*.wal")
     data = bytearray(log.read_bytes())
     data[100] ^= 1
@@ -88,14 +88,14 @@ def test_the_check_names_each_damaged_part(members: list[Path]) -> None:
     )
 
 
-def test_a_directory_without_a_member_is_rejected(tmp_path: Path) -> None:
+def test_the_check_command_rejects_a_directory_without_member_data(tmp_path: Path) -> None:
     result = run("check", tmp_path)
     assert result.exit_code == 1
     assert "is not the data directory of a member" in result.output
     assert "nothing: no such directory" in run("check", tmp_path / "nothing").output
 
 
-def test_recovering_from_a_minority_warns_of_data_loss(members: list[Path]) -> None:
+def test_recover_warns_of_data_loss_when_only_a_minority_of_voters_survives(members: list[Path]) -> None:
     result = run("recover", members[0])
     assert result.exit_code == 0
     assert "1 of 3 voters survive, which is not a majority" in result.output
@@ -105,19 +105,19 @@ def test_recovering_from_a_minority_warns_of_data_loss(members: list[Path]) -> N
     assert member_config(gather({"config-file": "m1.yaml"}, {}, read=lambda _: line)).force_new_cluster
 
 
-def test_recovering_from_a_majority_loses_no_data(members: list[Path]) -> None:
+def test_recover_advises_a_normal_start_when_a_majority_of_voters_survives(members: list[Path]) -> None:
     result = run("recover", members[0], members[2])
     assert "2 of 3 voters survive, a majority. Start them normally: nothing is lost." in result.output
 
 
-def test_members_of_different_clusters_are_rejected(members: list[Path], file: Path, tmp_path: Path) -> None:
+def test_recover_rejects_data_dirs_from_different_clusters(members: list[Path], file: Path, tmp_path: Path) -> None:
     assert run("utl", "snapshot", "restore", file, "--data-dir", tmp_path / "other").exit_code == 0
     result = run("recover", members[0], tmp_path / "other")
     assert result.exit_code == 1
     assert "belong to different clusters" in result.output
 
 
-def test_the_log_is_printed(members: list[Path]) -> None:
+def test_wal_dump_prints_the_log_entries(members: list[Path]) -> None:
     lines = run("utl", "wal", "dump", members[1]).output.splitlines()
     assert "snapshot at entry 4, term 1, committed 5" in lines[0]
     assert [line.split("\t")[:2] for line in lines[1:]] == [["5", "1"], ["6", "1"]]
@@ -125,7 +125,7 @@ def test_the_log_is_printed(members: list[Path]) -> None:
     assert len(run("utl", "wal", "dump", members[1], "--start-index", 6).output.splitlines()) == 2
 
 
-def test_a_stopped_member_is_exported_with_its_whole_log(members: list[Path], tmp_path: Path) -> None:
+def test_exporting_a_stopped_member_includes_unapplied_wal_entries(members: list[Path], tmp_path: Path) -> None:
     assert run("utl", "export", members[1], tmp_path / "etcd.snap").exit_code == 0
     result = run("utl", "import", tmp_path / "etcd.snap", "--data-dir", tmp_path / "again")
     assert result.exit_code == 0, result.output
@@ -133,7 +133,7 @@ def test_a_stopped_member_is_exported_with_its_whole_log(members: list[Path], tm
     assert "already exists" in run("utl", "export", members[1], tmp_path / "etcd.snap").output
 
 
-def test_the_log_dump_tolerates_a_closed_pipe(members: list[Path]) -> None:
+def test_wal_dump_prints_no_error_when_stdout_is_a_closed_pipe(members: list[Path]) -> None:
     reader, writer = os.pipe()
     os.close(reader)  # as `| head` does
     command = [sys.executable, "-m", "trioetcd", "utl", "wal", "dump", members[1]]

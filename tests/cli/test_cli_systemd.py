@@ -23,7 +23,7 @@ UNIT = Path(__file__).parents[2] / "contrib" / "systemd" / "trioetcd.service"
 
 
 @pytest.mark.process
-def test_a_member_notifies_on_ready_and_on_stop(tmp_path: Path) -> None:
+def test_a_member_notifies_systemd_when_ready_and_when_stopping(tmp_path: Path) -> None:
     server = lone_member("trioetcd", tmp_path)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
@@ -53,7 +53,7 @@ async def test_the_watchdog_is_pinged_twice_per_interval(autojump_clock: MockClo
 
 
 @pytest.mark.parametrize("variables", [{}, {"WATCHDOG_USEC": "1000", "WATCHDOG_PID": "1"}, {"WATCHDOG_USEC": "soon"}])
-async def test_notifying_without_systemd_is_harmless(variables: dict[str, str]) -> None:
+async def test_sd_notify_raises_no_error_without_systemd(variables: dict[str, str]) -> None:
     manager = ServiceManager(variables, log=null_logger())
     manager.notify("READY=1")
     await manager.ping_watchdog()

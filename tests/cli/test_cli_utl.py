@@ -73,7 +73,7 @@ def test_snapshot_status_reports_the_expected_fields(file: Path) -> None:
     assert len({len(line) for line in table}) == 1
 
 
-def test_status_reports_the_version_that_etcd_recorded(tmp_path: Path) -> None:
+def test_snapshot_status_reports_the_storage_version_that_etcd_recorded(tmp_path: Path) -> None:
     write_database(tmp_path / "db", {b"key": [], b"meta": [(b"storageVersion", b"3.7.0")]})
     assert run("status", tmp_path / "db").output.endswith(", 3.7.0\n")
 
@@ -93,7 +93,7 @@ def test_hashkv_prints_the_hash(file: Path) -> None:
     assert file.read_bytes() == before
 
 
-def test_hashkv_includes_the_revision_bump_marker_that_etcdutl_writes(tmp_path: Path) -> None:
+def test_hashkv_matches_etcdutl_on_a_database_restored_with_bump_revision(tmp_path: Path) -> None:
     last = RECORD_KEY.pack(109, b"_", 0)
     put = encode(m.KeyValue(key=b"k", create_revision=2, mod_revision=2, version=1, value=b"v"))
     versions = [(RECORD_KEY.pack(2, b"_", 0), put), (last, b"")]
@@ -101,7 +101,7 @@ def test_hashkv_includes_the_revision_bump_marker_that_etcdutl_writes(tmp_path: 
     assert utl("hashkv", tmp_path / "db").output == f"{BUMPED_HASH}, 109, 109\n"
 
 
-def test_offline_commands_work_on_a_stopped_member(file: Path, tmp_path: Path) -> None:
+def test_hashkv_and_defrag_work_on_a_data_dir_only_while_it_is_not_in_use(file: Path, tmp_path: Path) -> None:
     data_dir = tmp_path / "a member"
     assert run("restore", file, "--data-dir", data_dir).exit_code == 0
     assert utl("hashkv", data_dir).output == f"{HASH}, 2, -1\n"
@@ -124,7 +124,9 @@ def test_offline_commands_work_on_a_stopped_member(file: Path, tmp_path: Path) -
         ("3.8", 1, 'version "3.8.0" is not supported'),
     ],
 )
-def test_migrate(tmp_path: Path, target: str, code: int, text: str) -> None:
+def test_migrate_accepts_only_the_current_storage_version_as_the_target(
+    tmp_path: Path, target: str, code: int, text: str
+) -> None:
     (tmp_path / OWNER_FILE).write_bytes(FORMAT)
     engine = LevelEngine.open(tmp_path / "member" / "db", create=True)
     engine.write([(META_CLUSTER_VERSION, b"3.7.0")])
@@ -133,13 +135,13 @@ def test_migrate(tmp_path: Path, target: str, code: int, text: str) -> None:
     assert (result.exit_code, text in result.output) == (code, True)
 
 
-def test_a_foreign_or_missing_directory_is_rejected(tmp_path: Path) -> None:
+def test_defrag_rejects_a_data_dir_that_is_missing_or_was_created_by_etcd(tmp_path: Path) -> None:
     (tmp_path / "member" / "snap").mkdir(parents=True)
     assert "is the data directory of etcd" in utl("defrag", "--data-dir", tmp_path).output
     assert "no such directory" in utl("defrag", "--data-dir", tmp_path / "none").output
 
 
-def test_a_locked_source_is_retried_until_it_is_released() -> None:
+def test_opening_a_locked_data_dir_or_database_is_retried_until_the_lock_is_released() -> None:
     tries = iter([DirectoryInUse(Path("a"), "1"), SourceInUse("b is in use"), None])
 
     @contextmanager
@@ -164,7 +166,7 @@ def test_a_locked_source_is_retried_until_it_is_released() -> None:
         (2_100_000, "2.1 MB"),
     ],
 )
-def test_sizes_are_formatted(size: int, text: str) -> None:
+def test_byte_sizes_are_formatted_in_human_readable_units(size: int, text: str) -> None:
     assert human_bytes(size) == text
 
 
@@ -191,7 +193,7 @@ def test_exit_codes_match_etcdutl(line: str, code: int) -> None:
     assert utl(*line.split()).exit_code == code
 
 
-def test_a_missing_file_is_reported(tmp_path: Path) -> None:
+def test_status_and_restore_report_a_missing_snapshot_file(tmp_path: Path) -> None:
     for command in (("status",), ("restore", "--data-dir", tmp_path / "new")):
         result = run(*command, tmp_path / "none")
         assert result.exit_code == 1
@@ -199,7 +201,7 @@ def test_a_missing_file_is_reported(tmp_path: Path) -> None:
     assert not (tmp_path / "new").exists()
 
 
-def test_a_snapshot_is_restored(file: Path, tmp_path: Path) -> None:
+def test_snapshot_restore_creates_a_data_dir_and_refuses_to_overwrite_it(file: Path, tmp_path: Path) -> None:
     (tmp_path / "new" / "lost+found").mkdir(parents=True)
     args = ("restore", file, "--data-dir", tmp_path / "new", "--name", "n")
     assert run(*args).exit_code == 0
@@ -213,7 +215,7 @@ def test_a_snapshot_is_restored(file: Path, tmp_path: Path) -> None:
     assert f'data-dir "{tmp_path / "new"}" not empty' in again.output
 
 
-def test_both_formats_export_the_same_snapshot(file: Path, tmp_path: Path) -> None:
+def test_export_gives_the_same_result_for_legacy_and_etcd_format_snapshots(file: Path, tmp_path: Path) -> None:
     exported = tmp_path / "exported"
     assert CliRunner().invoke(main, ["utl", "export", str(file), str(exported)]).exit_code == 0
     assert run("status", exported, "-w", "json").output == (
@@ -243,7 +245,7 @@ def test_restore_resolves_hostnames_before_comparing_peer_urls(file: Path, tmp_p
     assert not (tmp_path / "other").exists()
 
 
-def test_restoring_a_damaged_file_creates_nothing(file: Path, tmp_path: Path) -> None:
+def test_restoring_a_truncated_snapshot_fails_and_creates_no_data_dir(file: Path, tmp_path: Path) -> None:
     file.write_bytes(file.read_bytes()[:-1])
     result = run("restore", file, "--data-dir", tmp_path / "new")
     assert result.exit_code == 1
@@ -261,7 +263,9 @@ def test_restoring_a_damaged_file_creates_nothing(file: Path, tmp_path: Path) ->
         (META_CLUSTER_VERSION, b"\xff"),
     ],
 )
-def test_a_valid_file_without_member_data_is_rejected(tmp_path: Path, key: bytes, value: bytes) -> None:
+def test_restore_rejects_a_snapshot_with_a_valid_checksum_but_malformed_records(
+    tmp_path: Path, key: bytes, value: bytes
+) -> None:
     engine = MemoryEngine()
     engine.write([(key, value)])
     stream = b"".join(write_engine(engine))
@@ -272,21 +276,21 @@ def test_a_valid_file_without_member_data_is_rejected(tmp_path: Path, key: bytes
     assert "is not the state of a member" in result.output
 
 
-def test_a_name_not_in_the_cluster_is_rejected(file: Path, tmp_path: Path) -> None:
+def test_restore_rejects_a_member_name_missing_from_initial_cluster(file: Path, tmp_path: Path) -> None:
     result = run("restore", file, "--data-dir", tmp_path / "new", "--name", "x", "--initial-cluster", "y=http://a:1")
     assert result.exit_code == 1
     assert "couldn't find local name 'x'" in result.output
 
 
 @pytest.mark.parametrize("bucket", [b"authRoles", b"authUsers"])
-def test_a_name_that_is_not_utf8_is_reported(tmp_path: Path, bucket: bytes) -> None:
+def test_import_reports_a_user_or_role_name_that_is_not_utf8(tmp_path: Path, bucket: bytes) -> None:
     write_database(tmp_path / "db", {bucket: [(b"r\xff", encode(m.Role(name=b"r\xff")))], b"key": []})
     result = utl("import", tmp_path / "db", "--skip-hash-check", "--data-dir", tmp_path / "new")
     assert r"b'r\xff' is not valid UTF-8" in result.output
 
 
 @pytest.mark.parametrize("has_keys", [True, False])
-def test_a_snapshot_reports_its_revision_even_if_no_key_has_it(tmp_path: Path, has_keys: bool) -> None:
+def test_export_preserves_a_compact_revision_higher_than_every_key_revision(tmp_path: Path, has_keys: bool) -> None:
     """Version 0.2.0 recorded a bumped revision only as the compact revision."""
     put = encode(m.KeyValue(key=b"k", create_revision=2, mod_revision=2, version=1))
     meta = [(b"scheduledCompactRev", RECORD_KEY.pack(109, b"_", 0))]
@@ -297,6 +301,8 @@ def test_a_snapshot_reports_its_revision_even_if_no_key_has_it(tmp_path: Path, h
 
 
 @pytest.mark.parametrize("file", ["etcd"], indirect=True)
-def test_the_progress_bar_ends_at_100_percent(file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_restore_progress_bar_ends_at_100_percent(
+    file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True)
     assert re.findall(r"\d+%", run("restore", file, "--data-dir", tmp_path / "new").stderr)[-1] == "100%"

@@ -17,7 +17,7 @@ def no_variables(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.environ", {"ETCD_MAX_WALS": "7", "HOME": "/"})
 
 
-def test_the_output_is_a_configuration_file(tmp_path: Path) -> None:
+def test_config_show_output_loads_back_as_the_same_configuration(tmp_path: Path) -> None:
     flags = {
         "name": "Zürich: a #1 'member'",
         "data-dir": "~/dïr with spaces",
@@ -37,7 +37,7 @@ def test_the_output_is_a_configuration_file(tmp_path: Path) -> None:
     assert again == member_config(gather(flags, {"ETCD_MAX_WALS": "7"}))
 
 
-def test_secrets_are_omitted_and_invalid_settings_exit_1() -> None:
+def test_config_show_hides_secrets_and_exits_1_on_invalid_settings() -> None:
     result = CliRunner().invoke(main, ["config", "show", "--discovery-password", "hidden", "--max-txn-ops=0"])
     assert result.exit_code == 1
     assert "hidden" not in result.output

@@ -89,7 +89,7 @@ def test_exit_codes_match_etcdctl(server: MemoryServer, tmp_path: Path) -> None:
     assert run("--nope", "get", "k").exit_code == 1
 
 
-def test_the_error_names_a_lost_quorum_as_the_cause() -> None:
+def test_a_command_that_fails_without_quorum_reports_that_there_is_no_leader() -> None:
     with MemoryServer(3) as server:
         server.kill(1)
         server.kill(2)

@@ -63,7 +63,7 @@ def test_a_watch_prints_events_and_runs_a_command(server: Server) -> None:
     assert end(process) != 0
 
 
-def test_a_lock_is_held_until_a_signal_arrives_or_its_command_exits(server: Server) -> None:
+def test_lock_holds_the_lock_until_a_signal_arrives_or_the_child_command_exits(server: Server) -> None:
     holder = start(server, "lock", "l")
     (key, _) = lines(holder, 2)
     assert key.startswith("l/")
@@ -77,7 +77,7 @@ def test_a_lock_is_held_until_a_signal_arrives_or_its_command_exits(server: Serv
     assert run(server, "get", "--prefix", "l/") == ""
 
 
-def test_elect_campaigns_and_observes(server: Server) -> None:
+def test_elect_wins_an_election_and_elect_listen_prints_the_leader(server: Server) -> None:
     leader = start(server, "elect", "e", "me")
     assert lines(leader, 2)[1] == "me"
     observer = start(server, "elect", "-l", "e")
@@ -87,7 +87,7 @@ def test_elect_campaigns_and_observes(server: Server) -> None:
     assert run(server, "get", "--prefix", "e/") == ""
 
 
-def test_a_mirror_copies_existing_keys_and_later_changes(server: Server, tmp_path: Path) -> None:
+def test_make_mirror_copies_existing_keys_and_later_changes(server: Server, tmp_path: Path) -> None:
     target = lone_member("trioetcd", tmp_path)
     with running(target):
         run(server, "put", "m/a", "1")
@@ -100,7 +100,7 @@ def test_a_mirror_copies_existing_keys_and_later_changes(server: Server, tmp_pat
         end(process)
 
 
-def test_a_snapshot_is_saved_intact_and_owner_only(server: Server, tmp_path: Path) -> None:
+def test_snapshot_save_writes_a_valid_file_with_owner_only_permissions(server: Server, tmp_path: Path) -> None:
     run(server, "put", "s", "1")
     file = tmp_path / "backup.snap"
     assert run(server, "snapshot", "save", str(file)).startswith(f"Snapshot saved at {file}\n")
@@ -109,7 +109,7 @@ def test_a_snapshot_is_saved_intact_and_owner_only(server: Server, tmp_path: Pat
     assert json.loads(run(server, "utl", "snapshot", "status", str(file), "-w", "json"))["totalKey"] >= 1
 
 
-def test_the_error_names_an_unreachable_server(server: Server) -> None:
+def test_a_connection_error_names_the_unreachable_endpoint(server: Server) -> None:
     process = start(server, "--endpoints=127.0.0.1:1", "--command-timeout=300ms", "get", "a")
     _, errors = process.communicate(timeout=60)
     assert process.returncode == 1
@@ -130,7 +130,7 @@ def test_periodic_snapshots_are_saved_and_the_oldest_removed(server: Server, tmp
 
 
 @pytest.mark.slow
-def test_du_lists_space_usage(server: Server) -> None:
+def test_du_lists_size_and_key_count_per_prefix(server: Server) -> None:
     for key, size in (("/du/a/1", 100), ("/du/a/2", 100), ("/du/b", 50), ("/du/", 7)):
         run(server, "put", key, "x" * size)
     rows = [line.split() for line in run(server, "du", "/du/").splitlines()]
@@ -139,7 +139,7 @@ def test_du_lists_space_usage(server: Server) -> None:
 
 
 @pytest.mark.slow
-def test_keys_and_leases_round_trip_through_a_file(server: Server, tmp_path: Path) -> None:
+def test_keys_and_leases_round_trip_through_export_and_import(server: Server, tmp_path: Path) -> None:
     run(server, "put", "move/text", 'a "quoted" ü\nline')
     lease = run(server, "lease", "grant", "1000").split()[1]
     run(server, "put", "move/leased", "1", f"--lease={lease}")
@@ -160,7 +160,7 @@ def test_keys_and_leases_round_trip_through_a_file(server: Server, tmp_path: Pat
 
 
 @pytest.mark.slow
-def test_a_lease_id_keeps_its_leading_zeros(server: Server, tmp_path: Path) -> None:
+def test_import_and_export_keep_the_leading_zeros_of_a_lease_id(server: Server, tmp_path: Path) -> None:
     lines = [
         '{"lease": "000000000000001f", "ttl": 1000}',
         '{"key": "zeros", "value": "1", "lease": "000000000000001f"}',
@@ -172,7 +172,7 @@ def test_a_lease_id_keeps_its_leading_zeros(server: Server, tmp_path: Path) -> N
     assert "000000000000001f" in run(server, "lease", "list").split()
 
 
-def test_an_invalid_line_is_reported_before_anything_is_written(server: Server, tmp_path: Path) -> None:
+def test_import_reports_an_invalid_line_before_writing_any_key(server: Server, tmp_path: Path) -> None:
     path = tmp_path / "keys.jsonl"
     path.write_text('{"key": "wrong/1", "value": "1"}\n{"key": "wrong/2"}\n')
     process = start(server, "import", str(path))
@@ -182,14 +182,14 @@ def test_an_invalid_line_is_reported_before_anything_is_written(server: Server, 
     assert run(server, "get", "wrong/", "--prefix") == ""
 
 
-def test_top_prints_one_table_without_a_terminal(server: Server) -> None:
+def test_top_prints_one_table_and_exits_when_stdout_is_not_a_terminal(server: Server) -> None:
     head, row = run(server, "top", "--interval", "200ms").splitlines()
     assert head.split()[:3] == ["MEMBER", "ROLE", "TERM"]
     assert row.split()[:2] == ["m1", "leader"]
 
 
 @pytest.mark.slow
-def test_a_shell_completes_keys_and_values(server: Server) -> None:
+def test_shell_completion_offers_keys_and_values(server: Server) -> None:
     for key in ("complete/a/1", "complete/a/2", "complete/b"):
         run(server, "put", key, f"value of {key}")
 
@@ -212,7 +212,9 @@ def test_a_shell_completes_keys_and_values(server: Server) -> None:
     assert completed("trioetcd put complete/b ") == ["value of complete/b"]
 
 
-def test_tables_are_printed_only_to_a_terminal(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_member_list_defaults_to_table_format_only_on_a_terminal(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert ", started, m1, " in run(server, "member", "list")
     here, there = pty.openpty()
     fcntl.ioctl(there, termios.TIOCSWINSZ, struct.pack("4H", 24, 200, 0, 0))
@@ -227,7 +229,7 @@ def test_tables_are_printed_only_to_a_terminal(server: Server, monkeypatch: pyte
 
 @pytest.mark.parametrize("line", ["make-mirror --command-timeout=100ms 127.0.0.1:1", "lock l no-such-command"])
 @pytest.mark.slow
-def test_a_failure_in_a_concurrent_command_prints_one_line(server: Server, line: str) -> None:
+def test_make_mirror_and_lock_print_a_one_line_error_on_failure(server: Server, line: str) -> None:
     run(server, "put", "some", "key")
     process = start(server, *line.split())
     _, errors = process.communicate(timeout=60)

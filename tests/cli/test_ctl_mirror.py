@@ -36,7 +36,7 @@ class Refusing:
         return await self._client.txn(success=success)
 
 
-async def test_a_mirror_retries_and_reports_where_to_resume(
+async def test_make_mirror_retries_transient_errors_and_reports_a_resume_revision_on_fatal_errors(
     autojump_clock: MockClock, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with MemoryCluster(1) as source, MemoryCluster(1) as copied:
@@ -69,7 +69,9 @@ async def test_a_mirror_retries_and_reports_where_to_resume(
             await copy.run(2)
 
 
-async def test_the_reported_resume_revision_excludes_events_not_yet_mirrored(autojump_clock: MockClock) -> None:
+async def test_make_mirror_reports_the_first_uncopied_revision_as_the_resume_revision(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(1) as source:
         for key in "abcd":  # revisions 2 to 5, which arrive in one watch response
             await source.client.put(key, "1")

@@ -14,7 +14,7 @@ from trioetcd.testing.cluster import MemoryCluster
 
 @pytest.mark.parametrize("is_promoted", [False, True])
 @pytest.mark.parametrize("is_removed", [False, True])
-async def test_replace_can_be_rerun_after_the_new_member_has_started(
+async def test_member_replace_can_be_rerun_after_the_new_member_has_started(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch, is_promoted: bool, is_removed: bool
 ) -> None:
     monkeypatch.setattr(replace_member, "_is_reachable", AsyncMock(return_value=True))

@@ -32,7 +32,9 @@ def server() -> Iterator[MemoryServer]:
 
 
 @pytest.mark.parametrize("answers_again", [True, False])
-def test_a_lease_is_kept_alive_while_members_are_down(monkeypatch: pytest.MonkeyPatch, *, answers_again: bool) -> None:
+def test_lease_keep_alive_retries_during_an_outage_until_the_lease_expires(
+    monkeypatch: pytest.MonkeyPatch, *, answers_again: bool
+) -> None:
     answers = [1, None, 1, 0] if answers_again else [1]
     asked: list[int] = []
 
@@ -55,7 +57,7 @@ def test_a_lease_is_kept_alive_while_members_are_down(monkeypatch: pytest.Monkey
     assert "nobody is there" in run("lease", "keep-alive", "1f").stderr
 
 
-def test_an_observer_prints_proclaimed_values(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_elect_listen_prints_each_proclaimed_value(monkeypatch: pytest.MonkeyPatch) -> None:
     class Leaders:
         header = m.ResponseHeader(revision=9)
 
@@ -80,7 +82,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> MockClock:
     return clock
 
 
-def test_a_warning_does_not_count_towards_the_deadline(
+def test_the_pause_before_a_range_delete_does_not_count_towards_the_command_timeout(
     server: MemoryServer, clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def sleep(seconds: float) -> None:
@@ -93,7 +95,7 @@ def test_a_warning_does_not_count_towards_the_deadline(
     assert clock.current_time() >= 2
 
 
-def test_time_spent_typing_does_not_count_towards_the_deadline(server: MemoryServer, clock: MockClock) -> None:
+def test_waiting_for_stdin_does_not_count_towards_the_command_timeout(server: MemoryServer, clock: MockClock) -> None:
     class Slow(io.BytesIO):
         def read(self, size: int | None = -1) -> bytes:
             clock.jump(60)

@@ -100,7 +100,7 @@ async def found_by_srv(config: MemberConfig) -> MemberConfig:
     return await discover(config, log=null_logger())
 
 
-async def test_member_names_come_from_srv_records(nameserver: Nameserver) -> None:
+async def test_srv_discovery_lists_peer_urls_and_identifies_the_local_member(nameserver: Nameserver) -> None:
     nameserver.records[SRV] = ["0 0 2380 localhost.", "0 0 2381 127-0-0-1.test."]
     nameserver.records[f"_etcd-server-ssl._tcp.{DOMAIN}."] = ["0 0 2382 LOCALHOST."]
     nameserver.records[f"_etcd-server-other._tcp.{DOMAIN}."] = ["0 0 2399 localhost."]
@@ -140,7 +140,7 @@ async def test_missing_srv_records_are_reported(
         await find_members(config, config.discovery, log=null_logger())  # type: ignore[arg-type] # SRV discovery
 
 
-async def test_search_domains_apply_unless_the_domain_ends_in_a_dot(system_dns: Nameserver) -> None:
+async def test_dns_search_domains_apply_unless_the_srv_domain_ends_in_a_dot(system_dns: Nameserver) -> None:
     system_dns.records[f"_etcd-server._tcp.etcd.{DOMAIN}."] = ["0 0 2380 localhost."]
     system_dns.records["_etcd-server._tcp.etcd."] = []  # an empty answer must not end the search
     (record,) = await look_up(config_of(discovery_srv="etcd").discovery)
@@ -157,7 +157,7 @@ async def test_an_srv_record_whose_target_is_a_dot_is_ignored(system_dns: Namese
     assert [str(record.url) for record in await look_up(SrvDiscovery(DOMAIN))] == ["http://localhost:2380"]
 
 
-async def test_the_peer_address_check_considers_every_ptr_record(
+async def test_a_wildcard_peer_certificate_may_match_any_ptr_record_of_the_peer_address(
     system_dns: Nameserver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     system_dns.records["1.2.0.192.in-addr.arpa."] = ["pod.client.test.", "pod.a.peer.test."]
@@ -168,7 +168,9 @@ async def test_the_peer_address_check_considers_every_ptr_record(
 
 
 @pytest.mark.process
-def test_secure_discovery_uses_the_tls_options_of_the_command(system_dns: Nameserver, tmp_path: Path) -> None:
+def test_secure_srv_discovery_uses_the_tls_flags_given_on_the_command_line(
+    system_dns: Nameserver, tmp_path: Path
+) -> None:
     authority = Authority(trustme.CA(key_type=trustme.KeyType.ECDSA), tmp_path)
     ca, certificate, key = (file.path for file in (authority.file, *authority.issue("localhost")))
     flags = [f"--cert-file={certificate}", f"--key-file={key}", f"--trusted-ca-file={ca}", "--tls-max-version=TLS1.2"]
@@ -184,7 +186,9 @@ def test_secure_discovery_uses_the_tls_options_of_the_command(system_dns: Namese
         assert "trusted CA" in CliRunner().invoke(main, put_key).stderr
 
 
-async def test_a_proxy_discovers_members_with_valid_certificates(nameserver: Nameserver, tmp_path: Path) -> None:
+async def test_secure_srv_discovery_returns_only_endpoints_with_trusted_certificates(
+    nameserver: Nameserver, tmp_path: Path
+) -> None:
     authority = Authority(trustme.CA(key_type=trustme.KeyType.ECDSA), tmp_path)
     pair = authority.issue("localhost")
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -225,7 +229,7 @@ async def test_a_proxy_discovers_members_with_valid_certificates(nameserver: Nam
 
 @pytest.mark.process
 @pytest.mark.slow
-def test_a_cluster_starts_by_srv_records(nameserver: Nameserver, tmp_path: Path) -> None:
+def test_a_cluster_bootstraps_from_srv_records(nameserver: Nameserver, tmp_path: Path) -> None:
     servers = cluster_of("trioetcd", tmp_path, count=2)
     nameserver.records[SRV] = [f"0 0 {server.peer_port} localhost." for server in servers]
     for server in servers:
@@ -257,7 +261,7 @@ def member_of(registry: Server, token: str, number: int) -> MemberConfig:
 
 
 @pytest.mark.process
-async def test_members_discover_each_other_through_a_token(registry: Server) -> None:
+async def test_members_find_each_other_through_a_discovery_token(registry: Server) -> None:
     found: dict[int, MemberConfig] = {}
 
     async def meet(number: int) -> None:
@@ -299,6 +303,6 @@ async def test_a_discovery_token_without_a_cluster_size_is_rejected(registry: Se
         ({"discovery_token": "a", "discovery_endpoints": "b", "discovery_cert": "c"}, "must be used together"),
     ],
 )
-def test_conflicting_discovery_settings_are_rejected(flags: dict[str, Any], reason: str) -> None:
+def test_invalid_discovery_settings_are_rejected(flags: dict[str, Any], reason: str) -> None:
     with pytest.raises(ConfigError, match=reason):
         config_of(**flags)

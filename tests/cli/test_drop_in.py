@@ -28,7 +28,7 @@ def run(line: str, **variables: str) -> Result:
     return CliRunner().invoke(main, args, prog_name=program, env=variables, catch_exceptions=False)
 
 
-def test_the_etcd_command_starts_from_environment_variables_only(served: list[MemberConfig]) -> None:
+def test_the_etcd_command_starts_a_member_with_environment_variables_and_no_flags(served: list[MemberConfig]) -> None:
     assert run("etcd", ETCD_NAME="m1").exit_code == 0
     assert [(config.name, config.data_dir) for config in served] == [("m1", Path("m1.etcd"))]
     assert run("etcd --version").output.startswith("etcd Version: ")
@@ -42,13 +42,13 @@ def test_the_etcdctl_command_never_starts_a_server(served: list[MemberConfig]) -
     assert served == []
 
 
-def test_etcdutl_restores_to_the_directory_that_etcd_uses(file: Path) -> None:
+def test_etcdutl_restores_to_the_same_default_data_dir_as_etcd(file: Path) -> None:
     assert run(f"etcdutl snapshot restore {file.name}").exit_code == 0
     assert Path("default.etcd/member").is_dir()
     assert "Usage: etcdutl snapshot" in run("etcdutl snapshot -h").output
 
 
-def test_the_package_does_not_shadow_an_installed_etcd() -> None:
+def test_the_package_installs_no_executable_other_than_trioetcd() -> None:
     assert list(tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["scripts"]) == ["trioetcd"]
 
 
@@ -61,7 +61,7 @@ def test_repeated_feature_gates_accumulate(served: list[MemberConfig]) -> None:
     assert config.compact_hash_check_interval_seconds is None
 
 
-def test_a_short_progress_interval_is_raised_to_the_minimum(served: list[MemberConfig]) -> None:
+def test_a_too_short_watch_progress_notify_interval_is_raised_to_the_minimum(served: list[MemberConfig]) -> None:
     run("trioetcd serve --watch-progress-notify-interval=10ms --log-outputs=log")
     assert served[0].watch_progress_notify_interval_seconds == 0.1
     assert "--watch-progress-notify-interval=10ms is below the minimum" in Path("log").read_text()
@@ -81,7 +81,7 @@ def test_errors_name_the_flag_as_it_was_typed(flag: str, named: str) -> None:
     assert ("experimental" in output) == ("experimental" in flag)
 
 
-def test_a_restore_script_may_move_only_the_member_directory(file: Path) -> None:
+def test_a_restored_member_subdirectory_is_valid_when_moved_to_another_data_dir(file: Path) -> None:
     run(f"etcdutl snapshot restore {file.name}")
     Path("volume").mkdir()
     Path("default.etcd/member").rename("volume/member")

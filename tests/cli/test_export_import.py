@@ -14,7 +14,7 @@ from trioetcd.cli.ctl.json_lines import read_line
 LEASES = 250
 
 
-async def test_many_leases_are_copied_in_a_few_round_trips(autojump_clock: MockClock):
+async def test_importing_or_exporting_many_leases_takes_few_round_trips(autojump_clock: MockClock):
     lines = []
     for number in range(1, LEASES + 1):
         lease = f"{number:016x}"

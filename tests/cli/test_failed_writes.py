@@ -58,7 +58,7 @@ def test_a_failed_restore_removes_only_its_own_files(
 
 
 @pytest.mark.parametrize("still_running", [True, False])
-def test_a_restore_that_loses_a_race_keeps_the_other_restores_data(
+def test_a_restore_does_not_delete_data_written_by_a_concurrent_restore(
     file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, still_running: bool
 ) -> None:
     data_dir = tmp_path / "data"
@@ -76,7 +76,7 @@ def test_a_restore_that_loses_a_race_keeps_the_other_restores_data(
     assert tree(data_dir) == ["lock", "member", "member/precious"]
 
 
-def test_a_killed_restore_does_not_start_as_an_empty_member(
+def test_a_member_refuses_to_start_on_a_data_dir_left_by_a_killed_restore(
     file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def kill(*_: object) -> None:
@@ -104,7 +104,9 @@ def test_an_interrupted_export_keeps_the_previous_file(
     assert tree(tmp_path) == ["keys"]
 
 
-def test_a_file_named_like_a_temporary_file_is_kept(file: Path, tmp_path: Path, endpoint: str) -> None:
+def test_writing_an_output_file_does_not_overwrite_an_existing_dot_part_file(
+    file: Path, tmp_path: Path, endpoint: str
+) -> None:
     source = file.rename(tmp_path / "out.part")
     content = source.read_bytes()
     for command in (("utl", "export", source), ("snapshot", "save", endpoint), ("export", endpoint)):
@@ -113,7 +115,9 @@ def test_a_file_named_like_a_temporary_file_is_kept(file: Path, tmp_path: Path, 
 
 
 @pytest.mark.parametrize("command", [("snapshot", "save"), ("export",)])
-def test_symlinks_and_pipes_are_written_through(tmp_path: Path, endpoint: str, command: tuple[str, ...]) -> None:
+def test_output_to_a_symlink_or_fifo_reaches_the_link_target_or_fifo_reader(
+    tmp_path: Path, endpoint: str, command: tuple[str, ...]
+) -> None:
     (tmp_path / "link").symlink_to("target")
     os.mkfifo(tmp_path / "pipe")
     with os.fdopen(os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK), "rb") as pipe:

@@ -8,7 +8,7 @@ from trioetcd.cli.ctl.json_lines import LeaseLine, LineError, read_line
 
 
 @pytest.mark.parametrize("ttl", ["6000", "6000.0", "6e3", '"6000"', '"6000.0"'])
-def test_an_integer_is_accepted_in_any_json_notation(ttl):
+def test_an_integer_lease_ttl_is_accepted_in_any_json_notation(ttl):
     line = read_line(f'{{"lease": "1f", "ttl": {ttl}}}')
     assert line == LeaseLine(0x1F, 6000)
     assert type(line.ttl) is int
@@ -17,6 +17,6 @@ def test_an_integer_is_accepted_in_any_json_notation(ttl):
 @pytest.mark.parametrize(
     "ttl", ["0", "-1", "1.5", '"1.5"', "true", '"true"', "null", '""', '"60s"', "NaN", "Infinity", "1e30", "[60]"]
 )
-def test_non_integers_are_rejected(ttl):
+def test_a_non_integer_lease_ttl_is_rejected(ttl):
     with pytest.raises(LineError, match="whole number of seconds"):
         read_line(f'{{"lease": "1f", "ttl": {ttl}}}')

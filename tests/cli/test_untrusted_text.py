@@ -128,7 +128,9 @@ def enter(terminal: int, line: str) -> None:
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_completed_words_reach_the_command_unchanged(shell: str, endpoint: str, tmp_path: Path) -> None:
+def test_tab_completed_words_reach_the_command_without_shell_expansion(
+    shell: str, endpoint: str, tmp_path: Path
+) -> None:
     require(shell)
     with shell_session(shell, endpoint, tmp_path) as terminal:
         for typed, expected in COMPLETIONS.items():
@@ -139,7 +141,7 @@ def test_completed_words_reach_the_command_unchanged(shell: str, endpoint: str, 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh"])
 @pytest.mark.parametrize(("before", "after"), [("`", "`"), ("`true; ", "`"), ('"`true; ', '`"'), ('"$(', ')"')])
-def test_completion_is_safe_inside_a_command_substitution(
+def test_a_tab_completed_key_is_not_executed_inside_a_command_substitution(
     shell: str, before: str, after: str, endpoint: str, tmp_path: Path
 ) -> None:
     require(shell)
@@ -149,7 +151,7 @@ def test_completion_is_safe_inside_a_command_substitution(
             assert not (tmp_path / "RAN").exists(), typed
 
 
-def test_keys_are_not_completed_in_shells_that_do_not_quote_them(
+def test_keys_are_not_tab_completed_in_shells_that_insert_completions_unquoted(
     endpoint: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Click can also generate a script for PowerShell, which inserts candidates as they are."""
@@ -167,7 +169,7 @@ def test_keys_are_not_completed_in_shells_that_do_not_quote_them(
     ("shell", "typed", "offered"),
     [("bash", "plain/", ""), ("bash", "val", "plain,value"), ("zsh", "plain/", ""), ("zsh", "val", "plain\nvalue\n_")],
 )
-def test_a_completion_script_from_an_earlier_release_gets_only_safe_words(
+def test_an_old_completion_script_is_offered_only_words_that_need_no_shell_quoting(
     endpoint: str, shell: str, typed: str, offered: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("trioetcd.cli.ctl.key_completion._SECONDS_MAX", 60)
@@ -201,11 +203,11 @@ def test_a_terminal_receives_no_control_characters(endpoint: str, line: str) -> 
     assert [part for part in ("\x1b]", "\x07", "\x9b") if part in shown] == []
 
 
-def test_a_pipe_receives_the_exact_value(endpoint: str) -> None:
+def test_values_written_to_a_pipe_are_not_escaped(endpoint: str) -> None:
     assert ctl(endpoint, "get", "--prefix", "title/", "--print-value-only") == f"one\n\ttwo{SET_TITLE}\n"
 
 
-def test_the_variables_of_member_add_can_be_sourced(endpoint: str) -> None:
+def test_member_add_prints_environment_variables_that_a_shell_can_safely_source(endpoint: str) -> None:
     added, _, variables = ctl(endpoint, "member", "add", "b", "--learner", "--peer-urls=http://127.0.0.1:1").split(
         "\n", 2
     )

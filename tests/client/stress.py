@@ -265,7 +265,7 @@ def run_blocking(function: Callable[[], Any]) -> Any:
         function().send(None)
     except StopIteration as stop:
         return stop.value
-    raise AssertionError("the coroutine needs an event loop")
+    raise AssertionError("the coroutine must finish without suspending")
 
 
 def prepare(client: blocking.Client) -> None:
@@ -291,7 +291,7 @@ def finish(client: blocking.Client, history: History) -> None:
 
 def check(client: blocking.Client, history: History) -> None:
     check_mutual_exclusion(history)
-    assert set(history.totals) == {BALANCE * len(ACCOUNTS)}, "a transaction or mirror saw a state that never existed"
+    assert set(history.totals) == {BALANCE * len(ACCOUNTS)}, "a transaction or mirror read a wrong total balance"
     check_queues(history)
     check_streams(history, {pair.key: pair for pair in client.get("data/", prefix=True).kvs})
 
@@ -299,17 +299,21 @@ def check(client: blocking.Client, history: History) -> None:
 def check_mutual_exclusion(history: History) -> None:
     for name, holds in history.holds.items():
         for first, second in itertools.combinations(sorted(holds), 2):
-            assert first.left < second.entered or (first.is_shared and second.is_shared), f"two holders of {name}"
+            assert first.left < second.entered or (first.is_shared and second.is_shared), (
+                f"two workers held {name!r} at the same time"
+            )
     counts = [int(event.value) for event in history.events["trio"] if event.key == COUNTER]
-    assert counts == list(range(len(counts))), "an increment under the lock was lost"
+    assert counts == list(range(len(counts))), "an increment of the lock-protected counter was lost"
 
 
 def check_queues(history: History) -> None:
-    assert set(history.removed) <= set(history.sent), "a queue delivered a key that is not an item"
-    assert [item for item, count in Counter(history.removed).items() if count > 1] == [], "items were removed twice"
+    assert set(history.removed) <= set(history.sent), "a queue delivered an item that was never enqueued"
+    assert [item for item, count in Counter(history.removed).items() if count > 1] == [], (
+        "queue items were dequeued twice"
+    )
     lost = set(history.stored) - {*history.removed, *history.started}
-    assert [item for item in lost if item.startswith(b"jobs")] == [], "`work` lost items"
-    assert len(lost) <= len(history.failed_gets), "`get` lost items without raising an error"
+    assert [item for item in lost if item.startswith(b"jobs")] == [], "Queue.work() lost items"
+    assert len(lost) <= len(history.failed_gets), "Queue.get() lost items without raising an error"
 
 
 def check_streams(history: History, final: dict[bytes, m.KeyValue]) -> None:
@@ -322,5 +326,5 @@ def check_streams(history: History, final: dict[bytes, m.KeyValue]) -> None:
         assert versions == {key: list(range(1, pair.version + 1)) for key, pair in final.items()}, flavor
         assert history.mirrored[flavor] == {key: pair.value for key, pair in final.items()}
         observed = history.observed[flavor]
-        assert observed == sorted(set(observed)), f"{flavor} observed leaders twice or out of order"
-        assert set(history.leaders) <= set(observed), f"{flavor} missed a leader"
+        assert observed == sorted(set(observed)), f"the {flavor} client saw election leaders twice or out of order"
+        assert set(history.leaders) <= set(observed), f"the {flavor} client did not observe every election leader"

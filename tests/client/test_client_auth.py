@@ -38,7 +38,7 @@ async def alice(cluster: MemoryCluster, password: str = "apw", *, name: str = "a
         yield client
 
 
-async def test_an_invalid_token_is_renewed(autojump_clock: MockClock) -> None:
+async def test_the_client_logs_in_again_when_its_auth_token_becomes_invalid(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster) as client:
         await client.put("a/1", "1")
         with pytest.raises(etcd.PermissionDenied):
@@ -56,7 +56,7 @@ async def test_an_invalid_token_is_renewed(autojump_clock: MockClock) -> None:
 
 
 @pytest.mark.slow
-async def test_a_snapshot_renews_an_invalid_token(autojump_clock: MockClock) -> None:
+async def test_a_snapshot_request_logs_in_again_when_the_auth_token_has_expired(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster, "rpw", name="root") as root:
         await root.put("k", "v")
         await trio.sleep(3 * TOKEN_SECONDS)
@@ -68,7 +68,7 @@ async def test_a_snapshot_renews_an_invalid_token(autojump_clock: MockClock) -> 
 
 
 @pytest.mark.slow
-async def test_a_watch_renews_an_invalid_token(autojump_clock: MockClock) -> None:
+async def test_a_watch_logs_in_again_when_the_auth_token_has_expired(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster) as client:
         await client.put("a/1", "1")
         await trio.sleep(3 * TOKEN_SECONDS)
@@ -79,7 +79,9 @@ async def test_a_watch_renews_an_invalid_token(autojump_clock: MockClock) -> Non
         assert event.kv.value == b"1"
 
 
-async def test_a_watch_renews_a_token_issued_before_an_auth_change(autojump_clock: MockClock, tmp_path: Path) -> None:
+async def test_a_watch_logs_in_again_when_the_jwt_has_an_old_auth_revision(
+    autojump_clock: MockClock, tmp_path: Path
+) -> None:
     (tmp_path / "key").write_bytes(b"k" * 32)
     signed = JwtTokens("HS256", tmp_path / "key", None, 300.0)
     async with guarded_cluster(auth_token=signed) as cluster, alice(cluster) as client, alice(cluster) as other:

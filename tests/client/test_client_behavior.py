@@ -40,7 +40,9 @@ def cluster() -> Iterator[MemoryServer]:
 
 
 @for_each_client
-async def test_keys_watches_and_recipes_work_in_every_client(flavor: Flavor, etcd: MemoryServer) -> None:
+async def test_keys_watches_and_recipes_work_in_the_trio_asyncio_and_blocking_clients(
+    flavor: Flavor, etcd: MemoryServer
+) -> None:
     async with flavor.connect(etcd.endpoints) as root:
         client = root.namespace("app/")
         async with client.watch("k", prefix=True) as watch:
@@ -74,7 +76,9 @@ async def test_a_lost_lease_interrupts_a_waiting_call(flavor: Flavor, etcd: Memo
 
 
 @for_each_client
-async def test_nothing_is_written_after_the_lease_loss_is_observed(flavor: Flavor, etcd: MemoryServer) -> None:
+async def test_a_put_inside_a_lease_context_raises_lease_lost_once_the_lease_is_lost(
+    flavor: Flavor, etcd: MemoryServer
+) -> None:
     async with flavor.connect(etcd.endpoints) as client:
         with pytest.raises(LeaseLost):
             async with client.lease(2) as lease:
@@ -87,7 +91,7 @@ async def test_nothing_is_written_after_the_lease_loss_is_observed(flavor: Flavo
 
 
 @for_each_client
-async def test_nothing_is_written_after_a_stall_longer_than_the_lease_ttl(
+async def test_a_lock_holder_cannot_write_after_a_process_pause_longer_than_the_lease_ttl(
     flavor: Flavor, etcd: MemoryServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with flavor.connect(etcd.endpoints) as client:
@@ -115,7 +119,7 @@ async def test_lock_holders_can_fence_their_writes(flavor: Flavor, etcd: MemoryS
 
 @pytest.mark.parametrize("wire", ["auto", "grpc", "json"])
 @for_each_client
-async def test_writes_skip_an_endpoint_that_accepts_and_closes(
+async def test_writes_skip_an_endpoint_that_closes_every_new_connection(
     flavor: Flavor, cluster: MemoryServer, wire: str
 ) -> None:
     async with flavor.connect(cluster.endpoints, transport=wire) as connected:
@@ -132,7 +136,9 @@ async def test_writes_skip_an_endpoint_that_accepts_and_closes(
 
 @pytest.mark.parametrize("wire", ["grpc", "json"])
 @for_each_client
-async def test_a_timeout_fails_over_from_a_paused_member(flavor: Flavor, cluster: MemoryServer, wire: str) -> None:
+async def test_the_client_fails_over_after_a_call_to_a_paused_member_times_out(
+    flavor: Flavor, cluster: MemoryServer, wire: str
+) -> None:
     leader = cluster.leader()
     async with flavor.connect([cluster.endpoints[leader - 1], cluster.endpoints[leader]], transport=wire) as client:
         await client.put("k", "v")
@@ -143,7 +149,9 @@ async def test_a_timeout_fails_over_from_a_paused_member(flavor: Flavor, cluster
 
 
 @for_each_client
-async def test_a_copy_of_a_mirror_is_consistent_at_one_revision(flavor: Flavor, etcd: MemoryServer) -> None:
+async def test_copying_a_mirror_during_an_update_yields_data_from_a_single_revision(
+    flavor: Flavor, etcd: MemoryServer
+) -> None:
     async with flavor.connect(etcd.endpoints) as client:
         await client.txn(success=[put_op("k/a", "1"), put_op("k/b", "1"), put_op("k/c", "1")])
         async with client.mirror("k/", prefix=True) as mirror:
@@ -173,7 +181,7 @@ def replace_cluster(etcd: MemoryServer) -> None:
 
 
 @for_each_client
-async def test_a_mirror_follows_a_revision_rollback(flavor: Flavor, etcd: MemoryServer) -> None:
+async def test_a_mirror_reloads_when_the_cluster_revision_goes_backwards(flavor: Flavor, etcd: MemoryServer) -> None:
     async with flavor.connect(etcd.endpoints) as client:
         for _ in range(5):
             await client.put("k/old", "1")
@@ -188,7 +196,9 @@ async def test_a_mirror_follows_a_revision_rollback(flavor: Flavor, etcd: Memory
 
 
 @for_each_client
-async def test_a_watch_reports_a_revision_rollback(flavor: Flavor, etcd: MemoryServer) -> None:
+async def test_a_watch_raises_compacted_when_the_cluster_revision_goes_backwards(
+    flavor: Flavor, etcd: MemoryServer
+) -> None:
     async with flavor.connect(etcd.endpoints) as client:
         for _ in range(5):
             await client.put("k/old", "1")

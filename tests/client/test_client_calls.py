@@ -18,7 +18,7 @@ pytestmark = pytest.mark.usefixtures("transport")
 HEADER = m.ResponseHeader(revision=7)
 
 
-async def test_requests_carry_their_arguments() -> None:
+async def test_client_methods_copy_their_arguments_into_the_request_messages() -> None:
     seen: list[object] = []
     pair = m.KeyValue(key=b"k", value=b"v")
     answers = {
@@ -99,13 +99,13 @@ async def test_server_errors_map_to_etcd_error_subclasses(kind: ErrorKind, error
     assert (refusal.value.code, refusal.value.message) == kind.value
 
 
-def test_a_learners_rejection_maps_to_unavailable_for_all_etcd_releases() -> None:
+def test_the_not_supported_for_learner_error_maps_to_unavailable_for_all_etcd_releases() -> None:
     _, text = ErrorKind.NOT_SUPPORTED_FOR_LEARNER.value
     for code in (Code.UNAVAILABLE, Code.FAILED_PRECONDITION):
         assert type(error_of(code, text)) is etcd.Unavailable
 
 
-async def test_down_members_are_skipped_and_the_working_one_is_reused(
+async def test_the_client_skips_unreachable_members_and_keeps_using_the_reachable_member(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async def handle(call: Call) -> None:
@@ -120,7 +120,7 @@ async def test_down_members_are_skipped_and_the_working_one_is_reused(
         assert trio.current_time() < 3
 
 
-async def test_the_unavailable_error_lists_each_endpoints_failure(autojump_clock: trio.testing.MockClock) -> None:
+async def test_the_unavailable_error_lists_why_each_endpoint_failed(autojump_clock: trio.testing.MockClock) -> None:
     async def handle(call: Call) -> None:
         raise AssertionError("a request reached the handler although no member is reachable")
 
@@ -131,7 +131,7 @@ async def test_the_unavailable_error_lists_each_endpoints_failure(autojump_clock
             await client.put("k", "v")
 
 
-async def test_a_broken_connection_retries_reads_but_not_writes() -> None:
+async def test_reads_but_not_writes_are_retried_after_a_broken_connection() -> None:
     members: list[str] = []
 
     async def handle(call: Call) -> None:
@@ -153,7 +153,7 @@ async def test_a_broken_connection_retries_reads_but_not_writes() -> None:
         assert members == ["one", "two"]
 
 
-async def test_a_no_leader_error_retries_reads_but_not_writes() -> None:
+async def test_reads_but_not_writes_are_retried_after_a_no_leader_error() -> None:
     members: list[str] = []
 
     async def handle(call: Call) -> None:
@@ -168,10 +168,10 @@ async def test_a_no_leader_error_retries_reads_but_not_writes() -> None:
             await client.txn(success=[etcd.put_op("k", "v")])
         members.clear()
         await client.txn(success=[etcd.get_op("k")])
-        assert members == ["two"], "the member without a leader must no longer be preferred"
+        assert members == ["two"], "the next call must skip the member that reported no leader"
 
 
-async def test_a_token_is_fetched_once_and_refetched_when_rejected() -> None:
+async def test_an_auth_token_is_reused_until_the_server_rejects_it() -> None:
     tokens: list[bytes] = []
 
     async def handle(call: Call) -> None:
@@ -191,7 +191,7 @@ async def test_a_token_is_fetched_once_and_refetched_when_rejected() -> None:
     assert tokens == [b"token0", b"token1"]
 
 
-async def test_an_exception_in_the_block_propagates_unchanged() -> None:
+async def test_an_exception_inside_the_connect_context_propagates_unchanged() -> None:
     with pytest.raises(KeyError):
         async with etcd.connect(["http://one:2379"]):
             raise KeyError
@@ -204,19 +204,19 @@ async def test_a_closed_client_does_not_reconnect() -> None:
         await client.get("k")
 
 
-def test_comparison_operators_build_guards() -> None:
+def test_comparison_operators_build_txn_compare_messages() -> None:
     assert (etcd.create_revision_of("k") < 3) == m.Compare(result=2, target=1, key=b"k", create_revision=3)
     assert (etcd.mod_revision_of(b"k") != 3) == m.Compare(result=3, target=2, key=b"k", mod_revision=3)
 
 
 @pytest.mark.parametrize("endpoints", [[], "http://one:2379", ["ftp://one"], ["http://"], ["http://one/path"]])
-async def test_endpoints_are_validated(endpoints: list[str]) -> None:
+async def test_connect_rejects_invalid_endpoints(endpoints: list[str]) -> None:
     with pytest.raises(ValueError, match="endpoint"):
         async with etcd.connect(endpoints):
             pass
 
 
-async def test_only_unary_requests_can_be_called() -> None:
+async def test_streaming_requests_in_call_and_prefix_with_range_end_in_get_are_rejected() -> None:
     async with etcd.connect(["one"]) as client:
         with pytest.raises(TypeError, match="WatchRequest is not the request of a unary call"):
             await client.call(m.WatchRequest())

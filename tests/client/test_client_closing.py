@@ -29,7 +29,7 @@ def etcd():
 
 @pytest.mark.parametrize("stream", STREAMS)
 @for_each_client
-async def test_leaving_the_block_ends_iteration_in_other_readers(flavor, etcd, stream):
+async def test_closing_a_stream_ends_iteration_for_concurrent_readers(flavor, etcd, stream):
     block, iterate = STREAMS[stream]
 
     async def read():
@@ -43,7 +43,7 @@ async def test_leaving_the_block_ends_iteration_in_other_readers(flavor, etcd, s
 
 @pytest.mark.parametrize("method", WAITS)
 @for_each_client
-async def test_leaving_the_block_fails_a_waiting_call(flavor, etcd, method):
+async def test_closing_a_watch_or_mirror_makes_a_waiting_call_raise(flavor, etcd, method):
     async def wait():
         with pytest.raises(RuntimeError, match="is closed"):
             await getattr(value, method)()
@@ -73,7 +73,7 @@ async def test_iteration_ends_cleanly_if_both_stream_and_client_are_closed(flavo
 
 
 @for_each_client
-async def test_a_closed_watch_drops_the_rest_of_its_batch(flavor, etcd):
+async def test_a_closed_watch_discards_its_buffered_events(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
         async with client.watch("k", prefix=True) as watch:
             await client.txn(success=[put_op("k1", ""), put_op("k2", "")])
@@ -82,7 +82,7 @@ async def test_a_closed_watch_drops_the_rest_of_its_batch(flavor, etcd):
 
 
 @for_each_client
-async def test_an_observer_sees_leaders_elected_before_its_first_read(flavor, etcd):
+async def test_an_election_observer_reports_leaders_elected_before_iteration_starts(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client, client.election("e").observe() as leaders:
         async with client.election("e").campaign("first"):
             pass
@@ -91,7 +91,7 @@ async def test_an_observer_sees_leaders_elected_before_its_first_read(flavor, et
 
 
 @for_each_client
-async def test_a_closed_snapshot_stream_is_not_mistaken_for_a_complete_one(flavor, etcd):
+async def test_reading_a_closed_snapshot_stream_raises_instead_of_signaling_eof(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
         async with client.snapshot() as chunks:
             pass
@@ -100,7 +100,7 @@ async def test_a_closed_snapshot_stream_is_not_mistaken_for_a_complete_one(flavo
 
 
 @for_each_client
-async def test_a_closed_registration_refuses_updates(flavor, etcd):
+async def test_a_closed_service_registration_rejects_updates(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
         async with client.register("k", "1") as registration:
             pass

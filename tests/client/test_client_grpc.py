@@ -72,7 +72,9 @@ async def test_a_refused_http2_stream_is_retried_on_another_member_even_for_a_wr
     assert members == ["one", "two"]
 
 
-async def test_an_unread_watch_is_bounded_and_does_not_block_others(autojump_clock: MockClock) -> None:
+async def test_an_unread_watch_is_suspended_without_losing_events_or_blocking_other_watches(
+    autojump_clock: MockClock,
+) -> None:
     values = [b"%d" % number * 30_000 for number in range(100, 200)]
     async with MemoryCluster(1) as cluster, grpc_client(cluster) as client:
         async with client.watch("k") as slow, client.watch("k") as quick, client.watch("other") as other:
@@ -119,7 +121,7 @@ async def test_watches_are_created_and_canceled_on_one_stream(autojump_clock: Mo
         assert cluster.members[0].parts.machine.watch_hub.status()[:2] == (1, 1)
 
 
-async def test_a_server_that_goes_silent_is_dropped(autojump_clock: MockClock) -> None:
+async def test_the_client_fails_over_when_a_server_stops_responding_during_a_call(autojump_clock: MockClock) -> None:
     async def handle(call: GrpcCall) -> None:
         if call.member == "one":
             call._server.is_mute = True
@@ -132,7 +134,7 @@ async def test_a_server_that_goes_silent_is_dropped(autojump_clock: MockClock) -
         assert cluster.dials == ["one", "two"]
 
 
-async def test_a_server_that_never_responds_is_dropped(autojump_clock: MockClock) -> None:
+async def test_the_client_fails_over_when_a_new_connection_gets_no_response(autojump_clock: MockClock) -> None:
     async def handle(call: GrpcCall) -> None:
         await call.answer(m.RangeResponse(count=7))
 
@@ -171,7 +173,7 @@ async def test_a_queued_call_starts_when_active_calls_are_cancelled(
     assert answered == pytest.approx([1] * 9)
 
 
-async def test_a_server_that_accepts_no_calls_is_dropped(
+async def test_the_client_fails_over_when_max_concurrent_streams_is_zero(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     limits = [0, 1]
@@ -189,7 +191,7 @@ async def test_a_server_that_accepts_no_calls_is_dropped(
 
 
 @pytest.mark.parametrize("code", [ErrorCode.INTERNAL_ERROR, ErrorCode.REFUSED_STREAM])
-async def test_reset_streams_do_not_cause_a_reconnect(code: ErrorCode) -> None:
+async def test_an_http2_stream_reset_does_not_cause_a_reconnect(code: ErrorCode) -> None:
     async def handle(call: GrpcCall) -> None:
         call._server.http.reset(call._stream, code)
         await call._server.flush()
@@ -201,7 +203,9 @@ async def test_reset_streams_do_not_cause_a_reconnect(code: ErrorCode) -> None:
         assert cluster.dials == ["one", "two", "three"]
 
 
-async def test_the_client_falls_back_to_json_without_grpc(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_client_falls_back_to_json_when_the_server_does_not_serve_grpc(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(fake_cluster, "TRANSPORT", "json")
 
     async def handle(call: fake_cluster.Call) -> None:
@@ -216,7 +220,7 @@ async def test_the_client_falls_back_to_json_without_grpc(monkeypatch: pytest.Mo
             await client.put("k", "v")
 
 
-async def test_a_proxys_http_status_maps_to_an_error() -> None:
+async def test_an_http_error_status_from_a_proxy_maps_to_a_client_exception() -> None:
     async def handle(call: GrpcCall) -> None:
         await call.respond(int(status), b"sorry")
 
@@ -229,7 +233,7 @@ async def test_a_proxys_http_status_maps_to_an_error() -> None:
 @pytest.mark.parametrize(
     ("status", "code"), [(b"0", Code.UNKNOWN), (b"14", Code.UNAVAILABLE), (b"9" * 5000, Code.UNKNOWN)]
 )
-async def test_a_call_without_a_response_is_an_error(status: bytes, code: Code) -> None:
+async def test_a_call_that_ends_without_a_response_message_raises_an_error(status: bytes, code: Code) -> None:
     async def handle(call: GrpcCall) -> None:
         call._server.http.start(call._stream, HEAD)
         call._server.http.end(call._stream, encode_block([(b"grpc-status", status)]))

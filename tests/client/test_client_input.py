@@ -42,7 +42,7 @@ async def test_lease_objects_are_accepted_as_ids(autojump_clock: MockClock) -> N
             await client.put("a", "1", lease="here")
 
 
-def test_guard_operands_are_type_checked() -> None:
+def test_txn_compare_operands_are_type_checked() -> None:
     with pytest.raises(TypeError, match="expected a lease or its ID, not '1'"):
         etcd.lease_of("a") == "1"  # noqa: B015 # the comparison builds the guard
     for guard in (etcd.version_of, etcd.mod_revision_of, etcd.create_revision_of):
@@ -64,7 +64,7 @@ async def test_integer_arguments_reject_str_and_float(autojump_clock: MockClock)
         assert (await client.get("a", revision=None)).count == 0
 
 
-async def test_enums_guards_and_ops_are_type_checked(autojump_clock: MockClock) -> None:
+async def test_enum_arguments_and_txn_compares_and_operations_are_type_checked(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         client = cluster.client
         with pytest.raises(TypeError, match=r"expected one of SortOrder.NONE, .*SortOrder.DESCEND, not 'DESCEND'"):
@@ -78,7 +78,7 @@ async def test_enums_guards_and_ops_are_type_checked(autojump_clock: MockClock) 
             await client.txn(success=[("a", "b")])
 
 
-async def test_guards_support_all_comparisons(autojump_clock: MockClock) -> None:
+async def test_txn_compares_support_all_comparison_operators(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         client = cluster.client
         async with client.lease(10) as lease:
@@ -90,7 +90,7 @@ async def test_guards_support_all_comparisons(autojump_clock: MockClock) -> None
                 assert not (await client.txn(compare=[guard])).succeeded
 
 
-async def test_connect_validates_its_options() -> None:
+async def test_connect_rejects_an_unknown_transport_and_malformed_credentials() -> None:
     with pytest.raises(ValueError, match="transport must be one of auto, grpc, json, not 'http'"):
         async with etcd.connect(["host"], transport="http"):
             pass

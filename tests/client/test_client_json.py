@@ -13,7 +13,7 @@ from trioetcd.api import json_codec
 from trioetcd.api import messages as m
 
 
-async def test_a_non_etcd_response_is_reported() -> None:
+async def test_a_non_etcd_http_response_raises_protocol_error() -> None:
     async def handle(call: Call) -> None:
         await call.respond(404, b"Not Found\n")  # a proxy's response, not etcd's
 
@@ -49,7 +49,7 @@ async def test_a_server_that_accepts_but_never_responds_is_skipped(
         assert cluster.dials == ["one", "two"]
 
 
-async def test_a_silent_server_is_dropped_but_a_slow_one_is_not(
+async def test_the_client_abandons_an_unresponsive_server_but_waits_for_a_slow_server(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async def handle(call: Call) -> None:
@@ -67,7 +67,7 @@ async def test_a_silent_server_is_dropped_but_a_slow_one_is_not(
             await client.put("k", "v")
 
 
-async def test_a_watch_fails_over_from_a_silent_server(autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_watch_fails_over_from_an_unresponsive_server(autojump_clock: trio.testing.MockClock) -> None:
     async def handle(call: Call) -> None:
         await call.begin()
         await call.tell(created(2))
@@ -159,7 +159,9 @@ async def test_response_lines_may_be_split_at_any_byte() -> None:
         assert await revisions_of(watch, 2) == [2, 3]
 
 
-async def test_a_cancelled_wait_loses_no_event_and_no_connection(autojump_clock: trio.testing.MockClock) -> None:
+async def test_cancelling_a_watch_read_loses_no_event_and_keeps_the_connection(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     async def handle(call: Call) -> None:
         await call.begin()
         await call.tell(created(1))
@@ -198,7 +200,7 @@ async def test_a_slow_reader_applies_backpressure() -> None:
             assert await revisions_of(watch, 98) == list(range(2, 100))
 
 
-async def test_leaving_the_block_closes_the_connection_and_propagates_exceptions() -> None:
+async def test_an_exception_inside_a_watch_context_propagates_and_closes_the_connection() -> None:
     async def handle(call: Call) -> None:
         await call.begin()
         await call.tell(created(1))
@@ -215,7 +217,7 @@ async def test_leaving_the_block_closes_the_connection_and_propagates_exceptions
         await run(cluster, client)
 
 
-async def test_an_invalid_watch_response_is_reported() -> None:
+async def test_an_invalid_watch_response_raises_protocol_error() -> None:
     async def handle(call: Call) -> None:
         await call.begin()
         await call.tell(created(1))
@@ -230,7 +232,7 @@ async def test_an_invalid_watch_response_is_reported() -> None:
 
 
 @pytest.mark.parametrize("retry_seconds", [0, 30])
-async def test_a_call_that_outlives_its_client_raises_unavailable(autojump_clock, retry_seconds) -> None:
+async def test_a_call_in_flight_when_the_client_closes_raises_unavailable(autojump_clock, retry_seconds) -> None:
     ours, theirs = trio.testing.memory_stream_pair()
 
     async def open_stream(_: object) -> trio.abc.Stream:

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.usefixtures("transport")
 
 
 @pytest.mark.slow(unless={"transport": "grpc"})
-async def test_a_lease_lives_as_long_as_its_block(autojump_clock: MockClock) -> None:
+async def test_a_lease_context_keeps_the_lease_alive_and_revokes_it_on_exit(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         async with cluster.client.lease(5) as lease:
             await cluster.client.put("k", "v", lease=lease.id)
@@ -45,7 +45,7 @@ async def test_a_lease_survives_leader_changes(autojump_clock: MockClock) -> Non
 
 
 @pytest.mark.slow(unless={"transport": "grpc"})
-async def test_a_block_is_cancelled_when_its_lease_is_lost(autojump_clock: MockClock) -> None:
+async def test_losing_a_lease_cancels_the_code_inside_the_lease_context(autojump_clock: MockClock) -> None:
     async def block(client: etcd.Client) -> None:
         async with client.lease(6, lease_id=0x42) as lease:
             kept.append(lease)
@@ -65,7 +65,7 @@ async def test_a_block_is_cancelled_when_its_lease_is_lost(autojump_clock: MockC
 
 
 @pytest.mark.slow(unless={"transport": "grpc"})
-async def test_a_partitioned_block_exits_before_its_lease_expires(autojump_clock: MockClock) -> None:
+async def test_a_partitioned_client_raises_lease_lost_before_the_lease_expires(autojump_clock: MockClock) -> None:
     async def block(cluster: MemoryCluster) -> None:
         async with cluster.client.lease(9) as lease:
             await cluster.client.put("k", "v", lease=lease.id)
@@ -80,7 +80,7 @@ async def test_a_partitioned_block_exits_before_its_lease_expires(autojump_clock
         with pytest.raises(etcd.LeaseLost):
             await block(cluster)
         assert trio.current_time() - cut_at[0] <= 9
-        assert [kv.key for kv in keys_at(cluster)] == [b"k"], "the block must exit before the lease's key expires"
+        assert [kv.key for kv in keys_at(cluster)] == [b"k"], "LeaseLost must be raised before the leased key expires"
         await trio.sleep(12)
         assert keys_at(cluster) == []
 
@@ -90,7 +90,7 @@ def keys_at(cluster: MemoryCluster) -> list[m.KeyValue]:
     return list(store.range(m.RangeRequest(key=b"\0", range_end=b"\0")).kvs)
 
 
-async def test_block_errors_propagate_unchanged(autojump_clock: MockClock) -> None:
+async def test_an_exception_inside_a_lease_context_propagates_unchanged(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         with pytest.raises(ValueError, match="of the block"):
             async with cluster.client.lease(5):
@@ -102,7 +102,7 @@ async def test_block_errors_propagate_unchanged(autojump_clock: MockClock) -> No
         assert (await cluster.client.leases()).leases == []
 
 
-async def test_a_cancelled_block_revokes_its_lease(autojump_clock: MockClock) -> None:
+async def test_cancelling_a_lease_context_revokes_the_lease(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         with trio.move_on_after(7) as scope:
             async with cluster.client.lease(5):
@@ -111,7 +111,7 @@ async def test_a_cancelled_block_revokes_its_lease(autojump_clock: MockClock) ->
         assert (await cluster.client.leases()).leases == []
 
 
-async def test_a_grant_cancelled_before_its_response_is_revoked(autojump_clock: MockClock) -> None:
+async def test_cancelling_an_in_flight_lease_grant_revokes_the_lease(autojump_clock: MockClock) -> None:
     granted: list[int] = []
     revoked: list[int] = []
 
@@ -126,7 +126,7 @@ async def test_a_grant_cancelled_before_its_response_is_revoked(autojump_clock: 
     async with cluster_of(handle) as (client, _):
         with trio.move_on_after(1):
             async with client.lease(600):
-                raise AssertionError("the block was entered although the grant got no response")
+                raise AssertionError("the lease context was entered although LeaseGrant got no response")
         assert granted == revoked
         assert trio.current_time() == pytest.approx(1, abs=0.1)
 
@@ -152,7 +152,9 @@ async def test_a_retried_grant_yields_the_same_lease(autojump_clock: MockClock) 
         assert lease.ttl_seconds == 600
 
 
-async def test_the_ttl_starts_when_the_lease_is_granted(autojump_clock: MockClock, transport: str) -> None:
+async def test_time_spent_retrying_a_lease_grant_does_not_count_towards_the_ttl(
+    autojump_clock: MockClock, transport: str
+) -> None:
     """The grant is retried for longer than the lease's TTL while the member is down."""
     async with (
         MemoryCluster(1) as cluster,
@@ -175,7 +177,7 @@ async def test_the_ttl_starts_when_the_lease_is_granted(autojump_clock: MockCloc
             assert (await client.get(lock.key)).count == 1
 
 
-async def test_a_slowly_granted_lease_is_renewed_immediately(autojump_clock: MockClock) -> None:
+async def test_a_lease_is_renewed_immediately_after_a_slow_grant_response(autojump_clock: MockClock) -> None:
     renewed_at: list[float] = []
 
     async def handle(call: Call) -> None:

@@ -47,7 +47,7 @@ def test_a_garbage_collected_client_warns_and_stops_its_thread(etcd):
     ],
     ids=["namespace", "within", "queue"],
 )
-def test_an_object_obtained_from_a_client_keeps_it_open(etcd, derive):
+def test_a_client_is_not_garbage_collected_while_a_derived_object_is_in_use(etcd, derive):
     client, thread = connect(etcd)
     derived = derive(client)
     del client
@@ -60,14 +60,14 @@ def test_an_object_obtained_from_a_client_keeps_it_open(etcd, derive):
     assert not thread.is_alive()
 
 
-def test_a_closed_client_does_not_warn(etcd, recwarn):
+def test_a_closed_client_emits_no_resource_warning(etcd, recwarn):
     connect(etcd)[0].close()
     gc.collect()
     assert not recwarn
 
 
 @pytest.mark.timeout(20)
-def test_any_failure_to_start_the_loop_reaches_the_caller(monkeypatch):
+def test_connect_raises_the_error_when_the_background_trio_loop_fails_to_start(monkeypatch):
     def fail(*_, **__):
         raise LookupError("no loop")
 
@@ -105,7 +105,7 @@ for start in (use_blocking, embed("data").__enter__, lambda: asyncio.run(use_asy
     [("", ""), ("import trioetcd.client.blocking", ""), ("", "thread=False"), ("", "aggressive=False")],
     ids=["worker", "preloaded", "real-threads", "real-epoll"],
 )
-def test_the_error_under_gevent_explains_the_limitation(before, options, tmp_path):
+def test_starting_under_gevent_raises_an_error_that_suggests_gthread_workers(before, options, tmp_path):
     command = [sys.executable, "-c", UNDER_GEVENT.format(before=before, options=options)]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=60)
     assert done.stdout.count("gthread") == 3, done.stderr

@@ -58,7 +58,7 @@ async def test_a_lock_is_exclusive_and_fifo(autojump_clock: MockClock) -> None:
 
 
 @pytest.mark.slow(unless={"transport": "grpc"})
-async def test_a_waiter_survives_leader_and_member_failures(autojump_clock: MockClock) -> None:
+async def test_a_lock_waiter_stays_queued_through_raft_leader_failures(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         held = trio.Event()
         async with cluster.client.lock("l", ttl=10):
@@ -89,7 +89,7 @@ async def test_a_cancelled_waiter_leaves_the_queue(autojump_clock: MockClock) ->
         assert await line(cluster) == 1
 
 
-async def test_losing_a_lock_cancels_its_block(autojump_clock: MockClock) -> None:
+async def test_losing_a_lock_cancels_the_critical_section(autojump_clock: MockClock) -> None:
     async def block(client: etcd.Client) -> None:
         async with client.lock("l", ttl=6) as lock:
             await client.lease_revoke(lock.lease.id)
@@ -103,7 +103,7 @@ async def test_losing_a_lock_cancels_its_block(autojump_clock: MockClock) -> Non
         assert (await cluster.client.get("late")).count == 0
 
 
-async def test_a_waiter_whose_key_is_deleted_fails(autojump_clock: MockClock) -> None:
+async def test_a_lock_waiter_raises_lease_lost_when_its_key_is_deleted(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         refused = trio.Event()
 
@@ -123,7 +123,7 @@ async def test_a_waiter_whose_key_is_deleted_fails(autojump_clock: MockClock) ->
         await refused.wait()
 
 
-async def test_client_and_server_locks_exclude_each_other(autojump_clock: MockClock) -> None:
+async def test_client_side_locks_and_the_lock_rpc_exclude_each_other(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         answers: list[m.LockResponse] = []
 
@@ -145,7 +145,7 @@ async def test_client_and_server_locks_exclude_each_other(autojump_clock: MockCl
             assert await line(cluster) == 1
 
 
-async def test_an_election_is_observed_through_a_sequence_of_leaders(autojump_clock: MockClock) -> None:
+async def test_an_election_observer_sees_every_leader_and_proclaimed_value_in_order(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         election = cluster.client.election("e")
         assert await election.leader() is None
@@ -183,7 +183,7 @@ async def test_lost_leadership_raises_lease_lost(autojump_clock: MockClock) -> N
 
 
 @pytest.mark.slow(unless={"transport": "grpc"})
-async def test_observe_survives_member_failures_and_compactions(autojump_clock: MockClock) -> None:
+async def test_an_election_observer_survives_member_failures_and_compactions(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         told: list[bytes] = []
 
@@ -208,7 +208,7 @@ async def test_observe_survives_member_failures_and_compactions(autojump_clock: 
         nursery.cancel_scope.cancel()
 
 
-async def test_a_late_duplicate_campaign_overwrites_nothing(autojump_clock: MockClock) -> None:
+async def test_a_retried_campaign_txn_does_not_overwrite_an_existing_candidate_key(autojump_clock: MockClock) -> None:
     """The first attempt is applied but gets no response. A duplicate of it arrives after the retry."""
     sent: list[m.TxnRequest] = []
 
@@ -234,7 +234,7 @@ async def test_a_late_duplicate_campaign_overwrites_nothing(autojump_clock: Mock
     assert [op.request_put for op in sent[0].failure] == [None]
 
 
-async def test_unrelated_keys_under_the_prefix_are_ignored(autojump_clock: MockClock) -> None:
+async def test_locks_and_elections_ignore_unrelated_keys_under_their_prefix(autojump_clock: MockClock) -> None:
     """Applications write keys under their lock's prefix, with or without a lease."""
     async with MemoryCluster(1) as cluster:
         client = cluster.client

@@ -29,7 +29,9 @@ class Follower:
             self.revision = start_revision - 1
             async for events in watch.revisions():
                 revisions = {event.kv.mod_revision for event in events if event.kv is not None}
-                assert revisions == {self.revision + 1}, f"revision {self.revision} was followed by {sorted(revisions)}"
+                assert revisions == {self.revision + 1}, (
+                    f"expected revision {self.revision + 1}, got {sorted(revisions)}"
+                )
                 assert sorted(event.key for event in events) == KEYS
                 self.revision += 1
                 if events[0].value == b"last":
@@ -105,7 +107,7 @@ async def test_a_watch_delivers_ten_thousand_events(autojump_clock: MockClock) -
             faults.cancel_scope.cancel()
 
 
-async def test_compacted_history_is_reported_not_skipped(autojump_clock: MockClock) -> None:
+async def test_a_reconnecting_watch_raises_compacted_instead_of_skipping_events(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         client = cluster.client
         async with client.watch("k/", prefix=True) as watch:
@@ -121,4 +123,4 @@ async def test_compacted_history_is_reported_not_skipped(autojump_clock: MockClo
 
 async def read_on(watch: etcd.Watch) -> None:
     async for event in watch:
-        assert event.value == b"2", "only the event sent before the disconnect may arrive"
+        assert event.value == b"2", "the watch delivered a later event instead of raising Compacted"

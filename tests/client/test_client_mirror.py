@@ -47,7 +47,7 @@ async def test_conditional_writes_report_whether_they_succeeded(autojump_clock: 
         assert await client.get_value("k") == b"3"
 
 
-async def test_events_are_grouped_by_revision(autojump_clock: MockClock) -> None:
+async def test_watch_events_can_be_grouped_by_revision(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, cluster.client.watch("k", prefix=True) as watch:
         await cluster.client.txn(success=[etcd.put_op("k1", "1"), etcd.put_op("k2", "1")])
         await cluster.client.delete("k", prefix=True)
@@ -56,7 +56,7 @@ async def test_events_are_grouped_by_revision(autojump_clock: MockClock) -> None
         assert [event.is_delete for event in await anext(revisions)] == [True, True]
 
 
-async def test_a_mirror_survives_failures_and_compactions(autojump_clock: MockClock) -> None:
+async def test_a_mirror_stays_in_sync_through_a_cluster_restart_and_a_compaction(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         client = cluster.client
         await client.put("c/a", "1")
@@ -112,7 +112,7 @@ async def test_a_mirror_survives_a_compaction_during_its_first_read(autojump_clo
             assert dict(mirror) == {b"c/0": b"2", b"c/1": b"1", b"c/2": b"1"}
 
 
-async def test_a_mirror_propagates_block_errors_unchanged(autojump_clock: MockClock) -> None:
+async def test_an_exception_inside_a_mirror_context_propagates_unchanged(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         with pytest.raises(KeyError):
             async with cluster.client.mirror("c/", prefix=True) as mirror:

@@ -44,7 +44,7 @@ with connect(sys.argv[1:], random=random.Random(1)) as client:
 
 
 @pytest.mark.process
-def test_a_forked_child_reconnects_and_does_not_release_the_parents_lock() -> None:
+def test_a_forked_child_reconnects_and_does_not_release_a_lock_held_by_the_parent() -> None:
     with MemoryServer() as etcd:
         command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", FORKING, *etcd.endpoints]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -101,7 +101,7 @@ signal.alarm(20)
 
 
 @pytest.mark.process
-def test_a_program_exits_with_a_block_still_open() -> None:
+def test_a_program_exits_cleanly_with_a_client_context_manager_still_open() -> None:
     with MemoryServer() as etcd:
         command = [sys.executable, "-c", NEVER_CLOSED, *etcd.endpoints]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -109,7 +109,7 @@ def test_a_program_exits_with_a_block_still_open() -> None:
 
 
 @pytest.mark.process
-def test_a_cli_write_skips_an_endpoint_that_accepts_and_closes() -> None:
+def test_a_cli_write_skips_an_endpoint_that_closes_every_new_connection() -> None:
     with MemoryServer(3) as etcd:
         etcd.kill(0)
         etcd.leader()

@@ -71,7 +71,7 @@ def old(etcd: MemoryServer, tmp_path_factory: pytest.TempPathFactory) -> Iterato
 
 @pytest.mark.parametrize("name", ["jobs", "app/jobs"])
 @for_each_client
-async def test_old_and_new_workers_respect_each_others_claims(
+async def test_workers_of_old_and_new_releases_skip_items_claimed_by_the_other_release(
     flavor: Flavor, etcd: MemoryServer, old: OldWorker, name: str
 ) -> None:
     async with flavor.connect(etcd.endpoints) as client:

@@ -121,7 +121,7 @@ async def test_locks_and_elections_have_one_holder_at_a_time(members: list[Serve
         assert await election.leader() is None
 
 
-async def test_a_snapshot_arrives_intact(members: list[Server], client_of: Connect) -> None:
+async def test_a_downloaded_snapshot_has_a_valid_checksum(members: list[Server], client_of: Connect) -> None:
     async with client_of(members) as client, client.snapshot() as pieces:
         with trio.fail_after(60):
             data = b"".join([piece async for piece in pieces])

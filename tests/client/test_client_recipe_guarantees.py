@@ -163,7 +163,9 @@ async def test_a_queue_needs_permission_only_for_its_own_prefix(flavor: Flavor) 
 
 
 @for_each_client
-async def test_a_claim_is_visible_inside_a_namespace(flavor: Flavor, etcd: MemoryServer) -> None:
+async def test_a_namespaced_client_skips_a_queue_item_claimed_outside_the_namespace(
+    flavor: Flavor, etcd: MemoryServer
+) -> None:
     async with flavor.connect(etcd.endpoints) as client:
         queue = client.queue("app/jobs")
         await queue.put("claimed")
@@ -173,7 +175,9 @@ async def test_a_claim_is_visible_inside_a_namespace(flavor: Flavor, etcd: Memor
 
 
 @for_each_client
-async def test_a_worker_does_not_complete_an_item_that_another_has_claimed(flavor: Flavor, etcd: MemoryServer) -> None:
+async def test_a_worker_does_not_delete_a_queue_item_claimed_by_another_worker(
+    flavor: Flavor, etcd: MemoryServer
+) -> None:
     async with flavor.connect(etcd.endpoints) as client, client.lease(60) as other:
         await client.queue("jobs").put("item")
         with pytest.raises(LeaseLost):
@@ -189,7 +193,7 @@ async def test_a_worker_does_not_complete_an_item_that_another_has_claimed(flavo
 @pytest.mark.parametrize("compacts", [False, True], ids=["deleted", "deleted-and-compacted"])
 @pytest.mark.parametrize("holder", HOLDERS)
 @for_each_client
-async def test_a_holder_is_interrupted_when_its_key_is_deleted(
+async def test_deleting_the_leased_key_of_a_recipe_interrupts_the_holder_with_lease_lost(
     flavor: Flavor, etcd: MemoryServer, holder: str, compacts: bool
 ) -> None:
     async with flavor.connect(etcd.endpoints) as client:
@@ -210,7 +214,7 @@ async def test_a_holder_is_interrupted_when_its_key_is_deleted(
 )
 @pytest.mark.parametrize("timeout", [0, 0.1])
 @for_each_client
-async def test_a_lock_timeout_limits_only_the_wait(
+async def test_a_lock_timeout_limits_acquisition_but_not_how_long_the_lock_is_held(
     flavor: Flavor, etcd: MemoryServer, held: str, wanted: str, timeout: float
 ) -> None:
     async with flavor.connect(etcd.endpoints) as client:
@@ -233,7 +237,9 @@ async def test_an_invalid_lock_timeout_is_rejected(flavor: Flavor, etcd: MemoryS
                 pass
 
 
-async def test_a_lock_timeout_distinguishes_an_outage_from_contention(autojump_clock: MockClock) -> None:
+async def test_acquiring_a_lock_during_an_outage_raises_unavailable_instead_of_lock_timeout(
+    autojump_clock: MockClock,
+) -> None:
     async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
         await client.put("connected")
         await etcd.pause(0)
@@ -248,7 +254,7 @@ async def test_a_lock_timeout_distinguishes_an_outage_from_contention(autojump_c
 
 
 @for_each_client
-async def test_a_registration_works_without_permission_to_read(flavor: Flavor) -> None:
+async def test_a_service_registration_needs_only_write_permission(flavor: Flavor) -> None:
     with MemoryServer(auth=True) as etcd, etcd.connect() as root:
         add_app_user(root, m.PermissionType.WRITE)
         async with flavor.connect(etcd.endpoints, credentials=("app", "secret")) as client:
@@ -261,7 +267,9 @@ async def test_a_registration_works_without_permission_to_read(flavor: Flavor) -
 
 
 @for_each_client
-async def test_a_registration_is_restored_after_another_instance_exits(flavor: Flavor, etcd: MemoryServer) -> None:
+async def test_a_service_registration_is_restored_after_another_instance_deletes_the_key(
+    flavor: Flavor, etcd: MemoryServer
+) -> None:
     async def next_change(watch: Any) -> bytes | None:
         event = await anext(watch)
         return None if event.is_delete else event.value
@@ -300,7 +308,7 @@ async def test_an_idle_watch_survives_a_compaction_and_a_restart(flavor: Flavor,
 
 
 @pytest.mark.process
-def test_an_idle_watch_advances_with_etcds_progress_notifications(tmp_path: Path) -> None:
+def test_progress_notifications_from_etcd_let_an_idle_watch_resume_after_a_compaction(tmp_path: Path) -> None:
     server = lone_member("newest-etcd", tmp_path, extra=["--watch-progress-notify-interval=100ms"])
     with running(server), blocking.connect([server.client_url]) as client, client.watch("quiet") as watch:
         for _ in range(3):

@@ -68,7 +68,7 @@ async def test_a_barrier_blocks_waiters(autojump_clock: MockClock) -> None:
         assert passed_at[0] - opened_at < 1
 
 
-async def test_a_queue_gives_each_item_once_in_order(autojump_clock: MockClock) -> None:
+async def test_a_queue_delivers_each_item_once_in_fifo_order(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         queue = cluster.client.queue("q")
         for number in range(3):
@@ -89,7 +89,7 @@ async def test_a_queue_gives_each_item_once_in_order(autojump_clock: MockClock) 
         assert sorted(got, key=int) == [b"%d" % number for number in range(20)]
 
 
-async def test_an_unfinished_item_stays_in_the_queue(autojump_clock: MockClock) -> None:
+async def test_a_queue_item_is_redelivered_when_its_worker_raises(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         queue = cluster.client.queue("q")
         await queue.put("first")
@@ -107,7 +107,7 @@ async def test_an_unfinished_item_stays_in_the_queue(autojump_clock: MockClock) 
                     assert other == b"second"
                 nursery.start_soon(work)
                 await trio.sleep(5)
-                assert done == [], "the only item must not be delivered while it is in progress"
+                assert done == [], "a second worker received an item that was still being processed"
                 raise KeyError
 
         with pytest.raises(KeyError):
@@ -133,7 +133,7 @@ class Interposed:
         return await self._client.txn(**options)
 
 
-async def test_an_item_in_progress_is_not_dequeued(autojump_clock: MockClock) -> None:
+async def test_queue_get_skips_an_item_that_a_worker_is_processing(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         client = cluster.client
         queue = client.queue("q")
@@ -152,7 +152,7 @@ async def test_an_item_in_progress_is_not_dequeued(autojump_clock: MockClock) ->
         assert taken == []
 
 
-async def test_an_expired_deadline_loses_no_queue_item(autojump_clock: MockClock) -> None:
+async def test_queue_get_returns_the_item_if_cancelled_after_removing_it(autojump_clock: MockClock) -> None:
     """The deadline can expire after the item is removed but before the response arrives."""
     async with MemoryCluster(1) as cluster:
         await cluster.client.queue("q").put("item")
@@ -167,7 +167,7 @@ async def test_an_expired_deadline_loses_no_queue_item(autojump_clock: MockClock
 
 
 @pytest.mark.slow(unless={"transport": "grpc"})
-async def test_a_registration_is_restored_after_its_lease_is_lost(autojump_clock: MockClock) -> None:
+async def test_a_service_registration_is_restored_after_its_lease_is_lost(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         client = cluster.client
         async with client.register("s/1", "here", ttl=5) as registration:
@@ -189,7 +189,7 @@ async def test_a_registration_is_restored_after_its_lease_is_lost(autojump_clock
         assert await client.get_value("s/1") is None
 
 
-async def test_a_failed_update_keeps_the_registration(autojump_clock: MockClock) -> None:
+async def test_a_failed_service_registration_update_is_retried_with_the_same_lease(autojump_clock: MockClock) -> None:
     puts: list[tuple[bytes, int]] = []
     revoked: list[int] = []
 
@@ -218,7 +218,7 @@ async def test_a_failed_update_keeps_the_registration(autojump_clock: MockClock)
         assert {lease for _, lease in puts} == {*revoked}
 
 
-async def test_a_registration_survives_a_nospace_alarm(autojump_clock: MockClock) -> None:
+async def test_a_service_registration_is_restored_after_a_nospace_alarm_is_cleared(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         client = cluster.client
         alarm = m.AlarmRequest(memberID=cluster.members[0].id, alarm=m.AlarmType.NOSPACE)

@@ -62,7 +62,7 @@ async def test_caller_and_client_deadlines_both_stop_retries(autojump_clock: Moc
         assert trio.current_time() == pytest.approx(12)
 
 
-async def test_a_rejected_write_is_not_retried(autojump_clock: MockClock) -> None:
+async def test_reads_but_not_writes_are_retried_after_a_request_timed_out_error(autojump_clock: MockClock) -> None:
     seen: list[str] = []
 
     async def handle(call: Call) -> None:
@@ -131,7 +131,7 @@ async def test_another_caller_takes_over_a_cancelled_login(autojump_clock: MockC
     assert (done, guard.logins) == ([5, 5, 5], 2)
 
 
-async def test_a_rejected_login_fails_all_its_waiters(autojump_clock: MockClock) -> None:
+async def test_a_rejected_login_fails_every_call_waiting_for_that_login(autojump_clock: MockClock) -> None:
     guard, refused = Guard(), []
     guard.refusal = ErrorKind.AUTH_FAILED
 
@@ -147,7 +147,7 @@ async def test_a_rejected_login_fails_all_its_waiters(autojump_clock: MockClock)
     assert (len(refused), guard.logins) == (5, 1)
 
 
-async def test_credentials_are_kept_until_auth_is_enabled(autojump_clock: MockClock) -> None:
+async def test_a_client_with_credentials_works_before_and_after_auth_is_enabled(autojump_clock: MockClock) -> None:
     is_on = False
     tokens: list[bytes | None] = []
 
