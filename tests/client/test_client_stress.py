@@ -101,14 +101,18 @@ async def run_programs(servers: list[Server], relays: Relays, seed: int) -> None
         await wait_for_all("workers to stop", lambda: [one for one in programs if not one.has_stopped.is_set()])
         await in_thread(with_client, stress.finish, history)
         nursery.cancel_scope.deadline = trio.current_time() + WAIT_SECONDS_MAX
-    assert not nursery.cancel_scope.cancelled_caught, "a follower never received the last change"
+    assert not nursery.cancel_scope.cancelled_caught, (
+        "a watch, mirror or election observer never received the final write"
+    )
     await in_thread(with_client, stress.check, history)
     print(f"{len(history.completed)} operations, {len(history.totals)} totals, {len(history.stored)} items")  # noqa: T201
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("TRIOETCD_STRESS_SEEDS", "1"))))
 @pytest.mark.parametrize("kind", ["trioetcd", "newest-etcd"])
-def test_recipes_keep_their_guarantees_under_faults(kind: str, seed: int, tmp_path: Path) -> None:
+def test_concurrency_recipes_stay_correct_when_leaders_are_killed_or_partitioned(
+    kind: str, seed: int, tmp_path: Path
+) -> None:
     servers = cluster_of(kind, tmp_path, count=3)
     relays = Relays(servers)
     with relays.running(), running(*servers):

@@ -49,7 +49,7 @@ def test_blocking_calls_and_streams_work(client: blocking.Client) -> None:
     assert client.namespace("k/").get_value("1") == b"b"
 
 
-def test_blocking_recipes_work(client: blocking.Client) -> None:
+def test_the_blocking_client_supports_locks_elections_queues_barriers_and_stm(client: blocking.Client) -> None:
     with client.lock("l") as lock, client.read_lock("rw"), client.register("s", "1") as registration:
         assert client.txn(compare=[lock.guard], success=[core.put_op("done", "1")]).succeeded
         registration.update("2")
@@ -79,7 +79,7 @@ def test_blocking_recipes_work(client: blocking.Client) -> None:
     assert client.transact(add) == 6
 
 
-def test_an_expired_deadline_leaks_no_resources(client: blocking.Client) -> None:
+def test_a_timeout_leaves_no_lock_key_behind_and_keeps_a_watch_usable(client: blocking.Client) -> None:
     with client.lock("l"):
         with pytest.raises(TimeoutError, match="no response within"), client.within(0.1).lock("l"):
             raise AssertionError("the lock was acquired while another caller held it")
@@ -127,7 +127,7 @@ def interrupted(monkeypatch: pytest.MonkeyPatch) -> Callable[[], AbstractContext
     return block
 
 
-def test_an_item_received_during_an_interrupt_is_kept(
+def test_a_stream_item_received_during_a_keyboard_interrupt_is_not_lost(
     thread: TrioThread, interrupted: Callable[[], AbstractContextManager[None]]
 ) -> None:
     async def count() -> AsyncIterator[str]:
@@ -140,7 +140,7 @@ def test_an_item_received_during_an_interrupt_is_kept(
     assert [*items] == ["came", "next"]
 
 
-def test_a_dequeued_item_is_returned_before_the_interrupt_is_raised(
+def test_queue_get_returns_a_dequeued_item_and_defers_the_keyboard_interrupt(
     client: blocking.Client, interrupted: Callable[[], AbstractContextManager[None]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     queue = client.queue("q")
@@ -174,7 +174,7 @@ def test_a_context_manager_entered_at_the_deadline_is_still_exited(thread: TrioT
     assert left.is_set()
 
 
-def test_a_result_that_races_a_cancellation_is_returned_before_the_cancellation(thread: TrioThread) -> None:
+def test_a_result_that_arrives_during_asyncio_cancellation_is_not_lost(thread: TrioThread) -> None:
     runner = aio_runner.Runner(thread)
     got: list[str] = []
 
@@ -201,7 +201,7 @@ def test_a_result_that_races_a_cancellation_is_returned_before_the_cancellation(
     assert got == ["came"] * 3
 
 
-def test_errors_propagate_unchanged(client: blocking.Client) -> None:
+def test_the_blocking_client_propagates_exceptions_unchanged(client: blocking.Client) -> None:
     with pytest.raises(core.LeaseNotFound):
         client.put("k", "v", lease=1)
     with pytest.raises(KeyError), client.lease(10):
@@ -220,7 +220,7 @@ def lose_lease(client: blocking.Client) -> None:
             client.status()
 
 
-def test_a_closed_client_raises(etcd: MemoryServer) -> None:
+def test_closing_a_client_fails_pending_and_later_calls(etcd: MemoryServer) -> None:
     client = blocking.connect(etcd.endpoints)
     failures: list[str] = []
 
@@ -277,7 +277,7 @@ def test_asyncio_calls_and_streams_work(etcd: MemoryServer) -> None:
     run(test, etcd)
 
 
-def test_a_cancelled_task_leaks_no_resources(etcd: MemoryServer) -> None:
+def test_a_cancelled_asyncio_task_releases_its_lock_and_lease(etcd: MemoryServer) -> None:
     async def hold(client: aio.Client, entered: asyncio.Event) -> None:
         async with client.lock("l"):
             entered.set()
@@ -302,7 +302,7 @@ def test_a_cancelled_task_leaks_no_resources(etcd: MemoryServer) -> None:
     run(test, etcd)
 
 
-def test_losing_a_lease_cancels_its_block_under_asyncio(etcd: MemoryServer) -> None:
+def test_losing_a_lease_cancels_the_async_with_block_under_asyncio(etcd: MemoryServer) -> None:
     async def test(client: aio.Client) -> None:
         async def lose() -> None:
             async with client.lease(2) as lease:

@@ -203,7 +203,7 @@ async def test_a_watch_reauthenticates_when_its_token_is_rejected() -> None:
 
 
 @pytest.mark.parametrize("is_running", [True, False])
-async def test_a_watch_without_credentials_reports_a_rejected_token(
+async def test_a_watch_without_credentials_raises_the_auth_error_from_the_server(
     autojump_clock: trio.testing.MockClock, is_running: bool
 ) -> None:
     reason = "rpc error: code = InvalidArgument desc = etcdserver: user name is empty"
@@ -249,7 +249,7 @@ async def test_an_unknown_cancel_reason_is_raised_verbatim() -> None:
         assert repr(refusal.value) == "EtcdError(CANCELED, 'the moon is full')"
 
 
-async def test_a_watch_that_always_breaks_immediately_raises_unavailable() -> None:
+async def test_a_watch_raises_unavailable_if_every_connection_drops_before_it_is_created() -> None:
     async def handle(call: Call) -> None:
         await call.hang_up()
 
@@ -259,7 +259,7 @@ async def test_a_watch_that_always_breaks_immediately_raises_unavailable() -> No
                 pass
 
 
-async def test_a_repeatedly_broken_watch_backs_off(
+async def test_a_watch_backs_off_after_repeated_disconnects(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async def handle(call: Call) -> None:

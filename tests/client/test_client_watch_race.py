@@ -13,7 +13,7 @@ from trioetcd.testing.cluster import MemoryCluster
 
 
 @pytest.mark.parametrize("turns", range(7))
-async def test_a_racing_watch_fails_with_a_retryable_error(autojump_clock, turns):
+async def test_a_watch_started_during_a_connection_reset_fails_with_a_retryable_error(autojump_clock, turns):
     request = m.WatchRequest(create_request=m.WatchCreateRequest(key=b"key"))
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         stream = await cluster.network.dial("client", cluster.members[0].client_url)

@@ -25,7 +25,7 @@ def test_the_generated_module_is_up_to_date(module):
 
 
 @pytest.mark.parametrize("module", [aio, blocking], ids=["asyncio", "blocking"])
-def test_every_method_has_the_parameters_of_the_trio_client(module):
+def test_wrapper_methods_have_the_same_parameters_as_the_trio_client(module):
     for name, internal in wrappers.CLASSES.items():
         public = {one for one in dir(getattr(core, name)) if not one.startswith("_")}
         assert public - set(dir(getattr(module, name))) == internal, name
@@ -46,7 +46,7 @@ def test_mocks_of_the_blocking_client_are_synchronous():
         create_autospec(blocking.Client, instance=True).lock("name", tll=5)
 
 
-def test_the_help_of_each_client_uses_its_own_syntax():
+def test_wrapper_docstrings_contain_no_trio_specific_syntax():
     text = pydoc.plain(pydoc.render_doc(blocking))
     assert 'with client.lock("jobs") as lock' in text
     assert [word for word in ("await", "async ", "trio.fail", "cancel scope") if word in text] == []

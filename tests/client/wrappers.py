@@ -200,7 +200,9 @@ def _member(node: Any) -> str:
 
 
 def _arguments(node: Any) -> str:
-    assert (node.args.vararg or node.args.kwarg) is None, f"{node.name} has variadic parameters"
+    assert (node.args.vararg or node.args.kwarg) is None, (
+        f"cannot generate a wrapper for {node.name}: it takes *args or **kwargs"
+    )
     positional = [one.arg for one in (*node.args.posonlyargs, *node.args.args) if one.arg != "self"]
     return ", ".join([*positional, *(f"{one.arg}={one.arg}" for one in node.args.kwonlyargs)])
 

@@ -33,7 +33,7 @@ def etcd(server: Server) -> Iterator[etcd3.Client]:
         yield client
 
 
-def test_version_health_status_and_members(etcd: etcd3.Client, server: Server) -> None:
+def test_etcd3_py_reads_version_health_status_and_members(etcd: etcd3.Client, server: Server) -> None:
     assert etcd.version().etcdserver.startswith(("3.5.", "3.7."))
     assert etcd.health() == "true"
     assert etcd.status().version.startswith(("3.5.", "3.7."))
@@ -42,7 +42,7 @@ def test_version_health_status_and_members(etcd: etcd3.Client, server: Server) -
     assert etcd.status().header.member_id == member.ID
 
 
-def test_keys(etcd: etcd3.Client) -> None:
+def test_etcd3_py_puts_gets_deletes_and_compacts_keys(etcd: etcd3.Client) -> None:
     first = etcd.put("py/a", "1").header.revision
     assert etcd.put("py/a", "2", prev_kv=True).prev_kv.value == b"1"
     etcd.put(b"py/\xff", b"\x00\xff")
@@ -65,7 +65,7 @@ def test_keys(etcd: etcd3.Client) -> None:
         etcd.range("py/a", revision=first)
 
 
-def test_transactions(etcd: etcd3.Client) -> None:
+def test_etcd3_py_commits_conditional_transactions(etcd: etcd3.Client) -> None:
     txn = etcd.Txn()
     txn.If(txn.key("py-t").version == 0)
     txn.Then(txn.put("py-t", "1"))
@@ -84,7 +84,7 @@ def test_transactions(etcd: etcd3.Client) -> None:
     etcd.delete_range("py-t")
 
 
-def test_leases(etcd: etcd3.Client) -> None:
+def test_etcd3_py_grants_renews_and_revokes_leases(etcd: etcd3.Client) -> None:
     with etcd.Lease(ttl=60) as lease:
         etcd.put("py-l", "1", lease=lease.ID)
         assert 50 <= lease.ttl() <= 60
@@ -108,7 +108,7 @@ def wait_for_watchers(server: Server, count: int) -> None:
             time.sleep(0.01)
 
 
-def test_client_side_locks(etcd: etcd3.Client, server: Server) -> None:
+def test_client_side_locks_are_mutually_exclusive(etcd: etcd3.Client, server: Server) -> None:
     """etcd3-py implements locks itself, by writing a key and waiting for its deletion."""
     with etcd.Lock("py-lock", lock_ttl=60) as lock:
         assert lock.is_acquired
@@ -125,7 +125,7 @@ def test_client_side_locks(etcd: etcd3.Client, server: Server) -> None:
     assert not other.is_acquired
 
 
-def test_server_side_locks(etcd: etcd3.Client) -> None:
+def test_server_side_locks_are_mutually_exclusive(etcd: etcd3.Client) -> None:
     for lease in (51, 52):
         etcd.lease_grant(60, ID=lease)
     assert etcd.lock("py-s", lease=51).key == b"py-s/33"
@@ -143,7 +143,7 @@ def test_server_side_locks(etcd: etcd3.Client) -> None:
         etcd.lease_revoke(lease)
 
 
-def test_watches(etcd: etcd3.Client) -> None:
+def test_a_prefix_watch_replays_events_from_its_start_revision(etcd: etcd3.Client) -> None:
     start = etcd.put("py-w/a", "1").header.revision
     etcd.put("py-w/b", "2")
     etcd.delete_range("py-w/a")
@@ -158,7 +158,7 @@ def test_watches(etcd: etcd3.Client) -> None:
     assert told == [(put, b"py-w/a", b"1"), (put, b"py-w/b", b"2"), (delete, b"py-w/a", None)]
 
 
-def test_a_watch_in_the_background(etcd: etcd3.Client) -> None:
+def test_a_watcher_in_a_background_thread_delivers_events_to_its_callback(etcd: etcd3.Client) -> None:
     seen, keys = threading.Event(), []
     start = etcd.status().header.revision + 1
     watcher = etcd.Watcher(key="py-bg/", prefix=True, start_revision=start, no_delete=True)
@@ -176,7 +176,7 @@ def test_a_watch_in_the_background(etcd: etcd3.Client) -> None:
     assert etcd.Watcher(key="py-bg/none").watch_once(timeout=0.2) is None
 
 
-def test_auth(etcd: etcd3.Client, server: Server) -> None:
+def test_etcd3_py_authenticates_and_is_limited_by_role_permissions(etcd: etcd3.Client, server: Server) -> None:
     etcd.user_add("root", "secret")
     etcd.role_add("root")
     etcd.user_grant_role("root", "root")

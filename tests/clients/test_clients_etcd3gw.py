@@ -27,19 +27,19 @@ def etcd(server: Server) -> Iterator[Etcd3Client]:
         yield client(host="127.0.0.1", port=server.client_port, timeout=60, session=session)
 
 
-def test_status_and_members(etcd: Etcd3Client, server: Server) -> None:
+def test_etcd3gw_reads_status_and_members(etcd: Etcd3Client, server: Server) -> None:
     assert etcd.status()["version"].startswith(("3.5.", "3.7."))
     (member,) = etcd.members()
     assert (member["name"], member["clientURLs"]) == ("m1", [f"http://127.0.0.1:{server.client_port}"])
 
 
-def test_the_version_selects_the_api_path(server: Server) -> None:
+def test_etcd3gw_detects_the_v3_api_path_from_the_server_version(server: Server) -> None:
     with requests.Session() as session:
         found = client(host="127.0.0.1", port=server.client_port, api_path=None, session=session)
         assert found.api_path == "/v3/"
 
 
-def test_keys(etcd: Etcd3Client) -> None:
+def test_etcd3gw_puts_gets_and_deletes_keys(etcd: Etcd3Client) -> None:
     assert etcd.put("gw/a", "1")
     assert etcd.put(b"gw/\xff", b"\x00\xff")
     assert etcd.get("gw/a") == [b"1"]
@@ -58,7 +58,7 @@ def test_keys(etcd: Etcd3Client) -> None:
     assert etcd.get_prefix("gw/") == []
 
 
-def test_transactions(etcd: Etcd3Client) -> None:
+def test_etcd3gw_commits_conditional_transactions(etcd: Etcd3Client) -> None:
     assert etcd.create("gw-t", "1")
     assert not etcd.create("gw-t", "2")
     assert etcd.replace("gw-t", "1", "3")
@@ -75,7 +75,7 @@ def test_transactions(etcd: Etcd3Client) -> None:
     assert result["responses"][1]["response_delete_range"]["deleted"] == "1"
 
 
-def test_leases(etcd: Etcd3Client) -> None:
+def test_etcd3gw_grants_refreshes_and_revokes_leases(etcd: Etcd3Client) -> None:
     lease = etcd.lease(ttl=60)
     assert etcd.put("gw-l", "1", lease=lease)
     assert etcd.create("gw-m", "1", lease=lease)
@@ -91,7 +91,7 @@ def test_leases(etcd: Etcd3Client) -> None:
     assert "requested lease not found" in str(refused.value.detail_text)
 
 
-def test_locks(etcd: Etcd3Client) -> None:
+def test_locks_are_mutually_exclusive(etcd: Etcd3Client) -> None:
     with etcd.lock("gw-lock", ttl=60) as lock:
         assert lock.is_acquired()
         assert lock.refresh() == 60
@@ -104,7 +104,7 @@ def test_locks(etcd: Etcd3Client) -> None:
     assert not other.release()
 
 
-def test_watches(etcd: Etcd3Client) -> None:
+def test_watches_deliver_live_and_past_events(etcd: Etcd3Client) -> None:
     events, cancel = etcd.watch_prefix("gw-w/")
     etcd.put("gw-w/a", "1")
     etcd.put("gw-w/a", "2")
@@ -122,7 +122,7 @@ def test_watches(etcd: Etcd3Client) -> None:
     cancel()
 
 
-def test_a_watch_for_one_event(etcd: Etcd3Client) -> None:
+def test_watch_once_returns_the_next_event(etcd: Etcd3Client) -> None:
     told: queue.Queue[object] = queue.Queue()
     waiter = threading.Thread(target=lambda: told.put(etcd.watch_once("gw-once", timeout=60)))
     waiter.start()
@@ -135,7 +135,7 @@ def test_a_watch_for_one_event(etcd: Etcd3Client) -> None:
     waiter.join()
 
 
-def test_auth(etcd: Etcd3Client, server: Server) -> None:
+def test_etcd3gw_authenticates_with_a_token_in_the_authorization_header(etcd: Etcd3Client, server: Server) -> None:
     """etcd3gw has no auth support, so users set the token header on its session."""
     post = etcd.post
     post(etcd.get_url("/auth/user/add"), json={"name": "root", "password": "secret"})

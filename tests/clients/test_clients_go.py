@@ -52,12 +52,12 @@ def servers(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 
 
 @pytest.mark.parametrize("name", [name for name in names_of(GO_MODULES / "go" / "clientv3") if name != LEADERS_DEATH])
-def test_clientv3(servers: list[Server], name: str) -> None:
+def test_the_go_clientv3_tests_pass(servers: list[Server], name: str) -> None:
     run_go_test("clientv3", name, servers)
 
 
 @pytest.mark.parametrize("name", names_of(GO_MODULES / "kubernetes"))
-def test_kubernetes(servers: list[Server], name: str) -> None:
+def test_the_kubernetes_storage_client_tests_pass(servers: list[Server], name: str) -> None:
     for lease in call(servers[0], "/v3/lease/leases", {}).get("leases", ()):  # an expiry would add a revision
         with contextlib.suppress(ServerError):  # the lease has just expired
             call(servers[0], "/v3/lease/revoke", lease)

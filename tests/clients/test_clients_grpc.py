@@ -40,19 +40,19 @@ def run_node_etcd3(server: Server, **variables: str) -> None:
     run_script("node", str(SCRIPTS / "etcd3_client.js"), str(server.client_port), NODE_PATH=str(modules), **variables)
 
 
-def test_python_etcd3(server: Server) -> None:
+def test_the_python_etcd3_client_works(server: Server) -> None:
     run_python_etcd3(server)
 
 
-def test_node_etcd3(server: Server) -> None:
+def test_the_nodejs_etcd3_client_works(server: Server) -> None:
     run_node_etcd3(server)
 
 
-def test_python_etcd3_over_tls(secured: SecuredServer) -> None:
+def test_the_python_etcd3_client_works_over_tls(secured: SecuredServer) -> None:
     run_python_etcd3(secured.server, **secured.certificates.variables)
 
 
-def test_node_etcd3_over_tls(secured: SecuredServer) -> None:
+def test_the_nodejs_etcd3_client_works_over_tls(secured: SecuredServer) -> None:
     run_node_etcd3(secured.server, **secured.certificates.variables)
 
 
@@ -64,7 +64,7 @@ def with_aetcd(server: Server, use: Callable[[aetcd.Client], Awaitable[None]]) -
     asyncio.run(run())
 
 
-def test_aetcd_keys_and_transactions(server: Server) -> None:
+def test_aetcd_key_operations_and_transactions_work(server: Server) -> None:
     async def use(client: aetcd.Client) -> None:
         await client.put(b"aio/a", b"1")
         assert (await client.get(b"aio/a")).value == b"1"
@@ -82,7 +82,7 @@ def test_aetcd_keys_and_transactions(server: Server) -> None:
     with_aetcd(server, use)
 
 
-def test_aetcd_watch_lease_and_lock(server: Server) -> None:
+def test_aetcd_watches_leases_and_locks_work(server: Server) -> None:
     async def use(client: aetcd.Client) -> None:
         watch = await client.watch_prefix(b"aio/w")
         await client.put(b"aio/w1", b"x")

@@ -39,7 +39,7 @@ def curl(secured: SecuredServer, path: str, *options: str, body: str = "") -> tu
     return version, status, done.stdout
 
 
-def test_curl(secured: SecuredServer) -> None:
+def test_curl_gets_the_same_responses_over_http2_and_http1(secured: SecuredServer) -> None:
     value = "QUJD" * 400_000
     assert curl(secured, "/v3/kv/put", body=json.dumps({"key": "aw==", "value": value}))[:2] == ("2", "200")
     assert json.loads(curl(secured, "/v3/kv/range", body='{"key":"aw=="}')[2])["kvs"][0]["value"] == value
@@ -54,7 +54,9 @@ def test_curl(secured: SecuredServer) -> None:
         assert curl(secured, path, body=body) == ("2", *curl(secured, path, "--http1.1", body=body)[1:]), path
 
 
-async def test_browser_with_websocket(secured: SecuredServer, tmp_path: Path) -> None:
+async def test_a_browser_loads_the_ui_over_http2_and_watches_over_websocket(
+    secured: SecuredServer, tmp_path: Path
+) -> None:
     async with browsing(chromium(), tmp_path) as page:
         await page.send("Security.setIgnoreCertificateErrors", ignore=True)
         await page.open(f"{secured.server.client_url}/ui")

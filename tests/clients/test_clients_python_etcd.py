@@ -37,7 +37,7 @@ def client(server: Server) -> etcd.Client:
     return connected(server, allow_reconnect=True)
 
 
-def test_cluster_information(client: etcd.Client, server: Server) -> None:
+def test_python_etcd_reads_members_leader_and_statistics(client: etcd.Client, server: Server) -> None:
     address = f"http://127.0.0.1:{server.client_port}"
     assert client.machines == [address]
     (member,) = client.members.values()
@@ -49,7 +49,7 @@ def test_cluster_information(client: etcd.Client, server: Server) -> None:
     assert client.store_stats["setsSuccess"] > 0
 
 
-def test_keys(client: etcd.Client) -> None:
+def test_python_etcd_writes_reads_swaps_and_deletes_keys(client: etcd.Client) -> None:
     first = client.write("/k/a", "é")
     assert (first.action, first.value, first.newKey) == ("set", "é", True)
     assert client.read("/k/a").value == "é"
@@ -71,7 +71,7 @@ def test_keys(client: etcd.Client) -> None:
         client.read("/k/a")
 
 
-def test_directories(client: etcd.Client) -> None:
+def test_python_etcd_creates_lists_and_deletes_directories(client: etcd.Client) -> None:
     client.write("/d", None, dir=True)
     with pytest.raises(etcd.EtcdNotFile):
         client.write("/d", "x")
@@ -88,7 +88,7 @@ def test_directories(client: etcd.Client) -> None:
     assert client.delete("/d", recursive=True).action == "delete"
 
 
-def test_watches(client: etcd.Client, server: Server) -> None:
+def test_a_recursive_watch_delivers_events_in_order(client: etcd.Client, server: Server) -> None:
     start = client.write("/w/a", "0").modifiedIndex
 
     def write() -> None:
@@ -105,7 +105,7 @@ def test_watches(client: etcd.Client, server: Server) -> None:
         client.watch("/w/none", timeout=0.2)
 
 
-def test_locks(client: etcd.Client, server: Server) -> None:
+def test_locks_are_mutually_exclusive(client: etcd.Client, server: Server) -> None:
     mine, other = etcd.Lock(client, "l"), etcd.Lock(connected(server), "l")
     assert mine.acquire(blocking=True, lock_ttl=60)
     assert not other.acquire(blocking=False)
@@ -117,7 +117,7 @@ def test_locks(client: etcd.Client, server: Server) -> None:
     other.release()
 
 
-def test_users(client: etcd.Client, server: Server) -> None:
+def test_python_etcd_authenticates_and_is_limited_by_role_permissions(client: etcd.Client, server: Server) -> None:
     root = EtcdUser(client, "root")
     root.password = "secret"
     root.write()

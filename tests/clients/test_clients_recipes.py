@@ -74,7 +74,7 @@ async def keeps_out(block: AbstractAsyncContextManager[object], go: Go, command:
     return had_to_wait
 
 
-async def test_the_two_clients_exclude_each_other(server: Server) -> None:
+async def test_locks_elections_barriers_and_queues_interoperate_with_the_go_client(server: Server) -> None:
     async with connect([f"http://127.0.0.1:{server.client_port}"]) as client, go_client(server) as go:
         for theirs, ours in (("lock", client.read_lock), ("lock", client.write_lock), ("rlock", client.write_lock)):
             await go.do(theirs)

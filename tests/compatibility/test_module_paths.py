@@ -54,7 +54,7 @@ RELEASED = {
 
 
 @pytest.mark.parametrize(("old", "name"), RELEASED.items())
-def test_a_released_path_resolves_to_the_defining_module(old: str, name: str) -> None:
+def test_an_import_path_from_an_earlier_release_resolves_to_the_moved_module(old: str, name: str) -> None:
     module = import_module(f"trioetcd.client.{old}")
     assert module is sys.modules[getattr(module, name).__module__]
     assert module.__spec__.name == module.__name__
@@ -68,7 +68,7 @@ def test_a_released_path_resolves_to_the_defining_module(old: str, name: str) ->
         "from trioetcd.client import json_transport",
     ],
 )
-def test_a_released_path_works_as_the_first_import(program: str) -> None:
+def test_an_import_path_from_an_earlier_release_works_in_a_fresh_interpreter(program: str) -> None:
     subprocess.run([sys.executable, "-W", "error", "-c", program], check=True)
 
 

@@ -32,7 +32,7 @@ def accepts_old_calls(old: list[str], new: list[str]) -> bool:
 
 
 @pytest.mark.parametrize("version", ["0.1.0", "0.2.0", "0.3.0"])
-def test_the_api_of_a_release_is_still_available(version: str) -> None:
+def test_the_public_api_is_backward_compatible_with_each_release(version: str) -> None:
     broken = []
     for line in Path(__file__).with_name(f"api-{version}.txt").read_text().splitlines():
         name, is_callable, old = line.rstrip(")").partition("(")
@@ -53,7 +53,7 @@ def test_an_incompatible_signature_is_detected(new: str) -> None:
     assert not accepts_old_calls(["a", "b="], new.split())
 
 
-def test_a_message_shows_its_fields_before_its_first_use() -> None:
+def test_an_unused_message_class_lists_its_fields_in_its_signature_and_help() -> None:
     @message("test.Unused")
     class Unused:
         """A message."""
@@ -65,7 +65,7 @@ def test_a_message_shows_its_fields_before_its_first_use() -> None:
     assert "key: 'bytes' = b''" in pydoc.render_doc(Unused)
 
 
-async def test_a_listener_accepts_the_stream_keyword_of_earlier_releases() -> None:
+async def test_memory_listener_put_still_accepts_stream_as_a_keyword_argument() -> None:
     host = MemoryNetwork().host("a")
     host.listen("first")
     listener, stream = host.listen("second"), await host.dial("first")

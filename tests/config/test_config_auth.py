@@ -8,9 +8,9 @@ from trioetcd.config import ConfigError, MemberConfig
 from trioetcd.config.auth import SIMPLE, JwtTokens, NoTokens, parse_auth_token
 
 
-def test_simple_and_disabled_tokens_are_parsed() -> None:
+def test_the_auth_token_flag_accepts_simple_and_the_empty_string() -> None:
     assert parse_auth_token("simple") == SIMPLE
-    assert parse_auth_token("simple,x=y") == SIMPLE, "etcd ignores the options of simple tokens"
+    assert parse_auth_token("simple,x=y") == SIMPLE, "options after `simple` must be ignored, as in etcd"
     assert parse_auth_token("") == NoTokens()
 
 
@@ -42,6 +42,6 @@ def test_invalid_token_settings_are_rejected(text: str, reason: str) -> None:
 
 
 @pytest.mark.parametrize(("cost", "reason"), [(3, "too small; expected 4 or more"), (32, "too large; expected 31")])
-def test_the_bcrypt_cost_is_bounded(cost: int, reason: str) -> None:
+def test_a_bcrypt_cost_outside_4_to_31_is_rejected(cost: int, reason: str) -> None:
     with pytest.raises(ConfigError, match=reason):
         MemberConfig(bcrypt_cost=cost)

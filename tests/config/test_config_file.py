@@ -60,12 +60,12 @@ def test_a_complete_config_file_is_loaded() -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"# nothing\n", b"{}", b"---\n", b"null", b"\xef\xbb\xbf"])
-def test_an_empty_file_is_reported(content: bytes) -> None:
+def test_an_empty_config_file_is_rejected(content: bytes) -> None:
     with pytest.raises(ConfigError, match=r"--config-file=etcd\.yaml is empty; expected"):
         read(content)
 
 
-def test_a_file_overrides_flags_and_variables(tmp_path: Path) -> None:
+def test_a_config_file_overrides_flags_and_environment_variables(tmp_path: Path) -> None:
     file = tmp_path / "etcd.yaml"
     file.write_bytes(b"name: of-the-file")
     settings = gather({"name": "of-the-flag"}, {"ETCD_CONFIG_FILE": str(file), "ETCD_SNAPSHOT_COUNT": "7"})
@@ -118,7 +118,7 @@ def test_an_unknown_key_logs_a_warning() -> None:
         (b"log-level: DEBUG", "log-level", "debug"),
     ],
 )
-def test_yaml_scalars_are_converted_to_flag_text(content: bytes, name: str, text: str) -> None:
+def test_yaml_scalars_are_converted_to_command_line_flag_values(content: bytes, name: str, text: str) -> None:
     assert read(content).text(name) == text
 
 
@@ -181,7 +181,7 @@ def test_integers_follow_yaml_syntax(text: str, number: int) -> None:
     assert read(f"quota-backend-bytes: {text}".encode()).text("quota-backend-bytes") == str(number)
 
 
-def test_yaml_integers_work_as_durations_and_retentions() -> None:
+def test_yaml_integers_are_accepted_for_durations_and_auto_compaction_retention() -> None:
     settings = read(b"grpc-keepalive-timeout: 5_000_000_000\nauto-compaction-retention: 0x10")
     assert settings.given() == {"grpc-keepalive-timeout": "5000000000ns", "auto-compaction-retention": "16"}
 
@@ -218,7 +218,7 @@ def test_merge_keys_work_at_the_top_level_and_in_feature_gates() -> None:
     }
 
 
-def test_a_later_merge_overrides_an_explicit_key_with_a_warning() -> None:
+def test_a_yaml_merge_key_overrides_an_earlier_explicit_key_with_a_warning() -> None:
     """This matches etcd. The YAML specification would keep the explicit key."""
     settings = read(b"pre-vote: true\n<<: {pre-vote: false}")
     assert settings.text("pre-vote") == "false"
@@ -227,12 +227,12 @@ def test_a_later_merge_overrides_an_explicit_key_with_a_warning() -> None:
     )
 
 
-def test_a_missing_file_is_reported(tmp_path: Path) -> None:
+def test_a_missing_config_file_is_an_error(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"--config-file=.*none.yaml cannot be read: No such file"):
         gather({"config-file": str(tmp_path / "none.yaml")}, {})
 
 
-def test_all_errors_are_reported() -> None:
+def test_all_errors_in_a_config_file_are_reported_together() -> None:
     with pytest.raises(ConfigError) as refusal:
         member_config(
             look_up({"config-file": "f"}, {}, read=lambda _: b"snapshot-count: x\nmax-wals: -1\nelection-timeout: 200")
@@ -293,7 +293,7 @@ tls-max-version: 'TLS1.3'
 """The keys and values of the sample configuration in etcd's repository."""
 
 
-def test_etcds_sample_config_file_is_loaded() -> None:
+def test_the_etcd_sample_config_file_loads_without_warnings() -> None:
     settings = read(ETCDS_SAMPLE)
     assert settings.warnings == ()
     config = member_config(settings)

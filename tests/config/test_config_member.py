@@ -14,7 +14,7 @@ def build(**flags: str) -> MemberConfig:
     return member_config(gather({name.replace("_", "-"): text for name, text in flags.items()}, {}))
 
 
-def test_the_default_is_a_single_member_on_etcds_ports() -> None:
+def test_the_default_config_is_a_single_member_on_the_standard_etcd_ports() -> None:
     config = build()
     assert config == MemberConfig()
     assert config.data_dir == Path("default.trioetcd")
@@ -37,7 +37,7 @@ def test_peers_may_listen_on_unix_sockets() -> None:
     )
 
 
-def test_every_flag_sets_its_config_field() -> None:
+def test_flags_set_the_corresponding_config_fields() -> None:
     config = build(
         name="a",
         data_dir="/d",
@@ -129,7 +129,7 @@ def test_a_malformed_initial_cluster_is_rejected(flags: dict[str, str], says: st
     assert member_config(settings, has_log=lambda directory: directory == Path("/d/member/wal")).initial_cluster == ()
 
 
-def test_a_member_name_may_repeat_with_different_urls() -> None:
+def test_a_name_repeated_in_initial_cluster_gives_one_member_several_urls() -> None:
     assert parse_initial_cluster("a=http://h:1, b=http://h:2 ,a=http://h:3") == (
         InitialMember("a", parse_urls("http://h:1,http://h:3")),
         InitialMember("b", parse_urls("http://h:2")),
@@ -142,7 +142,7 @@ def test_a_config_built_in_code_is_validated_too(change: dict[str, Any]) -> None
         MemberConfig(**change)
 
 
-def test_persisting_checkpoints_requires_enabling_them() -> None:
+def test_lease_checkpoint_persist_requires_enable_lease_checkpoint() -> None:
     assert build().lease_checkpoint_interval_seconds is None
     assert build(experimental_enable_lease_checkpoint="true").lease_checkpoint_interval_seconds == 300
     both = {"experimental_enable_lease_checkpoint": "true", "experimental_enable_lease_checkpoint_persist": "true"}
@@ -162,17 +162,17 @@ def test_persisting_checkpoints_requires_enabling_them() -> None:
         ({"listen-metrics-urls": "http://127.0.0.1:9"}, "listen_metrics_urls", (Url("http", "127.0.0.1", 9),)),
     ],
 )
-def test_cors_host_and_metrics_flags_are_parsed(flags: dict[str, str], field: str, value: object) -> None:
+def test_cors_host_whitelist_and_metrics_flags_are_parsed(flags: dict[str, str], field: str, value: object) -> None:
     assert getattr(member_config(gather(flags, {})), field) == value
 
 
 @pytest.mark.parametrize("origins", ["", "a.com", "http://a/x", "ftp://a:1", "*,a", "http://"])
-def test_an_invalid_origin_is_rejected(origins: str) -> None:
+def test_an_invalid_cors_origin_is_rejected(origins: str) -> None:
     with pytest.raises(ConfigError, match="is not an origin; expected"):
         member_config(gather({"cors": origins}, {}))
 
 
-def test_metrics_can_have_a_separate_address() -> None:
+def test_a_metrics_url_on_the_client_address_is_rejected() -> None:
     with pytest.raises(ConfigError, match="have the same address"):
         member_config(gather({"listen-metrics-urls": "http://127.0.0.1:2379"}, {}))
 

@@ -12,8 +12,10 @@ from tests.harness.servers import command_of, etcd_binary
 from trioetcd.config.flags import BY_NAME
 
 
-def test_the_configuration_page_matches_the_flags() -> None:
-    assert PAGE.read_text().endswith(tables()), "regenerate the page: python -m tests.config.flag_tables"
+def test_the_configuration_docs_match_the_flag_definitions() -> None:
+    assert PAGE.read_text().endswith(tables()), (
+        "docs/CONFIGURATION.md is out of date: run `python -m tests.config.flag_tables`"
+    )
 
 
 @pytest.mark.conformance

@@ -25,7 +25,7 @@ def from_environment(name, value):
 
 @pytest.mark.parametrize("read", [from_file, from_environment])
 @pytest.mark.parametrize(("name", "value", "replacement"), REMOVED)
-def test_a_removed_setting_logs_a_warning(read, name, value, replacement):
+def test_a_removed_flag_in_the_config_file_or_environment_causes_a_warning(read, name, value, replacement):
     (warning,) = read(name, value).warnings
     assert f"={value} has no effect" in warning
     assert f"use {replacement}" in warning
@@ -39,6 +39,6 @@ def test_the_command_line_rejects_a_removed_flag(name, value, replacement):
 
 @pytest.mark.parametrize("read", [from_file, from_environment])
 @pytest.mark.parametrize(("name", "value"), [("ca-file", "ca.pem"), ("peer-ca-file", "ca.pem"), ("proxy", "on")])
-def test_a_setting_that_is_unsafe_to_ignore_is_rejected(read, name, value):
+def test_removed_ca_file_and_proxy_flags_are_rejected_in_the_config_file_and_environment(read, name, value):
     with pytest.raises(ConfigError, match="is not supported"):
         read(name, value)

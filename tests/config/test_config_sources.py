@@ -29,13 +29,13 @@ def test_no_flag_is_defined_twice() -> None:
     assert len(BY_NAME) == sum(len(flag.names) for flag in FLAGS.values())
 
 
-def test_the_environment_is_read_under_both_prefixes() -> None:
+def test_environment_variables_are_read_with_the_etcd_and_trioetcd_prefixes() -> None:
     settings = gather({}, {"ETCD_NAME": "a", "TRIOETCD_SNAPSHOT_COUNT": "7", "PATH": "/", "ETCDCTL_USER": "x"})
     assert settings.given() == {"name": "a", "snapshot-count": "7"}
     assert settings.warnings == ()
 
 
-def test_flags_override_trioetcd_and_etcd_variables_with_a_warning() -> None:
+def test_flags_override_environment_variables_with_a_warning() -> None:
     settings = gather({"name": "flag"}, {"ETCD_NAME": "a", "TRIOETCD_NAME": "b"})
     assert settings.values["name"] == ("flag", "--name")
     assert settings.warnings == ("TRIOETCD_NAME=b overrides ETCD_NAME=a", "--name=flag overrides TRIOETCD_NAME=b")
@@ -45,18 +45,18 @@ def test_a_flag_and_a_variable_with_the_same_value_do_not_conflict() -> None:
     assert gather({"name": "a"}, {"ETCD_NAME": "a"}).warnings == ()
 
 
-def test_an_empty_variable_counts_as_unset() -> None:
+def test_an_empty_environment_variable_counts_as_unset() -> None:
     assert gather({}, {"ETCD_NAME": ""}).given() == {}
 
 
-def test_an_unknown_variable_logs_a_warning() -> None:
+def test_an_unknown_environment_variable_causes_a_warning() -> None:
     settings = gather({}, {"ETCD_NMAE": "a"})
     assert settings.warnings == (
         "the environment variable ETCD_NMAE matches no flag and has no effect; did you mean ETCD_NAME?",
     )
 
 
-def test_an_invalid_variable_is_named_in_the_error() -> None:
+def test_an_invalid_environment_variable_is_named_in_the_error() -> None:
     with pytest.raises(ConfigError, match=r"^ETCD_HEARTBEAT_INTERVAL: 'x' is not a 64-bit integer"):
         gather({}, {"ETCD_HEARTBEAT_INTERVAL": "x"})
 
@@ -140,7 +140,7 @@ def test_invalid_feature_gates_are_rejected() -> None:
     ]
 
 
-def test_experimental_flags_have_stable_names_too() -> None:
+def test_an_experimental_flag_is_accepted_with_or_without_the_experimental_prefix() -> None:
     for environment in (
         {"ETCD_WATCH_PROGRESS_NOTIFY_INTERVAL": "5s"},
         {"ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL": "5s"},

@@ -20,7 +20,7 @@ def configure(flags: dict[str, str] | None = None, environment: dict[str, str] |
     return member_config(gather(flags or {}, environment or {}))
 
 
-def test_flags_variables_and_a_config_file_are_equivalent(tmp_path: Path) -> None:
+def test_flags_environment_and_config_file_produce_the_same_tls_config(tmp_path: Path) -> None:
     file = tmp_path / "etcd.yml"
     file.write_text(
         """
@@ -56,7 +56,7 @@ peer-transport-security:
         assert config.client_tls.own is None
 
 
-def test_errors_name_the_flag_or_variable_that_specified_the_file() -> None:
+def test_a_certificate_path_records_the_flag_or_environment_variable_that_set_it() -> None:
     flags = configure(HTTPS | {"cert-file": "c", "key-file": "k"})
     assert flags.client_tls.own == KeyPair(NamedFile("--cert-file", Path("c")), NamedFile("--key-file", Path("k")))
     variables = configure(HTTPS, {"ETCD_CERT_FILE": "c", "ETCD_KEY_FILE": "k"})
@@ -94,12 +94,14 @@ def test_errors_name_the_flag_or_variable_that_specified_the_file() -> None:
         ),
     ],
 )
-def test_conflicting_settings_are_rejected_by_name(flags: dict[str, str], message: str) -> None:
+def test_invalid_or_conflicting_tls_flags_are_rejected_with_a_specific_error(
+    flags: dict[str, str], message: str
+) -> None:
     with pytest.raises(ConfigError, match=re.escape(message)):
         configure(flags)
 
 
-def test_unused_certificates_log_a_warning() -> None:
+def test_certificates_configured_for_plain_http_urls_cause_a_warning() -> None:
     assert configure().warnings == ()
     given = {"cert-file": "c", "key-file": "k", "peer-cert-file": "c", "peer-key-file": "k"}
     client, peer = configure(given).warnings

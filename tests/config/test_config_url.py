@@ -46,7 +46,7 @@ def test_an_invalid_url_is_quoted_in_the_error(text: str) -> None:
     assert repr(text) in str(refusal.value)
 
 
-def test_secure_schemes_require_tls() -> None:
+def test_only_the_https_and_unixs_schemes_are_secure() -> None:
     asks = {url: parse_url(url).is_secure for url in ("http://a:1", "https://a:1", "unix:///s", "unixs:///s")}
     assert list(asks.values()) == [False, True, False, True]
 

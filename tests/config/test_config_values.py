@@ -21,12 +21,12 @@ def test_invalid_durations_are_rejected(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["1", "t", "T", "true", "TRUE", "True"])
-def test_gos_spellings_of_true_are_accepted(text: str) -> None:
+def test_go_style_spellings_of_true_are_accepted(text: str) -> None:
     assert boolean(text)
 
 
 @pytest.mark.parametrize("text", ["0", "f", "F", "false", "FALSE", "False"])
-def test_gos_spellings_of_false_are_accepted(text: str) -> None:
+def test_go_style_spellings_of_false_are_accepted(text: str) -> None:
     assert not boolean(text)
 
 
@@ -36,7 +36,7 @@ def test_invalid_booleans_are_rejected(text: str) -> None:
         boolean(text)
 
 
-def test_integers_are_parsed() -> None:
+def test_only_decimal_64_bit_integers_are_accepted() -> None:
     assert integer("-5") == -5
     for text in ("", "1_000", " 1", "1.0", "0x10", "9223372036854775808", "\u0661"):
         with pytest.raises(ConfigError, match="64-bit integer"):

@@ -237,7 +237,9 @@ class Until:
     def run(self, session: Session) -> list[str]:
         give_up = time.monotonic() + self.seconds
         while not any(self.contains in line for line in self.call.run(session)):
-            assert time.monotonic() < give_up, f"{session.server.kind}: {self.call} never contained {self.contains}"
+            assert time.monotonic() < give_up, (
+                f"{session.server.kind}: timed out waiting for the response to {self.call} to contain {self.contains}"
+            )
             time.sleep(0.01)
         return []
 

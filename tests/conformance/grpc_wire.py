@@ -66,7 +66,7 @@ def decode(rpc: Rpc, data: bytes) -> bytes:
     """Convert a response from protobuf to JSON."""
     message = proto_codec.decode(rpc.response, data)
     assert proto_codec.encoded_size(message) == len(data), (
-        f"{data[:200]!r} has bytes that are not part of a {rpc.response.__name__}"
+        f"the {rpc.response.__name__} contains unknown or redundant protobuf bytes: {data[:200]!r}"
     )
     return json_codec.encode(message)
 

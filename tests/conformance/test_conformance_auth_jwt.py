@@ -75,11 +75,11 @@ CASES = (
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
-def test_signed_tokens_match_etcd(check: Callable[[Case], None], case: Case) -> None:
+def test_jwt_authentication_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-def test_an_auth_change_revokes_key_access_for_existing_signed_tokens(check: Callable[[Case], None]) -> None:
+def test_adding_a_role_revokes_key_access_for_previously_issued_jwts(check: Callable[[Case], None]) -> None:
     """Runs last, because it advances the auth store's revision."""
     changed = (
         *root(auth("role/add", name="more"), auth("user/list"), auth("status")),

@@ -25,10 +25,10 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 
 @pytest.mark.parametrize("row", DELIBERATE, ids=lambda row: row.name)
-def test_a_deliberate_difference_has_the_documented_response(server: Server, row: Deliberate) -> None:
+def test_each_intentional_difference_from_etcd_returns_the_documented_response(server: Server, row: Deliberate) -> None:
     answer = [observe(call, Session(server)) for call in row.calls][-1]
     assert answer[0].startswith(str(row.status)), answer
     assert row.contains in answer[-1], answer
     assert observe(Call("/health", None, "GET"), Session(server))[0].startswith("200"), (
-        "the server must still be healthy"
+        "/health must still return 200 after the requests"
     )

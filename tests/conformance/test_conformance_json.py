@@ -223,10 +223,10 @@ OTHERS = (
 
 
 @pytest.mark.parametrize("body", BODIES, ids=lambda body: ascii(body[:40])[2:-1])
-def test_range_body_parsing_matches_etcd(check: Callable[[Case], None], body: bytes) -> None:
+def test_json_parsing_of_range_requests_matches_etcd(check: Callable[[Case], None], body: bytes) -> None:
     check(case(repr(body[:80]), Call(RANGE, body)))
 
 
 @pytest.mark.parametrize("case", OTHERS, ids=lambda case: case.name)
-def test_parsing_of_other_requests_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
+def test_json_parsing_of_put_txn_and_other_requests_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

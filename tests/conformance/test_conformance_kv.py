@@ -218,7 +218,7 @@ def test_a_response_with_many_keys_matches_etcd(check: Callable[[Case], None]) -
 
 
 @pytest.mark.parametrize("count", [8, 14, 45])
-def test_the_order_of_sort_ties_matches_etcd(check: Callable[[Case], None], count: int) -> None:
+def test_range_sorting_breaks_ties_in_the_same_order_as_etcd(check: Callable[[Case], None], count: int) -> None:
     """Go's sort is unstable, so the order of ties depends on its algorithm and on the number of elements."""
     fill = [txn(success=tuple(op_put(f"s{number:02d}", "abc"[number % 3]) for number in range(count)))]
     again = [put(f"s{number:02d}", "b") for number in range(0, count, 4)]

@@ -261,7 +261,7 @@ LATER = (
 
 @pytest.mark.wires("newest")
 @pytest.mark.parametrize("case", LATER, ids=lambda case: case.name)
-def test_behavior_adopted_from_later_etcd_releases(check: Callable[[Case], None], case: Case) -> None:
+def test_version_dependent_maintenance_calls_match_the_newest_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 

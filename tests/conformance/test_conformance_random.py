@@ -16,17 +16,17 @@ pytestmark = [pytest.mark.conformance, pytest.mark.wires("json")]
 @pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow(unless={"seed": 1})
-def test_a_random_sequence_matches_etcd(keeper: PairKeeper, wire: Wire, seed: int) -> None:
+def test_responses_to_a_random_request_sequence_match_etcd(keeper: PairKeeper, wire: Wire, seed: int) -> None:
     difference = differs(Generator(seed, wire).sequence(300), subject_kind(), wire)
-    assert difference is None, f"seed {seed}, 300 operations\n{difference}"
+    assert difference is None, f"the responses differed from etcd (seed {seed}, 300 operations)\n{difference}"
 
 
-def test_two_etcd_servers_compare_equal(keeper: PairKeeper) -> None:
+def test_the_comparison_finds_no_difference_between_two_etcd_servers(keeper: PairKeeper) -> None:
     """This shows that normalization covers everything that varies between runs."""
     assert differs(Generator(1000).sequence(200), "etcd") is None
 
 
-def test_the_comparison_detects_a_difference(keeper: PairKeeper) -> None:
+def test_the_server_comparison_detects_different_revisions(keeper: PairKeeper) -> None:
     pair = keeper.pair()
     pair.difference(case("a put on only one server", put("k", "v")))
     pair.reference, reference = pair.subject, pair.reference
@@ -37,7 +37,7 @@ def test_the_comparison_detects_a_difference(keeper: PairKeeper) -> None:
     pair.reference, pair.parted = reference, True
 
 
-def test_a_watch_is_compared_by_its_events() -> None:
+def test_the_server_comparison_ignores_how_watch_events_are_batched() -> None:
     head = '{"result":{"header":{"revision":"9"},"watch_id":"7","events":['
     one, other = '{"kv":{"key":"YQ=="},"prev_kv":{"key":"YQ=="}}', '{"type":"DELETE","kv":{"key":"Yg=="}}'
     apart = f"{head}{one}]}}}}\n{head}{other},{one}]}}}}\n"
@@ -45,7 +45,7 @@ def test_a_watch_is_compared_by_its_events() -> None:
     assert len(events(apart)) == 3
 
 
-def test_the_comparison_detects_different_watch_events(keeper: PairKeeper) -> None:
+def test_the_server_comparison_detects_different_watch_events(keeper: PairKeeper) -> None:
     """The two servers have the same keys but different histories."""
     pair = keeper.pair()
     values = iter("ab")
@@ -59,7 +59,7 @@ def test_the_comparison_detects_different_watch_events(keeper: PairKeeper) -> No
     assert "events" not in difference.expected[-1]
 
 
-def test_a_sequence_depends_only_on_its_seed() -> None:
+def test_a_random_request_sequence_depends_only_on_its_seed() -> None:
     assert Generator(5).sequence(50) == Generator(5).sequence(50)
     assert Generator(5).sequence(50) != Generator(6).sequence(50)
 

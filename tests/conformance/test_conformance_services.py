@@ -38,7 +38,7 @@ SERVICES = (
 
 
 @pytest.mark.parametrize("case", SERVICES, ids=lambda case: case.name)
-def test_auxiliary_endpoints_match_etcd(check: Callable[[Case], None], case: Case) -> None:
+def test_status_member_list_health_and_version_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
@@ -106,7 +106,7 @@ COUNTED_ALIKE = (
 )
 
 
-def test_metrics_have_etcds_names_types_and_values(check: Callable[[Case], None], keeper: PairKeeper) -> None:
+def test_metric_names_types_and_values_match_etcd(check: Callable[[Case], None], keeper: PairKeeper) -> None:
     pair = keeper.pair()
     _, reference_before = scraped(pair.reference.address)  # includes a varying number of health checks
     _, before = scraped(pair.subject.address)

@@ -191,7 +191,7 @@ OPERATIONS = (
 
 
 @pytest.mark.parametrize("case", COMPARE, ids=lambda case: case.name)
-def test_compares_match_etcd(check: Callable[[Case], None], case: Case) -> None:
+def test_txn_comparisons_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 

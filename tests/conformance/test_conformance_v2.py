@@ -372,12 +372,12 @@ def test_v2_keys_match_etcd(check: Callable[..., None], name: str) -> None:
 
 
 @pytest.mark.parametrize("one", [EXPIRY, PATHS, *MEMBERS, USERS, ROLES, PERMISSIONS], ids=lambda one: one.name)
-def test_other_v2_requests_match_etcd(check: Callable[..., None], one: Case) -> None:
+def test_v2_expiry_paths_members_and_auth_match_etcd(check: Callable[..., None], one: Case) -> None:
     check(one)
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_a_random_v2_sequence_matches_etcd(check: Callable[..., None], seed: int) -> None:
+def test_responses_to_a_random_v2_request_sequence_match_etcd(check: Callable[..., None], seed: int) -> None:
     check(case(f"seed {seed}", *Generator(seed).sequence(200)))
 
 

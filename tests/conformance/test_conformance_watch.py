@@ -226,7 +226,7 @@ IN_ONE_BODY = [case for case in EVERYWHERE if not any(isinstance(step, Send | Fi
 
 @pytest.mark.wires("json")
 @pytest.mark.parametrize("case", IN_ONE_BODY, ids=lambda case: case.name)
-def test_watch_requests_in_a_single_body_match_etcd(check: Callable[..., None], case: Case) -> None:
+def test_watch_requests_sent_in_a_single_http_body_match_etcd(check: Callable[..., None], case: Case) -> None:
     check(case, transport=BodyStream)
 
 

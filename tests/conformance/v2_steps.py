@@ -148,7 +148,9 @@ class Gone:
     def run(self, session: Session) -> list[str]:
         give_up = time.monotonic() + EVENT_SECONDS_MAX
         while (seen := V2("GET", f"/v2/keys{self.target}").run(session)[0]) != "404 Not Found":
-            assert time.monotonic() < give_up, f"{session.server.kind}: {self.target} still exists: {seen}"
+            assert time.monotonic() < give_up, (
+                f"{session.server.kind}: key {self.target} did not expire in time: expected 404, got {seen}"
+            )
             time.sleep(0.05)
         return []
 

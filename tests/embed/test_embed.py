@@ -35,7 +35,7 @@ EMBED: dict[str, Callable[..., Any]] = {
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_data_survives_an_exception_in_the_embed_block(flavor: str, tmp_path: Path) -> None:
+def test_data_survives_an_exception_inside_the_embed_context_manager(flavor: str, tmp_path: Path) -> None:
     async def test() -> None:
         with pytest.raises(KeyError):
             async with EMBED[flavor](tmp_path) as client, client.lock("l"):
@@ -70,7 +70,7 @@ def test_a_disk_failure_is_raised_in_the_host_program(
 
 
 @pytest.mark.parametrize("flavor", ["asyncio", "blocking"])
-def test_a_disk_failure_takes_precedence_over_the_call_that_it_breaks(
+def test_a_call_broken_by_a_disk_failure_raises_disk_failure_instead_of_a_client_error(
     flavor: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object) -> None:
@@ -95,7 +95,7 @@ def test_a_disk_failure_takes_precedence_over_the_call_that_it_breaks(
     FLAVORS[flavor].run(test)
 
 
-async def test_a_cancelled_block_releases_its_lock(tmp_path: Path) -> None:
+async def test_cancelling_an_embedded_member_revokes_the_lease_of_a_held_lock(tmp_path: Path) -> None:
     with trio.CancelScope() as scope:
         async with embed(tmp_path) as client, client.lock("l"):
             scope.cancel()
@@ -142,7 +142,9 @@ async def test_embedding_does_not_change_process_wide_state(
     assert "audited" in (tmp_path / "audit.log").read_text()
 
 
-async def test_members_form_a_cluster_and_report_their_removal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_embedded_members_form_a_cluster_and_a_removed_member_raises_member_removed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     shared = {"initial_cluster": {name: f"unix://{name}:1" for name in "abc"}, "strict_reconfig_check": False}
     async with AsyncExitStack() as stack:
@@ -168,7 +170,7 @@ async def test_members_form_a_cluster_and_report_their_removal(tmp_path: Path, m
         ({"initial_cluster": {"a": "unix://a:1"}}, ConfigError, "'default' is not a member"),
     ],
 )
-def test_invalid_settings_create_nothing(
+def test_invalid_settings_are_rejected_before_any_file_is_created(
     tmp_path: Path, settings: dict[str, Any], error: type[Exception], message: str
 ) -> None:
     with pytest.raises(error, match=message), blocking.embed(tmp_path / "data", **settings):

@@ -35,7 +35,9 @@ def _short_socket_paths(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
     ids=["new", "existing", "join"],
 )
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_a_single_member_rejects_the_settings_of_another_cluster(flavor: str, settings: dict[str, Any]) -> None:
+def test_a_standalone_member_refuses_to_restart_as_part_of_another_cluster(
+    flavor: str, settings: dict[str, Any]
+) -> None:
     async def test() -> None:
         async with EMBED[flavor]("data") as client:
             await client.put("k", "v")
@@ -48,7 +50,7 @@ def test_a_single_member_rejects_the_settings_of_another_cluster(flavor: str, se
     FLAVORS[flavor].run(test)
 
 
-async def test_the_original_settings_work_after_membership_changes() -> None:
+async def test_a_member_restarts_with_its_original_initial_cluster_after_force_new_cluster() -> None:
     shared = {"initial_cluster": peers("ab"), **FAST}
     async with embed("a", name="a", wait_ready=False, **shared) as a, embed("b", name="b", **shared) as b:
         await b.put("k", "v")
@@ -87,7 +89,9 @@ async def test_a_single_member_grows_into_a_cluster() -> None:
     ("settings", "message"),
     [({}, "join needs listen_peer_urls"), ({"name": "a", "initial_cluster": peers("ab")}, "not both")],
 )
-async def test_invalid_join_settings_create_nothing(settings: dict[str, Any], message: str) -> None:
+async def test_invalid_join_settings_are_rejected_before_the_data_dir_is_created(
+    settings: dict[str, Any], message: str
+) -> None:
     with pytest.raises(ConfigError, match=message):
         async with embed("data", join=["unix://b:2"], **settings):
             pass

@@ -22,7 +22,7 @@ def count_of(member: FakeMember, name: str) -> Count:
     return Count(calls.started_count, {code: calls.handled_counts[code] for code in Code if calls.handled_counts[code]})
 
 
-async def test_unary_calls_are_counted(autojump_clock, serve, member: FakeMember) -> None:
+async def test_unary_gateway_calls_update_the_grpc_server_metrics(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server:
         client = server.client()
         for body in (b'{"key":"YQ=="}', b"{bad", b'{"key":"YQ=="}'):
@@ -30,7 +30,7 @@ async def test_unary_calls_are_counted(autojump_clock, serve, member: FakeMember
         await client.request("POST", "/v3/kv/put", [(b"Grpc-Timeout", b"-1n")], b'{"key":"YQ=="}')
         await client.request("POST", "/v3/kv/compaction", [], b"{}")
         assert count_of(member, "Put") == (3, {Code.OK: 2, Code.DEADLINE_EXCEEDED: 1})
-        assert count_of(member, "Compact") == (0, {}), "an unimplemented RPC must not be counted"
+        assert count_of(member, "Compact") == (0, {}), "an unimplemented RPC must not be counted in the gRPC metrics"
         ranging = trio.Event()
 
         async def range_for_ever() -> None:
@@ -45,7 +45,9 @@ async def test_unary_calls_are_counted(autojump_clock, serve, member: FakeMember
         assert count_of(member, "Range") == (1, {})
 
 
-async def test_streams_are_counted(autojump_clock, serve, member: FakeMember) -> None:
+async def test_streaming_gateway_calls_update_the_grpc_server_metrics(
+    autojump_clock, serve, member: FakeMember
+) -> None:
     async with serve() as server:
         async with server.client().stream("POST", "/v3/watch", body=b'{"create_request":{}}') as exchange:
             await exchange.receive_head()
@@ -64,7 +66,9 @@ async def test_streams_are_counted(autojump_clock, serve, member: FakeMember) ->
         assert count_of(member, "Watch") == (2, {Code.CANCELED: 2})
 
 
-async def test_byte_counts_exclude_headers_and_errors(autojump_clock, serve, member: FakeMember) -> None:
+async def test_sent_and_received_byte_metrics_exclude_headers_and_error_responses(
+    autojump_clock, serve, member: FakeMember
+) -> None:
     def bytes_of(name: str) -> tuple[int, int]:
         calls = member.rpc_calls(next(rpc for rpc in RPCS if rpc.name == name))
         return calls.received_bytes, calls.sent_bytes

@@ -111,7 +111,7 @@ async def test_client_disconnects_are_processed_in_batches(member: FakeMember, k
 
 
 @pytest.mark.parametrize("kind", ["silent", "HTTP/1.1", "JSON watch", "WebSocket"])
-async def test_clients_are_disconnected_in_batches(member: FakeMember, kind: str) -> None:
+async def test_shutdown_closes_client_connections_in_batches(member: FakeMember, kind: str) -> None:
     async with serving(member) as (listener, turns, address):
         clients = await open_together(address, OPENINGS[kind])
         turns.most = 0
@@ -122,7 +122,7 @@ async def test_clients_are_disconnected_in_batches(member: FakeMember, kind: str
         assert turns.most <= STEPS_A_TURN_MAX
 
 
-async def test_unstarted_streams_end_with_their_connection(member: FakeMember) -> None:
+async def test_the_listener_can_be_cancelled_while_streams_are_waiting_to_start(member: FakeMember) -> None:
     async with serving(member) as (_, _, address):
         client = socket.create_connection(address)
         client.sendall(watches(CONNECTIONS))

@@ -79,7 +79,7 @@ async def test_an_unexpected_handshake_exception_closes_only_one_connection(memb
     assert log.read_text().count("KeyError: 'of this handshake'") == 2
 
 
-async def test_storage_damage_stops_the_member(member: FakeMember, tmp_path: Path) -> None:
+async def test_storage_corruption_stops_the_member(member: FakeMember, tmp_path: Path) -> None:
     async def fail() -> None:
         raise EngineDamage(tmp_path, "checksum mismatch")
 
@@ -121,15 +121,13 @@ async def fail_second_step(protocol: str, error: Exception, *, waits: bool) -> N
 
 @pytest.mark.parametrize("waits", [False, True])
 @pytest.mark.parametrize("protocol", ["grpc", "json"])
-async def test_errors_in_the_second_step_of_a_call_are_raised_in_the_connection_task(
-    protocol: str, waits: bool
-) -> None:
+async def test_an_error_while_finishing_a_put_is_raised_in_the_connection_task(protocol: str, waits: bool) -> None:
     await fail_second_step(protocol, KeyError("a bug"), waits=waits)
     with pytest.RaisesGroup(EngineDamage, flatten_subgroups=True):
         await fail_second_step(protocol, EngineDamage(Path("db"), "checksum mismatch"), waits=waits)
 
 
-async def test_a_bug_in_sending_a_watch_event_does_not_reach_the_applier(autojump_clock: object) -> None:
+async def test_an_exception_while_sending_a_watch_event_does_not_stop_the_apply_loop(autojump_clock: object) -> None:
     def fail(_: object) -> bool:
         raise KeyError("a bug")
 

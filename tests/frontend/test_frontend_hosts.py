@@ -61,7 +61,7 @@ async def test_the_host_whitelist_is_enforced(autojump_clock: MockClock, host: s
                 assert b"access-control-allow-origin" not in response.headers
 
 
-async def test_allowed_origins_are_enforced(autojump_clock: MockClock) -> None:
+async def test_cors_headers_are_sent_only_to_allowed_origins(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, **SETTINGS) as cluster:
         for method, path in (("POST", "/v3/maintenance/status"), ("GET", "/version"), ("OPTIONS", "/x")):
             listed = await ask(cluster, method, path, host="etcd", Origin=ORIGIN)
@@ -88,7 +88,7 @@ async def test_allowed_origins_are_enforced(autojump_clock: MockClock) -> None:
         ("POST", "/v3/kv/range", 404),
     ],
 )
-async def test_the_metrics_listener_serves_only_its_paths_and_ignores_hosts_and_origins(
+async def test_the_metrics_listener_serves_only_monitoring_paths_and_ignores_host_whitelist_and_cors(
     autojump_clock: MockClock, method: str, path: str, status: int
 ) -> None:
     async with MemoryCluster(1, **SETTINGS) as cluster:

@@ -9,7 +9,7 @@ import trio
 from trioetcd.frontend.large_requests import CONCURRENCY_MAX, decode_large
 
 
-async def test_concurrent_decoding_is_limited() -> None:
+async def test_the_number_of_large_requests_decoded_concurrently_is_limited() -> None:
     running, seen = set[int](), list[int]()
 
     def steps(number: int) -> Generator[None, None, None]:

@@ -43,7 +43,7 @@ async def test_calls_over_the_concurrency_limit_are_queued(nursery: trio.Nursery
     assert slow.begun[2:] == ["third"]
 
 
-async def test_a_cancelled_call_releases_its_slot(nursery: trio.Nursery) -> None:
+async def test_a_cancelled_call_does_not_hold_a_concurrency_slot(nursery: trio.Nursery) -> None:
     slow = Slow()
     handler = LimitedHandler(slow, running=trio.Semaphore(1))
     with trio.CancelScope() as scope:

@@ -24,7 +24,9 @@ async def read_all(stream: trio.abc.Stream) -> bytes:
     return data
 
 
-async def test_connections_over_the_limit_wait_while_none_is_idle(autojump_clock, serve, member: FakeMember) -> None:
+async def test_a_connection_over_the_limit_waits_while_all_open_connections_are_busy(
+    autojump_clock, serve, member: FakeMember
+) -> None:
     member.services.kv.ranging = partial(trio.sleep, 3)
     async with serve(connections_max=2) as server:
         busy = [server.stream(), server.stream()]
@@ -36,7 +38,7 @@ async def test_connections_over_the_limit_wait_while_none_is_idle(autojump_clock
             assert (await stream.receive_some()).startswith(b"HTTP/1.1 200")
 
 
-async def test_a_new_connection_evicts_the_longest_idle_one(autojump_clock, serve) -> None:
+async def test_a_connection_over_the_limit_evicts_the_longest_idle_connection(autojump_clock, serve) -> None:
     async with serve(connections_max=3) as server:
         active, idle, newer = server.client(), server.stream(), server.client()
         assert (await active.request("GET", "/version")).status == 200
@@ -49,7 +51,7 @@ async def test_a_new_connection_evicts_the_longest_idle_one(autojump_clock, serv
         assert server.client_listener.status().connections == 3
 
 
-async def test_a_stop_drains_requests_and_closes_idle_connections(
+async def test_shutdown_drains_requests_and_closes_idle_connections(
     serve, member: FakeMember, autojump_clock: trio.testing.MockClock
 ) -> None:
     async def slow() -> None:
@@ -79,7 +81,7 @@ async def test_a_stop_drains_requests_and_closes_idle_connections(
     assert server.listener.closed
 
 
-async def test_a_stop_cancels_requests_after_the_grace_period(
+async def test_shutdown_cancels_requests_after_the_grace_period(
     serve, member: FakeMember, autojump_clock: trio.testing.MockClock
 ) -> None:
     member.services.kv.ranging = trio.sleep_forever
@@ -112,7 +114,7 @@ async def test_the_listener_serves_real_sockets(member: FakeMember) -> None:
 
 
 @pytest.mark.parametrize("number", [errno.EMFILE, errno.ECONNABORTED])
-async def test_the_listener_survives_transient_errors(
+async def test_the_listener_survives_transient_accept_errors(
     member: FakeMember, autojump_clock: trio.testing.MockClock, number: int
 ) -> None:
     class Poor(trio.abc.Listener[trio.abc.Stream]):

@@ -12,7 +12,9 @@ from trioetcd.testing.cluster import MemoryCluster
 
 
 @pytest.mark.parametrize("protocol", ["grpc", "json", "escaped json", "large json"])
-async def test_a_transaction_nested_128_levels_deep_is_handled(autojump_clock: object, protocol: str) -> None:
+async def test_a_transaction_nested_128_levels_deep_is_applied_by_every_member(
+    autojump_clock: object, protocol: str
+) -> None:
     value = bytes(100_000 if protocol == "large json" else 1)
     txn = m.TxnRequest(success=[m.RequestOp(request_put=m.PutRequest(b"k", value))])
     for _ in range(127):

@@ -62,7 +62,9 @@ async def test_requests_are_routed_by_path_and_method(
 
 
 @pytest.mark.parametrize("target", ["/v3beta/kv/put", "/v3/kv%2Fput", "/v3/kv/%70ut", "/v3/kv/put?pretty=true"])
-async def test_non_canonical_paths_are_handled(autojump_clock, serve, target: str) -> None:
+async def test_v3beta_percent_encoded_and_query_string_urls_reach_the_put_handler(
+    autojump_clock, serve, target: str
+) -> None:
     async with serve() as server:
         response = await server.client().request("POST", target, body=b'{"key":"YQ=="}')
     assert response.status == 200
@@ -82,7 +84,7 @@ async def test_a_head_response_has_no_body(autojump_clock, serve) -> None:
     assert answer.endswith(b"\r\n\r\n")
 
 
-async def test_the_version_endpoint_reports_the_versions(autojump_clock, serve) -> None:
+async def test_the_version_endpoint_reports_server_and_cluster_versions(autojump_clock, serve) -> None:
     async with serve() as server:
         response = await server.client().request("GET", "/version")
     assert response.headers[b"content-type"] == b"application/json"
@@ -111,7 +113,7 @@ async def test_the_debug_vars_endpoint_is_served(autojump_clock, serve, member: 
         ),
     ],
 )
-async def test_the_health_endpoint_reports_the_members_state(
+async def test_the_health_endpoint_reports_whether_the_member_is_healthy(
     autojump_clock, serve, member: FakeMember, query: str, body: bytes
 ) -> None:
     async with serve() as server:
@@ -143,7 +145,7 @@ async def test_the_health_endpoint_reports_the_members_state(
         (FakeMember(learner=True), "/readyz/non_learner", 503, b"[-]non_learner failed: not supported for learner\n\n"),
     ],
 )
-async def test_livez_and_readyz_report_their_checks(
+async def test_livez_and_readyz_report_the_results_of_their_health_checks(
     autojump_clock, serve, member: FakeMember, target: str, status: int, body: bytes
 ) -> None:
     async with serve() as server:
@@ -156,7 +158,7 @@ def test_every_rpc_has_a_route() -> None:
     assert {path for rpc in RPCS for path in rpc.http_paths} <= set(routes.paths)
 
 
-def test_listed_origins_are_allowed() -> None:
+def test_cors_allows_only_the_configured_origins() -> None:
     cors = Cors(["http://good"])
     assert cors.fields({}) == ()
     assert cors.fields({b"origin": b"http://bad"}) == ()
@@ -185,7 +187,7 @@ def test_a_trailing_slash_route_serves_its_subpaths() -> None:
         assert found(target) not in handlers.values(), target
 
 
-def test_pages_are_served_without_the_gateway() -> None:
+def test_health_version_and_metrics_routes_remain_when_the_grpc_gateway_is_disabled() -> None:
     paths = build_routes(member=FakeMember(), max_request_bytes=1000, has_gateway=False).paths
     assert {"/health", "/version", "/metrics"} <= set(paths)
     assert not any(path.startswith("/v3") for path in paths)

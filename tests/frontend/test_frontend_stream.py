@@ -31,7 +31,7 @@ def session_of(member: FakeMember) -> FakeSession:
     return session
 
 
-async def test_a_watch_message_is_one_chunk(autojump_clock, serve, member: FakeMember) -> None:
+async def test_each_watch_response_is_sent_as_one_http_chunk(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server, server.client().stream("POST", "/v3/watch") as exchange:
         await exchange.send(CREATE[:10])
         await exchange.send(CREATE[10:] + CREATE)
@@ -57,7 +57,7 @@ async def test_a_watch_message_is_one_chunk(autojump_clock, serve, member: FakeM
         assert isinstance(event.json_with_prev, bytes)
 
 
-async def test_nothing_is_sent_before_the_first_message(autojump_clock, serve) -> None:
+async def test_http_headers_are_not_sent_before_the_first_watch_response(autojump_clock, serve) -> None:
     async with serve() as server:
         assert await server.exchange(b"POST /v3/watch HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\n{}") == b""
 
@@ -99,7 +99,9 @@ async def test_an_error_before_the_first_message_sets_the_http_status(
     assert json.loads(response.body) == NO_LEADER
 
 
-async def test_a_later_error_is_sent_as_the_last_chunk(autojump_clock, serve, member: FakeMember) -> None:
+async def test_an_error_after_the_first_message_is_sent_as_the_last_chunk(
+    autojump_clock, serve, member: FakeMember
+) -> None:
     async with serve() as server, server.client().stream("POST", "/v3/watch", body=CREATE) as exchange:
         assert (await exchange.receive_head())[0] == 200
         await exchange.receive_some()
@@ -122,7 +124,9 @@ async def test_invalid_json_in_the_first_request_is_rejected(
     assert json.loads(response.body) == {"error": text, "code": code, "message": text}
 
 
-async def test_invalid_json_in_a_later_request_only_stops_reading(autojump_clock, serve, member: FakeMember) -> None:
+async def test_invalid_json_after_the_first_request_does_not_end_a_watch(
+    autojump_clock, serve, member: FakeMember
+) -> None:
     async with serve() as server, server.client().stream("POST", "/v3/watch", body=CREATE + b"{bad") as exchange:
         assert (await exchange.receive_head())[0] == 200
         assert await exchange.receive_some() == CREATED_LINE
@@ -151,7 +155,7 @@ async def test_each_keep_alive_gets_a_response_until_the_request_stream_ends(aut
 @pytest.mark.parametrize(
     "body", [b'{"ID":"7"}', b'{"ID":"-1"}', b" {} \n", b'{"ID":7}{"ID":8}', b'{"ID":7}x', b"null", b"x"]
 )
-async def test_a_keep_alive_in_a_complete_body_gets_the_same_response(
+async def test_the_lease_keep_alive_fast_path_responds_like_the_streaming_path(
     serve, version: bytes, body: bytes, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with serve(date=DateField(lambda: 0.0)) as server:
@@ -163,7 +167,9 @@ async def test_a_keep_alive_in_a_complete_body_gets_the_same_response(
     assert answers[0] == answers[1]
 
 
-async def test_batched_keep_alives_get_responses_in_order(serve, autojump_clock: trio.testing.MockClock) -> None:
+async def test_pipelined_lease_keep_alives_get_responses_in_order(
+    serve, autojump_clock: trio.testing.MockClock
+) -> None:
     request = b'POST /v3/lease/keepalive HTTP/1.1\r\nHost: a\r\nContent-Length: 8\r\n\r\n{"ID":%d}'
     async with serve() as server:
         received = await server.exchange(b"".join(request % number for number in (1, 2, 3)))
@@ -215,7 +221,7 @@ async def test_a_stream_ends_at_its_deadline(serve, autojump_clock: trio.testing
 
 
 @pytest.mark.parametrize("time", [b"2S", b"-1S"])
-async def test_a_deadline_before_the_first_response_is_sent_as_a_unary_error(
+async def test_a_timeout_before_the_first_stream_response_returns_http_504(
     serve, autojump_clock: trio.testing.MockClock, time: bytes
 ) -> None:
     body = b"{}" if time == b"2S" else CREATE
@@ -224,7 +230,9 @@ async def test_a_deadline_before_the_first_response_is_sent_as_a_unary_error(
     assert (response.status, json.loads(response.body)["code"]) == (504, 4)
 
 
-async def test_reading_pauses_for_a_client_that_does_not_read(autojump_clock, serve, member: FakeMember) -> None:
+async def test_watch_requests_are_not_read_while_the_watch_session_applies_backpressure(
+    autojump_clock, serve, member: FakeMember
+) -> None:
     async with serve() as server, server.client().stream("POST", "/v3/watch") as exchange:
         await exchange.send(CREATE)
         await exchange.receive_head()
@@ -240,7 +248,7 @@ async def test_reading_pauses_for_a_client_that_does_not_read(autojump_clock, se
         assert len(session.requests) == 4
 
 
-async def test_a_client_that_does_not_read_pauses_its_watch(autojump_clock, serve, member: FakeMember) -> None:
+async def test_watch_responses_stay_queued_until_a_slow_client_reads(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server:
         stream = server.listener.connect(lockstep=True)
         await stream.send_all(

@@ -23,7 +23,7 @@ KEEP_ALIVE = next(rpc for rpc in RPCS if rpc.name == "LeaseKeepAlive")
 
 
 @pytest.mark.parametrize("prev_kv", [False, True])
-def test_an_event_is_encoded_once_per_format(prev_kv: bool) -> None:
+def test_a_watch_event_caches_its_json_and_protobuf_encodings(prev_kv: bool) -> None:
     event = put_event(b"a", b"1" * 200, m.KeyValue(key=b"a", value=b"0"))
     for delivery in (
         WatchDelivery(7, 3, events=(event,), prev_kv=prev_kv),
@@ -71,7 +71,7 @@ class MessageWire:
         self.told.append("finished")
 
 
-async def test_a_stream_rpc_is_independent_of_its_transport(member: FakeMember) -> None:
+async def test_a_streaming_rpc_sends_responses_and_errors_over_a_fake_transport(member: FakeMember) -> None:
     calls = member.rpc_calls(KEEP_ALIVE)
     stream_rpc = StreamRpc(rpc=KEEP_ALIVE, services=member.services, calls=calls)
     one, bad = m.LeaseKeepAliveRequest(ID=1), m.LeaseKeepAliveRequest(ID=-1)
@@ -88,7 +88,7 @@ async def test_a_stream_rpc_is_independent_of_its_transport(member: FakeMember) 
     assert calls.started_count == 3
 
 
-async def test_events_of_a_large_revision_are_pre_encoded() -> None:
+async def test_preparing_a_large_watch_response_encodes_every_event_in_advance() -> None:
     events = tuple(SharedEvent(m.KeyValue(b"%d" % number, 0, 5), None) for number in range(2500))
     message = WatchMessage(m.ResponseHeader(revision=5), WatchDelivery(1, 5, events=events))
     assert is_large(message)

@@ -21,7 +21,7 @@ async def get(cluster: MemoryCluster, member: MemoryMember, path: str, token: st
     return response
 
 
-async def test_the_page_uses_only_its_own_files(autojump_clock: MockClock) -> None:
+async def test_the_ui_loads_no_external_resources(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, enable_ui=True) as cluster:
         member = cluster.members[0]
         assert (await get(cluster, member, "/ui")).headers[b"location"] == b"/ui/"
@@ -69,7 +69,9 @@ async def test_one_member_reports_the_status_of_all_members(autojump_clock: Mock
         assert set(errors.values()) == {None}
 
 
-async def test_an_older_member_is_up_but_has_no_overview(autojump_clock: MockClock, monkeypatch) -> None:
+async def test_a_peer_without_the_overview_endpoint_is_reported_as_up_without_details(
+    autojump_clock: MockClock, monkeypatch
+) -> None:
     async with MemoryCluster(3, enable_ui=True) as cluster:
         monkeypatch.setattr("trioetcd.peer.overviews.OVERVIEW_PATH", "/members/unknown")
         overview = json_text.loads((await get(cluster, cluster.members[0], "/ui/overview")).body)

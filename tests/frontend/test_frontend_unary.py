@@ -24,7 +24,7 @@ def without_framing(headers: Headers) -> Headers:
     return {name: value for name, value in headers.items() if name not in (b"date", b"content-length")}
 
 
-async def test_a_put_returns_its_response(autojump_clock, serve, member: FakeMember) -> None:
+async def test_a_put_reaches_the_service_and_returns_a_json_response(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server:
         response = await server.client().request("POST", "/v3/kv/put", body=b'{"key":"YQ==","value":"Yg=="}')
     assert response.status == 200
@@ -87,7 +87,9 @@ async def test_token_and_require_leader_are_read_from_headers(autojump_clock, se
     assert [context.require_leader for context in contexts] == [False, False, True]
 
 
-async def test_timeout_headers_are_honored(serve, member: FakeMember, autojump_clock: trio.testing.MockClock) -> None:
+async def test_the_grpc_timeout_header_is_validated_and_enforced(
+    serve, member: FakeMember, autojump_clock: trio.testing.MockClock
+) -> None:
     member.services.kv.ranging = trio.sleep_forever
     async with serve() as server:
         client = server.client()
@@ -190,7 +192,9 @@ async def test_pipelined_calls_get_responses_in_order(autojump_clock, serve) -> 
     assert answer.endswith(b'"message":"etcdserver: key is not provided"}')
 
 
-async def test_a_programming_error_is_not_hidden(autojump_clock, serve, member: FakeMember) -> None:
+async def test_an_unexpected_exception_in_a_service_propagates_from_the_listener(
+    autojump_clock, serve, member: FakeMember
+) -> None:
     async def break_down() -> None:
         raise ZeroDivisionError
 

@@ -135,7 +135,7 @@ class GrpcClient:
     async def until(self, condition: Callable[[], object]) -> None:
         """Wait until the received frames make `condition` true."""
         while not condition():
-            assert not self.closed, "the connection closed before the condition was met"
+            assert not self.closed, "the connection closed before the expected HTTP/2 frames arrived"
             await self._changed.wait()
 
     async def start(self, path: str, *messages: object, end: bool = False, **metadata: str) -> int:

@@ -25,7 +25,7 @@ RANGE = "/etcdserverpb.KV/Range"
 WATCHES = "/etcdserverpb.Watch/Watch"
 
 
-async def test_a_stop_drains_calls_and_ends_streams(tcp: bool) -> None:
+async def test_shutdown_drains_unary_calls_and_ends_streams(tcp: bool) -> None:
     member = FakeMember()
     may_end = trio.Event()
     member.services.kv.ranging = may_end.wait
@@ -49,7 +49,7 @@ async def test_a_stop_drains_calls_and_ends_streams(tcp: bool) -> None:
         await client.ended.wait()
 
 
-async def test_an_unacknowledged_goaway_delays_a_stop_by_a_second(autojump_clock: object) -> None:
+async def test_an_unacknowledged_goaway_delays_shutdown_by_one_second(autojump_clock: object) -> None:
     async with serving(FakeMember()) as server:
         stream = await server.dial()
         await stream.send_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, 4, 0, 0, 0, 0, 0)))
@@ -96,7 +96,7 @@ async def test_a_silent_client_is_pinged_and_then_disconnected(autojump_clock: o
         assert trio.current_time() - start == pytest.approx(70, abs=1)
 
 
-async def test_an_incomplete_preface_times_out(autojump_clock: object) -> None:
+async def test_an_incomplete_http2_preface_times_out(autojump_clock: object) -> None:
     async with serving(FakeMember()) as server:
         stream = await server.dial()  # type: ignore[misc] # an async function
         await stream.send_all(b"PRI * HT")
@@ -106,7 +106,7 @@ async def test_an_incomplete_preface_times_out(autojump_clock: object) -> None:
         assert trio.current_time() - start == pytest.approx(120, abs=1)
 
 
-async def test_calls_above_the_limit_of_streams_are_refused(tcp: bool) -> None:
+async def test_calls_beyond_max_concurrent_streams_are_refused(tcp: bool) -> None:
     member = FakeMember()
     may_end = trio.Event()
     member.services.kv.ranging = may_end.wait
@@ -129,7 +129,7 @@ async def test_a_protocol_error_is_reported_and_ends_the_connection(tcp: bool) -
         assert client.goaways[0][1] == 6
 
 
-async def test_reading_pauses_for_a_client_that_does_not_read(tcp: bool) -> None:
+async def test_the_server_stops_reading_requests_from_a_client_that_reads_no_responses(tcp: bool) -> None:
     member = FakeMember()
     async with serving(member, tcp=tcp) as server:
         stream = await server.dial()  # type: ignore[misc] # an async function
@@ -144,7 +144,9 @@ async def test_reading_pauses_for_a_client_that_does_not_read(tcp: bool) -> None
         await stream.aclose()
 
 
-async def test_requests_wait_while_responses_are_unread(tcp: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_new_requests_are_deferred_until_the_client_reads_earlier_responses(
+    tcp: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("trioetcd.frontend.grpc.backpressure.UNREAD_BYTES_MAX", 50_000)
     member = FakeMember()
     async with serving(member, tcp=tcp) as server:
@@ -159,7 +161,9 @@ async def test_requests_wait_while_responses_are_unread(tcp: bool, monkeypatch: 
         await client.flush()
         for _ in range(50):
             await trio.lowlevel.checkpoint()
-        assert len(member.services.kv.calls) < 100, "some requests must wait until responses are read"
+        assert len(member.services.kv.calls) < 100, (
+            "the server must defer some requests until the client reads its responses"
+        )
         client.h2.send_data(late, framed(m.PutRequest(key=b"late")), end_stream=True)
         client.h2.increment_flow_control_window(10_000_000)
         await client.flush()
@@ -167,7 +171,9 @@ async def test_requests_wait_while_responses_are_unread(tcp: bool, monkeypatch: 
         assert {client.answers[call].status for call in [*calls, late]} == {(0, "")}
 
 
-async def test_requests_of_a_client_that_reads_nothing_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_too_many_requests_with_unread_responses_fail_with_resource_exhausted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("trioetcd.frontend.grpc.backpressure.UNREAD_BYTES_MAX", 50_000)
     monkeypatch.setattr("trioetcd.frontend.grpc.backpressure._POSTPONED_BYTES_MAX", 200_000)
     member = FakeMember()
@@ -202,7 +208,9 @@ class StoredKvs:
         yield [m.KeyValue(key=b"k", value=b"v" * 30_000)]
 
 
-async def test_large_responses_wait_for_buffer_space(tcp: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_responses_are_not_encoded_until_the_send_buffer_has_space(
+    tcp: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("trioetcd.frontend.grpc.backpressure.UNREAD_BYTES_MAX", 50_000)
     member, kvs = FakeMember(), StoredKvs()
 
@@ -218,7 +226,7 @@ async def test_large_responses_wait_for_buffer_space(tcp: bool, monkeypatch: pyt
         await client.until(lambda: sum(len(client.answers[call].data) for call in calls) == 65_535)
         for _ in range(50):
             await trio.lowlevel.checkpoint()
-        assert kvs.encoded <= 4, "only responses that fit the window and the buffer may be encoded"
+        assert kvs.encoded <= 4, "the server encoded more responses than fit the flow-control window and send buffer"
         client.h2.increment_flow_control_window(10_000_000)
         await client.flush()
         await client.until(lambda: all(client.answers[call].has_ended for call in calls))
@@ -226,7 +234,7 @@ async def test_large_responses_wait_for_buffer_space(tcp: bool, monkeypatch: pyt
         assert kvs.encoded == 20
 
 
-async def test_a_half_sent_response_is_reset_if_a_snapshot_replaces_the_store(tcp: bool, monkeypatch) -> None:
+async def test_a_stream_is_reset_if_a_snapshot_replaces_the_store_mid_response(tcp: bool, monkeypatch) -> None:
     class ReplacedKvs(StoredKvs):
         def slices(self, encoding: object) -> Iterator[list[m.KeyValue]]:
             if self.encoded:
@@ -274,7 +282,7 @@ async def test_unread_responses_are_freed_on_disconnect(tcp: bool, monkeypatch: 
         assert not session.is_busy
 
 
-async def test_a_caught_up_client_is_served_under_memory_pressure(
+async def test_a_client_with_no_unread_responses_is_served_under_memory_pressure(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object
 ) -> None:
     monkeypatch.setattr("trioetcd.frontend.grpc.server.ALL_UNREAD_BYTES_MAX", 100_000)
@@ -292,7 +300,7 @@ async def test_a_caught_up_client_is_served_under_memory_pressure(
         await slow.until(lambda: all(slow.answers[call].has_ended for call in [*calls, late]))
 
 
-async def test_unread_events_count_toward_the_memory_limit(
+async def test_unread_watch_events_count_toward_the_response_memory_limit(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object
 ) -> None:
     monkeypatch.setattr("trioetcd.frontend.grpc.server.ALL_UNREAD_BYTES_MAX", 100_000)
@@ -310,11 +318,13 @@ async def test_unread_events_count_toward_the_memory_limit(
         await trio.sleep(1)
         late = await slow.start(RANGE, m.RangeRequest(key=b"k"), end=True)
         await trio.sleep(1)
-        assert not slow.answers[late].headers, "a response must wait while memory is short"
+        assert not slow.answers[late].headers, (
+            "the server must defer the response while unread data exceeds the memory limit"
+        )
 
 
 @pytest.mark.parametrize("watches", [False, True])
-async def test_idle_connections_stay_open(
+async def test_idle_connections_stay_open_without_being_polled(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object, *, watches: bool
 ) -> None:
     ticks = 0
@@ -380,11 +390,13 @@ async def test_large_responses_do_not_starve_other_clients(
             waiter.wake(None)
         await client.until(lambda: all(client.answers[call].has_ended for call in calls))
         assert {client.answers[call].status for call in calls} == {(0, "")}
-        assert max(served) < 10, "only a few large responses may be served per turn"
+        assert max(served) < 10, "the server must build fewer than 10 large responses per event loop iteration"
         assert sum(served) == 40
 
 
-async def test_reading_pauses_until_canceled_calls_have_ended(autojump_clock: object) -> None:
+async def test_the_server_stops_reading_requests_while_many_cancelled_calls_are_still_running(
+    autojump_clock: object,
+) -> None:
     member, cleaned_up = FakeMember(), trio.Event()
 
     async def clean_up_slowly() -> None:
@@ -407,7 +419,9 @@ async def test_reading_pauses_until_canceled_calls_have_ended(autojump_clock: ob
         assert (await client.call(PUT, m.PutRequest(key=b"k"))).status == (0, "")
 
 
-async def test_responses_and_events_of_one_turn_share_one_write(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_responses_and_watch_events_from_one_event_loop_iteration_share_one_socket_write(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     member, waiters, writes = FakeMember(), [], []
     member.services.kv.begin_put = lambda _, __, waiter: waiters.append(waiter) or True
     member.services.kv.finish_put = lambda *_: m.PutResponse()

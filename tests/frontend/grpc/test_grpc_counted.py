@@ -18,7 +18,7 @@ def lines_of(member: FakeMember, name: str, *labels: str) -> list[str]:
     ]
 
 
-async def test_client_versions_are_counted_separately(tcp: bool) -> None:
+async def test_request_metrics_are_labelled_by_client_api_version(tcp: bool) -> None:
     member = FakeMember()
     async with serving(member, tcp=tcp) as server:
         client = await server.client()
@@ -36,10 +36,12 @@ async def test_client_versions_are_counted_separately(tcp: bool) -> None:
     ]
     [started] = lines_of(member, "grpc_server_started_total", 'grpc_method="Put"')
     [handled] = lines_of(member, "grpc_server_handled_total", 'grpc_method="Put"', 'grpc_code="OK"')
-    assert (started.split()[-1], handled.split()[-1]) == ("5", "5"), "the counters must sum over all client versions"
+    assert (started.split()[-1], handled.split()[-1]) == ("5", "5"), (
+        "the started and handled counters must include the Puts of all client API versions"
+    )
 
 
-async def test_counters_for_client_versions_are_bounded() -> None:
+async def test_the_number_of_client_api_version_labels_is_bounded() -> None:
     member = FakeMember()
     async with serving(member) as server:
         client = await server.client()
@@ -49,7 +51,7 @@ async def test_counters_for_client_versions_are_bounded() -> None:
     assert (len(counts), sum(counts)) == (32, 100)
 
 
-async def test_messages_are_counted_as_in_grpc_go() -> None:
+async def test_sent_and_received_message_metrics_match_grpc_go() -> None:
     member = FakeMember()
     async with serving(member) as server:
         client = await server.client()

@@ -12,7 +12,7 @@ from tests.frontend.fakes import FakeMember
 from tests.frontend.grpc.rig import Answer, serving
 
 
-async def test_json_and_pages_are_served_over_http2(tcp: bool) -> None:
+async def test_the_json_gateway_and_version_endpoint_are_served_over_http2(tcp: bool) -> None:
     async with serving(FakeMember(), tcp=tcp) as server:
         client = await server.client()
         answer = await client.exchange("POST", "/v3/kv/put", b'{"key":"aw=="}', content_type="application/json")
@@ -28,7 +28,7 @@ async def test_json_and_pages_are_served_over_http2(tcp: bool) -> None:
 
 
 @pytest.mark.parametrize(("host", "status"), [("caf\xe9", "400"), ("a b", "400"), ("\t a ", "200"), ("", "200")])
-async def test_the_host_whitelist_applies_over_http2(host: str, status: str) -> None:
+async def test_a_malformed_host_header_is_rejected_over_http2(host: str, status: str) -> None:
     async with serving(FakeMember()) as server:
         client = await server.client()
         fields = [(":method", "GET"), (":scheme", "http"), (":path", "/version"), ("host", host.encode("latin-1"))]
@@ -58,7 +58,7 @@ async def test_http2_requests_use_no_extra_file_descriptors() -> None:
         assert descriptors() < before + 5
 
 
-async def test_a_watch_ends_when_the_listener_stops(tcp: bool) -> None:
+async def test_a_json_watch_over_http2_ends_when_the_listener_stops(tcp: bool) -> None:
     async with serving(FakeMember(), tcp=tcp) as server:
         client = await server.client()
         stream_id = client.request("POST", "/v3/watch", end=False)

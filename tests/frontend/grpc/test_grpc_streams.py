@@ -26,7 +26,7 @@ def creation(key: bytes) -> m.WatchRequest:
     return m.WatchRequest(create_request=m.WatchCreateRequest(key=key))
 
 
-async def test_a_watch_sends_events_until_it_is_reset(tcp: bool) -> None:
+async def test_a_watch_sends_events_until_the_client_resets_the_stream(tcp: bool) -> None:
     member = FakeMember()
     async with serving(member, tcp=tcp) as server:
         client = await server.client()
@@ -48,7 +48,7 @@ async def test_a_watch_sends_events_until_it_is_reset(tcp: bool) -> None:
             await trio.lowlevel.checkpoint()
 
 
-async def test_an_error_ends_a_watch_with_its_status() -> None:
+async def test_a_service_error_ends_a_watch_with_the_matching_grpc_status() -> None:
     member = FakeMember()
     async with serving(member) as server:
         client = await server.client()
@@ -78,7 +78,9 @@ async def test_flow_control_pauses_a_watcher_that_does_not_read(tcp: bool) -> No
         await client.until(lambda: len(answer.data) == 65_535)
         for _ in range(20):
             await trio.lowlevel.checkpoint()
-        assert len(session.deliveries) == 93, "only one response may wait for the window; the rest stay queued"
+        assert len(session.deliveries) == 93, (
+            "93 of 100 watch responses must stay queued once the flow-control window is full"
+        )
         other = await client.start("/etcdserverpb.KV/Put", m.PutRequest(key=b"k"), end=True)
         client.h2.increment_flow_control_window(1_000_000)  # opens the connection's window, but not the watch's
         await client.flush()
@@ -86,7 +88,7 @@ async def test_flow_control_pauses_a_watcher_that_does_not_read(tcp: bool) -> No
         assert len(answer.data) == 65_535
 
 
-async def test_each_keep_alive_gets_a_response_and_end_of_stream_ends_the_call() -> None:
+async def test_a_lease_keep_alive_stream_responds_to_every_request_and_ends_on_half_close() -> None:
     async with serving(FakeMember()) as server:
         client = await server.client()
         stream_id = await client.start(KEEP_ALIVE, m.LeaseKeepAliveRequest(ID=1), m.LeaseKeepAliveRequest(ID=2))
@@ -140,7 +142,7 @@ def test_messages_stay_compressed_until_they_are_read() -> None:
     assert reader.unpack(messages[-1]) == bytes(1_000_000)
 
 
-def test_an_error_object_is_not_retained_by_its_response() -> None:
+def test_encoding_error_trailers_keeps_no_reference_to_the_exception() -> None:
     error = ApiError(Code.UNKNOWN, "only once")
     gone = weakref.ref(error)
     assert trailers(error)
@@ -160,7 +162,7 @@ async def test_a_truncated_request_message_fails_the_stream(autojump_clock: obje
         assert client.answers[stream_id].status == (13, "unexpected EOF")
 
 
-async def test_a_server_stream_needs_a_request_message(autojump_clock: object) -> None:
+async def test_a_server_streaming_call_without_a_request_message_fails(autojump_clock: object) -> None:
     async with serving(FakeMember()) as server:
         with trio.fail_after(5):
             code, text = (await (await server.client()).call(SNAPSHOT)).status
@@ -168,7 +170,7 @@ async def test_a_server_stream_needs_a_request_message(autojump_clock: object) -
         assert "no request message" in text
 
 
-async def test_health_list_is_served() -> None:
+async def test_the_health_list_rpc_reports_serving() -> None:
     async with serving(FakeMember()) as server:
         answer = await (await server.client()).call("/grpc.health.v1.Health/List", b"")
         assert answer.status == (0, "")

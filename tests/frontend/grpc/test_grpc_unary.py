@@ -32,7 +32,7 @@ async def test_a_response_has_headers_message_and_trailers(tcp: bool) -> None:
         assert (calls.started_count, calls.handled_counts[0]) == (3, 3)
 
 
-async def test_metadata_carries_token_and_require_leader(tcp: bool) -> None:
+async def test_the_auth_token_and_require_leader_flag_are_read_from_metadata(tcp: bool) -> None:
     member = FakeMember()
     async with serving(member, tcp=tcp) as server:
         client = await server.client()
@@ -98,7 +98,9 @@ async def test_error_messages_match_etcd(name: str) -> None:
         assert answer.status[0] == code
         assert answer.status[1].startswith(text)
         assert not answer.data
-        assert (await client.call(PUT, m.PutRequest(key=b"k"))).status == (0, ""), "the connection must remain usable"
+        assert (await client.call(PUT, m.PutRequest(key=b"k"))).status == (0, ""), (
+            "the connection must remain usable after a rejected call"
+        )
 
 
 async def test_a_compressed_request_is_decompressed_with_a_size_limit() -> None:
@@ -164,7 +166,7 @@ async def test_incomplete_requests_share_one_buffer_size_limit(monkeypatch: pyte
         assert (await begin(900, bytes(899))).status == (8, "incomplete requests exceed 10000 bytes")
 
 
-async def test_an_invalid_deadline_is_rejected_before_the_call() -> None:
+async def test_a_malformed_grpc_timeout_is_rejected_without_calling_the_service() -> None:
     member = FakeMember()
     async with serving(member) as server:
         client = await server.client()
@@ -175,7 +177,7 @@ async def test_an_invalid_deadline_is_rejected_before_the_call() -> None:
         assert (await client.call(PUT, m.PutRequest(key=b"k"), grpc_timeout="5S")).status == (0, "")
 
 
-async def test_a_deadline_ends_the_call(autojump_clock: object) -> None:
+async def test_a_call_fails_with_deadline_exceeded_when_its_timeout_expires(autojump_clock: object) -> None:
     member = FakeMember()
     member.services.kv.ranging = trio.sleep_forever
     async with serving(member) as server:
@@ -186,7 +188,7 @@ async def test_a_deadline_ends_the_call(autojump_clock: object) -> None:
         assert trio.current_time() - start == pytest.approx(1.5)
 
 
-async def test_a_reset_cancels_the_call(tcp: bool) -> None:
+async def test_a_stream_reset_or_disconnect_cancels_the_call(tcp: bool) -> None:
     member = FakeMember()
     started, ended = trio.Event(), trio.Event()
 
@@ -213,7 +215,7 @@ async def test_a_reset_cancels_the_call(tcp: bool) -> None:
         await ended.wait()
 
 
-async def test_a_learners_rejection_has_the_code_that_go_clients_retry(tcp: bool) -> None:
+async def test_an_rpc_not_supported_for_learners_fails_with_failed_precondition(tcp: bool) -> None:
     async def refuse() -> None:
         raise ApiError.of(ErrorKind.NOT_SUPPORTED_FOR_LEARNER)
 
@@ -253,14 +255,14 @@ async def test_other_clients_are_served_while_a_large_message_is_decoded() -> No
     assert member.services.kv.calls[-1][0] == m.RangeRequest(key=b"k")
 
 
-async def test_a_large_put_is_decoded_without_spawning_a_task() -> None:
+async def test_a_put_with_a_large_value_is_decoded_without_yielding() -> None:
     data = proto_codec.encode(m.PutRequest(key=b"k", value=bytes(1 << 20), lease=7))
     with pytest.raises(StopIteration) as end:
         next(proto_codec.decode_in_slices(m.PutRequest, data))
     assert end.value.value == m.PutRequest(key=b"k", value=bytes(1 << 20), lease=7)
 
 
-async def test_an_expired_deadline_prevents_the_write() -> None:
+async def test_a_put_with_an_expired_deadline_is_not_executed() -> None:
     member = FakeMember()
     started = []
     member.services.kv.begin_put = lambda request, *_: started.append(request)
