@@ -18,7 +18,9 @@ HANDSHAKE = b"GET %b HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Up
 CREATED = (b'{"result":{"header":%b,"created":true}}' % HEADER_JSON).decode()
 
 
-async def test_frames_are_sent_in_both_directions(autojump_clock, serve, member: FakeMember) -> None:
+async def test_a_watch_accepts_text_and_binary_requests_and_ends_when_the_websocket_closes(
+    autojump_clock, serve, member: FakeMember
+) -> None:
     async with serve() as server, trio.open_nursery() as nursery:
         websocket = await wrap_client_stream(nursery, server.stream(), "test", "/v3/watch")
         await websocket.send_message(CREATE)
@@ -34,7 +36,7 @@ async def test_frames_are_sent_in_both_directions(autojump_clock, serve, member:
 
 
 @pytest.mark.parametrize("by", ["subprotocol", "cookie"])
-async def test_the_token_is_read_from_a_subprotocol_or_cookie(
+async def test_the_auth_token_is_read_from_a_subprotocol_or_cookie(
     autojump_clock, serve, member: FakeMember, by: str
 ) -> None:
     subprotocols = ["Bearer", "tok.1"] if by == "subprotocol" else None
@@ -119,7 +121,7 @@ async def test_invalid_handshakes_are_rejected(autojump_clock, serve) -> None:
         b"Connection: \xff",
     ],
 )
-async def test_handshake_headers_are_handled(autojump_clock, serve, field: bytes) -> None:
+async def test_the_handshake_succeeds_despite_malformed_optional_headers(autojump_clock, serve, field: bytes) -> None:
     async with serve() as server:
         stream = server.stream()
         await stream.send_all(HANDSHAKE % b"/v3/watch" + (field + b"\r\n" if field else b"") + b"\r\n")
@@ -135,12 +137,16 @@ async def test_an_unknown_path_is_rejected(autojump_clock, serve) -> None:
         assert answer.partition(b"\r\n\r\n")[2] == b"\x81\x09Not Found"
 
 
-async def test_frames_sent_before_the_handshake_response_are_handled(autojump_clock, serve) -> None:
+async def test_a_client_that_sends_a_frame_before_the_handshake_completes_gets_no_response(
+    autojump_clock, serve
+) -> None:
     async with serve() as server:
         assert await server.exchange(HANDSHAKE % b"/v3/watch" + b"\r\n\x81\x80\0\0\0\0") == b""
 
 
-async def test_a_unary_call_runs_when_the_client_closes(autojump_clock, serve, member: FakeMember) -> None:
+async def test_a_unary_call_runs_only_after_the_client_closes_the_websocket(
+    autojump_clock, serve, member: FakeMember
+) -> None:
     async with serve() as server, trio.open_nursery() as nursery:
         websocket = await wrap_client_stream(nursery, server.stream(), "test", "/v3/kv/put")
         await websocket.send_message('{"key":"YQ=="}')

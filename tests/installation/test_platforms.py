@@ -35,7 +35,7 @@ def test_clients_and_test_clusters_run_on_windows(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stderr
 
 
-def test_the_server_reports_a_missing_leveldb(tmp_path: Path) -> None:
+def test_the_server_exits_with_a_clear_error_if_leveldb_is_not_installed(tmp_path: Path) -> None:
     urls = ("--listen-client-urls=http://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.1:0")
     done = run_on("win32", tmp_path, "-m", "trioetcd", "serve", *urls, "--advertise-client-urls=http://127.0.0.1:0")
     assert done.returncode == 1

@@ -82,7 +82,9 @@ def pyright_errors(python: Path, folder: Path) -> dict[tuple[str, int], str]:
 
 
 @pytest.mark.parametrize("check", [mypy_errors, pyright_errors], ids=["mypy", "pyright"])
-def test_type_checkers_accept_the_examples_and_report_mistakes(python: Path, tmp_path: Path, check) -> None:
+def test_type_checkers_accept_the_examples_and_report_deliberate_type_errors(
+    python: Path, tmp_path: Path, check
+) -> None:
     pages = "\n".join(page.read_text() for page in (ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))))
     for number, code in enumerate(re.findall(r"^```python(?: embedded)?\n(.*?)^```$", pages, re.MULTILINE | re.DOTALL)):
         (tmp_path / f"documented_{number}.py").write_text(code)
@@ -107,7 +109,7 @@ def test_the_documented_tests_and_the_examples_pass_in_a_new_project(python: Pat
     assert "skipped" not in output
 
 
-def test_the_lowest_declared_versions_work(wheel: Path, tmp_path: Path) -> None:
+def test_client_and_server_work_with_the_minimum_declared_dependency_versions(wheel: Path, tmp_path: Path) -> None:
     lowest = ("--resolution=lowest-direct", "--only-binary=:all:", "--requirements", ROOT / "pyproject.toml")
     python = install(tmp_path, wheel, *lowest)
     (click_minimum,) = re.findall(r'"click>=([\d.]+)', (ROOT / "pyproject.toml").read_text())
@@ -127,13 +129,15 @@ def test_the_server_works_with_the_newest_dependencies(wheel: Path, tmp_path: Pa
     run(python, SMOKE, "client", "server", cwd=tmp_path)
 
 
-def test_the_storage_model_passes_with_plyvel_next(wheel: Path, tmp_path: Path) -> None:
+def test_the_model_based_storage_test_passes_with_the_plyvel_next_package(wheel: Path, tmp_path: Path) -> None:
     require("cc")
     python = install(tmp_path, wheel, *PINNED, python=find_python(NEWEST_WITH_LEVELDB, tmp_path))
     assert "passed on LevelDB 1.23" in run(python, "-m", "tests.storage.model", "--seed=100", "--count=8", cwd=ROOT)
 
 
-def test_the_newest_python_needs_no_compiler(wheel: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_client_installs_and_runs_on_the_newest_python_without_a_compiler(
+    wheel: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """PyYAML has no wheel for this version, but falls back to pure Python."""
     require_full_run()
     base = find_python(NEWEST_PYTHON, tmp_path)

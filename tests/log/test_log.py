@@ -52,7 +52,7 @@ def test_levels_use_zap_names(lines: Lines) -> None:
     assert [json.loads(line)["level"] for line in lines.take().splitlines()] == ["debug", "warn", "error", "fatal"]
 
 
-def test_lines_below_the_level_are_dropped(lines: Lines) -> None:
+def test_lines_below_the_configured_log_level_are_dropped(lines: Lines) -> None:
     log = lines.logger(level="warn")
     log.debug("a")
     log.info("b")
@@ -61,7 +61,7 @@ def test_lines_below_the_level_are_dropped(lines: Lines) -> None:
     assert json.loads(lines.take())["msg"] == "c"
 
 
-def test_every_value_is_serializable(lines: Lines) -> None:
+def test_values_without_a_native_json_type_can_be_logged(lines: Lines) -> None:
     lines.logger().info("x", key=b"\xffa", ids={2, 1}, path=Path("/p"), huge=2**70, text="\udcff", none=None)
     event = json.loads(lines.take())
     assert (event["key"], event["ids"], event["path"], event["none"]) == ("\\xffa", [1, 2], "/p", None)
@@ -78,7 +78,7 @@ def test_an_exception_is_logged_as_one_field_on_one_line(lines: Lines) -> None:
     assert json.loads(line)["exception"].endswith("ValueError: bad")
 
 
-def test_the_console_format_is_rendered(lines: Lines) -> None:
+def test_the_console_format_prints_time_level_message_and_key_value_pairs(lines: Lines) -> None:
     lines.logger(format="console").bind(logger="raft").warning(
         "lost leader", term=7, why="no answer", peers=[1], to="a"
     )
@@ -87,7 +87,7 @@ def test_the_console_format_is_rendered(lines: Lines) -> None:
     )
 
 
-def test_a_line_that_cannot_be_written_is_counted(lines: Lines) -> None:
+def test_a_line_that_cannot_be_written_is_counted_as_lost(lines: Lines) -> None:
     reading, writing = os.pipe()
     os.close(writing)
     try:
@@ -103,7 +103,7 @@ def test_an_output_that_cannot_be_opened_is_rejected(tmp_path: Path) -> None:
         open_sink([str(tmp_path / "none" / "log")])
 
 
-def test_a_log_file_is_owner_only(lines: Lines) -> None:
+def test_a_log_file_is_created_with_mode_0600(lines: Lines) -> None:
     assert lines.path.stat().st_mode & 0o777 == 0o600
 
 
@@ -112,7 +112,7 @@ def test_the_null_logger_writes_nothing(capfd: pytest.CaptureFixture[str]) -> No
     assert capfd.readouterr() == ("", "")
 
 
-def test_a_throttle_allows_one_line_per_interval_and_counts_the_rest() -> None:
+def test_a_throttle_allows_one_line_per_interval_and_counts_suppressed_lines() -> None:
     now = 0.0
     throttle = Throttle(interval_seconds=10, clock=lambda: now)
     assert [throttle.admit("a"), throttle.admit("a"), throttle.admit("a"), throttle.admit("b")] == [0, None, None, 0]
@@ -131,6 +131,8 @@ def test_throttle_memory_is_bounded() -> None:
 
 
 @pytest.mark.parametrize(("value", "text"), [(1 << 70, str(1 << 70)), ({1: 2}, '{"1":2}')])
-def test_the_console_renders_every_value_that_json_does(lines: Lines, value: object, text: str) -> None:
+def test_the_console_format_renders_huge_integers_and_dicts_with_integer_keys(
+    lines: Lines, value: object, text: str
+) -> None:
     lines.logger(format="console").info("event", value=value)
     assert text in lines.take()

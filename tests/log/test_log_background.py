@@ -18,7 +18,7 @@ from trioetcd.log.files import LogFile
 
 
 @pytest.mark.parametrize("is_blocking", [True, False])
-def test_every_line_is_written_intact_and_in_order_or_counted(is_blocking: bool) -> None:
+def test_lines_are_written_in_order_and_buffer_overflow_is_reported_as_dropped_lines(is_blocking: bool) -> None:
     reading, writing = os.pipe()
     os.set_blocking(writing, is_blocking)
     with os.fdopen(reading, "rb") as pipe, os.fdopen(writing, "wb"):
@@ -35,7 +35,7 @@ def test_every_line_is_written_intact_and_in_order_or_counted(is_blocking: bool)
     assert event["lines"] == sink.lost_lines == 100 - len(numbers)
 
 
-def test_a_blocked_output_does_not_delay_the_others(tmp_path: Path) -> None:
+def test_a_blocked_log_output_does_not_delay_other_outputs(tmp_path: Path) -> None:
     released, written = threading.Event(), queue.Queue()
     stalled, working = LogFile(tmp_path / "stalled"), LogFile(tmp_path / "working")
     stalled.write, working.write = lambda _: released.wait(), written.put
@@ -48,7 +48,7 @@ def test_a_blocked_output_does_not_delay_the_others(tmp_path: Path) -> None:
     working.close()
 
 
-def test_failed_writes_are_reported_once_the_output_works() -> None:
+def test_the_number_of_failed_writes_is_reported_after_the_output_recovers() -> None:
     def write(line: bytes) -> None:
         if line == b"fails":
             raise OSError(errno.ENOSPC, "the disk is full")

@@ -22,7 +22,7 @@ from trioetcd.log.journal import Journal
 from trioetcd.node.diagnostics.task_tree import render
 
 
-def test_a_large_file_is_rotated_and_old_ones_removed(tmp_path: Path) -> None:
+def test_a_log_file_is_rotated_at_maxsize_and_backups_beyond_maxbackups_are_deleted(tmp_path: Path) -> None:
     times = iter(datetime(2026, 1, 1, tzinfo=UTC) + timedelta(seconds=number) for number in range(100))
     path = tmp_path / "member.log"
     file = LogFile(path, rotation=Rotation(maxsize=1, maxbackups=2, compress=True), now=lambda: next(times))
@@ -43,7 +43,7 @@ def test_a_large_file_is_rotated_and_old_ones_removed(tmp_path: Path) -> None:
     assert (tmp_path / kept[1]).stat().st_mode & 0o077 == 0
 
 
-def test_old_files_expire_by_age(tmp_path: Path) -> None:
+def test_rotated_files_older_than_maxage_are_deleted(tmp_path: Path) -> None:
     file = LogFile(tmp_path / "log", rotation=Rotation(maxage=3))
     for days in (1, 5):
         old = tmp_path / f"log-2020-01-0{days}T00-00-00.000"
@@ -70,7 +70,7 @@ def test_invalid_rotation_settings_are_named_in_the_error(text: str, reason: str
     assert parse_rotation('{"maxsize": 0, "compress": true}').size_mb == 100
 
 
-async def test_signals_reopen_log_files_and_dump_the_task_tree(tmp_path: Path) -> None:
+async def test_sighup_reopens_log_files_and_sigusr1_logs_the_task_tree(tmp_path: Path) -> None:
     path = tmp_path / "log"
     sink = open_sink([str(path)])
     log = make_logger(LogConfig(format="auto"), sink=sink)
@@ -89,7 +89,9 @@ async def test_signals_reopen_log_files_and_dump_the_task_tree(tmp_path: Path) -
     assert b"handle_log_signals" in path.read_bytes()
 
 
-def test_lines_go_to_the_journal_with_their_priority(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lines_are_sent_to_the_systemd_journal_with_their_priority(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     opened: list[Journal] = []
 
     def connect() -> Journal:

@@ -14,7 +14,7 @@ def exported(name: str, histogram: Histogram) -> list[Sample]:
     return family.samples
 
 
-def test_fine_buckets_sum_to_etcds_buckets() -> None:
+def test_fine_grained_histogram_buckets_are_merged_into_etcd_buckets_on_export() -> None:
     histogram = Histogram(first_bound_seconds=0.001, bounds=3)
     for seconds in (0.00001, 0.0003, 0.001, 0.0012, 0.002, 0.003, 0.004, 0.1):
         histogram.observe(seconds)
@@ -22,7 +22,7 @@ def test_fine_buckets_sum_to_etcds_buckets() -> None:
     assert samples == {"0.001": 3, "0.002": 5, "0.004": 7, "+Inf": 8}
 
 
-def test_a_metric_family_can_use_a_different_unit() -> None:
+def test_a_histogram_with_a_milliseconds_suffix_is_exported_in_milliseconds() -> None:
     histogram = Histogram(first_bound_seconds=0.1, bounds=2)
     histogram.observe(0.15)
     samples = {one.labels.get("le"): one.value for one in exported("name_milliseconds", histogram)}
@@ -30,7 +30,7 @@ def test_a_metric_family_can_use_a_different_unit() -> None:
     assert 150 in samples.values()
 
 
-def test_totals_include_only_used_buckets() -> None:
+def test_histogram_totals_omit_trailing_empty_buckets() -> None:
     histogram = Histogram(first_bound_seconds=0.032, bounds=3)
     assert histogram.totals()["buckets"] == []
     for seconds in (0.0005, 0.0011, 0.0012):

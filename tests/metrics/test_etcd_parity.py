@@ -160,7 +160,9 @@ async def test_each_request_is_timed_once_by_type_and_outcome(autojump_clock: Mo
     assert 0.199 < total(text, "etcd_server_request_duration_seconds_sum", type="Put") < 0.5
 
 
-async def test_unusual_requests_are_counted(autojump_clock: MockClock) -> None:
+async def test_health_checks_alarms_v2_requests_and_failed_calls_update_their_metrics(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(1, enable_v2=True) as cluster, trio.open_nursery() as nursery:
         (member,) = cluster.members
 
@@ -184,7 +186,9 @@ async def test_unusual_requests_are_counted(autojump_clock: MockClock) -> None:
 
 
 @pytest.mark.slow
-async def test_a_snapshot_transfer_is_visible_while_it_runs(autojump_clock: MockClock) -> None:
+async def test_snapshot_in_progress_gauges_are_nonzero_only_during_a_snapshot_transfer(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(3, snapshot_count=5, snapshot_catchup_entries=2, disk_seconds=0.1) as cluster:
         leader = await cluster.wait_leader()
         follower = cluster.others(leader)[0]
@@ -204,7 +208,9 @@ async def test_a_snapshot_transfer_is_visible_while_it_runs(autojump_clock: Mock
         assert not any(total(scrape(leader, follower), name) for name in DURING_A_SNAPSHOT)
 
 
-async def test_the_log_has_the_lines_that_scripts_wait_for(autojump_clock: MockClock, tmp_path: Path) -> None:
+async def test_peer_connections_and_compactions_are_logged_with_the_same_messages_as_etcd(
+    autojump_clock: MockClock, tmp_path: Path
+) -> None:
     log = make_logger(LogConfig(format="json"), sink=open_sink([str(tmp_path / "log")]))
     async with MemoryCluster(2, log=log) as cluster:
         await cluster.client.put("a", "1")

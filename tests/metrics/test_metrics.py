@@ -107,7 +107,7 @@ def test_scraped_values_are_up_to_date(metrics: Metrics, source: Source) -> None
     assert after["etcd_server_health_failures_total"] == 2  # the parser appends `_total`
 
 
-def test_member_id_and_version_are_labels(metrics: Metrics, source: Source) -> None:
+def test_member_id_and_cluster_version_are_exported_as_labels(metrics: Metrics, source: Source) -> None:
     found = samples(metrics)
     assert found['etcd_server_id{server_id="8e9e05c52164694d"}'] == 1
     assert found['etcd_cluster_version{cluster_version="3.5"}'] == 1
@@ -115,7 +115,7 @@ def test_member_id_and_version_are_labels(metrics: Metrics, source: Source) -> N
     assert not any(name.startswith("etcd_cluster_version") for name in samples(metrics))
 
 
-def test_a_duration_falls_into_its_bucket(metrics: Metrics) -> None:
+def test_a_wal_fsync_duration_is_counted_in_the_correct_histogram_buckets(metrics: Metrics) -> None:
     metrics.durations.wal_fsync.observe(0.003)
     found = samples(metrics)
     name = "etcd_disk_wal_fsync_duration_seconds"
@@ -139,7 +139,7 @@ def test_peer_metrics_are_labelled_by_peer(metrics: Metrics, source: Source) -> 
     assert found['etcd_network_peer_round_trip_time_seconds_sum{To="ab"}'] == 9.5
 
 
-def test_calls_are_counted_by_rpc_and_code(metrics: Metrics) -> None:
+def test_grpc_calls_are_counted_by_method_and_status_code(metrics: Metrics) -> None:
     put = metrics.rpcs.of(next(rpc for rpc in RPCS if rpc.name == "Put"))
     put.started()
     put.handled(Code.INVALID_ARGUMENT)
@@ -153,7 +153,7 @@ def test_calls_are_counted_by_rpc_and_code(metrics: Metrics) -> None:
     assert found[f'grpc_server_handled_total{{grpc_code="OK",{labels}}}'] == 0
 
 
-def test_every_rpc_and_code_is_exported_from_startup(metrics: Metrics) -> None:
+def test_a_counter_for_every_grpc_method_and_status_code_is_exported_from_startup(metrics: Metrics) -> None:
     lines = metrics.text().decode().splitlines()
     assert sum(line.startswith("grpc_server_handled_total{") for line in lines) == len(RPCS) * len(Code)
     kinds = {match[1] for line in lines if (match := re.search(r'grpc_method="Watch".*grpc_type="(\w+)"', line))}

@@ -60,11 +60,11 @@ def total(samples: Samples, name: str, labels: Mapping[str, str]) -> float:
     found = [
         value for (one, having), value in samples.items() if one == name and labels.items() <= dict(having).items()
     ]
-    assert found, f"there is no {name} with {labels}"
+    assert found, f"no sample of metric {name} has the labels {labels}"
     return sum(found)
 
 
-async def test_the_mixins_metrics_exist_and_are_updated(autojump_clock: MockClock) -> None:
+async def test_metrics_used_by_the_etcd_monitoring_mixin_exist_and_are_updated(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, metrics="extensive", snapshot_count=5) as cluster:
         leader = await cluster.wait_leader()
         client = leader.client

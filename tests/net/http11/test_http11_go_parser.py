@@ -48,7 +48,9 @@ def test_requests_that_go_accepts_are_accepted(
 
 
 @pytest.mark.parametrize("size", [1, 7])
-def test_chunk_boundaries_do_not_matter(reader: RequestReader, size: int) -> None:
+def test_pipelined_standard_and_nonstandard_requests_are_parsed_however_input_is_split(
+    reader: RequestReader, size: int
+) -> None:
     good = b"PUT /good HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc"
     odd = b"FOO /odd HTTP/1.1\nHost: a\nContent-Length: 3\n\ndef"
     data = good + odd + good + CHUNKED.replace(b"POST", b"FOO") + b"2\r\ngh\r\n0\r\n\r\n" + good
@@ -60,7 +62,7 @@ def test_chunk_boundaries_do_not_matter(reader: RequestReader, size: int) -> Non
     assert not reader.in_head
 
 
-def test_a_request_is_not_returned_twice(reader: RequestReader) -> None:
+def test_falling_back_to_the_go_parser_does_not_repeat_the_previous_request(reader: RequestReader) -> None:
     good = b"PUT /good HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc"
     [first] = read(reader, good + b"FOO /o")
     assert (first.target, first.body) == ("/good", b"abc")
@@ -125,7 +127,9 @@ def test_invalid_bodies_are_rejected(reader: RequestReader, body: bytes, text: s
     assert str(reader.error) == text
 
 
-def test_a_body_that_arrives_with_its_headers_is_read(reader: RequestReader) -> None:
+def test_a_request_is_returned_with_a_body_error_if_an_invalid_chunk_arrives_with_the_headers(
+    reader: RequestReader,
+) -> None:
     reader.feed(CHUNKED + b"1\r\na\r\nzz\r\n")
     request = reader.take()
     assert request is not None
@@ -148,7 +152,7 @@ def test_a_blank_line_before_a_later_request_is_refused(reader: RequestReader, b
         read(reader, blank + LINE + HOST + b"\r\n")
 
 
-def test_http_1_0_has_no_chunking(reader: RequestReader) -> None:
+def test_chunked_transfer_encoding_is_ignored_in_http_1_0_requests(reader: RequestReader) -> None:
     head = CHUNKED.replace(b"HTTP/1.1", b"HTTP/1.0")
     [request] = read(reader, head)
     assert (request.version_1_0, request.complete, request.body) == (True, True, b"")

@@ -21,7 +21,7 @@ def facts(request: Request) -> tuple[object, ...]:
     return (request.method, request.target, request.headers, body_of(request), request.keep_alive, request.complete)
 
 
-def test_headers_are_parsed_once_for_bodies_of_any_length(monkeypatch) -> None:
+def test_headers_that_differ_only_in_content_length_are_parsed_once(monkeypatch) -> None:
     parsed = []
 
     def parse(head: bytes) -> Request:
@@ -41,7 +41,9 @@ def test_headers_are_parsed_once_for_bodies_of_any_length(monkeypatch) -> None:
 
 @pytest.mark.parametrize("other", ["Content-Length: 1", "CONTENT-LENGTH:1"])
 @pytest.mark.parametrize("is_first", [False, True])
-def test_conflicting_lengths_are_rejected_after_equal_ones_were_accepted(other, is_first) -> None:
+def test_conflicting_content_length_headers_are_rejected_after_matching_duplicates_were_accepted(
+    other, is_first
+) -> None:
     def request(body):
         fields = [f"Content-Length: {len(body)}", other][:: -1 if is_first else 1]
         return "\r\n".join(["POST / HTTP/1.1", "Host: a", *fields, "", body]).encode()
@@ -65,13 +67,13 @@ def test_conflicting_lengths_are_rejected_after_equal_ones_were_accepted(other, 
     ],
     ids=["close", "expect", "chunked", "HTTP/1.0", "long header", "upgrade"],
 )
-def test_unusual_headers_are_not_cached(data: bytes) -> None:
+def test_headers_that_are_oversized_or_need_special_handling_are_not_cached(data: bytes) -> None:
     known = HeaderCache()
     assert len(read(make_reader(header_cache=known), data)) == 1
     assert make_reader(header_cache=known).take_known(data) is None
 
 
-def test_the_header_cache_hits_only_on_exactly_one_complete_request() -> None:
+def test_the_header_cache_hits_only_if_the_input_is_exactly_one_complete_request() -> None:
     known = HeaderCache()
     reader = make_reader(header_cache=known)
     read(reader, post(b"four"))
@@ -98,7 +100,7 @@ def test_a_body_that_looks_like_cached_headers_is_read_as_a_body() -> None:
     assert body_of(request) == inner
 
 
-def test_cached_headers_after_an_invalid_message_are_not_served() -> None:
+def test_the_header_cache_is_not_used_after_a_parse_error_on_the_connection() -> None:
     reader = make_reader()
     read(reader, post(b"known"))
     reader.feed(b"no HTTP at all\r\n\r\n")
@@ -118,7 +120,7 @@ def test_pipelined_requests_are_not_cached_as_a_single_request() -> None:
     assert make_reader(header_cache=known).take_known(data) is None
 
 
-def test_a_cache_hit_does_not_change_errors() -> None:
+def test_a_bad_http_version_gets_505_whether_or_not_the_previous_request_was_a_cache_hit() -> None:
     """Only a connection's first line can indicate another protocol. A later bad line gets an HTTP error."""
     known = HeaderCache()
     for _ in range(2):

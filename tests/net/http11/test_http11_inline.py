@@ -55,7 +55,9 @@ async def rig(reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig]) 
 
 
 @pytest.mark.parametrize("is_late", [False, True])
-async def test_the_connection_task_serves_a_request_that_the_inline_path_returns(rig: Rig, *, is_late: bool) -> None:
+async def test_the_connection_task_serves_a_request_that_the_inline_handler_hands_off(
+    rig: Rig, *, is_late: bool
+) -> None:
     for _ in range(2):
         if is_late:
             call = await rig.begin_one()
@@ -70,7 +72,9 @@ async def test_the_connection_task_serves_a_request_that_the_inline_path_returns
 
 
 @pytest.mark.parametrize("ends_first", [False, True])
-async def test_a_request_returned_to_the_task_is_served_after_a_half_close(rig: Rig, *, ends_first: bool) -> None:
+async def test_a_request_handed_off_to_the_connection_task_is_served_after_a_half_close(
+    rig: Rig, *, ends_first: bool
+) -> None:
     call = await rig.begin_one()
     if ends_first:
         rig.peer.shutdown(socket.SHUT_WR)
@@ -81,7 +85,7 @@ async def test_a_request_returned_to_the_task_is_served_after_a_half_close(rig: 
     assert await ends(rig)
 
 
-async def test_later_requests_wait_for_one_that_was_returned_to_the_task(rig: Rig) -> None:
+async def test_later_requests_wait_for_a_request_handed_off_to_the_connection_task(rig: Rig) -> None:
     rig.handling = trio.Event()
     rig.send(post(b"back"))
     await wait_all_tasks_blocked()
@@ -116,7 +120,7 @@ async def test_another_task_can_respond_to_a_pending_request(rig: Rig) -> None:
     assert call.abandoned == 0
 
 
-async def test_a_request_that_the_inline_handler_declines_is_served_by_the_task_and_counted_once(rig: Rig) -> None:
+async def test_a_request_declined_by_the_inline_handler_is_served_normally_and_counted_once(rig: Rig) -> None:
     assert await rig.exchange(post(b"long")) == ok(b"long:long")
     assert rig.connection.requests_served == 2
     assert await rig.exchange(post(b"now")) == ok(b"now")
@@ -130,7 +134,7 @@ async def test_a_request_that_the_inline_handler_declines_is_served_by_the_task_
         (post(b"now", b"Connection: keep-alive", version=b"1.0"), b"Connection: keep-alive\r\n"),
     ],
 )
-async def test_requests_that_may_close_the_connection_are_served_by_the_task(
+async def test_http_1_0_and_connection_close_requests_are_not_served_inline(
     reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig], request_bytes: bytes, extra: bytes
 ) -> None:
     for _ in range(2):  # the second connection sends headers that were seen before
@@ -140,7 +144,7 @@ async def test_requests_that_may_close_the_connection_are_served_by_the_task(
         assert await ends(rig) is (b"keep-alive" not in extra)
 
 
-async def test_without_an_epoll_reader_the_task_serves_all_requests() -> None:
+async def test_no_request_is_served_inline_without_an_epoll_reader() -> None:
     theirs, ours = memory_stream_pair()
     connection = ServerConnection(theirs, date=DATE)
     for _ in range(2):
@@ -177,7 +181,7 @@ async def test_pipelined_requests_wait_for_the_pending_response_and_stay_in_orde
 
 
 @pytest.mark.parametrize("answered_first", [True, False])
-async def test_a_response_and_the_next_request_can_share_a_scheduler_turn(
+async def test_a_request_that_arrives_in_the_same_loop_iteration_as_the_previous_response_is_served(
     rig: Rig, reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig], *, answered_first: bool
 ) -> None:
     """The next request may wake the task, which then runs after the response has been sent."""
@@ -193,7 +197,7 @@ async def test_a_response_and_the_next_request_can_share_a_scheduler_turn(
     assert await rig.exchange(post(b"now")) == ok(b"now")
 
 
-async def test_pipelined_garbage_is_rejected_after_the_response(rig: Rig) -> None:
+async def test_an_invalid_pipelined_request_gets_400_after_the_pending_response(rig: Rig) -> None:
     call = await rig.begin_one()
     assert await rig.exchange(b"rub bish\r\n\r\n") == b""
     call.answer()
@@ -214,7 +218,7 @@ async def test_a_disconnect_after_a_pipelined_request_is_detected(rig: Rig, auto
     assert call.abandoned == 1
 
 
-async def test_pipelined_requests_read_by_the_disconnect_watcher_are_served(
+async def test_pipelined_requests_read_while_checking_for_a_disconnect_are_served(
     rig: Rig, autojump_clock: MockClock
 ) -> None:
     call = await rig.begin_one()
@@ -273,7 +277,9 @@ async def test_a_request_that_arrives_with_eof_is_served(rig: Rig, body: bytes) 
     assert [call.abandoned for call in rig.calls] == [0] * len(rig.calls)
 
 
-async def test_a_half_close_during_a_response_is_handled(rig: Rig, autojump_clock: MockClock) -> None:
+async def test_a_pending_request_still_gets_a_response_shortly_after_the_client_half_closes(
+    rig: Rig, autojump_clock: MockClock
+) -> None:
     call = await rig.begin_one()
     rig.peer.shutdown(socket.SHUT_WR)
     await trio.sleep(0.2)
@@ -284,7 +290,7 @@ async def test_a_half_close_during_a_response_is_handled(rig: Rig, autojump_cloc
     assert call.abandoned == 0
 
 
-async def test_eof_abandons_a_pending_request(rig: Rig, autojump_clock: MockClock) -> None:
+async def test_a_pending_request_is_abandoned_after_client_eof(rig: Rig, autojump_clock: MockClock) -> None:
     call = await rig.begin_one()
     rig.peer.shutdown(socket.SHUT_WR)
     await trio.sleep(0.3)
@@ -293,7 +299,7 @@ async def test_eof_abandons_a_pending_request(rig: Rig, autojump_clock: MockCloc
     assert await rig.received() == b""
 
 
-async def test_a_reset_abandons_a_pending_request(
+async def test_a_pending_request_is_abandoned_after_a_tcp_reset(
     reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(socket, "socketpair", tcp_pair)
@@ -316,7 +322,7 @@ def tcp_pair() -> tuple[socket.socket, socket.socket]:
     return ours, theirs
 
 
-async def test_responding_after_a_disconnect_is_harmless(rig: Rig) -> None:
+async def test_responding_after_the_client_disconnects_does_not_raise(rig: Rig) -> None:
     call = await rig.begin_one()
     rig.peer.close()
     call.answer()  # before the server notices the close
@@ -327,7 +333,7 @@ async def test_responding_after_a_disconnect_is_harmless(rig: Rig) -> None:
 # -- closing by the server
 
 
-async def test_cancellation_abandons_a_pending_request_once(rig: Rig) -> None:
+async def test_cancelling_the_connection_task_abandons_the_pending_request_exactly_once(rig: Rig) -> None:
     call = await rig.begin_one()
     rig.scope.cancel()
     assert await ends(rig)
@@ -336,7 +342,7 @@ async def test_cancellation_abandons_a_pending_request_once(rig: Rig) -> None:
     assert call.abandoned == 1
 
 
-async def test_cancellation_abandons_a_pipelined_pending_request_once(rig: Rig) -> None:
+async def test_cancellation_abandons_the_pending_request_exactly_once_when_another_is_pipelined(rig: Rig) -> None:
     call = await rig.begin_one()
     rig.send(post(b"now"))
     await wait_all_tasks_blocked()
@@ -345,7 +351,7 @@ async def test_cancellation_abandons_a_pipelined_pending_request_once(rig: Rig) 
     assert call.abandoned == 1
 
 
-async def test_a_response_sent_in_the_same_turn_as_a_cancellation_is_delivered(rig: Rig) -> None:
+async def test_a_response_sent_just_after_the_connection_task_is_cancelled_is_delivered(rig: Rig) -> None:
     call = await rig.begin_one()
     rig.scope.cancel()
     call.answer()
@@ -355,7 +361,7 @@ async def test_a_response_sent_in_the_same_turn_as_a_cancellation_is_delivered(r
 
 
 @pytest.mark.parametrize("pipelined", [b"", post(b"now")])
-async def test_finish_closes_the_connection_after_the_pending_request(rig: Rig, pipelined: bytes) -> None:
+async def test_graceful_shutdown_closes_the_connection_after_the_pending_response(rig: Rig, pipelined: bytes) -> None:
     call = await rig.begin_one()
     rig.connection.finish()
     rig.send(pipelined)
@@ -366,7 +372,7 @@ async def test_finish_closes_the_connection_after_the_pending_request(rig: Rig, 
     assert await ends(rig)
 
 
-async def test_no_request_starts_after_finish(rig: Rig) -> None:
+async def test_no_request_starts_after_graceful_shutdown_begins(rig: Rig) -> None:
     rig.connection.finish()
     assert await rig.exchange(post(b"now")) == b""
     assert await ends(rig)
@@ -389,7 +395,7 @@ async def test_a_large_response_is_sent_as_the_client_reads(rig: Rig, at_once: b
     assert not rig.stream.unsent
 
 
-async def test_a_response_to_a_full_socket_is_sent_later(rig: Rig) -> None:
+async def test_a_response_is_buffered_and_sent_later_if_the_socket_buffer_is_full(rig: Rig) -> None:
     call = await rig.begin_one()
     filled = rig.fill()
     call.answer(b"result")
@@ -398,7 +404,7 @@ async def test_a_response_to_a_full_socket_is_sent_later(rig: Rig) -> None:
     assert await rig.read_until(filled + len(ok(b"result"))) == b"f" * filled + ok(b"result")
 
 
-async def test_no_request_starts_while_a_response_is_blocked_on_the_client(rig: Rig) -> None:
+async def test_no_request_starts_until_the_client_reads_the_previous_large_response(rig: Rig) -> None:
     """Otherwise responses would pile up for a client that does not read."""
     call = await rig.begin_one()
     call.answer(b"l" * LARGE)
@@ -412,7 +418,9 @@ async def test_no_request_starts_while_a_response_is_blocked_on_the_client(rig: 
 
 
 @pytest.mark.parametrize("ending", ["the client ends its side", "finish"])
-async def test_a_large_response_is_not_truncated_by_eof(rig: Rig, autojump_clock: MockClock, ending: str) -> None:
+async def test_a_large_response_is_not_truncated_by_a_half_close_or_graceful_shutdown(
+    rig: Rig, autojump_clock: MockClock, ending: str
+) -> None:
     """Closing waits a limited time for the client to read the response."""
     call = await rig.begin_one()
     if ending == "finish":
@@ -497,7 +505,7 @@ async def test_inline_requests_reset_the_idle_timeout(
     assert await ends(rig)
 
 
-async def test_a_finishing_connection_starts_no_inline_request(rig: Rig) -> None:
+async def test_graceful_shutdown_stops_inline_handling_of_requests_with_cached_headers(rig: Rig) -> None:
     await rig.exchange(post(b"long.1"))
     assert await rig.exchange(post(b"now..1")) == ok(b"now..1")
     rig.connection.finish()
@@ -505,7 +513,7 @@ async def test_a_finishing_connection_starts_no_inline_request(rig: Rig) -> None
     assert rig.inline_bodies == [b"now..1"]
 
 
-async def test_a_handler_can_take_over_disconnect_detection_from_the_reaper(
+async def test_a_handler_can_wait_for_a_disconnect_while_a_background_task_is_already_waiting(
     rig: Rig, autojump_clock: MockClock
 ) -> None:
     """A watch waits for a disconnect late if it first waits for an election. Only one task may wait on a socket."""
@@ -520,7 +528,7 @@ async def test_a_handler_can_take_over_disconnect_detection_from_the_reaper(
     assert await rig.exchange(post(b"now")) == ok(b"now")
 
 
-async def test_a_second_reader_on_a_socket_is_rejected(rig: Rig) -> None:
+async def test_a_concurrent_read_on_the_socket_raises_busy_resource_error(rig: Rig) -> None:
     with pytest.raises(trio.BusyResourceError), trio.fail_after(5):
         await rig.stream.receive_some()
     assert await rig.exchange(post(b"now")) == ok(b"now")

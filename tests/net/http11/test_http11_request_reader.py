@@ -46,7 +46,9 @@ def written(target: str, body: bytes | list[bytes]) -> bytes:
 
 
 @given(sent=requests, cuts=st.sets(st.integers(1, 600), max_size=8))
-def test_chunk_boundaries_do_not_matter(sent: list[tuple[str, bytes | list[bytes]]], cuts: set[int]) -> None:
+def test_requests_are_parsed_identically_however_input_is_split(
+    sent: list[tuple[str, bytes | list[bytes]]], cuts: set[int]
+) -> None:
     data = b"".join(written(target, body) for target, body in sent)
     reader = make_reader()
     received = []
@@ -73,7 +75,7 @@ def test_random_input_raises_only_http_error(pieces: list[bytes]) -> None:
                 continue
 
 
-def test_connect_is_parsed_like_any_other_method() -> None:
+def test_the_connect_method_is_parsed_like_any_other_method() -> None:
     reader = make_reader()
     reader.feed(b"CONNECT /x HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
     request = reader.take()

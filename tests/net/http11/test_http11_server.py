@@ -158,7 +158,7 @@ async def test_the_request_body_can_be_read_while_the_response_streams() -> None
     assert await connection.next_request() is not None
 
 
-async def test_a_response_that_ends_before_the_request_body_closes_the_connection() -> None:
+async def test_ending_the_response_before_the_request_body_is_complete_closes_the_connection() -> None:
     peer = Peer()
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
     assert await peer.connection.next_request() is not None
@@ -169,7 +169,7 @@ async def test_a_response_that_ends_before_the_request_body_closes_the_connectio
     assert await peer.connection.next_request() is None
 
 
-async def test_http_1_0_is_not_chunked_and_closes_without_keep_alive() -> None:
+async def test_http_1_0_responses_are_not_chunked_and_keep_alive_is_opt_in() -> None:
     peer = Peer()
     await peer.send(b"GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
     assert await peer.connection.next_request() is not None
@@ -182,12 +182,14 @@ async def test_http_1_0_is_not_chunked_and_closes_without_keep_alive() -> None:
     await peer.connection.end_stream()
     answer = await peer.received()
     assert answer.endswith(b"\r\n\r\nplain")
-    assert b"Connection:" not in answer, "like Go's server, send no Connection header without keep-alive"
+    assert b"Connection:" not in answer, (
+        "the response to an HTTP/1.0 request without keep-alive must have no Connection header, as in Go"
+    )
     assert b"chunked" not in answer
     assert await peer.connection.next_request() is None
 
 
-async def test_connection_close_is_honored() -> None:
+async def test_a_connection_close_header_ends_the_connection_after_the_response() -> None:
     peer = Peer()
     await peer.send(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n" + GET)
     assert await peer.connection.next_request() is not None
@@ -233,7 +235,7 @@ async def test_responding_before_100_continue_closes_the_connection() -> None:
     assert await peer.connection.next_request() is None
 
 
-async def test_an_unread_body_is_skipped() -> None:
+async def test_an_unread_request_body_is_discarded_before_the_next_request() -> None:
     peer = Peer()
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 8\r\n\r\nabcd")
     assert await peer.connection.next_request() is not None
@@ -301,7 +303,7 @@ async def test_invalid_http_is_rejected(data: bytes, status: int) -> None:
 
 
 @pytest.mark.parametrize("data", [b"nonsense\r\n\r\n", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n"])
-async def test_non_http_input_gets_no_response(data: bytes) -> None:
+async def test_non_http_input_raises_not_http(data: bytes) -> None:
     peer = Peer()
     await peer.send(data)
     with pytest.raises(NotHttp):
@@ -317,7 +319,7 @@ async def test_an_invalid_chunk_is_rejected_when_it_is_read() -> None:
         await peer.connection.read_body(100)
 
 
-async def test_a_disconnect_mid_request_is_handled() -> None:
+async def test_eof_in_the_headers_ends_the_connection_and_eof_in_the_body_raises_bad_body() -> None:
     for sent in (b"", b"GET / HT"):
         peer = Peer()
         if sent:
@@ -332,7 +334,7 @@ async def test_a_disconnect_mid_request_is_handled() -> None:
         await peer.connection.read_body(8)
 
 
-async def test_an_unknown_upgrade_is_ignored() -> None:
+async def test_an_h2c_upgrade_header_is_ignored() -> None:
     peer = Peer()
     head = (
         b"POST / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AA\r\n"
@@ -371,7 +373,7 @@ async def test_head_requests_get_only_headers() -> None:
     assert answer.endswith(b"Content-Length: 19\r\n\r\n")
 
 
-async def test_no_request_is_served_after_finish() -> None:
+async def test_no_further_request_is_served_after_graceful_shutdown_begins() -> None:
     peer = Peer()
     await peer.send(GET + GET)
     assert await peer.connection.next_request() is not None
@@ -457,7 +459,7 @@ async def test_idle_connections_are_not_polled(
         await trio.sleep(58)
         assert looks == before > 0
         await trio.sleep(100)
-        assert ended.is_set() != waits, "the idle timeout must start only after the response"
+        assert ended.is_set() != waits, "the idle timeout must be measured from the response, not from the request"
         await trio.sleep(4)
         assert ended.is_set()
 
@@ -501,7 +503,7 @@ async def test_a_disconnect_cancels_the_pending_request(autojump_clock: MockCloc
         assert ended.is_set()
 
 
-async def test_data_received_during_a_request_is_served_after_it(autojump_clock: MockClock) -> None:
+async def test_requests_received_during_a_slow_request_are_served_afterwards(autojump_clock: MockClock) -> None:
     peer = Peer()
 
     async def slow() -> None:
@@ -538,7 +540,7 @@ class Unhurried(trio.abc.Stream):
         await self._stream.aclose()
 
 
-async def test_a_request_that_arrives_during_a_reader_handoff_is_served() -> None:
+async def test_a_request_that_arrives_as_disconnect_detection_is_cancelled_is_not_lost() -> None:
     """The task that watches for disconnects reads the request just as it is cancelled."""
     theirs, ours = memory_stream_pair()
     connection = ServerConnection(Unhurried(theirs), date=DATE)

@@ -117,7 +117,7 @@ def test_the_concurrent_stream_limit_is_respected() -> None:
         (f.settings({}) + f.frame(f.HEADERS, f.END_HEADERS, 1, b"\xff\xff\xff\xff\xff"), ""),
     ],
 )
-def test_non_http2_input_ends_the_connection(data: bytes, says: str) -> None:
+def test_non_http2_input_and_invalid_frames_are_connection_errors(data: bytes, says: str) -> None:
     client = ClientConnection()
     assert client.receive(data) == []
     assert client.fault is not None
@@ -125,7 +125,7 @@ def test_non_http2_input_ends_the_connection(data: bytes, says: str) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_similar_responses_are_not_mixed_up(seed: int) -> None:
+def test_nearly_identical_responses_are_each_delivered_to_the_correct_stream(seed: int) -> None:
     random = Random(seed)
     client = ClientConnection()
     client.receive(f.settings({}))
@@ -156,7 +156,7 @@ def test_similar_responses_are_not_mixed_up(seed: int) -> None:
     assert not client.streams
 
 
-def test_padding_is_credited_to_the_window() -> None:
+def test_data_frame_padding_is_returned_to_the_flow_control_window() -> None:
     client, _ = opened()
     stream = client.open(REQUEST, b"", ends=True, is_fully_read=False)
     client.take_output()
@@ -187,7 +187,7 @@ def test_exceeding_the_window_is_a_flow_control_error() -> None:
     assert client.fault.code is f.ErrorCode.FLOW_CONTROL_ERROR
 
 
-def test_a_header_block_may_be_empty() -> None:
+def test_an_empty_header_block_is_accepted() -> None:
     client, news = opened(f.frame(f.HEADERS, f.END_HEADERS | f.END_STREAM, 1, b""))
     assert [(stream.id, stream.trailers) for stream in news] == [(1, {})]
     assert client.fault is None

@@ -43,7 +43,7 @@ def test_complete_requests_above_the_stream_limit_are_refused() -> None:
     assert split(server.take_output()) == [(f.RST_STREAM, 0, 5, f.ErrorCode.REFUSED_STREAM.to_bytes(4))]
 
 
-def test_a_complete_request_is_one_event() -> None:
+def test_headers_and_data_received_together_produce_a_single_event() -> None:
     (event,) = opened().receive(request(3, block(), b"body"))
     assert isinstance(event, Stream)
     assert (event.id, event.body, event.ended) == (3, b"body", True)

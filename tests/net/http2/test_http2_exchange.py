@@ -28,7 +28,7 @@ HEAD_FIELDS = [(":status", "200"), ("content-type", "text/x")]
 TRAILING_FIELDS = [("state", "0"), ("reason", "")]
 
 
-def test_a_complete_request_is_one_event_and_its_response_one_write() -> None:
+def test_a_complete_request_produces_one_event_and_gets_headers_body_and_trailers() -> None:
     pair = Pair(echo)
     first, second = pair.request(b"hello"), pair.request(b"again")
     pair.exchange()
@@ -41,7 +41,7 @@ def test_a_complete_request_is_one_event_and_its_response_one_write() -> None:
     assert pair.server.streams == {}
 
 
-def test_headers_are_decoded_with_a_varying_field() -> None:
+def test_a_per_request_deadline_header_is_decoded_when_the_other_headers_are_cached() -> None:
     pair = Pair(echo)
     for deadline in ("1S", "2S"):
         pair.request(b"x", token="abc", deadline=deadline)
@@ -59,7 +59,7 @@ def test_headers_are_decoded_with_a_varying_field() -> None:
     assert second.head.first(b"token") == b"abc"
 
 
-def test_repeated_header_blocks_are_indexed() -> None:
+def test_repeated_response_headers_are_sent_as_hpack_table_indexes() -> None:
     pair = Pair()
     sizes = []
     for number in range(4):
@@ -89,7 +89,7 @@ def test_a_client_may_resize_its_hpack_table(size: int) -> None:
     assert [event.headers for event in pair.events(h2.events.TrailersReceived)] == 4 * [TRAILING_FIELDS]
 
 
-def test_requests_sent_before_our_settings_use_the_initial_hpack_table() -> None:
+def test_requests_sent_before_the_server_settings_arrive_may_use_the_default_hpack_table() -> None:
     pair = Pair(echo)
     pair.request(b"a", token="secret")
     pair.request(b"b", token="secret")  # encoded as a table index
@@ -98,7 +98,7 @@ def test_requests_sent_before_our_settings_use_the_initial_hpack_table() -> None
         assert event.head.first(b"token") == b"secret"
 
 
-def test_a_large_body_arrives_in_chunks_that_are_credited_when_consumed() -> None:
+def test_consuming_chunks_of_a_large_body_replenishes_the_flow_control_window() -> None:
     received = bytearray()
 
     def serve(server: ServerConnection, event: Event) -> None:
@@ -125,7 +125,7 @@ def test_a_large_body_arrives_in_chunks_that_are_credited_when_consumed() -> Non
     assert pair.answers() == {stream_id: b"3000000"}
 
 
-def test_complete_multi_frame_requests_are_credited_on_response() -> None:
+def test_responding_to_a_multi_frame_request_replenishes_the_flow_control_window() -> None:
     pair = Pair(lambda server, event: server.respond(event, HEAD, b"", TRAILERS) if isinstance(event, Stream) else None)
     pair.exchange()
     for _ in range(40):  # 1.9 MB, against a connection window of 1 MiB
@@ -140,7 +140,7 @@ def test_complete_multi_frame_requests_are_credited_on_response() -> None:
     assert len(pair.answers()) == 40
 
 
-def test_unconsumed_data_is_not_credited_and_stays_within_the_window() -> None:
+def test_the_flow_control_window_is_not_replenished_until_data_is_consumed() -> None:
     pair = Pair()
     pair.exchange()
     stream_id = pair.client.get_next_available_stream_id()
@@ -157,7 +157,7 @@ def test_unconsumed_data_is_not_credited_and_stays_within_the_window() -> None:
     assert pair.client.local_flow_control_window(stream_id) == 256 << 10
 
 
-def test_a_large_response_waits_for_the_clients_windows() -> None:
+def test_a_large_response_waits_for_window_updates_from_the_client() -> None:
     body = Random(1).randbytes(500_000)
 
     def serve(server: ServerConnection, event: Event) -> None:
@@ -177,7 +177,7 @@ def test_a_large_response_waits_for_the_clients_windows() -> None:
     assert pair.answers() == dict.fromkeys(streams, body)
 
 
-def test_a_larger_initial_window_resumes_streams() -> None:
+def test_raising_the_initial_window_size_resumes_blocked_streams() -> None:
     def serve(server: ServerConnection, event: Event) -> None:
         if isinstance(event, Stream):
             server.respond(event, HEAD, bytes(60_000), TRAILERS)
@@ -192,7 +192,7 @@ def test_a_larger_initial_window_resumes_streams() -> None:
     assert pair.answers() == {stream_id: bytes(60_000)}
 
 
-def test_a_stream_is_reported_when_its_send_buffer_drains() -> None:
+def test_a_drained_event_is_emitted_when_the_send_buffer_of_a_stream_empties() -> None:
     pair = Pair()
     stream_id = pair.request()
     pair.exchange()
@@ -212,7 +212,7 @@ def test_a_stream_is_reported_when_its_send_buffer_drains() -> None:
     assert len(pair.answers()[stream_id]) == 70_005
 
 
-def test_an_early_response_resets_the_stream_with_no_error() -> None:
+def test_responding_before_the_request_ends_sends_rst_stream_with_code_no_error() -> None:
     pair = Pair()
     stream_id = pair.client.get_next_available_stream_id()
     pair.client.send_headers(stream_id, REQUEST)
@@ -225,7 +225,7 @@ def test_an_early_response_resets_the_stream_with_no_error() -> None:
     assert reset.error_code == ErrorCode.NO_ERROR
 
 
-def test_a_reset_is_reported_and_drops_the_unsent_response() -> None:
+def test_a_client_rst_stream_emits_a_reset_event_and_discards_the_unsent_response() -> None:
     pair = Pair()
     stream_id = pair.request(b"x")
     pair.exchange()
@@ -240,7 +240,7 @@ def test_a_reset_is_reported_and_drops_the_unsent_response() -> None:
     assert not pair.server.output
 
 
-def test_ping_acks_are_delayed_unless_data_waits_for_a_window() -> None:
+def test_ping_acks_are_delayed_unless_a_response_is_blocked_by_flow_control() -> None:
     pair = Pair()
     stream_id = pair.request()
     pair.client.ping(b"the 1st.")
@@ -269,7 +269,7 @@ def test_ping_acks_are_delayed_unless_data_waits_for_a_window() -> None:
     assert len(pair.events(h2.events.PingAckReceived)) == 5, "at most one PING ack may be delayed"
 
 
-def test_the_ack_of_a_grpc_go_bdp_ping_is_delayed_unless_data_waits_for_a_window() -> None:
+def test_grpc_go_bdp_ping_acks_are_delayed_unless_a_response_is_blocked_by_flow_control() -> None:
     pair = Pair()
     pair.request()
     pair.client.ping(bytes((2, 4, 16, 16, 9, 14, 7, 7)))
@@ -289,7 +289,7 @@ def test_the_ack_of_a_grpc_go_bdp_ping_is_delayed_unless_data_waits_for_a_window
     assert len(pair.events(h2.events.PingAckReceived)) == 2
 
 
-def test_consecutive_pings_without_traffic_are_counted() -> None:
+def test_consecutive_pings_without_response_frames_are_counted_as_excess_pings() -> None:
     pair = Pair(echo)
     pair.exchange()
     for number in range(3):
@@ -299,14 +299,18 @@ def test_consecutive_pings_without_traffic_are_counted() -> None:
     pair.request(b"x")
     pair.client.ping(bytes(8))
     pair.exchange()
-    assert pair.server_events[-1] == Pinged(3), "a response sent after the PING must not reset its count"
+    assert pair.server_events[-1] == Pinged(3), (
+        "a response sent after a PING arrived must not reset the excess ping count"
+    )
     for _ in range(3):  # the response has three frames
         pair.client.ping(bytes(8))
         pair.exchange()
         assert pair.server_events[-1] == Pinged(3)
     pair.client.ping(bytes(8))
     pair.exchange()
-    assert pair.server_events[-1] == Pinged(1), "pings must be counted from the last frame sent"
+    assert pair.server_events[-1] == Pinged(1), (
+        "the excess ping count must restart at 1 after the server sends response frames"
+    )
     pair.server.ping(b"from us.")
     pair.exchange()
     assert pair.server_events[-1] == PingAcked(b"from us.")
@@ -327,7 +331,7 @@ def test_a_client_may_ping_after_each_frame_of_a_long_response() -> None:
     assert not any(isinstance(event, Pinged) for event in pair.server_events)
 
 
-def test_streams_above_the_limit_are_refused() -> None:
+def test_streams_above_max_concurrent_streams_are_refused() -> None:
     pair = Pair(streams_max=2)
     pair.request(b"1")
     pair.request(b"2")
@@ -339,7 +343,7 @@ def test_streams_above_the_limit_are_refused() -> None:
     assert pair.client.remote_settings.max_concurrent_streams == 2
 
 
-def test_a_graceful_goaway_serves_open_streams() -> None:
+def test_open_streams_complete_and_new_streams_are_refused_after_a_graceful_goaway() -> None:
     pair = Pair()
     first = pair.request(b"1")
     pair.exchange()

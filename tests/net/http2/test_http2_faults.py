@@ -122,13 +122,13 @@ def test_a_stream_error_ends_only_its_stream(name: str) -> None:
     assert server.streams == {}
     opens = sum(isinstance(event, Stream) for event in events)
     assert opens == sum(isinstance(event, StreamReset) for event in events), (
-        "every stream reported as opened must be reported as reset"
+        "every stream that produced a Stream event must also produce a StreamReset event"
     )
     [stream] = server.receive(headers(3, data=block()))
     assert isinstance(stream, Stream)
 
 
-def test_non_http2_input_is_reported() -> None:
+def test_non_http2_input_gets_goaway_with_protocol_error() -> None:
     server = make_server()
     assert server.receive(b"GET / HTTP/1.1\r\n") == []
     assert goaway_code(server) == E.PROTOCOL_ERROR
@@ -156,7 +156,7 @@ def test_data_in_flight_for_a_reset_stream_is_ignored() -> None:
     assert server.fault is None
 
 
-def test_trailers_without_end_stream_are_an_error_after_a_reset_too() -> None:
+def test_trailers_without_end_stream_are_a_protocol_error_even_on_a_reset_stream() -> None:
     server, [stream] = opened(headers(1, end=False))
     assert isinstance(stream, Stream)
     server.reset(stream, E.CANCEL)
@@ -179,7 +179,7 @@ def test_the_reserved_bit_of_a_frame_is_ignored() -> None:
 
 
 @pytest.mark.parametrize("ended_by", ["client", "server"])
-def test_control_frames_in_proportion_to_requests_are_never_rate_limited(ended_by: str) -> None:
+def test_a_few_control_frames_per_request_do_not_trigger_the_rate_limit(ended_by: str) -> None:
     server, _ = opened(headers(1))
     fields = block()
     streams = server.receive(b"".join(headers(n, end=False, data=fields) for n in range(3, 12_003, 2)))
@@ -215,7 +215,7 @@ def test_repeated_resets_of_one_stream_are_rate_limited() -> None:
         f.window_update(1, 1),
     ],
 )
-def test_empty_frames_are_rate_limited(chore: bytes) -> None:
+def test_floods_of_control_frames_or_empty_data_frames_are_rate_limited(chore: bytes) -> None:
     server, _ = opened(headers(1, end=False), chore * 900)
     assert server.fault is None
     server.receive(chore * 200)
@@ -231,7 +231,7 @@ def test_the_header_cache_is_bounded() -> None:
     assert len(heads) == 4096
 
 
-def test_the_varying_field_is_not_matched_inside_another_header_value() -> None:
+def test_the_header_cache_ignores_a_deadline_header_embedded_in_another_header_value() -> None:
     heads = HeaderBlockCache(varying=b"deadline")
     mark = b"\x40\x08deadline\x02"  # the encoded prefix of the field
     inside = block() + b"\x00\x01a" + bytes((len(mark) + 2,)) + mark + b"1S"

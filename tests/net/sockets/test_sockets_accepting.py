@@ -17,7 +17,7 @@ async def make_listener() -> tuple[BurstListener, tuple[str, int]]:
     return BurstListener(listener), address
 
 
-async def test_pending_connections_are_accepted_in_one_scheduler_turn() -> None:
+async def test_pending_connections_are_accepted_without_a_checkpoint_after_the_first() -> None:
     listener, (host, port) = await make_listener()
     async with listener:
         clients = [await trio.open_tcp_stream(host, port) for _ in range(5)]
@@ -51,7 +51,7 @@ async def test_accept_waits_for_the_next_connection(nursery: trio.Nursery) -> No
         await accepted[0].aclose()
 
 
-async def test_closing_drops_uncollected_connections() -> None:
+async def test_closing_the_listener_closes_connections_not_yet_returned_by_accept() -> None:
     listener, (host, port) = await make_listener()
     clients = [await trio.open_tcp_stream(host, port) for _ in range(3)]
     taken = await listener.accept()
@@ -83,12 +83,12 @@ class Failing(trio.abc.Listener[trio.abc.Stream]):
 
 
 @pytest.mark.parametrize("name", ["EHOSTUNREACH", "ETIMEDOUT", "EPERM", "ENETDOWN", "ENOPROTOOPT", "EMFILE"])
-async def test_a_connection_error_does_not_stop_the_listener(autojump_clock: MockClock, name: str) -> None:
+async def test_a_transient_accept_error_is_reported_and_accept_is_retried(autojump_clock: MockClock, name: str) -> None:
     reported: list[OSError] = []
     await accept(Failing(getattr(errno, name)), report=reported.append)
     assert [error.errno for error in reported] == [getattr(errno, name)]
 
 
-async def test_a_broken_listener_raises() -> None:
+async def test_accept_raises_if_the_listening_socket_is_invalid() -> None:
     with pytest.raises(OSError, match="accept failed"):
         await accept(Failing(errno.EBADF), report=print)

@@ -55,29 +55,29 @@ def test_cpu_contention_pauses_polling(machine: Machine, poll: BusyPoll) -> None
     machine.yield_seconds = 0.003
     assert machine.looks(poll) == 0
     machine.yield_seconds = 0.0
-    assert machine.looks(poll) == 21, "one slow yield must not count as CPU contention"
+    assert machine.looks(poll) == 21, "a single slow sched_yield() must not pause polling"
     machine.yield_seconds = 0.003
     for _ in range(LATE_YIELDS_MAX - 1):
         before = machine.now
         assert machine.looks(poll) == 0
-        assert machine.now > before, "polling must have been attempted"
+        assert machine.now > before, "polling was paused before the limit of slow sched_yield() calls was reached"
     given_away = machine.now
     machine.now += 0.9 * REVIEW_SECONDS
     assert machine.looks(poll) == 0
-    assert machine.now == given_away + 0.9 * REVIEW_SECONDS, "the poller must not yield the CPU again"
+    assert machine.now == given_away + 0.9 * REVIEW_SECONDS, "sched_yield() must not be called while polling is paused"
     machine.now += 0.2 * REVIEW_SECONDS
     machine.yield_seconds = 0.5 * YIELD_SECONDS_MAX
     assert machine.looks(poll) > 0
 
 
-def test_sustained_contention_backs_off_exponentially(machine: Machine, poll: BusyPoll) -> None:
+def test_the_polling_pause_grows_exponentially_under_sustained_cpu_contention(machine: Machine, poll: BusyPoll) -> None:
     pauses = []
     machine.yield_seconds = 0.003
     for _ in range(7):
         for _ in range(LATE_YIELDS_MAX):
             start = machine.now
             machine.looks(poll)
-            assert machine.now > start, "polling must have been attempted"
+            assert machine.now > start, "polling was paused before the limit of slow sched_yield() calls was reached"
         pause = 0.0
         while not poll._is_free(machine.now):  # private, because polling would end the pause
             machine.now += 0.25

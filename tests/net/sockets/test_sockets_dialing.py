@@ -41,13 +41,15 @@ async def test_each_dial_step_gets_the_full_timeout(autojump_clock) -> None:
     assert trio.current_time() == 13.5
 
 
-async def test_a_timeout_error_names_the_dns_lookup(autojump_clock) -> None:
+async def test_the_timeout_error_names_the_dns_lookup_if_dns_hangs(autojump_clock) -> None:
     NameServer({}, seconds=math.inf)
     with pytest.raises(TimeoutError, match="DNS lookup of peer did not finish within 15 s"), step_timeout(2, "dialing"):
         await TcpDialer().dial("http://peer:1")
 
 
-async def test_a_timeout_names_the_tls_handshake_after_a_slow_lookup(autojump_clock, port: int) -> None:
+async def test_the_timeout_error_names_the_tls_handshake_if_tls_hangs_after_a_slow_dns_lookup(
+    autojump_clock, port: int
+) -> None:
     autojump_clock.autojump_threshold = 0.2  # virtual time must not skip ahead of the TCP handshake
     NameServer({"peer": ["127.0.0.1"]}, seconds=5)
     dialer = TcpDialer(tls=TlsClient(TlsConfig(is_automatic=True), log=null_logger()))
@@ -55,7 +57,7 @@ async def test_a_timeout_names_the_tls_handshake_after_a_slow_lookup(autojump_cl
         await dialer.dial(f"https://peer:{port}")
 
 
-async def test_a_retry_reuses_the_pending_lookup_that_timed_out(autojump_clock) -> None:
+async def test_a_retry_after_a_timeout_reuses_the_dns_lookup_in_progress(autojump_clock) -> None:
     server = NameServer({"peer": ["10.0.0.1"]}, seconds=3)
     with trio.move_on_after(2):
         await addresses_of("peer")
@@ -63,7 +65,7 @@ async def test_a_retry_reuses_the_pending_lookup_that_timed_out(autojump_clock) 
     assert (trio.current_time(), server.queries) == (3, ["peer"])
 
 
-async def test_the_previous_address_is_used_only_while_dns_is_slow(autojump_clock) -> None:
+async def test_the_cached_address_is_used_only_while_dns_is_slow(autojump_clock) -> None:
     server = NameServer({"peer": ["10.0.0.1"]})
     assert await addresses_of("peer") == ("10.0.0.1",)
     server.records["peer"] = ["10.0.0.2"]
@@ -80,7 +82,7 @@ async def test_the_previous_address_is_used_only_while_dns_is_slow(autojump_cloc
     assert await addresses_of("peer") == ("10.0.0.4",)
 
 
-async def test_the_cached_address_of_a_deleted_name_is_dropped(autojump_clock) -> None:
+async def test_the_cached_address_is_dropped_when_the_dns_record_is_deleted(autojump_clock) -> None:
     server = NameServer({"peer": ["10.0.0.1"]})
     await addresses_of("peer")
     del server.records["peer"]
@@ -89,7 +91,7 @@ async def test_the_cached_address_of_a_deleted_name_is_dropped(autojump_clock) -
             await addresses_of("peer")
 
 
-async def test_hanging_lookups_leave_threads_for_other_work(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_hanging_dns_lookups_do_not_exhaust_the_thread_pool(monkeypatch: pytest.MonkeyPatch) -> None:
     released = threading.Event()
 
     def getaddrinfo(host, port, family=0, type=0, proto=0, flags=0):  # noqa: A002 # the standard library's name
@@ -114,7 +116,7 @@ async def test_hanging_lookups_leave_threads_for_other_work(monkeypatch: pytest.
         released.set()
 
 
-async def test_every_address_is_tried(port: int) -> None:
+async def test_every_resolved_address_is_tried_until_a_connection_succeeds(port: int) -> None:
     NameServer({"peer": ["127.0.0.2", "127.0.0.1"], "gone": ["127.0.0.2", "127.0.0.3"]})
     async with await connect("peer", port) as stream:
         assert stream.socket.getpeername() == ("127.0.0.1", port)

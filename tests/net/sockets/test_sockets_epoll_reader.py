@@ -113,7 +113,9 @@ async def test_a_cancelled_wait_loses_no_data(stream: LeanSocketStream, peer: so
         assert await stream.receive_some() == b"still here"
 
 
-async def test_closing_wakes_the_reader(stream: LeanSocketStream, nursery: trio.Nursery) -> None:
+async def test_closing_the_stream_makes_a_blocked_read_raise_closed_resource_error(
+    stream: LeanSocketStream, nursery: trio.Nursery
+) -> None:
     async def close() -> None:
         await wait_all_tasks_blocked()
         await stream.aclose()
@@ -123,7 +125,7 @@ async def test_closing_wakes_the_reader(stream: LeanSocketStream, nursery: trio.
         await stream.receive_some()
 
 
-async def test_a_reused_descriptor_has_no_stale_state(reader: EpollReader) -> None:
+async def test_a_reused_file_descriptor_does_not_inherit_readiness_from_the_closed_socket(reader: EpollReader) -> None:
     """A closed socket's readiness must not carry over to a new socket with the same descriptor."""
     for _ in range(3):
         ours, theirs = socket.socketpair()
@@ -165,7 +167,9 @@ async def test_many_sockets_are_read_concurrently(reader: EpollReader) -> None:
         theirs.close()
 
 
-async def test_closed_sockets_do_not_delay_a_request(reader: EpollReader, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_many_simultaneous_disconnects_do_not_delay_a_request_on_another_socket(
+    reader: EpollReader, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(epoll_reader, "_EVENTS_MAX", 4)
     served = trio.Event()
 
@@ -193,7 +197,7 @@ async def test_closed_sockets_do_not_delay_a_request(reader: EpollReader, monkey
 
 
 @pytest.mark.parametrize("is_waiting", [True, False])
-async def test_data_after_an_urgent_byte_is_read(
+async def test_data_after_a_tcp_out_of_band_byte_is_read(
     reader: EpollReader, nursery: trio.Nursery, *, is_waiting: bool
 ) -> None:
     """A read stops before urgent data, and epoll reports no further edge."""
@@ -270,7 +274,7 @@ def pairs(reader: EpollReader, count: int) -> list[tuple[LeanSocketStream, socke
 
 
 @pytest.mark.usefixtures("gathering")
-async def test_batched_responses_are_sent_in_the_next_scheduler_turn(reader: EpollReader) -> None:
+async def test_batched_responses_are_sent_in_the_next_loop_iteration(reader: EpollReader) -> None:
     connections = pairs(reader, 3)
     for number, (stream, theirs) in enumerate(connections):
         answer = b"answer %d" % number
@@ -306,7 +310,7 @@ class Answering:
 
 
 @pytest.mark.parametrize(("clients", "expected"), [(1, ["left", "answered"]), (3, ["answered"] * 3 + ["left"] * 3)])
-async def test_a_single_response_is_sent_immediately_and_a_burst_when_it_ends(
+async def test_a_single_response_is_sent_immediately_but_simultaneous_responses_are_batched(
     reader: EpollReader, clients: int, expected: list[str]
 ) -> None:
     log: list[str] = []
@@ -430,7 +434,7 @@ def read_exactly(peer: socket.socket, size: int) -> None:
 
 
 @pytest.mark.usefixtures("gathering")
-async def test_only_one_task_waits_for_a_full_socket(reader: EpollReader) -> None:
+async def test_a_send_succeeds_while_a_background_flush_is_waiting_for_the_same_socket(reader: EpollReader) -> None:
     """Part of a response is pending. The client reads, and the next response refills the socket in that iteration."""
     ((stream, theirs),) = pairs(reader, 1)
     filler = 0
@@ -521,7 +525,7 @@ class Brisk:
             seen = self.served
 
 
-async def test_a_single_fast_client_is_served_without_a_scheduler_turn() -> None:
+async def test_busy_polling_serves_several_requests_from_one_client_per_loop_iteration() -> None:
     moments = count()
     requests_a_turn = 4
     reader = EpollReader.create(
@@ -536,17 +540,19 @@ async def test_a_single_fast_client_is_served_without_a_scheduler_turn() -> None
             nursery.cancel_scope.cancel()
     assert brisk.served == 100
     # Ready tasks run in any order, so one task can run twice between two runs of another.
-    assert 2 < brisk.served_between_turns_max <= 2 * requests_a_turn, "other tasks must still get regular turns"
+    assert 2 < brisk.served_between_turns_max <= 2 * requests_a_turn, (
+        "busy polling must serve several requests per loop iteration without starving other tasks"
+    )
 
 
-async def test_no_busy_polling_while_a_request_is_pending(reader: EpollReader) -> None:
+async def test_busy_polling_is_skipped_while_a_request_is_pending(reader: EpollReader) -> None:
     reader.calls.count += 1
     brisk = Brisk(reader, requests=100)
     await brisk.run()
     assert brisk.served_between_turns_max <= 2  # see above
 
 
-async def test_two_clients_are_served_fairly(reader: EpollReader) -> None:
+async def test_two_busy_clients_both_have_all_their_requests_served(reader: EpollReader) -> None:
     """The second client is not delayed while the reader busy-polls for the first."""
     brisk, other = Brisk(reader, requests=100), Brisk(reader, requests=100)
     async with trio.open_nursery() as nursery:

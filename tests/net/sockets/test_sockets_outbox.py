@@ -23,7 +23,7 @@ class Sender:
         self.is_finished = True
 
 
-async def test_a_full_group_of_responses_is_flushed_early() -> None:
+async def test_a_full_batch_of_responses_is_flushed_before_the_next_loop_iteration() -> None:
     outbox = Outbox()
     watcher, *answered = (Sender() for _ in range(41))
     answered[3].is_full = True
@@ -33,7 +33,7 @@ async def test_a_full_group_of_responses_is_flushed_early() -> None:
         for sender in answered:
             outbox.add_to_group(sender)
         assert [sender.flushes for sender in answered] == [1] * 32 + [0] * 8
-        assert not watcher.flushes, "the flush must wait, because more data may follow in this turn"
+        assert not watcher.flushes, "a stream queued with add() must not be flushed before the next loop iteration"
         await trio.testing.wait_all_tasks_blocked()
         assert [sender.flushes for sender in answered] == [1, 1, 1, 2] + [1] * 36
         assert watcher.flushes == 1
@@ -41,7 +41,7 @@ async def test_a_full_group_of_responses_is_flushed_early() -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_a_burst_of_responses_is_flushed_when_it_ends() -> None:
+async def test_responses_queued_while_the_outbox_is_on_hold_are_sent_by_an_explicit_flush() -> None:
     outbox = Outbox()
     async with trio.open_nursery() as nursery:
         await nursery.start(outbox.run)
@@ -61,5 +61,5 @@ async def test_a_burst_of_responses_is_flushed_when_it_ends() -> None:
         late = Sender()
         outbox.add(late)
         await trio.testing.wait_all_tasks_blocked()
-        assert late.flushes == 1, "data queued after a burst must be flushed in the next turn"
+        assert late.flushes == 1, "a stream queued after the explicit flush must be flushed in the next loop iteration"
         nursery.cancel_scope.cancel()

@@ -18,7 +18,9 @@ async def open_pair() -> tuple[LeanSocketStream, trio.SocketStream]:
     return LeanSocketStream.take_over(trio.SocketStream(ours)), trio.SocketStream(theirs)
 
 
-async def test_the_stream_passes_trios_checks_if_send_all_is_made_a_checkpoint(autojump_clock: object) -> None:
+async def test_the_stream_passes_trio_check_one_way_stream_if_a_checkpoint_is_added_to_send_all(
+    autojump_clock: object,
+) -> None:
     class Yielding(LeanSocketStream):
         async def send_all(self, data: bytes) -> None:
             await trio.lowlevel.checkpoint()
@@ -65,7 +67,7 @@ async def test_a_full_socket_makes_send_all_wait() -> None:
     assert received == data
 
 
-async def test_broken_and_closed_connections_are_distinguished() -> None:
+async def test_a_remote_close_raises_broken_resource_error_and_a_local_close_closed_resource_error() -> None:
     lean, plain = await open_pair()
     await plain.aclose()
     with pytest.raises(trio.BrokenResourceError):
@@ -77,7 +79,7 @@ async def test_broken_and_closed_connections_are_distinguished() -> None:
         await lean.receive_some()
 
 
-async def test_closing_wakes_waiters() -> None:
+async def test_closing_the_stream_makes_a_blocked_read_raise_closed_resource_error() -> None:
     lean, plain = await open_pair()
 
     async def wait() -> None:
@@ -130,7 +132,7 @@ async def test_the_response_to_a_rejected_upload_reaches_the_client() -> None:
             assert answer.endswith(b"too much")
 
 
-async def test_peeked_data_may_arrive_in_parts(autojump_clock: object) -> None:
+async def test_peek_waits_until_the_requested_number_of_bytes_has_arrived(autojump_clock: object) -> None:
     ours, theirs = await open_pair()
     async with ours, theirs, trio.open_nursery() as nursery:
         await theirs.send_all(b"PR")

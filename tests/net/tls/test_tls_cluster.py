@@ -189,7 +189,9 @@ async def test_a_plaintext_request_does_not_reuse_a_handler_cached_for_tls(autho
         nursery.cancel_scope.cancel()
 
 
-async def test_the_client_explains_tls_mismatches(network: SecureNetwork, authority: Authority) -> None:
+async def test_client_errors_name_the_cause_of_a_tls_misconfiguration(
+    network: SecureNetwork, authority: Authority
+) -> None:
     async with MemoryCluster(1):
         (endpoint,) = network.endpoints
         mine = tls_of(authority)
@@ -203,7 +205,9 @@ async def test_the_client_explains_tls_mismatches(network: SecureNetwork, author
 
 
 @pytest.mark.parametrize("says_so", [True, False])
-async def test_https_to_a_plaintext_port_suggests_http(authority: Authority, *, says_so: bool) -> None:
+async def test_the_error_for_https_to_a_plaintext_port_suggests_using_http(
+    authority: Authority, *, says_so: bool
+) -> None:
     async with trio.open_nursery() as nursery:
         (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
 
@@ -224,7 +228,7 @@ async def test_https_to_a_plaintext_port_suggests_http(authority: Authority, *, 
 
 @pytest.mark.parametrize("transport", ["auto", "json", "grpc"])
 @pytest.mark.parametrize("speaks_tls", [True, False])
-async def test_a_wrong_scheme_is_reported_immediately(
+async def test_an_http_or_https_scheme_mismatch_is_reported_without_retrying(
     authority: Authority, *, speaks_tls: bool, transport: Transport
 ) -> None:
     """This includes a server that closes the connection silently, as etcd does."""
@@ -254,7 +258,7 @@ async def test_a_wrong_scheme_is_reported_immediately(
         nursery.cancel_scope.cancel()
 
 
-async def test_the_grpc_transport_reports_a_scheme_mismatch_on_a_plaintext_port() -> None:
+async def test_the_grpc_transport_suggests_https_when_a_tls_port_replies_with_a_plaintext_error() -> None:
     """Both Go servers and trioetcd send such a plaintext response."""
 
     async def answer(stream: trio.SocketStream) -> None:
@@ -274,7 +278,9 @@ async def test_the_grpc_transport_reports_a_scheme_mismatch_on_a_plaintext_port(
 
 
 @pytest.mark.parametrize("scheme", ["unix", "unixs"])
-async def test_a_member_serves_on_a_unix_socket(authority: Authority, tmp_path: Path, scheme: str) -> None:
+async def test_unix_and_unixs_socket_urls_can_be_listened_on_and_dialed(
+    authority: Authority, tmp_path: Path, scheme: str
+) -> None:
     server = TlsServer(TlsConfig(own=authority.issue("localhost")), endpoint="client", log=null_logger())
     url = f"{scheme}://{tmp_path}/socket"
     (listener,) = await TcpNetwork(tls=server).listen([parse_url(url)])

@@ -55,7 +55,9 @@ def test_key_and_certificates_can_share_a_file_in_any_order(pair: KeyPair, autho
         load(KeyPair(pair.certificate, NamedFile("--key-file", pair.certificate.path)))
 
 
-def test_an_unusable_file_is_reported_with_what_was_expected(pair: KeyPair, authority: Authority) -> None:
+def test_the_error_for_an_unusable_certificate_or_key_names_the_file_and_the_problem(
+    pair: KeyPair, authority: Authority
+) -> None:
     certificate, key = pair
     private = load_pem_private_key(key.path.read_bytes(), None)
     parsed = x509.load_pem_x509_certificate(certificate.path.read_bytes())
@@ -93,14 +95,14 @@ def test_an_unusable_file_is_reported_with_what_was_expected(pair: KeyPair, auth
         read_key(NamedFile("--key-file", key.path.parent), Path.read_bytes)
 
 
-def test_an_unreadable_ca_file_is_reported(pair: KeyPair, tmp_path: Path) -> None:
+def test_a_malformed_certificate_in_the_ca_file_is_reported(pair: KeyPair, tmp_path: Path) -> None:
     ca = NamedFile("--trusted-ca-file", tmp_path / "ca.pem")
     ca.path.write_text("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
     with pytest.raises(BadFile, match=re.escape(f"{ca} cannot be used: it contains a malformed certificate")):
         server_context(TlsConfig(own=pair, trusted_ca=ca), protocols=["h2"], read=Path.read_bytes)
 
 
-def test_a_generated_certificate_loads_and_expires(tmp_path: Path) -> None:
+def test_a_self_signed_certificate_loads_and_is_valid_for_the_requested_period(tmp_path: Path) -> None:
     now = datetime(2026, 12, 17, tzinfo=UTC)
     made = make_self_signed(["localhost", "127.0.0.1", "::1"], years=2, now=now)
     pair = KeyPair(NamedFile("--auto-tls", tmp_path / "c"), NamedFile("--auto-tls", tmp_path / "k"))

@@ -121,7 +121,7 @@ async def test_clients_accept_and_reject_the_expected_certificates(
     check("server", [(case, await dial(case, tmp_path, version)) for case in cases + host_cases()])
 
 
-async def test_members_can_present_every_accepted_certificate(tmp_path: Path) -> None:
+async def test_every_certificate_that_is_valid_for_all_roles_works_for_mutual_peer_tls(tmp_path: Path) -> None:
     async def serve(server: TlsServer, stream: trio.SocketStream) -> None:
         await (await server.secure(stream)).aclose()
 
@@ -156,7 +156,9 @@ async def test_a_rejection_names_the_certificate_the_problem_and_the_fix(
     assert all(part in reason for part in parts), reason
 
 
-async def test_a_client_of_another_ca_with_the_same_name_gets_an_alert(authority: Authority, tmp_path: Path) -> None:
+async def test_a_client_certificate_from_an_untrusted_ca_with_a_trusted_ca_name_gets_a_tls_alert(
+    authority: Authority, tmp_path: Path
+) -> None:
     (case,) = (case for case in chain_cases() if case.name == "renewal: CA with a new key")
     pair, ca = case.write(tmp_path)
     own = authority.issue("localhost")
@@ -172,7 +174,7 @@ async def test_a_client_of_another_ca_with_the_same_name_gets_an_alert(authority
 
 
 @pytest.mark.parametrize("index", range(3))
-def test_trying_the_wrong_ca_first_does_not_break_a_partial_tls_read(tmp_path: Path, index: int) -> None:
+def test_partial_tls_reads_succeed_when_several_trusted_cas_share_a_subject(tmp_path: Path, index: int) -> None:
     roots = [issue("ca", None, IS_CA, key=rsa_key(bits)) for bits in (2048, 2056, 2064)]
     pair, ca = Case("", [issue("leaf", roots[index], LOCALHOST)], roots, ALL).write(tmp_path)
     context = server_context(TlsConfig(own=pair, trusted_ca=ca), protocols=(), read=Path.read_bytes)
@@ -217,7 +219,7 @@ async def test_a_weak_private_key_is_rejected_at_startup(tmp_path: Path) -> None
 
 @pytest.mark.conformance
 @pytest.mark.slow
-def test_the_certificate_table_matches_etcds_listeners(authority: Authority, tmp_path: Path) -> None:
+def test_the_expected_certificate_verdicts_match_a_real_etcd_server(authority: Authority, tmp_path: Path) -> None:
     own, bundle = authority.issue("localhost", "127.0.0.1"), tmp_path / "bundle.pem"
     bundle.write_text("".join(one.pem for case in chain_cases() for one in case.trusted))
     etcd = lone_member("newest-etcd", tmp_path)
@@ -247,7 +249,7 @@ def test_the_certificate_table_matches_etcds_listeners(authority: Authority, tmp
 
 @pytest.mark.conformance
 @pytest.mark.slow
-def test_the_certificate_table_matches_etcdctl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_expected_certificate_verdicts_match_etcdctl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """etcdctl takes the host name from the file name of a Unix socket, so no name needs to resolve."""
     etcdctl = program("etcdctl")
     monkeypatch.chdir(tmp_path)

@@ -14,7 +14,7 @@ from tests.installation.test_wheel import NEWEST_PYTHON, PINNED, ROOT, install, 
 @pytest.mark.process
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(sys.version_info >= (3, 13), reason="the matrix runs on this Python directly")
-def test_the_certificate_matrix_passes_on_the_newest_python(tmp_path: Path) -> None:
+def test_the_certificate_verification_tests_pass_on_the_newest_python(tmp_path: Path) -> None:
     prefix = tmp_path / "python"
     run(require("micromamba"), "create", "-qy", "-p", prefix, "-c", "conda-forge", f"python={NEWEST_PYTHON}")
     tools = ("pytest", "pytest-trio", "pytest-timeout", "trustme")

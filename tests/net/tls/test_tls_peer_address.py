@@ -17,7 +17,7 @@ async def admits(remote: str, *hosts: str) -> bool:
 
 
 @pytest.mark.parametrize(("start", "newline"), [("", "\n"), ("\ufeff", "\r\n")])
-async def test_every_name_in_the_hosts_file_is_considered(
+async def test_a_wildcard_san_can_match_any_hosts_file_name_of_the_peer_address(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, start: str, newline: str
 ) -> None:
     lines = ["10.0.0.1 pod.first pod.alias # pod.comment", "", "10.0.0.2 pod.other", "::ffff:10.0.0.1\tPOD.Second."]
@@ -28,7 +28,7 @@ async def test_every_name_in_the_hosts_file_is_considered(
     assert [one for one in domains if await admits("10.0.0.1", f"*.{one}")] == ["first", "alias", "second"]
 
 
-async def test_slow_lookups_run_concurrently(autojump_clock) -> None:
+async def test_dns_lookups_of_the_names_in_a_peer_certificate_run_concurrently(autojump_clock) -> None:
     NameServer({"m5": ["10.0.0.5"]}, seconds=5)
     names = [f"m{number}" for number in range(6)]
     assert await admits("10.0.0.5", *names)

@@ -53,7 +53,7 @@ def url(
 
 
 @pytest.mark.parametrize("line", ["put k v", "watch k", "put k v --insecure-skip-tls-verify"])
-def test_the_cli_explains_a_tls_rejection(
+def test_the_cli_reports_that_the_server_rejected_the_client_certificate(
     url: str, authority: Authority, rejected: dict[str, KeyPair], line: str
 ) -> None:
     certificate, key = rejected["revoked"]
@@ -66,7 +66,7 @@ def test_the_cli_explains_a_tls_rejection(
 
 @pytest.mark.parametrize("transport", ["auto", "grpc", "json"])
 @pytest.mark.parametrize("reason", ["revoked", "not allowed", "unknown CA"])
-async def test_the_client_library_explains_a_tls_rejection(
+async def test_the_client_library_reports_that_the_server_rejected_the_client_certificate(
     url: str, authority: Authority, rejected: dict[str, KeyPair], reason: str, transport: Transport
 ) -> None:
     certificate, key = rejected[reason]

@@ -141,7 +141,7 @@ async def test_allowed_common_names_and_hostnames_are_enforced(authority: Author
 
 
 @pytest.mark.parametrize("rule", ["allowed_names", "allowed_hostnames", "revoked"])
-async def test_a_tls_restriction_that_cannot_take_effect_is_reported(
+async def test_an_allowlist_or_crl_without_client_certificate_verification_logs_a_warning(
     authority: Authority, tmp_path: Path, rule: str
 ) -> None:
     own, crl = authority.issue("localhost"), NamedFile("--peer-crl-file", tmp_path / "crl")
@@ -151,7 +151,7 @@ async def test_a_tls_restriction_that_cannot_take_effect_is_reported(
     assert serving(replace(config, trusted_ca=authority.file))[1].text == ""
 
 
-async def test_a_peers_address_must_match_its_certificate(authority: Authority) -> None:
+async def test_the_source_address_of_a_peer_must_match_the_peer_certificate(authority: Authority) -> None:
     config = TlsConfig(own=authority.issue("localhost"), trusted_ca=authority.file, checks_address=True)
     for hosts in (["127.0.0.1"], ["10.0.0.1", "localhost"], ["a@example.org"]):
         assert not await accepts(config, client_context(authority, authority.issue(*hosts)))
@@ -159,7 +159,7 @@ async def test_a_peers_address_must_match_its_certificate(authority: Authority) 
     assert "does not match the peer's address 127.0.0.1" in refusal
 
 
-async def test_a_certificate_with_invalid_names_is_refused(authority: Authority) -> None:
+async def test_a_client_certificate_with_malformed_subject_alternative_names_is_refused(authority: Authority) -> None:
     """A CA may sign malformed names without validating them. Such a certificate must not crash a member."""
     own = authority.issue("localhost")
     network = client_context(authority, authority.issue("10.0.0.0/8"))
@@ -220,7 +220,9 @@ async def test_a_revoked_certificate_is_refused(authority: Authority, tmp_path: 
     assert "revoked: common name 'gone'" in lines.text
 
 
-async def test_files_are_reloaded_when_they_change(authority: Authority, tmp_path: Path) -> None:
+async def test_the_certificate_and_key_are_reloaded_when_their_files_change(
+    authority: Authority, tmp_path: Path
+) -> None:
     own = authority.issue("localhost", name="first", into=tmp_path)
     server, lines = serving(TlsConfig(own=own))
 
@@ -250,7 +252,9 @@ async def test_files_are_reloaded_when_they_change(authority: Authority, tmp_pat
 
 
 @pytest.mark.parametrize("flaw", ["a letter", "a lost end"])
-async def test_a_damaged_ca_file_is_not_fatal(authority: Authority, tmp_path: Path, flaw: str) -> None:
+async def test_the_previous_ca_stays_in_use_if_the_ca_file_becomes_corrupt(
+    authority: Authority, tmp_path: Path, flaw: str
+) -> None:
     ca = NamedFile("--trusted-ca-file", tmp_path / "ca.pem")
     good = authority.file.path.read_bytes()
     ca.path.write_bytes(good)
@@ -276,7 +280,7 @@ async def test_a_damaged_ca_file_is_not_fatal(authority: Authority, tmp_path: Pa
         await (await dialling.secure(ends[0], host="localhost")).aclose()
 
 
-async def test_an_unreadable_file_is_retried(
+async def test_a_failed_certificate_reload_keeps_the_old_certificate_and_is_retried(
     authority: Authority, tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
     file = NamedFile("--cert-file", tmp_path / "own.pem")
@@ -307,7 +311,7 @@ async def test_an_unreadable_file_is_retried(
     assert value.current() == b"third"
 
 
-async def test_plaintext_http_gets_an_explanation(authority: Authority) -> None:
+async def test_plaintext_http_to_a_tls_port_gets_a_400_response_that_names_the_mistake(authority: Authority) -> None:
     server, lines = serving(TlsConfig(own=authority.issue("localhost")))
     client, accepted = await connected()
     await client.send_all(b"GET /version HTTP/1.1\r\n\r\n")
@@ -325,7 +329,9 @@ async def test_plaintext_http_gets_an_explanation(authority: Authority) -> None:
     assert "does not speak TLS" in lines.text
 
 
-async def test_a_handshake_has_a_deadline(authority: Authority, autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_stalled_handshake_times_out_after_ten_seconds(
+    authority: Authority, autojump_clock: trio.testing.MockClock
+) -> None:
     server, lines = serving(TlsConfig(own=authority.issue("localhost")))
     client, accepted = await connected()
     with pytest.raises(OSError, match="did not finish within 10 s"):

@@ -48,7 +48,7 @@ async def receive_exactly(stream: trio.abc.Stream, size: int) -> bytes:
     data = b""
     while len(data) < size:
         part = await stream.receive_some(random.Random(len(data)).choice([1, 100, 20_000, 65_536]))
-        assert part, f"EOF after {len(data)} bytes"
+        assert part, f"expected {size} bytes, got EOF after {len(data)}"
         data += part
     return data
 
@@ -68,7 +68,9 @@ async def test_data_arrives_despite_a_full_socket(authority: Authority, size: in
     await server.aclose()
 
 
-async def test_a_non_blocking_send_is_partial_and_resumes(authority: Authority, connector: SecureConnector) -> None:
+async def test_send_nowait_stops_when_the_socket_is_full_and_resumes_without_losing_data(
+    authority: Authority, connector: SecureConnector
+) -> None:
     client, server = await secure_pair(authority, connector)
     data = random.Random(7).randbytes(6_000_000)
     sent = 0
@@ -89,7 +91,9 @@ async def test_a_non_blocking_send_is_partial_and_resumes(authority: Authority, 
     await server.aclose()
 
 
-async def test_a_full_socket_does_not_accept_even_one_byte(authority: Authority, connector: SecureConnector) -> None:
+async def test_send_nowait_returns_zero_while_the_socket_buffer_is_full(
+    authority: Authority, connector: SecureConnector
+) -> None:
     client, server = await secure_pair(authority, connector)
     while client.send_nowait(b"x" * 10_000):
         pass
@@ -119,7 +123,7 @@ async def test_eof_without_close_notify_is_a_normal_eof(authority: Authority, co
     await client.aclose()
 
 
-async def test_a_half_closed_side_still_reads(authority: Authority, connector: SecureConnector) -> None:
+async def test_a_stream_can_still_receive_after_send_eof(authority: Authority, connector: SecureConnector) -> None:
     client, server = await secure_pair(authority, connector)
     await client.send_all(b"x" * 20_000)
     assert await server.receive_some(5) == b"x" * 5  # the remaining bytes stay buffered
@@ -169,7 +173,9 @@ async def test_data_sent_with_the_end_of_the_handshake_is_read(authority: Author
     reader.close()
 
 
-async def test_a_corrupt_record_fails_both_sides(authority: Authority, connector: SecureConnector) -> None:
+async def test_a_corrupt_tls_record_raises_broken_resource_error_on_both_sides(
+    authority: Authority, connector: SecureConnector
+) -> None:
     client, server = await secure_pair(authority, connector)
     async with client, server:
         socket.socket.send(client._sock, b"\x17\x03\x03\x00\x20" + bytes(32))  # bypasses encryption

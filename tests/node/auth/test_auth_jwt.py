@@ -99,7 +99,7 @@ GOOD: Claims = {"username": "alice", "revision": 7, "exp": NOW + 10}
         *((f"HS{bits}", "secret") for bits in (256, 384, 512)),
     ],
 )
-def test_a_signed_token_verifies(method: str, key: str) -> None:
+def test_a_token_round_trips_with_every_signing_method(method: str, key: str) -> None:
     made = signed(method, key).issue("", "alice", 7)
     assert signed(method, key).find(made, 99) == AuthInfo("alice", 7)
     header, claims = (urlsafe_b64decode(part + "==") for part in made.split(".")[:2])
@@ -109,7 +109,7 @@ def test_a_signed_token_verifies(method: str, key: str) -> None:
     )
 
 
-def test_another_library_reads_the_token() -> None:
+def test_an_issued_token_can_be_decoded_with_plain_pyjwt() -> None:
     made = signed("RS256", "rsa").issue("", "alice", 7)
     assert jwt.decode(made, RSA.public_key(), ["RS256"])["username"] == "alice"
 
@@ -200,7 +200,7 @@ def _with_header(**header: object) -> str:
         jwt.PyJWS().encode(json_text.dumps(GOOD), None, "none"),
     ],
 )
-def test_foreign_tokens_are_rejected(made: str) -> None:
+def test_malformed_tampered_or_wrongly_signed_tokens_are_rejected(made: str) -> None:
     assert signed("RS256", "rsa").find(made, 1) is None
 
 
@@ -233,7 +233,7 @@ def test_unusable_keys_prevent_startup(method: str, private: str, public: str, r
         signed(method, private, public)
 
 
-def test_a_repeatedly_rejected_token_is_verified_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_signature_of_a_repeatedly_rejected_token_is_checked_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
     wall = Wall()
     tokens = signed("RS256", "rsa", wall=wall)
     expired = tokens.issue("", "alice", 3)
@@ -245,7 +245,7 @@ def test_a_repeatedly_rejected_token_is_verified_once(monkeypatch: pytest.Monkey
     assert len(checks) == 2
 
 
-def test_a_token_that_makes_the_jwt_library_raise_is_invalid(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_token_is_rejected_if_the_jwt_library_raises_an_unexpected_exception(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object, **__: object) -> None:
         raise RecursionError("as PyJWT 2.11 does for a header of 1,200 brackets")
 

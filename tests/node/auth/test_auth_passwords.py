@@ -38,7 +38,7 @@ async def test_a_password_above_72_bytes_is_refused(password: str) -> None:
         await passwords().hash(password)
 
 
-async def test_a_long_password_from_an_older_version_still_matches() -> None:
+async def test_a_password_above_72_bytes_matches_the_hash_of_its_first_72_bytes() -> None:
     made = passwords()
     assert await made.matches("x" * 73, await made.hash("x" * 72))
 

@@ -36,7 +36,7 @@ def test_tokens_are_sixteen_random_letters(clock: Clock) -> None:
     assert all(re.fullmatch("[a-zA-Z]{16}", one) for one in chosen)
 
 
-def test_a_token_maps_to_its_user_at_the_current_revision(clock: Clock) -> None:
+def test_a_token_resolves_to_its_user_and_the_current_auth_revision(clock: Clock) -> None:
     tokens = kept(clock)
     tokens.keep("alice", "a.1")
     assert tokens.issue("a.1", "alice", 5) == "a.1"
@@ -64,7 +64,7 @@ def test_expired_tokens_are_freed(clock: Clock) -> None:
     assert len(tokens._kept) <= 10  # memory use is not visible through the public API
 
 
-def test_a_zero_ttl_means_etcds_default(clock: Clock) -> None:
+def test_a_zero_ttl_selects_the_etcd_default_ttl(clock: Clock) -> None:
     tokens = kept(clock, 0)
     tokens.keep("alice", "a.1")
     clock.now += 299
@@ -87,7 +87,9 @@ def test_tokens_can_be_revoked_per_user_or_for_all_users(clock: Clock) -> None:
     ("token", "index"),
     [("abc.17", 17), ("abc.0", 0), ("abc", 0), ("", 0), (".17", 0), ("a.b", 0), ("a.1.2", 0), ("a.-1", 0), ("a.+1", 0)],
 )
-def test_a_token_contains_the_index_of_its_log_entry(clock: Clock, token: str, index: int) -> None:
+def test_the_raft_index_is_parsed_from_the_token_suffix_and_defaults_to_zero(
+    clock: Clock, token: str, index: int
+) -> None:
     assert kept(clock).awaited_index(token) == index
 
 
@@ -99,7 +101,7 @@ def test_login_fails_with_tokens_disabled() -> None:
     assert refused.value == ApiError.of(ErrorKind.AUTH_FAILED)
 
 
-def test_replayed_tokens_are_invalid(clock: Clock) -> None:
+def test_tokens_from_log_entries_replayed_at_startup_are_invalid(clock: Clock) -> None:
     tokens = KeptTokens(secrets=Random(1), clock=clock, ttl_seconds=10, replayed_index=20)
     tokens.keep("alice", "old.20")
     tokens.keep("alice", "new.21")

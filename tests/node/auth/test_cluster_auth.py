@@ -54,7 +54,7 @@ async def test_a_new_token_is_valid_on_every_member(autojump_clock: MockClock) -
         assert len({member.digest() for member in cluster.members}) == 1
 
 
-async def test_a_certificate_identifies_the_user_of_calls_without_a_token(autojump_clock: MockClock) -> None:
+async def test_a_client_certificate_identifies_the_user_only_when_no_token_is_sent(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster:
         (member,) = cluster.members
         await set_up(member)
@@ -82,7 +82,7 @@ async def test_a_restart_invalidates_tokens_but_keeps_permissions(autojump_clock
         assert await outcomes(cluster, None) == [[EMPTY] * 4] * 3
 
 
-async def test_a_snapshot_syncs_users_and_revokes_stale_tokens(autojump_clock: MockClock) -> None:
+async def test_installing_a_snapshot_updates_users_and_revokes_stale_tokens(autojump_clock: MockClock) -> None:
     settings = {"snapshot_count": 5, "snapshot_catchup_entries": 2, "bcrypt_cost": 4}
     async with MemoryCluster(3, **settings) as cluster:
         leader = await cluster.wait_leader()
@@ -135,7 +135,7 @@ async def test_an_unused_token_expires(autojump_clock: MockClock) -> None:
 
 
 @pytest.mark.parametrize("waiting", [m.LockRequest, m.CampaignRequest])
-async def test_a_lock_waiter_needs_a_valid_token_only_to_join_the_queue(
+async def test_a_lock_waiter_acquires_the_lock_even_if_its_token_expires_while_waiting(
     autojump_clock: MockClock, waiting: type[m.LockRequest | m.CampaignRequest]
 ) -> None:
     """Otherwise the failed call's key would stay in the queue and eventually acquire the lock."""
@@ -169,7 +169,9 @@ async def denied(member: MemoryMember, request: object, token: str) -> None:
         await ask(member, request, token)
 
 
-async def test_a_token_with_a_future_index_is_awaited_and_then_rejected(autojump_clock: MockClock) -> None:
+async def test_a_token_with_a_future_raft_index_is_rejected_after_waiting_for_that_index(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster:
         member = cluster.members[0]
         await set_up(member)
@@ -178,7 +180,9 @@ async def test_a_token_with_a_future_index_is_awaited_and_then_rejected(autojump
         assert 0 < trio.current_time() - started <= member.config.request_timeout_seconds
 
 
-async def test_a_password_changed_during_verification_is_verified_again(autojump_clock: MockClock) -> None:
+async def test_login_with_the_old_password_fails_if_the_password_changes_during_verification(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(1, bcrypt_cost=4, disk_seconds=1.0) as cluster:  # work in a thread takes one second
         member = cluster.members[0]
         await set_up(member)
@@ -195,7 +199,9 @@ async def test_a_password_changed_during_verification_is_verified_again(autojump
         assert results == [FAILED]
 
 
-async def test_a_stream_opened_before_auth_was_enabled_is_checked(autojump_clock: MockClock) -> None:
+async def test_a_watch_stream_opened_before_auth_was_enabled_rejects_new_unauthenticated_watches(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster:
         member = cluster.members[0]
         watch = member.services.watch
@@ -210,7 +216,9 @@ async def test_a_stream_opened_before_auth_was_enabled_is_checked(autojump_clock
             assert refused.cancel_reason == "rpc error: code = InvalidArgument desc = etcdserver: user name is empty"
 
 
-async def test_a_lease_does_not_reveal_unreadable_keys(autojump_clock: MockClock) -> None:
+async def test_lease_rpcs_are_denied_if_the_user_lacks_permission_for_an_attached_key(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(3, bcrypt_cost=4) as cluster:
         await set_up(cluster.members[0])
         root, alice = await log_in(cluster.members[0], "root", "rpw"), await log_in(cluster.members[0], "alice", "apw")
@@ -226,7 +234,7 @@ async def test_a_lease_does_not_reveal_unreadable_keys(autojump_clock: MockClock
             assert sorted((await ask(member, m.LeaseTimeToLiveRequest(ID=5, keys=True), root)).keys) == [b"a", b"z"]
 
 
-async def test_signed_tokens_survive_restarts_but_not_auth_changes(autojump_clock: MockClock, tmp_path: Path) -> None:
+async def test_jwt_tokens_survive_restarts_but_not_auth_changes(autojump_clock: MockClock, tmp_path: Path) -> None:
     (tmp_path / "key").write_bytes(b"a secret that all members have, and nobody else does")
     kind = JwtTokens("HS256", tmp_path / "key", None, 30.0)
     async with MemoryCluster(3, bcrypt_cost=4, auth_token=kind) as cluster:
@@ -243,14 +251,16 @@ async def test_signed_tokens_survive_restarts_but_not_auth_changes(autojump_cloc
         await cluster.wait_converged()
         assert await outcomes(cluster, alice) == [[OLD_REVISION] * 4] * 3
         assert await outcome(first, m.MemberListRequest(), alice) is None, (
-            "calls that access no keys must still succeed"
+            "MemberList accesses no keys, so it must accept a token with an old auth revision"
         )
         again = await log_in(first, "alice", "apw")
         await trio.sleep(31)
         assert await outcome(first, READ_A, again) == BAD_TOKEN
 
 
-async def test_a_lagging_member_rejects_a_newer_token(autojump_clock: MockClock, tmp_path: Path) -> None:
+async def test_a_lagging_member_rejects_a_jwt_with_a_newer_auth_revision(
+    autojump_clock: MockClock, tmp_path: Path
+) -> None:
     (tmp_path / "key").write_bytes(b"a secret that all members have, and nobody else does")
     kind = JwtTokens("HS256", tmp_path / "key", None, 300.0)
     async with MemoryCluster(3, bcrypt_cost=4, auth_token=kind) as cluster:

@@ -129,7 +129,7 @@ async def outcomes(writes, user):
 
 
 @pytest.mark.parametrize("user", [None, "invalid token", "alice"])
-async def test_responses_do_not_depend_on_the_stored_data(autojump_clock: MockClock, user):
+async def test_responses_to_unauthorized_callers_reveal_nothing_about_the_stored_data(autojump_clock: MockClock, user):
     expected, _ = await outcomes([], user)
     for name, writes in STATES.items():
         found, _ = await outcomes(writes, user)
@@ -137,7 +137,7 @@ async def test_responses_do_not_depend_on_the_stored_data(autojump_clock: MockCl
 
 
 @pytest.mark.parametrize("user", [None, "alice"])
-async def test_denied_requests_are_not_appended_to_the_log(autojump_clock: MockClock, user):
+async def test_denied_requests_are_not_appended_to_the_raft_log(autojump_clock: MockClock, user):
     """In particular, a put that would exceed the quota does not raise the NOSPACE alarm."""
     _, entries = await outcomes(STATES["nearly full"], user)
     assert entries == 0
@@ -146,7 +146,9 @@ async def test_denied_requests_are_not_appended_to_the_log(autojump_clock: MockC
 @pytest.mark.parametrize(
     "request_", [m.PutRequest(key=b"a"), txn(OWN_PUT), m.DeleteRangeRequest(key=b"a"), m.CompactionRequest(revision=1)]
 )
-async def test_a_lagging_member_catches_up_before_it_denies_a_write(autojump_clock: MockClock, request_):
+async def test_a_lagging_member_catches_up_and_allows_a_write_after_auth_is_disabled(
+    autojump_clock: MockClock, request_
+):
     async with MemoryCluster(3, bcrypt_cost=4) as cluster:
         leader = await cluster.wait_leader()
         follower = cluster.others(leader)[0]

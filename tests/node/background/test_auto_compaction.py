@@ -72,14 +72,18 @@ async def started(nursery: trio.Nursery, what: AutoCompaction, *, leads: bool = 
     return rig
 
 
-async def test_a_short_retention_compacts_once_per_period(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_periodic_mode_compacts_once_per_retention_period_if_retention_is_under_an_hour(
+    autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
     rig = await started(nursery, PeriodicCompaction(5 * MINUTE))
     # Revisions are sampled every 30 s. The first run keeps exactly the retention period, and later runs keep up to 30 s
     # more.
     assert await rig.run_for(15.5 * MINUTE) == [(300, 1), (600, 271), (900, 571)]
 
 
-async def test_a_long_retention_compacts_hourly(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_periodic_mode_compacts_hourly_if_retention_exceeds_an_hour(
+    autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
     rig = await started(nursery, PeriodicCompaction(10 * HOUR))
     asked = await rig.run_for(12.05 * HOUR)
     assert asked == [(10 * HOUR, 1), (11 * HOUR, 3241), (12 * HOUR, 6841)]
@@ -95,7 +99,7 @@ async def test_a_revision_is_not_compacted_twice(autojump_clock: MockClock, nurs
     assert asked[1] == 9
 
 
-async def test_a_failed_compaction_is_retried_at_the_next_check(
+async def test_a_failed_compaction_is_retried_without_waiting_a_full_period(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     rig = await started(nursery, PeriodicCompaction(5 * MINUTE))
@@ -105,7 +109,7 @@ async def test_a_failed_compaction_is_retried_at_the_next_check(
     assert await rig.run_for(5 * MINUTE) == [(360, 31)]
 
 
-async def test_a_follower_compacts_only_once_it_is_leader(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_a_member_compacts_only_while_it_is_the_leader(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     rig = await started(nursery, PeriodicCompaction(5 * MINUTE), leads=False)
     assert await rig.run_for(20.1 * MINUTE) == []
     rig.lead(1)
@@ -114,7 +118,9 @@ async def test_a_follower_compacts_only_once_it_is_leader(autojump_clock: MockCl
     assert await rig.run_for(HOUR) == []
 
 
-async def test_revision_mode_checks_every_five_minutes(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_revision_mode_compacts_every_five_minutes_if_there_are_new_revisions(
+    autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
     rig = await started(nursery, RevisionCompaction(400))
     assert await rig.run_for(15.1 * MINUTE) == [(600, 201), (900, 501)]
     rig.frozen = 901
@@ -124,7 +130,7 @@ async def test_revision_mode_checks_every_five_minutes(autojump_clock: MockClock
 @pytest.mark.parametrize(
     ("what", "seconds", "revision"), [(PeriodicCompaction(10.0), 31, 11), (RevisionCompaction(4), 301, 7)]
 )
-async def test_only_the_leader_starts_compactions(
+async def test_auto_compaction_brings_all_members_to_the_same_compact_revision(
     autojump_clock: MockClock, what: AutoCompaction, seconds: float, revision: int
 ) -> None:
     async with MemoryCluster(3, auto_compaction=what) as cluster:
@@ -135,7 +141,7 @@ async def test_only_the_leader_starts_compactions(
         assert {member.parts.machine.store.compact_revision for member in cluster.members} == {revision}
 
 
-async def test_compaction_works_with_auth_on(autojump_clock: MockClock) -> None:
+async def test_auto_compaction_works_with_auth_enabled(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, auto_compaction=RevisionCompaction(4)) as cluster:
         for number in range(10):
             await cluster.client.put("key", f"{number}")
