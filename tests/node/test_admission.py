@@ -109,7 +109,7 @@ def test_every_rpc_is_served() -> None:
     assert set(methods_of(Mock())) == {rpc.grpc_path for rpc in RPCS}
 
 
-def test_every_rpc_has_a_rule_and_every_rule_an_rpc() -> None:
+def test_access_rules_and_rpcs_correspond_one_to_one() -> None:
     assert set(RULES) == {rpc.grpc_path for rpc in RPCS}
     assert [path for path, rule in RULES.items() if rule is Rule.OPEN] == ["/etcdserverpb.Auth/Authenticate"]
 
@@ -117,7 +117,7 @@ def test_every_rpc_has_a_rule_and_every_rule_an_rpc() -> None:
 async def test_anonymous_callers_can_only_log_in(autojump_clock: MockClock, member: MemoryMember) -> None:
     before = member.digest()
     found = {rpc.name: await refusal(member, rpc, None) for rpc in RPCS}
-    assert found.pop("Observe") == ENDED, "Observe must end as it does in etcd"
+    assert found.pop("Observe") == ENDED, "an anonymous Observe stream must close without a response, as in etcd"
     assert {name for name, word in found.items() if not word} == {"Authenticate", "AuthStatus"}
     assert {word for word in found.values() if word} == {"user name is empty"}
     assert member.digest() == before
@@ -131,7 +131,7 @@ async def test_a_caller_with_an_invalid_token_can_only_log_in(autojump_clock: Mo
     assert member.digest() == before
 
 
-async def test_a_user_without_roles_gets_only_unprivileged_rpcs(
+async def test_a_user_without_roles_may_call_only_unprivileged_rpcs(
     autojump_clock: MockClock, member: MemoryMember
 ) -> None:
     token = await log_in(member, "root", "rpw")
@@ -151,7 +151,7 @@ async def test_root_may_call_every_rpc(autojump_clock: MockClock, member: Memory
     assert {rpc.name for rpc in rpcs if await refusal(member, rpc, token)} == set()
 
 
-async def test_users_see_themselves_and_their_roles(autojump_clock: MockClock, member: MemoryMember) -> None:
+async def test_a_user_may_read_their_own_user_record_and_roles(autojump_clock: MockClock, member: MemoryMember) -> None:
     alice = await log_in(member, "alice", "apw")
     assert (await ask(member, m.AuthUserGetRequest(name="alice"), alice)).roles == ["r"]
     assert len((await ask(member, m.AuthRoleGetRequest(role="r"), alice)).perm) == 1
@@ -165,7 +165,7 @@ async def test_tokens_are_ignored_while_auth_is_off(autojump_clock: MockClock, m
         assert {rpc.name for rpc in rpcs if await refusal(member, rpc, token)} == set()
 
 
-async def test_the_index_in_a_token_is_not_awaited_while_auth_is_off(
+async def test_a_token_with_a_future_raft_index_does_not_delay_calls_while_auth_is_off(
     autojump_clock: MockClock, member: MemoryMember
 ) -> None:
     """A client keeps its token when auth is turned off, or when the cluster is restored at an earlier entry."""
@@ -177,7 +177,7 @@ async def test_the_index_in_a_token_is_not_awaited_while_auth_is_off(
     assert trio.current_time() - began < 1
 
 
-async def test_an_rpc_without_a_rule_is_denied(autojump_clock: MockClock, member: MemoryMember) -> None:
+async def test_an_rpc_without_an_access_rule_is_denied(autojump_clock: MockClock, member: MemoryMember) -> None:
     async def served(request: object, context: CallContext) -> object:
         raise AssertionError("a denied call reached the service")
 
@@ -208,12 +208,12 @@ async def test_access_is_checked_even_if_a_service_omits_its_own_check(
     assert await method(m.RangeRequest(key=b"a"), CallContext(token=alice))
 
 
-async def test_health_probes_need_no_user(autojump_clock: MockClock, member: MemoryMember) -> None:
+async def test_health_probes_need_no_authentication(autojump_clock: MockClock, member: MemoryMember) -> None:
     await member.view.probe_read(serializable=False)
     await member.view.probe_read(serializable=True)
 
 
-async def test_a_learner_serves_only_local_requests(autojump_clock: MockClock) -> None:
+async def test_a_learner_serves_only_serializable_reads_status_and_snapshots(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         learner = await cluster.add_member(is_learner=True)
         await ask(learner, m.RangeRequest(key=b"a", serializable=True))

@@ -143,7 +143,7 @@ async def test_a_lagging_observer_skips_to_the_current_leader_after_a_compaction
                 assert (await anext(responses)).kv.value == b"current"
 
 
-async def test_a_candidate_without_a_key_cannot_win(autojump_clock: MockClock) -> None:
+async def test_a_candidate_whose_lease_expired_cannot_win(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()
         member = cluster.members[0]
@@ -166,7 +166,7 @@ async def test_a_candidate_without_a_key_cannot_win(autojump_clock: MockClock) -
             await member.services.election.leader(m.LeaderRequest(name=b"e"), ANYONE)
 
 
-async def test_require_leader_fails_without_a_raft_leader(autojump_clock: MockClock) -> None:
+async def test_an_observe_call_with_require_leader_fails_without_a_raft_leader(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()
         member = cluster.members[0]

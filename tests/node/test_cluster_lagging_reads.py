@@ -33,7 +33,7 @@ def read_at(request):
     return request.param
 
 
-async def test_a_lagging_follower_catches_up_before_it_reads(autojump_clock, read_at):
+async def test_a_lagging_follower_waits_for_the_requested_revision_before_serving_a_read(autojump_clock, read_at):
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         follower = cluster.others(leader)[0]
@@ -50,7 +50,9 @@ async def test_a_lagging_follower_catches_up_before_it_reads(autojump_clock, rea
 
 
 @pytest.mark.parametrize(("isolated_seconds", "seconds_max"), [(None, 0.01), (0, 1.01), (5, 1.01)])
-async def test_a_read_at_an_unreachable_revision_is_rejected(autojump_clock, read_at, isolated_seconds, seconds_max):
+async def test_a_read_at_a_future_revision_is_rejected_within_a_second(
+    autojump_clock, read_at, isolated_seconds, seconds_max
+):
     async with MemoryCluster(3) as cluster:
         follower = cluster.others(await cluster.wait_leader())[0]
         if isolated_seconds is not None:

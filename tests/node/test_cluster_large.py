@@ -73,7 +73,7 @@ async def test_large_write_responses_are_served(autojump_clock: MockClock, clien
     assert (await client.get("k", prefix=True)).count == 0
 
 
-async def test_a_write_transaction_that_reads_too_much_is_rejected(
+async def test_a_write_transaction_that_reads_too_many_keys_is_rejected(
     autojump_clock: MockClock, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(checks, "KEYS_READ_MAX", 29)
@@ -85,7 +85,7 @@ async def test_a_write_transaction_that_reads_too_much_is_rejected(
         assert (await client.txn(compare=compare, success=ops)).succeeded
 
 
-async def test_a_write_transaction_that_returns_too_much_is_rejected(
+async def test_a_write_transaction_that_returns_too_many_keys_is_rejected(
     autojump_clock: MockClock, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(checks, "KEYS_RETURNED_MAX", 29)
@@ -97,7 +97,7 @@ async def test_a_write_transaction_that_returns_too_much_is_rejected(
     assert (await client.delete("k", prefix=True, prev_kv=True)).deleted == 30
 
 
-async def test_a_lease_with_many_keys_is_served(
+async def test_a_lease_with_many_keys_can_be_listed_up_to_a_limit_and_revoked(
     autojump_clock: MockClock, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lease = await client.lease_grant(60)
@@ -113,7 +113,9 @@ async def test_a_lease_with_many_keys_is_served(
     assert (await client.get("k", prefix=True)).count == 0
 
 
-async def test_a_large_deletion_does_not_block_on_the_engine(autojump_clock: MockClock) -> None:
+async def test_a_large_deletion_does_not_block_requests_while_the_storage_engine_is_slow(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(3, slice_size=SliceSize(deletions=2)) as cluster:
         leader = await cluster.wait_leader()
         client = leader.client

@@ -62,7 +62,7 @@ async def message_of(call: Callable[[], Awaitable[object]]) -> str:
     return caught.value.message
 
 
-async def test_every_member_serves_leases_and_they_expire_on_time(autojump_clock: MockClock) -> None:
+async def test_a_lease_can_be_renewed_through_any_member_and_expires_on_time(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         await grant(leader, 7, 10)
@@ -124,7 +124,7 @@ async def test_checkpointed_leases_expire_despite_leader_changes(autojump_clock:
         assert not is_gone_somewhere(cluster, 8)
 
 
-async def test_a_keep_alive_clears_the_checkpoint(autojump_clock: MockClock) -> None:
+async def test_a_keep_alive_clears_the_checkpointed_ttl(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, lease_checkpoint_interval_seconds=5.0) as cluster:
         leader = await cluster.wait_leader()
         await grant(leader, 7, 30)
@@ -162,7 +162,7 @@ async def test_a_stalled_leader_does_not_expire_a_lease_renewed_elsewhere(autoju
         assert await has_key(new, b"a")
 
 
-async def test_a_deposed_leaders_lease_entries_are_rejected(autojump_clock: MockClock) -> None:
+async def test_lease_expiries_and_checkpoints_from_an_earlier_term_are_rejected(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         old = await cluster.wait_leader()
         await grant(old, 7, 60)

@@ -102,7 +102,9 @@ async def test_locks_stay_fifo_while_leaders_fail(autojump_clock: MockClock) -> 
         await cluster.wait_converged()
 
 
-async def test_the_lock_passes_to_the_next_waiter_when_the_holders_lease_ends(autojump_clock: MockClock) -> None:
+async def test_the_lock_passes_to_the_next_waiter_when_the_lease_of_the_holder_expires(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         leader = await cluster.wait_leader()
         here, there = cluster.others(leader)
@@ -181,7 +183,7 @@ async def test_a_disconnected_waiter_leaves_the_queue(autojump_clock: MockClock,
         await turns.expect(1, 3)
 
 
-async def test_leaving_the_queue_without_a_quorum_times_out(autojump_clock: MockClock) -> None:
+async def test_a_cancelled_lock_call_returns_in_bounded_time_without_a_quorum(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()
         turns = Turns(cluster, nursery)
@@ -202,7 +204,7 @@ async def test_leaving_the_queue_without_a_quorum_times_out(autojump_clock: Mock
         assert line_at(member) == []
 
 
-async def test_a_stop_removes_waiters_from_the_queue(autojump_clock: MockClock) -> None:
+async def test_stopping_a_member_removes_its_waiters_from_the_lock_queue(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()
         turns = Turns(cluster, nursery)
@@ -223,7 +225,7 @@ async def test_a_stop_removes_waiters_from_the_queue(autojump_clock: MockClock) 
         )
 
 
-async def test_there_is_never_more_than_one_holder(autojump_clock: MockClock) -> None:
+async def test_a_lock_never_has_more_than_one_holder_while_leaders_fail(autojump_clock: MockClock) -> None:
     """Workers on all members retry after errors, while leaders are killed and isolated.
 
     A holder is first in the queue at the revision of its response, and no earlier holder is still queued. A holder may

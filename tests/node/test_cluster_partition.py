@@ -91,7 +91,7 @@ async def test_an_isolated_leader_never_serves_a_stale_read(autojump_clock: Mock
         await cluster.wait_converged()
 
 
-async def test_a_new_leader_reads_what_its_predecessor_acknowledged(autojump_clock: MockClock) -> None:
+async def test_a_new_leader_serves_the_writes_that_the_previous_leader_acknowledged(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, disk_seconds=0.05) as cluster:
         for number in range(4):
             leader = await cluster.wait_leader()
@@ -136,7 +136,9 @@ async def test_a_write_without_a_leader_fails_at_its_deadline(autojump_clock: Mo
 
 
 @pytest.mark.parametrize("is_stalled", [False, True])
-async def test_a_write_lost_with_its_leader_is_retried_or_reports_the_cause(autojump_clock, is_stalled):
+async def test_a_write_to_a_deposed_leader_is_retried_or_times_out_with_a_leader_failure_error(
+    autojump_clock, is_stalled
+):
     async def heal_when_another_leads():
         await cluster.wait_for(lambda: any(cluster.members[one].is_leader for one in others), "a new leader")
         for one in others:
@@ -159,7 +161,7 @@ async def test_a_write_lost_with_its_leader_is_retried_or_reports_the_cause(auto
 
 
 @pytest.mark.parametrize("is_stalled", [False, True])
-async def test_a_write_lost_in_transit_is_retried_or_reports_the_cause(autojump_clock, is_stalled):
+async def test_a_write_lost_in_transit_is_retried_or_times_out_with_a_connection_lost_error(autojump_clock, is_stalled):
     async def lose_it():
         cluster.partition([number], [cluster.members.index(leader)], one_way=True)
         await trio.sleep(0.3)

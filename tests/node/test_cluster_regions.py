@@ -76,7 +76,7 @@ async def replace_leader(cluster, traffic):
 @pytest.mark.slow(unless={"size": 3, "rtt_ms": 150})
 @pytest.mark.parametrize("rtt_ms", [50, 150])
 @pytest.mark.parametrize("size", [3, 5])
-def test_operations_succeed_under_traffic(size, rtt_ms):
+def test_restarts_and_leader_replacement_succeed_under_load_across_regions(size, rtt_ms):
     simulate(operate, size, rtt_ms)
 
 
@@ -104,7 +104,9 @@ async def operate(size, rtt_ms):
 
 
 @pytest.mark.parametrize(("route", "round_trips"), [("leader", 1), ("follower", 2)])
-async def test_latencies_match_the_documentation(autojump_clock: MockClock, route, round_trips):
+async def test_a_request_takes_one_round_trip_via_the_leader_and_two_via_a_follower(
+    autojump_clock: MockClock, route, round_trips
+):
     async with distant_cluster(3, 0.15, heartbeat_interval_ms=150, election_timeout_ms=1500) as cluster:
         leader = await cluster.wait_leader()
         client = (leader if route == "leader" else cluster.others(leader)[0]).client

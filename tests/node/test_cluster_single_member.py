@@ -22,7 +22,7 @@ async def contents(member: MemoryMember) -> dict[bytes, bytes]:
     return {kv.key: kv.value for kv in response.kvs}
 
 
-async def test_the_services_work_together(autojump_clock: MockClock) -> None:
+async def test_put_txn_delete_and_compact_work_on_a_single_member(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         (member,) = cluster.members
         first = await member.client.put("a", "1")
@@ -41,7 +41,7 @@ async def test_the_services_work_together(autojump_clock: MockClock) -> None:
         assert member.parts.machine.store.compaction.finished_revision == 4
 
 
-async def test_a_lease_deletes_its_keys_when_it_ends(autojump_clock: MockClock) -> None:
+async def test_revoking_a_lease_after_a_restart_deletes_its_keys(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         (member,) = cluster.members
         lease = await member.client.call(m.LeaseGrantRequest(TTL=60))

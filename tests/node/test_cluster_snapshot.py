@@ -76,7 +76,9 @@ async def test_a_member_that_lags_too_far_catches_up_from_a_snapshot(autojump_cl
         await cluster.wait_converged()
 
 
-async def test_a_restart_after_a_snapshot_restores_no_overwritten_entry(autojump_clock: MockClock) -> None:
+async def test_overwritten_log_entries_do_not_reappear_after_a_snapshot_and_a_restart(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         await Faults(cluster, Random(0)).end_behind_snapshot(leader)
@@ -95,7 +97,7 @@ async def test_a_snapshot_that_is_due_at_startup_is_taken_without_a_quorum(autoj
         await cluster.wait_for(lambda: member.parts.driver.status().snapshot_index, "the member to take a snapshot")
 
 
-async def test_even_a_fast_disk_is_synced_only_in_threads(
+async def test_fsync_never_runs_on_the_event_loop_even_with_a_fast_disk(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     in_thread: list[bool] = []
@@ -128,7 +130,7 @@ async def test_even_a_fast_disk_is_synced_only_in_threads(
         assert in_loop == []
 
 
-async def test_a_member_takes_part_in_raft_while_its_snapshot_is_pending(
+async def test_a_member_acknowledges_entries_while_a_received_snapshot_awaits_installation(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     async with one_far_behind() as (cluster, behind):
@@ -305,7 +307,7 @@ async def test_a_stalled_snapshot_is_resent_when_the_network_recovers(autojump_c
         await cluster.wait_converged(timeout_seconds=5)
 
 
-async def test_a_killed_member_with_an_old_log_is_caught_up(autojump_clock: MockClock) -> None:
+async def test_a_killed_member_with_an_outdated_log_catches_up_from_a_snapshot(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, **SETTINGS) as cluster:
         behind = await follower_of(cluster)
         await behind.kill(CrashMode.TORN)
@@ -320,7 +322,7 @@ async def test_a_killed_member_with_an_old_log_is_caught_up(autojump_clock: Mock
         await cluster.wait_converged()
 
 
-async def test_uninstalled_snapshots_are_removed_at_startup(autojump_clock: MockClock) -> None:
+async def test_received_snapshots_that_were_never_installed_are_removed_at_startup(autojump_clock: MockClock) -> None:
     async with one_far_behind() as (cluster, behind):
         for _ in range(3):
             cluster.heal()

@@ -123,7 +123,7 @@ async def test_a_member_that_lost_synced_data_exits(autojump_clock: MockClock) -
         assert (await leader.client.get("", prefix=True, count_only=True)).count == 20
 
 
-async def test_the_cluster_version_and_the_members_are_published(autojump_clock: MockClock) -> None:
+async def test_the_cluster_version_and_member_names_and_client_urls_are_published(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         await cluster.wait_for(
             lambda: all(member.view.version().etcdcluster == "3.7.0" for member in cluster.members),
@@ -135,7 +135,7 @@ async def test_the_cluster_version_and_the_members_are_published(autojump_clock:
         ]
 
 
-async def test_a_reconnected_member_does_not_wait_for_the_next_heartbeat(autojump_clock: MockClock) -> None:
+async def test_a_restarted_member_catches_up_without_waiting_for_the_next_heartbeat(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, heartbeat_interval_ms=5_000, election_timeout_ms=50_000) as cluster:
         leader = await cluster.wait_leader()
         away = next(member for member in cluster.members if member is not leader)

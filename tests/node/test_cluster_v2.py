@@ -45,7 +45,7 @@ async def wait_event(cluster: MemoryCluster, member: MemoryMember, path: str, fo
         found.append(json.loads(body) if body else None)
 
 
-async def test_all_members_have_the_same_tree(autojump_clock: MockClock) -> None:
+async def test_all_members_have_the_same_v2_keys_after_a_restart(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, enable_v2=True) as cluster:
         for number, member in enumerate(cluster.members * 3):
             answer = await ask(cluster, member, "PUT", f"keys/d/{number}", "value=x&ttl=1000")
@@ -82,7 +82,7 @@ async def test_keys_expire_after_their_ttl(autojump_clock: MockClock) -> None:
         await cluster.wait_converged()
 
 
-async def test_installing_a_snapshot_ends_pending_waits(autojump_clock: MockClock) -> None:
+async def test_installing_a_snapshot_closes_pending_v2_watches(autojump_clock: MockClock) -> None:
     """The member does not know which events the watchers missed."""
     settings: dict[str, Any] = {"snapshot_count": 5, "snapshot_catchup_entries": 2, "enable_v2": True}
     async with MemoryCluster(3, **settings) as cluster, trio.open_nursery() as nursery:
@@ -105,7 +105,7 @@ async def test_installing_a_snapshot_ends_pending_waits(autojump_clock: MockCloc
         assert (await ask(cluster, behind, "GET", "keys/a"))["node"]["value"] == "19"
 
 
-async def test_a_stop_is_not_delayed_by_waiters(autojump_clock: MockClock) -> None:
+async def test_pending_v2_watches_do_not_delay_shutdown(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, enable_v2=True) as cluster:
         (member,) = cluster.members
         async with (
@@ -125,7 +125,7 @@ async def test_the_v2_api_is_disabled_without_its_flag(autojump_clock: MockClock
             assert (response.status, response.body) == (404, b"404 page not found\n")
 
 
-async def test_the_first_v2_write_waits_for_all_members(autojump_clock: MockClock) -> None:
+async def test_the_first_v2_write_is_rejected_until_every_member_has_been_reachable(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, enable_v2=True, start=False) as cluster:
         first, second, third = cluster.members
         async with trio.open_nursery() as nursery:
@@ -140,7 +140,7 @@ async def test_the_first_v2_write_waits_for_all_members(autojump_clock: MockCloc
         assert (await ask(cluster, second, "PUT", "keys/a", "value=2"))["action"] == "set"
 
 
-async def test_many_clients_can_wait_on_one_key(autojump_clock: MockClock) -> None:
+async def test_many_v2_watchers_of_one_key_all_receive_the_event(autojump_clock: MockClock) -> None:
     count = 200
     async with MemoryCluster(1, enable_v2=True) as cluster, trio.open_nursery() as nursery:
         (member,) = cluster.members
@@ -154,7 +154,7 @@ async def test_many_clients_can_wait_on_one_key(autojump_clock: MockClock) -> No
         assert [event["node"]["value"] for event in found] == ["1"] * count
 
 
-async def test_a_certificate_identifies_a_user(autojump_clock: MockClock) -> None:
+async def test_a_client_certificate_identifies_a_v2_user(autojump_clock: MockClock) -> None:
     """Over HTTP/1.1, the certificate identifies a user only for the v2 API."""
     async with MemoryCluster(1, enable_v2=True, bcrypt_cost=4) as cluster:
         (member,) = cluster.members
@@ -176,7 +176,7 @@ async def test_a_certificate_identifies_a_user(autojump_clock: MockClock) -> Non
         )
 
 
-async def test_a_password_is_hashed_even_for_an_unknown_user(autojump_clock: MockClock) -> None:
+async def test_authentication_runs_bcrypt_even_for_an_unknown_user(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, enable_v2=True, bcrypt_cost=4) as cluster:
         (member,) = cluster.members
         await ask(cluster, member, "PUT", "auth/users/root", json.dumps({"user": "root", "password": "p"}))

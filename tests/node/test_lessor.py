@@ -82,7 +82,7 @@ def world() -> World:
     return world
 
 
-def test_an_expired_lease_is_reported_until_it_is_revoked(world: World) -> None:
+def test_an_expired_lease_is_reported_repeatedly_until_it_is_revoked(world: World) -> None:
     world.grant(1, 10)
     world.now += 9.9
     assert world.expired() == []
@@ -117,7 +117,7 @@ def test_expirations_per_poll_are_limited(world: World) -> None:
     assert {lease for look in looks for lease in look} == {1, 2, 3, 4, 5}
 
 
-def test_only_the_leader_runs_timers(world: World) -> None:
+def test_only_the_leader_expires_leases(world: World) -> None:
     world.grant(1, 10)
     world.lead(OTHER)
     world.now += 100
@@ -127,7 +127,7 @@ def test_only_the_leader_runs_timers(world: World) -> None:
     assert world.expired() == []
 
 
-def test_a_new_leader_resets_ttls_and_adds_an_election_timeout(world: World) -> None:
+def test_a_new_leader_resets_ttls_and_extends_them_by_an_election_timeout(world: World) -> None:
     world.lead(OTHER)
     world.grant(1, 10)
     world.now += 1000
@@ -149,7 +149,7 @@ def test_reelection_in_a_new_term_resets_ttls(world: World) -> None:
     assert world.remaining(1) == 2
 
 
-def test_mass_expiry_is_spread_out_after_a_promotion(world: World) -> None:
+def test_a_new_leader_spreads_out_leases_that_would_expire_together(world: World) -> None:
     world.lead(OTHER)
     for number in range(1, 3001):
         world.grant(number, 10)
@@ -165,7 +165,7 @@ def test_mass_expiry_is_spread_out_after_a_promotion(world: World) -> None:
     assert 2600 < due < 2650
 
 
-def test_the_leader_lists_leases_by_expiry(world: World) -> None:
+def test_the_leader_lists_leases_in_order_of_expiry(world: World) -> None:
     for lease_id, ttl in ((1, 60), (2, 5), (-7, 50), (4, 5)):
         world.grant(lease_id, ttl)
     assert world.lessor.lease_ids() == [2, 4, -7, 1]
@@ -177,7 +177,9 @@ def test_the_leader_lists_leases_by_expiry(world: World) -> None:
     assert world.lessor.lease_ids() == [1, 2, -7, 4]
 
 
-async def test_waiters_wake_on_revocation_and_on_leadership_loss(world: World, autojump_clock: MockClock) -> None:
+async def test_a_wait_for_a_lease_to_end_returns_on_revocation_or_loss_of_leadership(
+    world: World, autojump_clock: MockClock
+) -> None:
     world.grant(1, 10)
     world.grant(2, 10)
     told: list[int] = []
@@ -239,10 +241,10 @@ def test_a_renewed_lease_is_still_checkpointed() -> None:
             pass
         assert world.record() == []
     assert not world.lessor.is_checkpointed(lease)
-    assert not world.lessor._clearing, "the lessor must not keep state for revoked leases"
+    assert not world.lessor._clearing, "the lessor must stop tracking a lease once its checkpoint has been cleared"
 
 
-def test_nothing_is_recorded_when_checkpoints_are_disabled(world: World) -> None:
+def test_no_remaining_ttl_is_recorded_when_checkpoints_are_disabled(world: World) -> None:
     world.grant(1, 1000)
     world.now += 900
     assert world.record() == []

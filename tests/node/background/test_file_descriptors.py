@@ -41,12 +41,14 @@ def test_a_descriptor_shortage_is_reported_at_80_percent() -> None:
     assert DescriptorStatus(used=800, limit=1000).is_short
 
 
-def test_the_client_limit_excludes_reserved_descriptors() -> None:
+def test_the_client_connection_limit_excludes_reserved_descriptors() -> None:
     assert client_connections_max(1024) == 874
     assert client_connections_max(150) < 1
 
 
-async def test_a_shortage_is_logged_every_ten_minutes(autojump_clock: MockClock, pipe: tuple[int, int]) -> None:
+async def test_a_descriptor_shortage_is_logged_by_the_check_that_runs_every_ten_minutes(
+    autojump_clock: MockClock, pipe: tuple[int, int]
+) -> None:
     readings = iter([DescriptorStatus(1, 1000), DescriptorStatus(1, 1000), DescriptorStatus(900, 1000)])
     log = make_logger(LogConfig(), sink=LogSink(descriptors=[pipe[1]]))
     monitor = DescriptorMonitor(log=log, read=lambda: next(readings))

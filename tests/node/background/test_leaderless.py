@@ -55,7 +55,9 @@ async def test_streams_end_after_three_election_timeouts_without_a_leader(
     assert len(ended) == 1
 
 
-async def test_thousands_of_streams_end_in_batches(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_many_streams_are_closed_in_batches_across_event_loop_iterations(
+    autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
     leadership = Leadership(member_id=1, clock=trio.current_time)
     streams = LeaderlessStreams(leadership=leadership, election_timeout_seconds=ELECTION_SECONDS)
     ended_in: Counter[int] = Counter()  # closes per event loop iteration
@@ -85,7 +87,7 @@ async def _isolated_follower(cluster: MemoryCluster) -> MemoryMember:
     return follower
 
 
-async def test_a_watch_on_an_isolated_member_ends(autojump_clock: MockClock) -> None:
+async def test_a_watch_on_an_isolated_member_fails_only_if_it_requires_a_leader(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         follower = await _isolated_follower(cluster)
         watch = follower.services.watch
@@ -102,7 +104,9 @@ async def test_a_watch_on_an_isolated_member_ends(autojump_clock: MockClock) -> 
 
 
 @pytest.mark.parametrize("asks", [True, False])
-async def test_a_keep_alive_stream_on_an_isolated_member_ends(autojump_clock: MockClock, asks: bool) -> None:
+async def test_a_keep_alive_stream_on_an_isolated_member_fails_only_if_it_requires_a_leader(
+    autojump_clock: MockClock, asks: bool
+) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         await leader.client.call(m.LeaseGrantRequest(ID=7, TTL=1000))
@@ -122,7 +126,7 @@ async def test_a_keep_alive_stream_on_an_isolated_member_ends(autojump_clock: Mo
         await connection.aclose()
 
 
-async def test_an_observe_stream_on_an_isolated_member_ends(autojump_clock: MockClock) -> None:
+async def test_an_observe_stream_that_requires_a_leader_fails_on_an_isolated_member(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         follower = await _isolated_follower(cluster)
         stream = await cluster.network.host("client").dial(follower.client_url)

@@ -49,7 +49,7 @@ async def test_a_new_member_serves_once_it_has_a_quorum(autojump_clock: MockCloc
         assert (await ask(cluster, first, "/health"))[0] == 200
 
 
-async def test_a_member_restarted_without_a_quorum_serves_local_requests(autojump_clock: MockClock) -> None:
+async def test_a_member_restarted_without_a_quorum_serves_serializable_reads(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         await cluster.client.put("key", "value")
         await cluster.client.put("other", "value")  # records in the WAL that the first put is committed

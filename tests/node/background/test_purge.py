@@ -51,7 +51,7 @@ async def test_old_files_are_purged_every_30_seconds(autojump_clock: MockClock) 
         nursery.cancel_scope.cancel()
 
 
-async def test_a_limit_of_zero_keeps_all_files() -> None:
+async def test_a_retention_limit_of_zero_keeps_all_wal_and_snapshot_files() -> None:
     wal, snapshots = Segments("1", "2"), Files("a", "b")
     purge = Purge(wal=wal, snapshots=snapshots, max_wals=0, max_snapshots=0, run_blocking=inline, log=null_logger())
     await purge.purge_once()

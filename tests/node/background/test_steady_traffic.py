@@ -65,7 +65,7 @@ async def test_a_compaction_finishes_under_steady_traffic(autojump_clock, nurser
     assert machine.store.compaction.finished_revision >= machine.store.compact_revision // (2 if is_repeated else 1)
 
 
-def test_a_watcher_that_starts_in_the_past_catches_up(machine):
+def test_a_watcher_that_starts_at_an_old_revision_catches_up(machine):
     crowd = Crowd(machine)
     crowd.write()
     crowd.stream.create(m.WatchCreateRequest(key=b"old/", range_end=b"old0", start_revision=1, watch_id=100))

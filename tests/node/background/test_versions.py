@@ -51,7 +51,7 @@ def monitor(asked: Asked, current: str | None, *others: str | None) -> VersionMo
         (None, ("\xff", "3.5.1"), MIN_CLUSTER_VERSION),
     ],
 )
-async def test_the_lowest_member_version_wins(
+async def test_the_cluster_version_rises_to_the_lowest_member_version(
     current: str | None, others: tuple[str | None, ...], decided: str | None
 ) -> None:
     asked = Asked()

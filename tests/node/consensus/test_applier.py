@@ -76,11 +76,11 @@ async def runs_of(nursery: trio.Nursery, committed: list[Entry]) -> list[int]:
     return machine.runs
 
 
-async def test_an_apply_slice_is_bounded_by_entry_count(nursery: trio.Nursery) -> None:
+async def test_an_apply_batch_is_bounded_by_entry_count(nursery: trio.Nursery) -> None:
     assert await runs_of(nursery, entries(SLICE_ENTRIES_MAX + 1, 10)) == [SLICE_ENTRIES_MAX, 1]
 
 
-async def test_an_apply_slice_is_bounded_by_bytes(nursery: trio.Nursery) -> None:
+async def test_an_apply_batch_is_bounded_by_bytes(nursery: trio.Nursery) -> None:
     assert await runs_of(nursery, entries(5, SLICE_BYTES_MAX // 2)) == [2, 2, 1]
     assert await runs_of(nursery, entries(3, 4 * SLICE_BYTES_MAX)) == [1, 1, 1]
 
@@ -90,7 +90,7 @@ async def test_small_entries_that_are_expensive_to_apply_end_a_batch_early(nurse
     assert await runs_of(nursery, entries(7, 10)) == [3, 3, 1]
 
 
-async def test_requests_in_a_slow_apply_slice_are_counted(nursery: trio.Nursery) -> None:
+async def test_requests_in_a_slow_apply_batch_are_counted_as_slow_applies(nursery: trio.Nursery) -> None:
     times = iter((1.0, 1.05, 2.0, 2.2))
     applier = make_applier(Machine(), clock=lambda: next(times))
     nursery.start_soon(applier.run)
@@ -102,7 +102,7 @@ async def test_requests_in_a_slow_apply_slice_are_counted(nursery: trio.Nursery)
     assert applier.status().slow == 1
 
 
-async def test_a_cancelled_waiter_is_removed(nursery: trio.Nursery) -> None:
+async def test_a_cancelled_wait_for_an_applied_index_leaves_no_waiter_behind(nursery: trio.Nursery) -> None:
     applier = make_applier(Machine())
     for index in (3, 3, 9):
         with trio.move_on_after(0):
@@ -119,7 +119,7 @@ async def test_a_cancelled_waiter_is_removed(nursery: trio.Nursery) -> None:
     nursery.cancel_scope.cancel()
 
 
-async def test_entries_after_a_snapshot_wait_for_its_installation(nursery: trio.Nursery) -> None:
+async def test_entries_after_a_snapshot_are_applied_only_once_the_snapshot_is_installed(nursery: trio.Nursery) -> None:
     machine = Machine()
     applier = make_applier(machine)
     nursery.start_soon(applier.run)
@@ -146,7 +146,7 @@ class SlicedMachine(Machine):
         on_results(2, [None])
 
 
-async def test_a_large_entry_is_applied_between_batches(nursery: trio.Nursery) -> None:
+async def test_a_large_entry_is_applied_separately_from_the_batches_around_it(nursery: trio.Nursery) -> None:
     machine = SlicedMachine()
     applier = make_applier(machine)
     applier.submit([Entry(1, index, data=b"%d" % index) for index in (1, 2, 3, 4)])
@@ -156,7 +156,9 @@ async def test_a_large_entry_is_applied_between_batches(nursery: trio.Nursery) -
 
 
 @pytest.mark.parametrize("user", ["writer", "maintenance"])
-async def test_a_snapshot_does_not_replace_an_engine_that_is_in_use(autojump_clock: object, user: str) -> None:
+async def test_installing_a_snapshot_waits_while_the_storage_engine_is_in_use(
+    autojump_clock: object, user: str
+) -> None:
     async with one_far_behind() as (cluster, behind):
         parts, engine = behind.parts, behind.parts.machine.engine
         last = (await cluster.wait_leader()).parts.applier.applied_index

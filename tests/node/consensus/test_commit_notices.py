@@ -10,7 +10,7 @@ from trioetcd.node.consensus.commit_notices import COMMIT_NOTICE_DELAY_SECONDS
 from trioetcd.testing.cluster import MemoryCluster
 
 
-async def test_commit_notices_to_followers_are_delayed(autojump_clock: MockClock) -> None:
+async def test_idle_followers_learn_the_new_commit_index_after_a_short_delay(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         await cluster.wait_converged()
@@ -24,7 +24,7 @@ async def test_commit_notices_to_followers_are_delayed(autojump_clock: MockClock
         assert trio.current_time() - begin == pytest.approx(COMMIT_NOTICE_DELAY_SECONDS)
 
 
-async def test_a_forwarding_follower_is_notified_immediately(autojump_clock: MockClock) -> None:
+async def test_a_follower_that_forwarded_a_write_learns_of_the_commit_immediately(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         follower = cluster.others(leader)[0]

@@ -59,7 +59,7 @@ async def test_the_driver_writes_entries_to_the_wal_and_the_applier_applies_them
 
 
 @pytest.mark.parametrize("size", [1, 3])
-async def test_writes_that_arrive_during_an_fsync_share_the_next_one(autojump_clock, size):
+async def test_writes_that_arrive_during_an_fsync_share_the_next_fsync(autojump_clock, size):
     async with MemoryCluster(size, disk_seconds=0.05) as cluster:
         leader = await cluster.wait_leader()
         await trio.sleep(5)
@@ -71,10 +71,12 @@ async def test_writes_that_arrive_during_an_fsync_share_the_next_one(autojump_cl
         for waiter in waiters:
             await waiter.wait()
         assert sum(one.startswith("sync ") and "/wal/" in one for one in operations) == 2
-        assert trio.current_time() - started == pytest.approx(0.1), "all members must sync in parallel"
+        assert trio.current_time() - started == pytest.approx(0.1), (
+            "the writes must take only two fsync durations, with members syncing in parallel"
+        )
 
 
-async def test_a_round_may_commit_more_entries_than_fit_in_one_ready(autojump_clock):
+async def test_committed_entries_that_do_not_fit_in_one_ready_are_applied_without_delay(autojump_clock):
     async with MemoryCluster(1) as cluster:
         (member,) = cluster.members
         with trio.fail_after(0.001):

@@ -24,7 +24,7 @@ async def call(member, name):
 
 @pytest.mark.parametrize("name", ["Watch", "Range"])
 @pytest.mark.parametrize("how", ["kill", "stop"])
-async def test_a_call_waits_for_a_short_election(autojump_clock, how, name):
+async def test_a_call_that_requires_a_leader_waits_out_a_short_election(autojump_clock, how, name):
     async with MemoryCluster(3, disk_seconds=0.005) as cluster, trio.open_nursery() as nursery:
         leader = await cluster.wait_leader()
         await trio.sleep(5)
@@ -36,7 +36,7 @@ async def test_a_call_waits_for_a_short_election(autojump_clock, how, name):
         assert follower.parts.leadership.has_leader
 
 
-async def test_a_member_rejects_calls_immediately_after_a_long_time_without_a_leader(autojump_clock):
+async def test_require_leader_calls_fail_immediately_once_a_member_has_long_been_leaderless(autojump_clock):
     async with MemoryCluster(3) as cluster:
         follower = cluster.others(await cluster.wait_leader())[0]
         cluster.isolate(follower)

@@ -67,12 +67,16 @@ async def case(nursery: trio.Nursery) -> Case:
 async def test_a_dead_leader_triggers_a_campaign_within_a_heartbeat(autojump_clock: MockClock, case: Case) -> None:
     case.gone.note(LEADER)
     assert not case.leadership.has_leader
-    assert not case.core.campaigns, "the campaign must wait for the other followers to notice the failure"
+    assert not case.core.campaigns, (
+        "the campaign must be delayed, so that the other followers can notice the dead leader"
+    )
     await trio.sleep(HEARTBEAT_SECONDS)
     assert len(case.core.campaigns) == 1
 
 
-async def test_campaigns_stop_after_the_election_timeout(autojump_clock: MockClock, case: Case) -> None:
+async def test_fast_failover_stops_campaigning_after_one_election_timeout(
+    autojump_clock: MockClock, case: Case
+) -> None:
     begin = trio.current_time()
     for _ in range(30):
         case.gone.note(LEADER)
@@ -93,7 +97,9 @@ async def test_a_dead_follower_triggers_no_campaign(autojump_clock: MockClock, c
     assert not case.core.campaigns
 
 
-async def test_a_member_follows_its_leader_again_after_hearing_from_it(autojump_clock: MockClock, case: Case) -> None:
+async def test_hearing_from_a_leader_that_was_presumed_dead_cancels_the_campaign(
+    autojump_clock: MockClock, case: Case
+) -> None:
     case.gone.note(LEADER)
     case.leadership.update(lead=LEADER, state=StateType.FOLLOWER, term=1)
     await trio.sleep(HEARTBEAT_SECONDS)
@@ -128,7 +134,7 @@ async def test_a_killed_leader_is_replaced_before_an_election_timeout(
         assert found.kvs[0].value == b"old"
 
 
-async def test_a_partitioned_leader_is_not_replaced_early(autojump_clock: MockClock) -> None:
+async def test_a_partitioned_leader_is_not_replaced_before_the_election_timeout(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         old = await cluster.wait_leader()
         others = [number for number, one in enumerate(cluster.members) if one is not old]
@@ -138,7 +144,7 @@ async def test_a_partitioned_leader_is_not_replaced_early(autojump_clock: MockCl
         assert trio.current_time() - begin >= ELECTION_SECONDS - HEARTBEAT_SECONDS
 
 
-async def test_one_followers_false_alarm_does_not_depose_the_leader(autojump_clock: MockClock) -> None:
+async def test_a_follower_that_wrongly_presumes_the_leader_dead_does_not_depose_it(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         follower = cluster.others(leader)[0]
@@ -153,7 +159,7 @@ async def test_one_followers_false_alarm_does_not_depose_the_leader(autojump_clo
         assert leader.parts.leadership.term == follower.parts.leadership.term == term
 
 
-async def test_a_live_leader_that_refuses_connections_is_presumed_dead_once_per_term(
+async def test_a_live_leader_that_refuses_connections_is_presumed_dead_at_most_once_per_term(
     autojump_clock: MockClock,
 ) -> None:
     """One follower's connections to the leader are refused. The leader stays in office and reaches it by POST."""
@@ -174,7 +180,7 @@ async def test_a_live_leader_that_refuses_connections_is_presumed_dead_once_per_
         assert follower.parts.leadership.changes_seen - before <= 1
 
 
-async def test_false_reports_of_a_dead_leader_are_ignored_for_the_rest_of_the_term(
+async def test_after_a_false_report_of_a_dead_leader_further_reports_in_that_term_are_ignored(
     autojump_clock: MockClock, case: Case
 ) -> None:
     case.gone.note(LEADER)
@@ -186,7 +192,9 @@ async def test_false_reports_of_a_dead_leader_are_ignored_for_the_rest_of_the_te
     case.leadership.update(lead=THIRD, state=StateType.FOLLOWER, term=2)
     case.leadership.update(lead=LEADER, state=StateType.FOLLOWER, term=3)
     case.gone.note(LEADER)
-    assert not case.leadership.has_leader, "false alarms from an earlier term must not protect the leader"
+    assert not case.leadership.has_leader, (
+        "a dead-leader report must be accepted in a new term, despite earlier false reports"
+    )
 
 
 async def test_repeated_reports_of_a_dead_leader_do_not_restart_a_campaign(
@@ -210,7 +218,7 @@ async def test_an_election_completes_on_slow_disks(autojump_clock: MockClock, se
         assert trio.current_time() - begin < ELECTION_SECONDS
 
 
-async def test_five_members_survive_two_failures(autojump_clock: MockClock) -> None:
+async def test_five_members_fail_over_quickly_when_the_leader_and_a_follower_die(autojump_clock: MockClock) -> None:
     async with MemoryCluster(5) as cluster:
         old = await cluster.wait_leader()
         begin = trio.current_time()
@@ -220,7 +228,7 @@ async def test_five_members_survive_two_failures(autojump_clock: MockClock) -> N
         assert trio.current_time() - begin < ELECTION_SECONDS
 
 
-async def test_a_learner_forgets_the_leader_without_campaigning(autojump_clock: MockClock) -> None:
+async def test_a_learner_does_not_campaign_when_the_leader_dies(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         learner = await cluster.add_member(is_learner=True)
         await cluster.wait_converged()

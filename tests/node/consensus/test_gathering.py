@@ -32,7 +32,7 @@ async def test_a_batch_waits_for_the_end_of_a_burst_of_requests(nursery: trio.Nu
     assert len(waiting) == 4 + 10 * size
 
 
-async def test_a_continuous_burst_is_split_at_the_batch_limit(nursery: trio.Nursery) -> None:
+async def test_a_batch_stops_waiting_for_more_requests_at_its_size_limit(nursery: trio.Nursery) -> None:
     waiting = [0] * 4
     nursery.start_soon(lambda: arrive(waiting, size=20, times=1000, turns=1))
     await gather(waiting)

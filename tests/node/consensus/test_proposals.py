@@ -138,7 +138,7 @@ async def test_a_request_cancelled_while_queued_is_not_proposed() -> None:
     assert proposals.status().failed == 1
 
 
-async def test_a_cancelled_callers_result_is_dropped() -> None:
+async def test_the_result_of_a_cancelled_request_is_dropped() -> None:
     proposals = make_proposals()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(proposals.submit, put(b"a"))
@@ -169,7 +169,7 @@ async def test_an_old_entry_with_a_reused_id_does_not_complete_a_new_request(
     assert under_way.results == {b"now": "yours"}
 
 
-async def test_after_a_lost_batch_the_next_batch_is_matched_by_content(
+async def test_committed_entries_are_matched_to_their_requests_even_after_a_lost_batch(
     submissions: Callable[[Proposals], Submissions],
 ) -> None:
     proposals = make_proposals()
@@ -201,7 +201,7 @@ async def test_all_requests_fail_in_a_batch_that_raft_drops(
     await wait_all_tasks_blocked()
     assert under_way.results == {b"a": ApiError(*DROPPED), b"b": ApiError(*DROPPED)}
     assert under_way.results[b"a"] is not under_way.results[b"b"], (
-        "each caller needs its own exception, because raising one attaches a traceback"
+        "callers must not share an exception object, because raising it attaches a traceback"
     )
     assert proposals.status().failed == 2
 
@@ -242,7 +242,7 @@ async def test_uncommitted_requests_time_out_individually_with_a_cause(
     assert proposals.status().failed == 1
 
 
-async def test_too_many_waiting_requests_are_refused() -> None:
+async def test_a_request_is_rejected_when_the_proposal_queue_is_full() -> None:
     proposals = make_proposals()
     async with trio.open_nursery() as nursery:
         for _ in range(WAITING_REQUESTS_MAX):
@@ -263,7 +263,7 @@ async def test_requests_are_rejected_while_the_apply_backlog_is_too_large() -> N
     proposals.enqueue(put(b"a"), Held())
 
 
-async def test_the_size_limit_applies_to_the_raft_encoding() -> None:
+async def test_the_request_size_limit_includes_the_encoding_overhead() -> None:
     proposals = make_proposals()
     with pytest.raises(ApiError, match="request is too large"):
         await proposals.submit(put(b"a", b"v" * 1_572_864))
@@ -285,7 +285,7 @@ NESTED_COPY = m.TxnRequest(failure=[m.RequestOp(request_txn=m.TxnRequest(success
 
 
 @pytest.mark.parametrize("op", [COPY, NESTED_COPY, V2Request(method="PUT", path=b"/k", refresh=True)])
-async def test_requests_that_copy_stored_values_are_limited_per_entry(op: object) -> None:
+async def test_an_entry_holds_at_most_16_requests_that_reuse_a_stored_value(op: object) -> None:
     proposals = make_proposals()
     for _ in range(40):
         proposals.enqueue(RaftRequest(op), Held())
@@ -293,7 +293,7 @@ async def test_requests_that_copy_stored_values_are_limited_per_entry(op: object
 
 
 @pytest.mark.parametrize(("ordered_term", "is_repeated"), [(TERM, True), (TERM - 1, False), (0, False)])
-async def test_an_overtaken_batch_is_reproposed_only_if_its_leader_enforces_ordering(ordered_term, is_repeated):
+async def test_a_skipped_batch_is_reproposed_only_if_the_leader_enforces_proposal_order(ordered_term, is_repeated):
     proposals = make_proposals()
     proposals.tick(term=TERM, ordered_term=ordered_term)
     proposals.enqueue(put(b"overtaken"), Parked())

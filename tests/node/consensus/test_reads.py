@@ -93,7 +93,7 @@ class Rig:
         await wait_all_tasks_blocked()
 
 
-async def test_reads_that_arrive_during_a_round_share_the_next_one(
+async def test_reads_that_arrive_during_a_read_index_round_share_the_next_round(
     nursery: trio.Nursery,
 ) -> None:
     rig = Rig(nursery)
@@ -109,7 +109,7 @@ async def test_reads_that_arrive_during_a_round_share_the_next_one(
     assert rig.reads.status().rounds == 2
 
 
-async def test_a_burst_of_arriving_reads_shares_one_round(nursery: trio.Nursery) -> None:
+async def test_a_burst_of_reads_shares_one_read_index_round(nursery: trio.Nursery) -> None:
     rig = Rig(nursery)
     await rig.start()
     for _ in range(5):
@@ -119,7 +119,7 @@ async def test_a_burst_of_arriving_reads_shares_one_round(nursery: trio.Nursery)
     await wait_all_tasks_blocked()
     await rig.answer(0)
     assert rig.outcomes == ["may read"] * 20
-    assert rig.reads.status().rounds == 1, "no round may start without a waiting read"
+    assert rig.reads.status().rounds == 1, "the burst of reads must use exactly one ReadIndex round"
 
 
 async def test_a_read_waits_until_its_index_is_applied(nursery: trio.Nursery) -> None:
@@ -135,7 +135,7 @@ async def test_a_read_waits_until_its_index_is_applied(nursery: trio.Nursery) ->
     assert rig.outcomes == ["may read"]
 
 
-async def test_a_slow_reply_confirms_its_own_round_but_not_the_next(
+async def test_a_late_read_index_response_confirms_its_own_round_but_not_the_next_round(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     rig = Rig(nursery)
@@ -154,7 +154,7 @@ async def test_a_slow_reply_confirms_its_own_round_but_not_the_next(
     assert rig.outcomes == ["may read"]
 
 
-async def test_a_round_without_a_response_times_out_and_the_next_is_served(
+async def test_a_read_without_a_read_index_response_times_out_and_the_next_read_succeeds(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     rig = Rig(nursery)
@@ -174,7 +174,7 @@ def elect(rig: Rig, lead: int, term: int) -> None:
         rig.reads.note_leader()
 
 
-async def test_a_round_that_a_leader_change_interrupts_continues_with_the_new_leader(
+async def test_a_read_index_request_is_resent_to_the_new_leader_after_a_leader_change(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     rig = Rig(nursery)
@@ -193,7 +193,7 @@ async def test_a_round_that_a_leader_change_interrupts_continues_with_the_new_le
     assert trio.current_time() < 0.3
 
 
-async def test_a_pending_round_is_resent_as_soon_as_there_is_a_leader(
+async def test_a_pending_read_index_request_is_resent_as_soon_as_there_is_a_leader(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     rig = Rig(nursery)
@@ -214,7 +214,7 @@ async def test_a_pending_round_is_resent_as_soon_as_there_is_a_leader(
     ("lone", "leads", "applied_term", "may_read"),
     [(True, True, 2, True), (True, False, 2, False), (False, True, 2, False), (True, True, 1, False)],
 )
-async def test_only_a_sole_voter_that_applied_its_term_skips_read_index(
+async def test_read_index_is_skipped_only_by_a_sole_voter_that_applied_an_entry_of_its_term(
     nursery: trio.Nursery, lone: bool, leads: bool, applied_term: int, may_read: bool
 ) -> None:
     rig = Rig(nursery, lone=lone)
@@ -246,7 +246,9 @@ async def test_slow_reads_yield_to_other_tasks(nursery: trio.Nursery, mock_clock
 
 
 @pytest.mark.parametrize("read_index", [0, 5], ids=["already applied", "applied later"])
-async def test_reads_are_served_by_their_own_task_in_the_next_iteration(nursery: trio.Nursery, read_index: int) -> None:
+async def test_confirmed_reads_are_served_by_the_read_task_in_the_next_event_loop_iteration(
+    nursery: trio.Nursery, read_index: int
+) -> None:
     rig = Rig(nursery)
     served_by: list[str] = []
     reader = SimpleNamespace(is_waiting=True, wake=lambda _: served_by.append(trio.lowlevel.current_task().name))
@@ -255,7 +257,7 @@ async def test_reads_are_served_by_their_own_task_in_the_next_iteration(nursery:
     await wait_all_tasks_blocked()
     rig.reads.confirm([ReadState(read_index, rig.core.asked[-1])])
     rig.applied.move(read_index)
-    assert served_by == [], "a read ran inside the Raft round or the applier"
+    assert served_by == [], "reads must not be served synchronously by the Raft loop or the applier"
     await trio.lowlevel.checkpoint()
     await trio.lowlevel.checkpoint()  # the order of tasks within an iteration is random
     assert [name.rpartition("reads.")[2] for name in served_by] == ["LinearizableReads.run"]

@@ -146,7 +146,7 @@ async def test_a_reelected_leader_drops_a_proposal_forwarded_in_an_earlier_term(
         assert await version_of(follower, "key") == 1
 
 
-async def test_a_follower_that_restarts_with_an_earlier_clock_can_still_forward(autojump_clock):
+async def test_a_follower_that_restarts_with_its_clock_set_back_can_still_forward_writes(autojump_clock):
     async with settled_cluster() as (_, _, follower):
         await follower.client.put("key", "value")
         await follower.stop()
@@ -157,7 +157,7 @@ async def test_a_follower_that_restarts_with_an_earlier_clock_can_still_forward(
         assert await version_of(follower, "key") == 2
 
 
-async def test_a_write_that_a_snapshot_may_contain_fails_instead_of_being_reproposed(autojump_clock):
+async def test_a_pending_write_is_not_reproposed_if_a_received_snapshot_may_already_contain_it(autojump_clock):
     async def write():
         with pytest.raises(EtcdError, match="request timed out"):
             await follower.client.put("key", "value")

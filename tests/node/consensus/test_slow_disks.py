@@ -21,7 +21,7 @@ async def get(member, **options):
 
 async def renew(member, lease):
     response = await member.services.lease.lease_keep_alive(m.LeaseKeepAliveRequest(ID=lease.ID), ANYONE)
-    assert response.TTL == lease.TTL, "the lease expired"
+    assert response.TTL == lease.TTL, "the keep-alive must return the full TTL; the lease has probably expired"
 
 
 async def grant(member, ttl):
@@ -38,7 +38,9 @@ async def test_steady_writes_do_not_starve_other_requests(autojump_clock, fsync_
         started = trio.current_time()
         with trio.move_on_after(latency_max) as scope:
             await call(*arguments)
-        assert not scope.cancelled_caught, f"{call.__name__} on {arguments[0].name} at {started} s was too slow"
+        assert not scope.cancelled_caught, (
+            f"{call.__name__} on {arguments[0].name}, started at {started} s, exceeded the latency limit"
+        )
 
     async with MemoryCluster(3, snapshot_count=10) as cluster:
         leader = await cluster.wait_leader()
@@ -66,7 +68,7 @@ async def test_steady_writes_do_not_starve_other_requests(autojump_clock, fsync_
         assert leader.is_leader
 
 
-async def test_a_follower_with_a_stalled_disk_renews_leases_and_times_requests_out(autojump_clock):
+async def test_a_follower_with_a_stalled_disk_renews_leases_while_its_puts_and_gets_time_out(autojump_clock):
     async def times_out(call):
         with trio.fail_after(follower.config.request_timeout_seconds + 0.2), pytest.raises(ApiError):
             await call(follower)

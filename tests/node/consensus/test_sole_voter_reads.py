@@ -24,7 +24,9 @@ async def start_learner_and_stall_database(cluster, monkeypatch):
     return voter, learner
 
 
-async def test_a_read_sees_a_write_through_a_learner_whose_promotion_is_not_applied_yet(autojump_clock, monkeypatch):
+async def test_a_voter_that_has_not_applied_a_promotion_still_reads_writes_made_via_the_new_voter(
+    autojump_clock, monkeypatch
+):
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         voter, learner = await start_learner_and_stall_database(cluster, monkeypatch)
         nursery.start_soon(voter.client.call, m.MemberPromoteRequest(ID=learner.id))
@@ -34,7 +36,7 @@ async def test_a_read_sees_a_write_through_a_learner_whose_promotion_is_not_appl
         assert await voter.client.get_value("key") == b"new"
 
 
-async def test_a_read_is_not_older_than_a_value_that_a_learner_has_returned(autojump_clock, monkeypatch):
+async def test_a_sole_voter_never_reads_an_older_value_than_a_learner_has_returned(autojump_clock, monkeypatch):
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         voter, learner = await start_learner_and_stall_database(cluster, monkeypatch)
         nursery.start_soon(voter.client.put, "key", "new")

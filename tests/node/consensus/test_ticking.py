@@ -42,7 +42,7 @@ async def test_ticks_are_periodic_and_missed_ticks_are_skipped(nursery: trio.Nur
         (False, 2, 2, []),
     ],
 )
-async def test_the_first_election_starts_early_only_when_allowed(
+async def test_the_first_election_starts_early_only_if_enabled_and_enough_peers_are_connected(
     autojump_clock: MockClock, enabled: bool, peers: int, active: int, done: list[str]
 ) -> None:
     called: list[str] = []

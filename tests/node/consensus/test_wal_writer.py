@@ -9,14 +9,14 @@ from trioetcd.raft.types import APP_RESP, Entry, Message
 
 
 @pytest.mark.parametrize(("index", "kept"), [(3, []), (5, []), (6, [5]), (8, [5, 6, 7])])
-def test_entries_of_a_later_leader_replace_the_tail(index, kept):
+def test_entries_from_a_later_term_replace_conflicting_entries_in_a_wal_batch(index, kept):
     batch = WalBatch()
     batch.add_entries([Entry(1, 5), Entry(1, 6), Entry(1, 7)])
     batch.add_entries([Entry(2, index)])
     assert batch.entries == [*(Entry(1, one) for one in kept), Entry(2, index)]
 
 
-def test_only_the_highest_acknowledgement_and_latest_rejection_per_term_are_retained():
+def test_a_wal_batch_keeps_only_the_highest_append_ack_and_latest_rejection_per_term():
     batch = WalBatch()
     for term, reject in ((1, False), (1, True), (2, False)):
         batch.hold(Message(APP_RESP, to=1, term=term, index=index, reject=reject) for index in (5, 9, 7))

@@ -72,7 +72,7 @@ async def test_all_blocking_storage_calls_run_in_threads(
 
 
 @pytest.mark.parametrize("during_large_deletion", [False, True])
-async def test_a_stalled_engine_pauses_apply_at_the_limit_but_not_reads(
+async def test_a_full_write_buffer_pauses_apply_while_serializable_reads_continue(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, during_large_deletion: bool
 ) -> None:
     monkeypatch.setattr(write_behind, "HELD_BYTES_MAX" if during_large_deletion else "BUFFER_BYTES_MAX", 95_000)
@@ -122,7 +122,9 @@ async def test_many_entries_share_one_engine_write_and_shutdown_flushes_the_rest
         assert len(list(member.engines.open(create=False).range(b"r", b"s"))) == 15
 
 
-async def test_each_engine_write_is_timed(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_the_duration_of_each_storage_engine_write_is_recorded(
+    autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
     observed: list[float] = []
     delays = iter((0.5, 2.0))
 

@@ -29,7 +29,7 @@ async def remaining_alarms(member):
 
 
 @pytest.mark.parametrize("is_manual", [False, True])
-async def test_only_the_automatic_alarm_of_a_removed_member_is_disarmed(autojump_clock, is_manual):
+async def test_removing_a_member_disarms_its_quota_alarm_but_not_a_manually_raised_alarm(autojump_clock, is_manual):
     async with MemoryCluster(3, quota_backend_bytes=QUOTA) as cluster:
         first, _, leaving = cluster.members
         await (raise_as_operator(first, leaving.id) if is_manual else exceed_quota(leaving))
@@ -39,7 +39,7 @@ async def test_only_the_automatic_alarm_of_a_removed_member_is_disarmed(autojump
         assert await remaining_alarms(first) == ([leaving.id] if is_manual else [])
 
 
-async def test_the_alarm_of_a_removed_member_stays_while_the_others_are_full(autojump_clock):
+async def test_the_alarm_of_a_removed_member_stays_while_the_other_members_are_near_their_quota(autojump_clock):
     async with MemoryCluster(3, quota_backend_bytes=QUOTA) as cluster:
         first, _, leaving = cluster.members
         await first.client.put("data", bytes(QUOTA * 92 // 100))
@@ -48,7 +48,7 @@ async def test_the_alarm_of_a_removed_member_stays_while_the_others_are_full(aut
         assert await remaining_alarms(first) == [leaving.id]
 
 
-async def test_an_operator_alarm_raised_just_after_an_automatic_disarm_stays_active(autojump_clock):
+async def test_an_alarm_raised_manually_just_after_an_automatic_disarm_stays_active(autojump_clock):
     async with MemoryCluster(1, quota_backend_bytes=QUOTA) as cluster:
         (member,) = cluster.members
         await exceed_quota(member)
@@ -58,7 +58,7 @@ async def test_an_operator_alarm_raised_just_after_an_automatic_disarm_stays_act
 
 
 @pytest.mark.parametrize("event", ["startup", "restart", "exceeded quota"])
-async def test_an_operator_alarm_is_not_disarmed_automatically(autojump_clock, event):
+async def test_a_manually_raised_alarm_is_not_disarmed_automatically(autojump_clock, event):
     async with MemoryCluster(1, quota_backend_bytes=QUOTA, snapshot_count=1) as cluster:
         (member,) = cluster.members
         await trio.sleep(0 if event == "startup" else 2 * INTERVAL_SECONDS)
@@ -71,7 +71,7 @@ async def test_an_operator_alarm_is_not_disarmed_automatically(autojump_clock, e
         assert await remaining_alarms(member) == [member.id]
 
 
-async def test_auto_disarm_can_be_turned_off_for_a_removed_member_too(autojump_clock):
+async def test_the_alarm_of_a_removed_member_stays_when_auto_disarm_is_off(autojump_clock):
     async with MemoryCluster(3, quota_backend_bytes=QUOTA, quota_alarm_auto_disarm=False) as cluster:
         first, _, leaving = cluster.members
         await exceed_quota(leaving)

@@ -46,7 +46,7 @@ async def test_the_leader_detects_a_diverged_member_and_writes_stop(autojump_clo
         assert (await cluster.client.get("k1")).count == 1
 
 
-async def test_members_are_compared_after_a_compaction(autojump_clock: MockClock) -> None:
+async def test_the_compact_hash_check_detects_a_diverged_member_after_a_compaction(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, compact_hash_check_interval_seconds=8.0) as cluster:
         revision = (await cluster.client.put("k", "value")).header.revision
         await cluster.wait_converged()
@@ -55,7 +55,7 @@ async def test_members_are_compared_after_a_compaction(autojump_clock: MockClock
         rot(odd)
         await trio.sleep(20)
         assert (await cluster.client.call(m.AlarmRequest())).alarms == [], (
-            "no check may run before the first compaction"
+            "the compact hash check must not raise an alarm before the first compaction"
         )
         await cluster.client.compact(revision, physical=True)
         await trio.sleep(12)
@@ -77,7 +77,7 @@ async def test_a_diverged_member_does_not_start(autojump_clock: MockClock) -> No
             await odd.start()
 
 
-async def test_a_member_starts_if_it_cannot_reach_its_peers(autojump_clock: MockClock) -> None:
+async def test_unreachable_peers_do_not_fail_the_initial_corruption_check(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, initial_corrupt_check=True) as cluster:
         await cluster.client.put("k", "value")
         for member in cluster.members:
@@ -114,7 +114,9 @@ async def checks(cluster, result):
 
 
 @pytest.mark.parametrize(("size", "corrupt"), [(3, [0]), (5, [0, 3]), (5, [1, 2])])
-async def test_the_members_outside_the_majority_are_blamed(autojump_clock, log_path, size, corrupt):
+async def test_the_corrupt_alarm_names_the_members_whose_hash_differs_from_the_majority(
+    autojump_clock, log_path, size, corrupt
+):
     async with checked_cluster(size, log_path) as cluster:
         members = await leader_first(cluster)
         for number in corrupt:
@@ -124,7 +126,7 @@ async def test_the_members_outside_the_majority_are_blamed(autojump_clock, log_p
 
 
 @pytest.mark.parametrize("case", ["two members", "three hashes", "one member is down"])
-async def test_no_member_is_blamed_without_a_majority(autojump_clock, log_path, case):
+async def test_the_corrupt_alarm_names_no_member_when_no_hash_has_a_majority(autojump_clock, log_path, case):
     async with checked_cluster(2 if case == "two members" else 3, log_path) as cluster:
         leader, *followers = await leader_first(cluster)
         rot(leader)
@@ -144,7 +146,7 @@ def slow_hashing(monkeypatch, module, seconds):
     monkeypatch.setattr(module, "hash_keys", hash_keys)
 
 
-async def test_peers_get_more_time_for_a_large_history(autojump_clock, log_path, monkeypatch):
+async def test_the_timeout_for_peer_hashes_grows_with_the_local_hashing_time(autojump_clock, log_path, monkeypatch):
     slow_hashing(monkeypatch, corruption, 40)
     slow_hashing(monkeypatch, peer_handler, 100)
     async with checked_cluster(3, log_path) as cluster:
@@ -154,7 +156,9 @@ async def test_peers_get_more_time_for_a_large_history(autojump_clock, log_path,
 
 
 @pytest.mark.parametrize("reason", ["timed out", "no listener"])
-async def test_a_skipped_member_is_logged_and_counted(autojump_clock, log_path, monkeypatch, reason):
+async def test_a_member_skipped_by_the_corruption_check_is_logged_and_counted(
+    autojump_clock, log_path, monkeypatch, reason
+):
     async with checked_cluster(3, log_path) as cluster:
         leader, follower, _ = await leader_first(cluster)
         assert not await blamed(leader, 10)
@@ -169,7 +173,7 @@ async def test_a_skipped_member_is_logged_and_counted(autojump_clock, log_path, 
         assert await checks(cluster, "incomplete")
 
 
-async def test_a_follower_that_lags_behind_steady_writes_is_compared(autojump_clock, log_path):
+async def test_corruption_is_detected_on_a_follower_that_lags_behind_steady_writes(autojump_clock, log_path):
     async with checked_cluster(3, log_path) as cluster:
         leader, follower, _ = await leader_first(cluster)
         rot(follower)
@@ -182,7 +186,7 @@ async def test_a_follower_that_lags_behind_steady_writes_is_compared(autojump_cl
 
 
 @pytest.mark.parametrize("is_partitioned", [False, True])
-async def test_a_check_after_a_compaction_is_repeated_until_it_is_complete(autojump_clock, is_partitioned):
+async def test_the_compact_hash_check_is_retried_until_every_member_has_responded(autojump_clock, is_partitioned):
     async with MemoryCluster(3, compact_hash_check_interval_seconds=8.0) as cluster:
         leader, follower, _ = await leader_first(cluster)
         rot(follower)
@@ -197,7 +201,7 @@ async def test_a_check_after_a_compaction_is_repeated_until_it_is_complete(autoj
         assert await blamed(leader) == {follower.id}
 
 
-async def test_peers_get_more_time_with_a_longer_election_timeout(autojump_clock, monkeypatch):
+async def test_the_timeout_for_peer_hashes_grows_with_the_election_timeout(autojump_clock, monkeypatch):
     slow_hashing(monkeypatch, peer_handler, 15)
     settings = {"heartbeat_interval_ms": 500, "election_timeout_ms": 5000, "corrupt_check_interval_seconds": 8.0}
     async with MemoryCluster(3, **settings) as cluster:

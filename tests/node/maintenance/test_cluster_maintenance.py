@@ -85,7 +85,7 @@ async def test_one_follower_over_quota_stops_all_writes(autojump_clock: MockCloc
         await small.client.put("k", "v")
 
 
-async def test_disarming_without_freeing_space_lasts_only_until_the_next_write(autojump_clock: MockClock) -> None:
+async def test_the_next_put_raises_the_nospace_alarm_again_if_no_space_was_freed(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, quota_backend_bytes=100_000) as cluster:
         [member] = cluster.members
         with pytest.raises(EtcdError, match="database space exceeded"):
@@ -191,7 +191,7 @@ async def test_a_snapshot_taken_under_writes_restores_to_a_new_cluster(
         await restored.wait_converged()
 
 
-async def test_a_member_without_the_restored_state_receives_it_by_snapshot(
+async def test_an_empty_member_of_a_restored_cluster_receives_the_restored_data(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:
     """A member that was not restored must not mistake its empty state for the restored state."""
@@ -228,7 +228,7 @@ async def test_leadership_moves_to_the_requested_member(autojump_clock: MockCloc
         assert trio.current_time() - began < 0.5
 
 
-async def test_an_unreachable_member_does_not_become_leader(autojump_clock: MockClock) -> None:
+async def test_a_leadership_transfer_to_an_unreachable_member_times_out(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         away, _ = await followers_of(cluster)
@@ -280,7 +280,7 @@ async def test_a_downgrade_is_replicated_and_survives_a_restart(autojump_clock: 
     async with MemoryCluster(3) as cluster:
         one, other = await followers_of(cluster)
         assert (await one.client.call(m.DowngradeRequest(action=cancel))).version == "3.7", (
-            "cancelling must succeed when no downgrade is in progress"
+            "cancelling a downgrade must return the cluster version even if none is in progress"
         )
         assert (await one.client.call(m.DowngradeRequest(action=enable, version="3.6"))).version == "3.7"
         for version, kind in (

@@ -77,7 +77,7 @@ async def test_defragmentation_frees_compacted_history(
         assert again.store.hash_kv(3001) == hashed
 
 
-async def test_a_compaction_that_starts_during_defragmentation_does_not_delay_it(
+async def test_defragmentation_does_not_wait_for_a_compaction_that_starts_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Frequent compactions of a large store would starve the pass, and the disk would fill up."""
@@ -102,7 +102,7 @@ async def test_a_compaction_that_starts_during_defragmentation_does_not_delay_it
     assert all(was_compacting[1:])
 
 
-async def test_space_is_reclaimed_automatically_once_half_is_unused(
+async def test_space_is_reclaimed_automatically_once_half_of_the_database_is_unused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     monkeypatch.setattr(defragment, "OBSOLETE_BYTES_MIN", 1)
@@ -121,7 +121,7 @@ async def test_space_is_reclaimed_automatically_once_half_is_unused(
     assert sizes == [10, 14, 18, 10, 14]
 
 
-async def test_space_that_an_open_view_pinned_is_freed_when_it_closes(
+async def test_space_pinned_by_a_leveldb_snapshot_is_freed_after_the_snapshot_is_released(
     tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     async with member_on(tmp_path / "data", segment_bytes=4 << 20) as member:
@@ -179,7 +179,7 @@ async def test_repeated_defragmentation_does_not_grow_leveldbs_metadata_files(
     assert sum(file.stat().st_size for file in (tmp_path / "data/member").glob("db*/*")) < 40_000
 
 
-async def test_a_member_without_free_descriptors_keeps_running(
+async def test_running_out_of_file_descriptors_during_a_disk_usage_check_does_not_stop_the_member(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     def fail(_: Path) -> None:
@@ -194,7 +194,7 @@ async def test_a_member_without_free_descriptors_keeps_running(
         await member.stop()
 
 
-def test_defragmentation_slices_are_limited_by_size_and_never_empty() -> None:
+def test_each_defragmentation_step_covers_a_nonempty_range_of_limited_size() -> None:
     machine = StateMachine.open(engine=MemoryEngine())
     do(machine, *[m.PutRequest(key=b"k", value=bytes(size)) for size in (1000, 1000, 1000, 9000, 1, 1)])
     assert [defragment.slice_end(machine.engine, start, 7, 3000) for start in (0, 5, 6, 7)] == [5, 6, 8, 8]

@@ -15,7 +15,7 @@ from trioetcd.node.maintenance import defragment
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("used_percent", "peak_percent"), [(60, 85), (80, 94)])
-async def test_steady_data_stays_below_the_quota_alert(
+async def test_overwriting_a_fixed_set_of_keys_keeps_the_database_below_95_percent_of_the_quota(
     tmp_path: Path, autojump_clock: MockClock, used_percent: int, peak_percent: int
 ) -> None:
     percent_bytes, sizes = 50_000, []

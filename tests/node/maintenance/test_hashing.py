@@ -15,7 +15,9 @@ from trioetcd.storage.slices import SliceSize
 
 
 @pytest.mark.parametrize("request_kind", ["peer", "client", "compacted"])
-async def test_hashing_waits_until_an_applied_revision_is_written(nursery, monkeypatch, request_kind):
+async def test_hashing_waits_until_the_requested_revision_is_written_to_the_storage_engine(
+    nursery, monkeypatch, request_kind
+):
     machine, hashes = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(deletions=2)), []
     for number in range(5):
         do(machine, m.PutRequest(key=b"k%d" % number))

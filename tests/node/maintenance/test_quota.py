@@ -76,7 +76,7 @@ def applied(*ops: object) -> list[Committed]:
     return [Committed(1, 1, Proposal(1, tuple(RaftRequest(op) for op in ops))), Committed(2, 1, None)]
 
 
-def test_growth_estimates_match_etcd() -> None:
+def test_the_estimated_quota_cost_of_a_request_matches_etcd() -> None:
     one, two = m.RequestOp(request_put=put(1)), m.RequestOp(request_put=put(2))
     deletion = m.RequestOp(request_delete_range=m.DeleteRangeRequest(key=b"k"))
     assert growth_bytes(put(10)) == 256 + 1 + 10
@@ -122,7 +122,7 @@ async def test_a_write_over_quota_is_rejected_and_raises_the_alarm(machine: Mach
     await quota.admit(put(243))
 
 
-async def test_writes_over_quota_raise_the_alarm_when_they_are_applied_too(
+async def test_applying_a_put_while_over_quota_raises_the_nospace_alarm(
     machine: Machine, nursery: trio.Nursery
 ) -> None:
     quota = make(machine, 1000)
@@ -148,7 +148,7 @@ async def test_a_failed_attempt_to_raise_the_alarm_is_retried(
     assert machine.raised == [ALARM]
 
 
-async def test_an_alarm_is_not_retried_once_space_is_available(
+async def test_raising_the_alarm_is_not_retried_once_space_is_available(
     machine: Machine, nursery: trio.Nursery, autojump_clock: object
 ) -> None:
     """Without a quorum, attempts can fail for a long time, during which an operator may compact."""
@@ -168,7 +168,7 @@ def in_transactions(op: m.RequestOp, depth: int) -> m.TxnRequest:
 
 
 @pytest.mark.parametrize("depth", [1, 2, 5])
-async def test_deeply_nested_puts_cannot_bypass_the_quota(autojump_clock: object, depth: int) -> None:
+async def test_puts_in_nested_transactions_cannot_bypass_the_quota(autojump_clock: object, depth: int) -> None:
     async with MemoryCluster(1, quota_backend_bytes=300_000) as cluster:
         refusals = []
         for number in range(20):
@@ -185,7 +185,7 @@ async def test_deeply_nested_puts_cannot_bypass_the_quota(autojump_clock: object
         await cluster.client.call(in_transactions(deletion, depth))
 
 
-async def test_another_members_alarm_blocks_nested_puts(autojump_clock: object) -> None:
+async def test_a_nospace_alarm_for_another_member_blocks_puts_in_nested_transactions(autojump_clock: object) -> None:
     async with MemoryCluster(1) as cluster:
         raised = m.AlarmRequest(action=m.AlarmAction.ACTIVATE, alarm=m.AlarmType.NOSPACE, memberID=99)
         await cluster.client.call(raised)
@@ -194,7 +194,9 @@ async def test_another_members_alarm_blocks_nested_puts(autojump_clock: object) 
             await cluster.client.call(in_transactions(small, 2))
 
 
-async def test_rewriting_and_compacting_never_raises_the_alarm_even_across_restarts(autojump_clock: object) -> None:
+async def test_overwriting_keys_and_compacting_never_raises_the_alarm_even_across_restarts(
+    autojump_clock: object,
+) -> None:
     async with MemoryCluster(1, quota_backend_bytes=100_000) as cluster:
         [member] = cluster.members
         for number in range(30):
@@ -209,13 +211,17 @@ async def test_rewriting_and_compacting_never_raises_the_alarm_even_across_resta
         assert 70_000 < status.dbSizeInUse < 71_000
 
 
-async def test_compacted_history_does_not_count_toward_the_quota_during_a_rescan(machine: Machine) -> None:
+async def test_a_put_is_admitted_while_compacted_history_is_still_being_counted_after_a_restart(
+    machine: Machine,
+) -> None:
     machine.used_bytes, machine.is_recovering = 1500, True
     await make(machine, 1000).admit(put())
     assert machine.raised == []
 
 
-async def test_data_from_an_earlier_release_keeps_half_of_the_quota_free(autojump_clock: object) -> None:
+async def test_an_oversized_database_from_an_earlier_release_may_still_grow_by_half_the_quota(
+    autojump_clock: object,
+) -> None:
     async with MemoryCluster(1) as cluster:
         [member] = cluster.members
         for _ in range(30):

@@ -25,7 +25,7 @@ async def fill(cluster: MemoryCluster, count: int, prefix: str = "app/logs/") ->
         await cluster.client.put(f"{prefix}{number % 7}", bytes(10_000))
 
 
-async def test_warnings_are_logged_once_per_threshold_with_the_largest_prefixes(
+async def test_a_quota_warning_is_logged_once_per_threshold_and_lists_the_largest_key_prefixes(
     autojump_clock: object, tmp_path: Path
 ) -> None:
     path = tmp_path / "log"
@@ -61,7 +61,7 @@ async def test_the_alarm_clears_once_space_is_free(autojump_clock: object) -> No
         await cluster.client.put("k", "v")
 
 
-async def test_an_operators_alarm_stays_active(autojump_clock: object) -> None:
+async def test_a_manually_raised_nospace_alarm_stays_active_although_space_is_free(autojump_clock: object) -> None:
     async with MemoryCluster(1, quota_backend_bytes=QUOTA) as cluster:
         with pytest.raises(EtcdError, match="database space exceeded"):
             await fill(cluster, 50)
@@ -81,7 +81,7 @@ async def test_an_operators_alarm_stays_active(autojump_clock: object) -> None:
             await cluster.client.put("k", "v")
 
 
-async def test_a_quota_alarm_clears_after_a_restart_too(autojump_clock: object) -> None:
+async def test_the_nospace_alarm_clears_after_a_restart_with_a_larger_quota(autojump_clock: object) -> None:
     async with MemoryCluster(1, quota_backend_bytes=QUOTA) as cluster:
         with pytest.raises(EtcdError, match="database space exceeded"):
             await fill(cluster, 50)
@@ -104,7 +104,7 @@ async def test_auto_disarm_can_be_turned_off(autojump_clock: object) -> None:
         assert (await cluster.client.call(m.AlarmRequest())).alarms
 
 
-async def test_a_sampled_estimate_is_close_to_the_real_size(autojump_clock: object) -> None:
+async def test_sampling_estimates_the_relative_sizes_of_key_prefixes_within_5_percent(autojump_clock: object) -> None:
     async with MemoryCluster(1) as cluster:
         for start in range(0, 12_000, 120):
             puts = [
@@ -129,5 +129,5 @@ async def test_a_sampled_estimate_is_close_to_the_real_size(autojump_clock: obje
         (b"x", b""),
     ],
 )
-def test_keys_are_grouped_by_prefix(key: bytes, prefix: bytes) -> None:
+def test_keys_are_grouped_by_their_first_two_path_segments(key: bytes, prefix: bytes) -> None:
     assert prefix_of(key) == prefix

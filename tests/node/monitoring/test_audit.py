@@ -81,7 +81,7 @@ async def test_an_applied_transaction_is_recorded_in_full(autojump_clock: MockCl
         assert [operation["put"]["key"].encode() for operation in record["request"]["success"]] == keys
 
 
-async def test_an_applied_transaction_whose_response_fails_is_recorded_in_full(
+async def test_an_applied_transaction_is_recorded_in_full_even_if_its_response_is_too_large(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("trioetcd.storage.mvcc.reader.HELD_BYTES_MAX", 2 << 20)
@@ -95,7 +95,7 @@ async def test_an_applied_transaction_whose_response_fails_is_recorded_in_full(
         assert (record["code"], len(record["request"]["success"])) == ("ResourceExhausted", 21)
 
 
-async def test_a_write_that_is_canceled_before_its_large_response_is_recorded(
+async def test_an_applied_write_is_recorded_even_if_the_client_cancels_before_the_response(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     respond_later = _InlineCall.respond_later
@@ -122,7 +122,7 @@ async def test_a_write_that_is_canceled_before_its_large_response_is_recorded(
 
 
 @pytest.mark.parametrize("message", [StandbyRequest(), m.AlarmRequest()], ids=["standby status", "alarm list"])
-async def test_reads_through_methods_that_can_write_are_not_recorded(
+async def test_listing_alarms_and_reading_the_standby_status_are_not_recorded(
     autojump_clock: MockClock, message: object
 ) -> None:
     async with audited() as server:
@@ -151,7 +151,7 @@ async def test_a_deeply_nested_transaction_is_recorded(autojump_clock: MockClock
         (m.DowngradeRequest(version="1.0"), {"version": "1.0"}),
     ],
 )
-async def test_the_subject_of_each_action_is_recorded(
+async def test_a_record_names_the_role_election_or_version_that_the_request_targets(
     autojump_clock: MockClock, message: object, subject: object
 ) -> None:
     async with audited() as server:
@@ -167,7 +167,9 @@ async def test_the_subject_of_each_action_is_recorded(
     ],
     ids=["login", "member add", "transaction"],
 )
-async def test_anonymous_callers_cannot_write_long_lines(autojump_clock: MockClock, message: object) -> None:
+async def test_audit_records_of_unauthenticated_requests_are_limited_in_length(
+    autojump_clock: MockClock, message: object
+) -> None:
     async with audited() as server:
         assert len(str(await server.call(message))) < 10_000
         assert len(str(await server.call(message, (b"Grpc-Timeout", b"0n")))) < 10_000

@@ -41,7 +41,7 @@ async def test_open_watchers_are_counted(autojump_clock: MockClock) -> None:
         assert await values(cluster, *names) == [0, 0]
 
 
-async def test_health_responses_are_counted(autojump_clock: MockClock) -> None:
+async def test_successful_health_checks_are_counted(autojump_clock: MockClock) -> None:
     names = ("etcd_server_health_success", "etcd_server_health_failures")
     async with MemoryCluster(1) as cluster:
         assert await values(cluster, *names) == [0, 0]
@@ -67,7 +67,9 @@ NOT_FILLED_HERE = {
 """Families that stay at zero in this run, each with the reason or the test that covers it."""
 
 
-async def test_activity_updates_every_metric_family(autojump_clock: MockClock) -> None:
+async def test_a_mixed_workload_makes_every_metric_family_nonzero_except_those_listed(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(
         3,
         snapshot_count=5,

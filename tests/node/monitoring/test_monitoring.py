@@ -49,7 +49,9 @@ def log(tmp_path: Path) -> Log:
     return Log(tmp_path / "log")
 
 
-async def test_a_slow_write_logs_its_caller_and_cause(autojump_clock: MockClock, log: Log) -> None:
+async def test_a_slow_write_is_logged_with_its_caller_and_latency_breakdown(
+    autojump_clock: MockClock, log: Log
+) -> None:
     async with MemoryCluster(1, disk_seconds=0.05, log=log.logger) as cluster:
         (member,) = cluster.members
         await member.client.put("quick", "x")
@@ -64,7 +66,7 @@ async def test_a_slow_write_logs_its_caller_and_cause(autojump_clock: MockClock,
         assert float(str(event["spent"]["log_sync"]).rstrip("s")) >= 2  # type: ignore[index]
 
 
-async def test_a_request_waiting_for_a_quorum_is_logged(autojump_clock: MockClock, log: Log) -> None:
+async def test_a_request_waiting_for_a_quorum_is_logged_as_slow(autojump_clock: MockClock, log: Log) -> None:
     async with MemoryCluster(3, log=log.logger) as cluster:
         leader = await cluster.wait_leader()
         await leader.client.put("key", "x")
@@ -138,7 +140,7 @@ async def test_the_audit_log_records_v2_requests(autojump_clock: MockClock) -> N
     assert "hidden" not in json.dumps(lines)
 
 
-def test_a_disabled_monitor_observes_nothing() -> None:
+def test_the_call_monitor_observes_no_rpc_when_logging_and_tracing_are_off() -> None:
     work = SlowWork(clock=lambda: 0.0, log=None, apply_seconds=0.1)  # type: ignore[arg-type] # nothing is logged
     monitor = CallMonitor(clock=lambda: 0.0, log=None, slow_seconds=0.3, work=work, user_of=lambda _: "")  # type: ignore[arg-type]
     assert not any(map(monitor.observes, RPCS))
@@ -155,7 +157,7 @@ def test_a_transaction_is_logged_with_its_keys() -> None:
     }
 
 
-async def test_a_collector_gets_the_spans_of_sampled_calls() -> None:
+async def test_an_otlp_collector_receives_the_spans_of_sampled_calls() -> None:
     """The collector is a grpcio server."""
     received: list[bytes] = []
 
@@ -195,7 +197,7 @@ async def test_a_collector_gets_the_spans_of_sampled_calls() -> None:
     assert span.status.code == span.status.STATUS_CODE_ERROR
 
 
-async def test_an_unreachable_collector_blocks_nothing(log: Log) -> None:
+async def test_spans_for_an_unreachable_collector_are_dropped_and_the_drop_is_logged(log: Log) -> None:
     config = TracingConfig("127.0.0.1:1", "etcd", "", samples_per_million=1_000_000)
     tracer = Tracer(config=config, random=Random(1), wall_seconds=lambda: 100.0)
     put = next(rpc for rpc in RPCS if rpc.name == "Put")

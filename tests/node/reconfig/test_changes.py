@@ -67,7 +67,7 @@ def based_on(change: ConfChange) -> int | None:
     return decode_member_context(change.context).based_on
 
 
-async def test_changes_are_serialized(nursery: trio.Nursery) -> None:
+async def test_membership_changes_are_proposed_one_at_a_time(nursery: trio.Nursery) -> None:
     world = World(nursery)
     await world.ask(A)
     await world.ask(B)
@@ -80,7 +80,7 @@ async def test_changes_are_serialized(nursery: trio.Nursery) -> None:
     assert not world.queue.is_due
 
 
-async def test_a_lost_change_is_reproposed_unchanged(nursery: trio.Nursery) -> None:
+async def test_a_lost_membership_change_is_reproposed_as_is(nursery: trio.Nursery) -> None:
     world = World(nursery)
     await world.ask(A)
     assert world.take() == (1, 5)
@@ -91,7 +91,7 @@ async def test_a_lost_change_is_reproposed_unchanged(nursery: trio.Nursery) -> N
     assert world.take() == (1, 5)
 
 
-async def test_a_membership_change_is_rebased_after_a_concurrent_change(nursery: trio.Nursery) -> None:
+async def test_a_membership_change_is_reproposed_on_top_of_a_concurrent_change(nursery: trio.Nursery) -> None:
     world = World(nursery)
     await world.ask(A)
     assert world.take() == (1, 5)
@@ -104,7 +104,7 @@ async def test_a_membership_change_is_rebased_after_a_concurrent_change(nursery:
     assert world.told == [(A, B)]
 
 
-async def test_a_rebased_change_is_revalidated(nursery: trio.Nursery) -> None:
+async def test_a_membership_change_is_validated_again_after_a_concurrent_change(nursery: trio.Nursery) -> None:
     world = World(nursery)
     refusals = iter([None, ErrorKind.UNHEALTHY])
 
@@ -121,7 +121,7 @@ async def test_a_rebased_change_is_revalidated(nursery: trio.Nursery) -> None:
     assert world.told == [ApiError.of(ErrorKind.UNHEALTHY)]
 
 
-async def test_a_rejected_change_is_not_proposed(nursery: trio.Nursery) -> None:
+async def test_a_membership_change_that_fails_validation_is_not_proposed(nursery: trio.Nursery) -> None:
     world = World(nursery)
 
     def admit() -> None:
@@ -132,7 +132,7 @@ async def test_a_rejected_change_is_not_proposed(nursery: trio.Nursery) -> None:
     assert not world.queue.is_due
 
 
-async def test_a_cancelled_change_does_not_block_the_next(nursery: trio.Nursery) -> None:
+async def test_a_cancelled_membership_change_does_not_block_the_next_change(nursery: trio.Nursery) -> None:
     world = World(nursery)
     first = await world.ask(A)
     await world.ask(B)
@@ -146,7 +146,7 @@ async def test_a_cancelled_change_does_not_block_the_next(nursery: trio.Nursery)
     assert world.take() == (2, 6)
 
 
-async def test_a_cancelled_change_is_freed(nursery: trio.Nursery) -> None:
+async def test_a_cancelled_membership_change_is_garbage_collected(nursery: trio.Nursery) -> None:
     """Without a leader no change is proposed, while clients keep arriving and timing out."""
     world = World(nursery)
     await world.ask(A)
@@ -164,7 +164,9 @@ async def test_a_cancelled_change_is_freed(nursery: trio.Nursery) -> None:
 
 
 @pytest.mark.parametrize("is_proposed", [True, False])
-async def test_installing_a_snapshot_times_out_a_proposed_change(nursery: trio.Nursery, *, is_proposed: bool) -> None:
+async def test_installing_a_snapshot_fails_an_already_proposed_membership_change_with_a_timeout(
+    nursery: trio.Nursery, *, is_proposed: bool
+) -> None:
     world = World(nursery)
     await world.ask(A)
     if is_proposed:

@@ -97,6 +97,8 @@ def refusal(check: ReconfigCheck, what: str) -> ErrorKind | None:
         ("uuu", "77", None),  # an unknown member, which apply rejects
     ],
 )
-def test_unsafe_changes_are_rejected(members: str, what: str, expected: ErrorKind | None) -> None:
+def test_the_strict_reconfig_check_rejects_changes_that_endanger_the_quorum(
+    members: str, what: str, expected: ErrorKind | None
+) -> None:
     assert refusal(make_check(members), what) is expected
     assert refusal(make_check(members, enabled=False), what) is None

@@ -36,7 +36,7 @@ async def listed(member: MemoryMember) -> list[tuple[str, bool]]:
     return sorted((one.name, one.isLearner) for one in answer.members)
 
 
-async def test_a_single_member_grows_to_three_that_have_all_data(autojump_clock: MockClock) -> None:
+async def test_a_cluster_grows_from_one_member_to_three_without_losing_data(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         await cluster.client.put("before", "1")
         for _ in range(2):
@@ -55,7 +55,7 @@ async def test_a_single_member_grows_to_three_that_have_all_data(autojump_clock:
             assert keys == {b"before", b"m0", b"m1", b"m2", b"after"}
 
 
-async def test_a_member_joins_by_a_snapshot(autojump_clock: MockClock) -> None:
+async def test_a_new_member_catches_up_from_a_snapshot(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, snapshot_count=5, snapshot_catchup_entries=2) as cluster:
         for number in range(30):
             await cluster.client.put(f"{number}", "value")
@@ -218,7 +218,7 @@ async def test_a_removed_member_can_be_replaced(autojump_clock: MockClock) -> No
         assert len(await listed(new)) == 3
 
 
-async def test_a_member_moves_to_another_address(autojump_clock: MockClock) -> None:
+async def test_a_member_keeps_working_after_its_peer_url_changes(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         mover = cluster.others(leader)[0]
@@ -254,7 +254,7 @@ async def test_concurrent_changes_are_all_applied(autojump_clock: MockClock) -> 
         await cluster.wait_converged()
 
 
-async def test_a_change_waits_for_a_quorum_and_is_applied_once(autojump_clock: MockClock) -> None:
+async def test_a_membership_change_waits_for_a_quorum_and_is_applied_once(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, strict_reconfig_check=False) as cluster:
         leader = await cluster.wait_leader()
         followers = cluster.others(leader)
@@ -279,7 +279,7 @@ async def test_a_change_waits_for_a_quorum_and_is_applied_once(autojump_clock: M
         assert len((await leader.client.call(m.MemberListRequest())).members) == 4
 
 
-async def test_a_change_survives_the_loss_of_the_leader(autojump_clock: MockClock) -> None:
+async def test_a_membership_change_survives_the_loss_of_the_leader(autojump_clock: MockClock) -> None:
     """A forwarded change is lost with the leader, so the follower forwards it to the next leader."""
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -352,7 +352,9 @@ async def test_a_member_joins_while_another_new_member_has_no_log(autojump_clock
         await cluster.wait_converged()
 
 
-async def test_a_member_joins_although_its_first_peer_lags(autojump_clock: MockClock) -> None:
+async def test_a_member_joins_although_the_first_peer_it_contacts_has_a_stale_member_list(
+    autojump_clock: MockClock,
+) -> None:
     """The quorum needs the joining member, so the learner that it contacts cannot know about it yet."""
     async with MemoryCluster(1) as cluster:
         (alone,) = cluster.members
@@ -430,7 +432,9 @@ async def test_a_replaced_member_rejoins_although_one_peer_lags(
 
 
 @pytest.mark.parametrize("number", range(4))
-async def test_a_lagging_peer_does_not_hide_that_a_member_has_run(autojump_clock: MockClock, number: int) -> None:
+async def test_a_wiped_member_cannot_rejoin_even_if_a_lagging_peer_never_saw_it_start(
+    autojump_clock: MockClock, number: int
+) -> None:
     async with MemoryCluster(5, start=False) as cluster:
         *left, lost = cluster.members
         async with trio.open_nursery() as nursery:
@@ -449,7 +453,9 @@ async def test_a_lagging_peer_does_not_hide_that_a_member_has_run(autojump_clock
 
 
 @pytest.mark.parametrize("operations", range(1, 60, 6))
-async def test_a_join_survives_a_crash(autojump_clock: MockClock, operations: int) -> None:
+async def test_a_member_that_crashes_while_joining_restarts_with_its_assigned_id(
+    autojump_clock: MockClock, operations: int
+) -> None:
     """After a power failure at any point of its first start, the member restarts with the ID that was added."""
     async with MemoryCluster(1) as cluster:
         await cluster.client.put("key", "value")

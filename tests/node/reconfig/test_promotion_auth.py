@@ -32,7 +32,7 @@ async def test_the_peer_port_refuses_promotion_when_auth_is_enabled(autojump_clo
 
 
 @pytest.mark.parametrize("credential", ["token", "certificate"])
-async def test_root_promotes_through_a_follower(autojump_clock: MockClock, credential: str) -> None:
+async def test_root_can_promote_a_learner_through_a_follower(autojump_clock: MockClock, credential: str) -> None:
     async with MemoryCluster(2, bcrypt_cost=4) as cluster:
         [follower] = cluster.others(await cluster.wait_leader())
         learner = cluster.new_member(added := await cluster.call_member_add(is_learner=True))

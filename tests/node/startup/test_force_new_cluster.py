@@ -45,7 +45,9 @@ async def test_a_sole_survivor_forms_a_new_cluster_and_accepts_members(autojump_
         assert (await added.client.get("later")).kvs[0].value == b"2"
 
 
-async def test_the_flag_takes_effect_again_after_a_start_without_it(autojump_clock: MockClock) -> None:
+async def test_force_new_cluster_takes_effect_again_only_after_a_start_without_the_flag(
+    autojump_clock: MockClock,
+) -> None:
     output = LogCapture()
     async with MemoryCluster(3, log=structlog.wrap_logger(None, processors=[output])) as cluster:
         survivor = cluster.members[0]

@@ -58,7 +58,7 @@ async def test_equivalent_urls_match_without_name_resolution(cluster: str, own: 
     assert (await check(cluster, own)).asked == 0
 
 
-async def test_a_hostname_matches_its_address() -> None:
+async def test_a_peer_url_with_a_hostname_matches_the_url_with_its_ip_address() -> None:
     assert (await check("m1=http://m1.example:1", "http://10.0.0.1:1")).asked
     await check("m1=http://10.0.0.1:1", "http://m1.example:1")
 
@@ -90,7 +90,7 @@ async def test_mismatched_urls_are_rejected(autojump_clock: MockClock, cluster: 
         await check(cluster, own)
 
 
-async def test_initial_flags_apply_only_to_the_first_start(autojump_clock: MockClock) -> None:
+async def test_the_initial_cluster_flags_are_ignored_after_the_first_start(autojump_clock: MockClock) -> None:
     """Unit files keep their original flags while the membership changes."""
     async with MemoryCluster(3, snapshot_count=5) as cluster:
         await cluster.client.put("key", "value")

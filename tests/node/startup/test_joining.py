@@ -35,13 +35,13 @@ def match(config: MemberConfig, *members: Member) -> Joining:
     return match_cluster(config, cluster_id=9, members=members)
 
 
-def test_ids_come_from_the_cluster_regardless_of_names_and_url_order() -> None:
+def test_a_joining_member_gets_its_ids_from_the_cluster_regardless_of_names_and_url_order() -> None:
     config = make_config(other="http://localhost:1", new="http://b:2 http://b:1")
     assert peer_urls_to_query(config) == ["http://localhost:1"]
     assert match(config, OLD, NEW) == Joining(cluster_id=9, own=NEW, members=(OLD, NEW))
 
 
-def test_hosts_match_when_they_share_an_address() -> None:
+def test_peer_urls_match_when_their_hosts_resolve_to_a_common_address() -> None:
     config = make_config(old="http://a:1", new="http://b:1 http://b:2")
     assert hosts_to_resolve(config, [OLD, NEW]) == {"a", "b", "127.0.0.1"}
     with pytest.raises(StartRefused, match="no match found"):
@@ -50,7 +50,7 @@ def test_hosts_match_when_they_share_an_address() -> None:
     assert match_cluster(config, cluster_id=9, members=(OLD, NEW), addresses=addresses).own == NEW
 
 
-def test_a_cluster_is_recognized_by_its_addresses() -> None:
+def test_a_cluster_is_recognized_by_the_peer_urls_of_its_members() -> None:
     third = OLD._replace(id=99, peer_urls=("http://c:1",))
     configured = (OLD, NEW, third)
     assert has_same_addresses(NEW, configured, (OLD, NEW._replace(id=1)))
@@ -73,6 +73,8 @@ def test_a_cluster_is_recognized_by_its_addresses() -> None:
         ((OLD, NEW._replace(client_urls=("http://b:3",))), "has run before"),
     ],
 )
-def test_mismatched_members_are_rejected(members: tuple[Member, ...], reason: str) -> None:
+def test_joining_fails_if_the_member_list_does_not_match_the_configuration(
+    members: tuple[Member, ...], reason: str
+) -> None:
     with pytest.raises(StartRefused, match=reason):
         match(make_config(old="http://127.0.0.1:1", new="http://b:1 http://b:2"), *members)

@@ -12,7 +12,7 @@ from trioetcd.node.startup.ownership import OWN_NAME, check_owner, owner_of, wri
 from trioetcd.storage.filesystem import OsFileSystem
 
 
-def test_a_new_directory_is_marked_as_ours(tmp_path: Path) -> None:
+def test_a_new_data_directory_gets_an_ownership_marker(tmp_path: Path) -> None:
     filesystem, data_dir = OsFileSystem(), tmp_path / "data"
     check_owner(filesystem, data_dir, null_logger())
     filesystem.make_directory(data_dir)
@@ -33,7 +33,7 @@ def test_a_new_directory_is_marked_as_ours(tmp_path: Path) -> None:
         ("trioetcd-format", b"trioetcd data directory, format 9\n", "format 9"),
     ],
 )
-def test_another_programs_directory_is_rejected(tmp_path: Path, path: str, content: bytes, words: str) -> None:
+def test_a_data_directory_of_another_program_is_rejected(tmp_path: Path, path: str, content: bytes, words: str) -> None:
     (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
     (tmp_path / path).write_bytes(content)
     with pytest.raises(StartRefused, match=words) as refusal:

@@ -72,14 +72,14 @@ async def test_a_database_without_its_wal_is_rejected(autojump_clock: MockClock)
         assert "no write-ahead log in /data/member/wal" in await refusal(member)
 
 
-async def test_damage_in_the_middle_of_the_wal_is_rejected(autojump_clock: MockClock) -> None:
+async def test_corruption_in_the_middle_of_the_wal_prevents_startup(autojump_clock: MockClock) -> None:
     async with stopped_member() as member:
         path = segment(member)
         member.filesystem.flip_bit(path, 700)
         assert str(path) in await refusal(member)
 
 
-async def test_a_missing_wal_segment_is_rejected(autojump_clock: MockClock) -> None:
+async def test_a_missing_wal_segment_prevents_startup(autojump_clock: MockClock) -> None:
     async with stopped_member(wal_segment_bytes=1024) as member:
         names = member.filesystem.list_directory(WAL)
         assert len(names) >= 3
@@ -87,7 +87,7 @@ async def test_a_missing_wal_segment_is_rejected(autojump_clock: MockClock) -> N
         assert "/data/member/wal" in await refusal(member)
 
 
-async def test_damage_in_the_only_snapshot_of_a_purged_wal_is_rejected(autojump_clock: MockClock) -> None:
+async def test_corrupt_snapshots_prevent_startup_once_old_wal_segments_are_purged(autojump_clock: MockClock) -> None:
     async with stopped_member(snapshot_count=9, snapshot_catchup_entries=1, wal_segment_bytes=1024) as member:
         for name in member.filesystem.list_directory(WAL)[:-2]:
             member.filesystem.unlink(WAL / name)
@@ -98,7 +98,7 @@ async def test_damage_in_the_only_snapshot_of_a_purged_wal_is_rejected(autojump_
         assert "/data/member/wal" in message
 
 
-async def test_a_damaged_snapshot_is_skipped_if_the_log_is_complete(autojump_clock: MockClock) -> None:
+async def test_a_corrupt_snapshot_is_skipped_if_the_wal_is_complete(autojump_clock: MockClock) -> None:
     async with stopped_member(snapshot_count=9, snapshot_catchup_entries=1) as member:
         newest = member.filesystem.list_directory(SNAP)[-1]
         member.filesystem.flip_bit(SNAP / newest, 20)
@@ -124,7 +124,7 @@ async def test_a_database_ahead_of_the_wal_is_rejected(autojump_clock: MockClock
         assert "do not match" in message
 
 
-async def test_unrelated_files_are_kept(autojump_clock: MockClock) -> None:
+async def test_unrelated_files_in_the_data_directory_are_kept(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, start=False) as cluster:
         (member,) = cluster.members
         member.filesystem.make_directory(DATA)
