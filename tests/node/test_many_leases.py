@@ -84,7 +84,7 @@ class Iterations(trio.abc.Instrument):
 
 
 @pytest.mark.parametrize("route", ROUTES)
-async def test_renewals_share_event_loop_iterations(autojump_clock: MockClock, route):
+async def test_many_lease_renewals_are_handled_per_event_loop_iteration(autojump_clock: MockClock, route):
     """On a busy member an iteration takes milliseconds, so even 16 renewals per iteration would be too few."""
     async with distant_cluster(3, RTT_SECONDS) as cluster, connected(cluster, route) as client:
         counts = []
@@ -100,7 +100,7 @@ async def test_renewals_share_event_loop_iterations(autojump_clock: MockClock, r
 
 
 @pytest.mark.parametrize("route", ROUTES)
-async def test_checkpoints_are_cleared_together(autojump_clock: MockClock, route):
+async def test_renewing_many_leases_clears_their_checkpoints_in_few_round_trips(autojump_clock: MockClock, route):
     options = {"lease_checkpoint_interval_seconds": 2}
     async with distant_cluster(3, RTT_SECONDS, **options) as cluster, connected(cluster, route) as client:
         leases = await grant(cluster, 200, ttl=60)
@@ -128,7 +128,9 @@ async def test_expired_leases_are_revoked_together(autojump_clock: MockClock, ro
 
 
 @pytest.mark.parametrize("route", ROUTES)
-async def test_a_denial_ends_the_stream_after_the_earlier_responses(autojump_clock: MockClock, route):
+async def test_permission_denied_closes_a_keep_alive_stream_after_the_earlier_responses(
+    autojump_clock: MockClock, route
+):
     async with distant_cluster(3, RTT_SECONDS, bcrypt_cost=4) as cluster, connected(cluster, route) as client:
         leader = await cluster.wait_leader()
         await grant(cluster, 4, ttl=60)
@@ -148,7 +150,7 @@ async def test_a_denial_ends_the_stream_after_the_earlier_responses(autojump_clo
     "request_", [m.LeaseKeepAliveRequest(ID=1), m.LeaseTimeToLiveRequest(ID=1)], ids=["renewal", "ttl"]
 )
 @pytest.mark.parametrize("fault", ["killed", "frozen", "partitioned"])
-async def test_a_forwarded_call_resumes_with_the_next_leader(autojump_clock: MockClock, fault, request_):
+async def test_a_forwarded_lease_request_is_retried_on_the_new_leader(autojump_clock: MockClock, fault, request_):
     async def call(member):
         assert (await ask(member, request_)).TTL > 0
         assert trio.current_time() - member.parts.leadership.elected_at <= 4 * RTT_SECONDS

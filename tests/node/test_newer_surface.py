@@ -73,7 +73,7 @@ async def test_range_streams_reject_sorting_and_filters(autojump_clock: MockCloc
             assert caught.value.code is Code.UNIMPLEMENTED
 
 
-async def test_status_has_the_fields_of_later_releases(autojump_clock: MockClock) -> None:
+async def test_status_includes_the_fields_added_after_etcd_3_5(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         member = cluster.members[0]
         await cluster.wait_for(

@@ -23,7 +23,7 @@ async def test_a_listener_accepts_connections() -> None:
 
 
 @pytest.mark.parametrize("wildcard", ["0.0.0.0", "[::]"])
-async def test_a_wildcard_listens_on_ipv4_and_ipv6(wildcard: str) -> None:
+async def test_a_wildcard_address_accepts_ipv4_and_ipv6_connections(wildcard: str) -> None:
     (listener,) = await TcpNetwork().listen(parse_urls(f"http://{wildcard}:0"))
     assert isinstance(listener, trio.SocketListener)
     port = listener.socket.getsockname()[1]
@@ -63,7 +63,7 @@ async def test_a_duplicate_address_is_bound_once() -> None:
         await listener.aclose()
 
 
-async def test_a_unix_socket_is_bound_and_removed(tmp_path: Path) -> None:
+async def test_a_unix_listener_replaces_a_stale_socket_file_and_removes_the_file_on_close(tmp_path: Path) -> None:
     path = tmp_path / "etcd.sock"
     url = parse_url(f"unix://{path}")
     with socket.socket(socket.AF_UNIX) as killed:  # leaves its socket file behind

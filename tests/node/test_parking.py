@@ -12,7 +12,7 @@ async def test_waiting_on_a_set_signal_returns_immediately() -> None:
     signal.set()
     signal.set()
     await signal.wait()
-    assert not signal.is_set, "one wait must consume both signals"
+    assert not signal.is_set, "one wait() must clear the signal, even after two set() calls"
     with trio.move_on_after(0) as scope:
         await signal.wait()
     assert scope.cancelled_caught
@@ -34,7 +34,7 @@ async def test_a_signal_wakes_the_waiting_task(nursery: trio.Nursery) -> None:
     assert woken == [1]
 
 
-async def test_a_cancelled_wait_loses_no_signal() -> None:
+async def test_a_cancelled_wait_leaves_the_signal_set() -> None:
     signal = Signal()
     with trio.move_on_after(0):
         await signal.wait()
@@ -46,7 +46,7 @@ async def test_a_cancelled_wait_loses_no_signal() -> None:
     await signal.wait()
 
 
-async def test_a_parked_task_gets_the_value(nursery: trio.Nursery) -> None:
+async def test_a_parked_task_receives_the_value_passed_to_wake(nursery: trio.Nursery) -> None:
     parked = Parked()
     got: list[object] = []
 
@@ -63,7 +63,7 @@ async def test_a_parked_task_gets_the_value(nursery: trio.Nursery) -> None:
     assert not parked.is_waiting
 
 
-async def test_a_parked_task_gets_the_error(nursery: trio.Nursery) -> None:
+async def test_a_parked_task_raises_the_error_passed_to_fail(nursery: trio.Nursery) -> None:
     parked = Parked()
 
     async def wait() -> None:
@@ -84,7 +84,7 @@ async def test_a_wake_after_cancellation_is_ignored() -> None:
     parked.wake("value")
 
 
-async def test_a_value_may_be_delivered_before_the_wait() -> None:
+async def test_wait_returns_the_value_of_an_earlier_wake() -> None:
     parked = Parked()
     parked.wake("value")
     assert not parked.is_waiting

@@ -124,7 +124,7 @@ async def ask_in_two_steps(member: MemoryMember, request: object, token: str | N
     return steps_of(member, request).finish(request, CallContext(token), value)
 
 
-async def test_only_the_most_common_calls_have_two_steps(autojump_clock: MockClock) -> None:
+async def test_only_the_most_common_rpcs_have_a_two_step_handler(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         services = cluster.members[0].services
         assert [rpc.name for rpc in RPCS if services.two_steps(rpc) is not None] == [
@@ -159,7 +159,7 @@ async def test_two_step_and_async_calls_return_the_same_responses(
     assert not refused[0]
 
 
-async def test_only_writes_and_quorum_reads_wait(autojump_clock: MockClock) -> None:
+async def test_only_writes_and_quorum_reads_wait_between_the_two_steps(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         waits = [begin(cluster.members[0], request, Heard()) for request in (RANGE, LOCAL_RANGE, READ_TXN)]
         assert waits == [False, False, False]
@@ -170,7 +170,7 @@ async def test_only_writes_and_quorum_reads_wait(autojump_clock: MockClock) -> N
         assert [begin(member, request, Heard()) for request in (LOCAL_RANGE, LOCAL_READ_TXN)] == [False, False]
 
 
-async def test_an_invalid_request_is_not_started(autojump_clock: MockClock) -> None:
+async def test_an_invalid_write_is_rejected_before_it_is_proposed(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, max_request_bytes=1000) as cluster:
         (member,) = cluster.members
         large = m.PutRequest(key=b"a", value=b"v" * 2000)
@@ -207,7 +207,7 @@ async def test_two_step_and_async_calls_are_authorized_identically(autojump_cloc
     assert [isinstance(answer, str) for answer in found[0][-3:]] == 3 * [who != "root"]
 
 
-async def test_no_call_starts_with_a_token_that_the_member_has_not_applied_yet(autojump_clock: MockClock) -> None:
+async def test_an_auth_token_ahead_of_the_applied_index_raises_would_block(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster:
         (member,) = cluster.members
         await set_up(member)
@@ -245,7 +245,7 @@ async def test_a_write_is_denied_if_auth_is_enabled_before_it_is_applied(
         assert heard.errors == [ApiError.of(ErrorKind.USER_EMPTY)]
 
 
-async def test_writes_are_not_started_near_the_quota(autojump_clock: MockClock) -> None:
+async def test_two_step_puts_and_txns_raise_would_block_near_the_storage_quota(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, quota_backend_bytes=10_000_000) as cluster:
         (member,) = cluster.members
         member.parts.quota.is_nearly_full = True
@@ -261,7 +261,7 @@ async def test_writes_are_not_started_near_the_quota(autojump_clock: MockClock) 
 # -- late errors, and abandoned calls
 
 
-async def test_an_isolated_member_fails_its_started_calls(autojump_clock: MockClock) -> None:
+async def test_pending_reads_and_writes_fail_on_an_isolated_leader(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         member = await cluster.wait_leader()
         cluster.isolate(member)
@@ -275,7 +275,7 @@ async def test_an_isolated_member_fails_its_started_calls(autojump_clock: MockCl
         assert member.parts.proposals.status().failed == 1
 
 
-async def test_a_write_abandoned_before_its_proposal_is_dropped(autojump_clock: MockClock) -> None:
+async def test_a_write_cancelled_before_being_proposed_is_not_applied(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         (member,) = cluster.members
         heard = Heard()
@@ -288,7 +288,9 @@ async def test_a_write_abandoned_before_its_proposal_is_dropped(autojump_clock: 
         assert member.parts.proposals.status().failed == 1
 
 
-async def test_a_write_abandoned_after_its_proposal_is_applied_without_a_response(autojump_clock: MockClock) -> None:
+async def test_a_write_cancelled_after_being_proposed_is_applied_but_gets_no_response(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(1, disk_seconds=0.1) as cluster:
         (member,) = cluster.members
         await trio.sleep(5)  # until the member's own first writes are done
@@ -306,7 +308,7 @@ async def test_a_write_abandoned_after_its_proposal_is_applied_without_a_respons
 # -- both steps in a coroutine
 
 
-async def test_run_steps_waits_only_if_the_first_step_requires_it() -> None:
+async def test_run_two_steps_waits_only_if_the_first_step_returns_true() -> None:
     def answer(*given: object) -> tuple[object, ...]:
         return given
 
@@ -327,7 +329,7 @@ async def test_run_steps_waits_only_if_the_first_step_requires_it() -> None:
         assert await run_two_steps(keep, answer, "request", ANYONE) == ("request", ANYONE, "value")
 
 
-async def test_cancelling_run_steps_stops_the_wait() -> None:
+async def test_cancelling_run_two_steps_skips_the_second_step() -> None:
     waiters: list[Waiter] = []
 
     def keep(_: str, __: CallContext, waiter: Waiter) -> bool:

@@ -16,7 +16,9 @@ from trioetcd.testing.cluster import MemoryCluster
 
 
 @pytest.mark.parametrize("seed", range(3))
-async def test_inline_and_task_sends_stay_in_order(autojump_clock: MockClock, seed: int) -> None:
+async def test_watch_events_stay_in_order_whether_sent_inline_or_by_the_stream_task(
+    autojump_clock: MockClock, seed: int
+) -> None:
     random = Random(f"{seed} inline watch")
     told: list[int] = []
     ways = {"inline": 0, "task": 0}

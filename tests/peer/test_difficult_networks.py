@@ -69,7 +69,7 @@ async def test_both_members_report_a_proxy_that_drops_websocket_upgrades(autojum
     assert {(e["peer_id"], e["status"]) for e in warnings if e["member"] == 2} == {("1", 426)}
 
 
-async def test_a_peer_cannot_flood_the_log_by_varying_its_refusals(autojump_clock, cluster, nursery) -> None:
+async def test_a_peer_cannot_flood_the_log_by_varying_its_error_responses(autojump_clock, cluster, nursery) -> None:
     async def refuse(stream) -> None:
         with suppress(trio.BrokenResourceError):
             await stream.receive_some()

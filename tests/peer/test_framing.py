@@ -48,7 +48,7 @@ def test_frames_round_trip(batch: list[Message]) -> None:
 
 @relaxed
 @given(st.lists(messages, min_size=1, max_size=2), st.data())
-def test_a_damaged_frame_is_rejected_or_decodes_to_valid_messages(batch: list[Message], data: st.DataObject) -> None:
+def test_a_corrupt_frame_is_rejected_or_decodes_to_valid_messages(batch: list[Message], data: st.DataObject) -> None:
     frame = bytearray(encode_frame(batch))
     frame[data.draw(st.integers(0, len(frame) - 1))] ^= data.draw(st.integers(1, 255))
     try:
@@ -60,7 +60,7 @@ def test_a_damaged_frame_is_rejected_or_decodes_to_valid_messages(batch: list[Me
 
 @relaxed
 @given(st.binary(max_size=200))
-def test_arbitrary_bytes_decode_or_raise_damaged_frame(data: bytes) -> None:
+def test_decoding_arbitrary_bytes_raises_no_unexpected_exception(data: bytes) -> None:
     with contextlib.suppress(DamagedFrame):
         decode_frame(data)
 
@@ -118,7 +118,7 @@ def test_an_oversized_frame_is_rejected_without_decoding(monkeypatch: pytest.Mon
 
 @relaxed
 @given(messages)
-def test_the_size_estimate_is_close_to_the_encoded_size(message: Message) -> None:
+def test_the_message_size_estimate_is_at_least_a_third_of_the_encoded_size(message: Message) -> None:
     real = len(encode_frame([message]))
     assert framing.message_size(message) >= real / 3
 

@@ -63,7 +63,7 @@ async def talk(answer) -> tuple[list[bytes], Exception | None]:
     return got, ends[0]
 
 
-async def test_a_response_and_its_frames_may_be_split_anywhere() -> None:
+async def test_frames_are_received_wherever_the_upgrade_response_is_split() -> None:
     sent = b"".join(map(on_the_wire, FRAMES))
     for cut in range(1, 180):
         got, _ = await talk(
@@ -75,7 +75,7 @@ async def test_a_response_and_its_frames_may_be_split_anywhere() -> None:
 
 
 @pytest.mark.parametrize("status_line", [b"HTTP/1.1 101", b"HTTP/1.1 101 ", b"HTTP/1.1 101 \xe4", b"HTTP/1.0 101 Yes"])
-async def test_frames_sent_with_an_unusual_response_are_not_lost(status_line) -> None:
+async def test_frames_are_received_after_an_upgrade_response_with_an_unusual_status_line(status_line) -> None:
     got, _ = await talk(
         lambda request: [upgraded(request, status_line=status_line) + b"".join(map(on_the_wire, FRAMES))]
     )
@@ -95,7 +95,7 @@ async def test_an_informational_response_fails_the_handshake() -> None:
     assert isinstance(failure, PeerRefused)
 
 
-async def test_an_endless_error_response_is_cut_off() -> None:
+async def test_an_oversized_error_response_fails_the_handshake_at_the_size_limit() -> None:
     """The input uses bounded memory and time, however fast it arrives."""
     sent = [0]
 

@@ -62,7 +62,7 @@ async def test_a_failed_handshake_is_retried(autojump_clock, cluster, nursery, a
     assert one.handler.told_removed_by == []
 
 
-async def test_a_server_that_never_responds_times_out(autojump_clock, cluster) -> None:
+async def test_the_handshake_times_out_if_the_peer_never_responds(autojump_clock, cluster) -> None:
     cluster.network.host("m2").listen(cluster.url(2))
     await cluster.add(1, peers=[1, 2])
     await trio.sleep(6)
@@ -85,7 +85,7 @@ BAD_FRAMES = [
 
 
 @pytest.mark.parametrize(("frame", "reason"), BAD_FRAMES)
-async def test_a_damaged_frame_ends_the_stream_with_the_reason(
+async def test_a_corrupt_frame_closes_the_stream_and_the_reason_is_logged(
     autojump_clock, cluster, nursery, make, frame, reason
 ) -> None:
     good = make.beat(1, to=1, from_=2)
@@ -194,7 +194,7 @@ async def test_frames_of_any_size_survive_fragmentation(size, piece_bytes) -> No
             await reader.receive()
 
 
-async def test_a_frame_over_the_limit_ends_the_stream_before_it_is_complete(monkeypatch) -> None:
+async def test_an_oversized_frame_is_rejected_before_it_is_fully_received(monkeypatch) -> None:
     monkeypatch.setattr("trioetcd.peer.websocket.FRAME_BYTES_MAX", 100_000)
     ours, theirs = trio.testing.memory_stream_pair()
     stream = GuardedStream(ours, receive_seconds=5, send_seconds=5)
@@ -241,7 +241,7 @@ async def test_frames_that_arrive_with_the_handshake_are_not_lost(autojump_clock
     assert all(received.count(message) == 2 for message in good), "each message must arrive once per stream"
 
 
-async def test_a_reader_that_sends_frames_is_disconnected(autojump_clock, cluster) -> None:
+async def test_a_peer_that_writes_to_a_receive_only_stream_is_disconnected(autojump_clock, cluster) -> None:
     one = await cluster.add(1, peers=[1, 2])
     headers = write_headers(PeerIdentity(2, 0xC1, "3.5.1", "3.0.0"), to=1)
 
@@ -254,7 +254,7 @@ async def test_a_reader_that_sends_frames_is_disconnected(autojump_clock, cluste
         await run_client_stream(stream, host="m1", target="/raft/stream/append/2", headers=headers, use=use)
 
 
-async def test_a_new_stream_from_a_peer_replaces_its_older_one(autojump_clock, cluster, make) -> None:
+async def test_a_new_stream_replaces_the_previous_stream_from_the_same_peer(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     headers = write_headers(PeerIdentity(2, 0xC1, "3.5.1", "3.0.0"), to=1)
     two.scope.cancel()
@@ -269,7 +269,9 @@ async def test_a_new_stream_from_a_peer_replaces_its_older_one(autojump_clock, c
     assert got == [make.app(1)]
 
 
-async def test_a_bug_in_the_handler_stops_the_member(autojump_clock, start_cluster, make) -> None:
+async def test_an_unexpected_exception_in_the_raft_message_handler_stops_the_member(
+    autojump_clock, start_cluster, make
+) -> None:
     """Only errors caused by peers are tolerated. An error in the member itself stops it."""
 
     def process(_) -> None:

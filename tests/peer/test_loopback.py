@@ -71,7 +71,7 @@ async def test_streams_and_snapshots_work_over_real_sockets(
     nursery.cancel_scope.cancel()
 
 
-async def test_invalid_urls_fail_to_dial() -> None:
+async def test_dialing_an_invalid_url_or_a_closed_port_raises_os_error() -> None:
     dialer = TcpDialer()
     with pytest.raises(OSError, match="needs TLS"):
         await dialer.dial("https://127.0.0.1:1")
@@ -82,7 +82,7 @@ async def test_invalid_urls_fail_to_dial() -> None:
             await dialer.dial(f"http://{host}:1")
 
 
-async def test_a_host_is_down_only_if_all_of_its_addresses_refuse_connections(monkeypatch) -> None:
+async def test_dial_raises_connection_refused_only_if_every_address_of_the_host_refuses(monkeypatch) -> None:
     NameServer({"host": ["10.0.0.1", "10.0.0.2"]})
     errors = dict.fromkeys(("10.0.0.1", "10.0.0.2"), ConnectionRefusedError("nobody listens"))
 
@@ -110,7 +110,7 @@ async def test_a_host_is_down_only_if_all_of_its_addresses_refuse_connections(mo
         "http://\udcff:1",
     ],
 )
-async def test_unresolvable_urls_fail_to_dial(url: str) -> None:
+async def test_dialing_an_unresolvable_url_raises_os_error(url: str) -> None:
     """Adding or updating a member accepts any URL, and every member dials it after every start."""
     with pytest.raises(OSError, match=r"cannot be dialed|the DNS lookup of .* failed"):
         await TcpDialer().dial(url)

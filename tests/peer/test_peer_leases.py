@@ -58,7 +58,7 @@ async def test_a_large_batch_is_split_to_fit_the_size_limit(pair, autojump_clock
     assert len(two.handler.asked_together) == 3
 
 
-async def test_a_cancelled_call_does_not_block_the_next(pair, autojump_clock):
+async def test_a_cancelled_keep_alive_does_not_block_later_keep_alives(pair, autojump_clock):
     forwarder, _ = pair
     with trio.move_on_after(0) as scope:
         await forwarder.keep_alive(2, [7])
@@ -67,7 +67,7 @@ async def test_a_cancelled_call_does_not_block_the_next(pair, autojump_clock):
 
 
 @pytest.mark.parametrize("body", [b"", b"{}", b"[1.5]", b"[true]", b"7"])
-async def test_a_batch_is_an_array_of_numbers(pair, cluster, autojump_clock, body):
+async def test_a_keep_alive_batch_that_is_not_an_array_of_integers_is_rejected(pair, cluster, autojump_clock, body):
     assert (await post(cluster, "/leases/batch", body)).status == 400
 
 
@@ -80,7 +80,7 @@ async def test_time_to_live_reaches_the_leader(pair, autojump_clock):
     assert await forwarder.time_to_live(2, m.LeaseTimeToLiveRequest(ID=8)) == m.LeaseTimeToLiveResponse(ID=8, TTL=-1)
 
 
-async def test_a_non_leader_rejects_the_call(pair, autojump_clock):
+async def test_a_non_leader_rejects_forwarded_lease_requests(pair, autojump_clock):
     forwarder, two = pair
     two.handler.leads = False
     with pytest.raises(ForwardFailed, match="status 400: another member leads"):
@@ -89,7 +89,7 @@ async def test_a_non_leader_rejects_the_call(pair, autojump_clock):
         await forwarder.time_to_live(2, m.LeaseTimeToLiveRequest(ID=7))
 
 
-async def test_an_unknown_or_down_peer_fails_the_call(pair, cluster, autojump_clock):
+async def test_forwarding_a_keep_alive_to_an_unknown_or_down_peer_fails(pair, cluster, autojump_clock):
     forwarder, two = pair
     with pytest.raises(ForwardFailed, match="not a known peer"):
         await forwarder.keep_alive(3, [7])
@@ -99,7 +99,7 @@ async def test_an_unknown_or_down_peer_fails_the_call(pair, cluster, autojump_cl
         await forwarder.keep_alive(2, [7])
 
 
-async def test_a_silent_leader_times_out(pair, cluster, autojump_clock):
+async def test_forwarding_a_keep_alive_to_an_unresponsive_leader_times_out(pair, cluster, autojump_clock):
     forwarder, _ = pair
     cluster.network.partition("m1", "m2")
     with trio.fail_after(20), pytest.raises(ForwardFailed):
@@ -121,7 +121,7 @@ async def test_the_lease_endpoints_match_etcd(pair, cluster, autojump_clock):
         assert (await post(cluster, path, b"", method="PUT")).status == 405
 
 
-async def test_another_cluster_is_refused(pair, cluster, autojump_clock):
+async def test_a_lease_request_with_the_wrong_cluster_id_or_recipient_is_rejected(pair, cluster, autojump_clock):
     request = proto_codec.encode(m.LeaseKeepAliveRequest(ID=7))
     for fields, reason in (
         ([(b"X-Etcd-Cluster-ID", b"c2")], b"cluster ID mismatch\n"),
@@ -132,7 +132,9 @@ async def test_another_cluster_is_refused(pair, cluster, autojump_clock):
     assert (await post(cluster, "/leases", request, [(b"X-Raft-To", b"xyz")])).status == 400
 
 
-async def test_forwarded_calls_reuse_one_connection_until_it_has_been_idle(pair, cluster, autojump_clock, monkeypatch):
+async def test_forwarded_keep_alives_reuse_one_connection_until_the_idle_timeout(
+    pair, cluster, autojump_clock, monkeypatch
+):
     forwarder, _ = pair
     connections, request = set(), ClientConnection.request
 

@@ -75,14 +75,16 @@ STREAM_REFUSALS = [
 
 
 @pytest.mark.parametrize(("changes", "status", "reason"), STREAM_REFUSALS)
-async def test_streams_are_refused_with_the_reason(autojump_clock, cluster, one, changes, status, reason) -> None:
+async def test_an_invalid_stream_request_gets_an_error_response_with_the_reason(
+    autojump_clock, cluster, one, changes, status, reason
+) -> None:
     response = await ask_stream(cluster, changes)
     assert (response.status, response.body) == (status, reason + b"\n")
     assert response.headers[b"x-etcd-cluster-id"] == b"c1"
 
 
 @pytest.mark.parametrize("path", ["/raft/stream/append/3", "/raft/stream/append/zz"])
-async def test_a_stream_path_must_name_its_sender(autojump_clock, cluster, one, path) -> None:
+async def test_a_stream_path_without_a_valid_sender_id_returns_404(autojump_clock, cluster, one, path) -> None:
     response = await ask_stream(cluster, {}, path)
     assert (response.status, response.body) == (404, b"invalid from\n")
 
@@ -99,7 +101,7 @@ MESSAGE_REFUSALS = [
 
 @pytest.mark.parametrize("path", ["/raft", "/raft/snapshot"])
 @pytest.mark.parametrize(("changes", "status", "reason"), MESSAGE_REFUSALS)
-async def test_messages_and_snapshots_are_refused_with_the_reason(
+async def test_message_and_snapshot_posts_with_invalid_headers_are_rejected_with_the_reason(
     autojump_clock, cluster, one, path, changes, status, reason, make
 ) -> None:
     frame = encode_frame([make.beat(1, to=1, from_=2)])
@@ -125,7 +127,7 @@ async def test_a_valid_posted_message_is_delivered_to_raft(autojump_clock, clust
     assert one.handler.received == [message]
 
 
-async def test_a_damaged_posted_message_is_rejected(autojump_clock, cluster, one) -> None:
+async def test_posting_a_corrupt_raft_message_returns_400(autojump_clock, cluster, one) -> None:
     response = await ask(cluster, "POST", "/raft", GOOD, b"\x92\x01\xc0")
     assert (response.status, response.body) == (400, b"error unmarshalling raft message\n")
     assert one.transport.counters()[0].received_failures == 1
@@ -142,7 +144,7 @@ def with_length(frame: bytes, length: int | None = None) -> bytes:
     return (len(frame) if length is None else length).to_bytes(8, "big") + frame
 
 
-async def test_snapshot_bodies_are_validated(autojump_clock, cluster, one, make) -> None:
+async def test_malformed_or_misaddressed_snapshot_requests_are_rejected(autojump_clock, cluster, one, make) -> None:
     frame = encode_frame([make.snap(to=1, from_=2)])
     cases = {
         b"": (400, b"error unmarshalling raft message\n"),
@@ -165,7 +167,9 @@ async def test_snapshot_bodies_are_validated(autojump_clock, cluster, one, make)
     assert one.handler.received == []
 
 
-async def test_a_large_snapshot_rejected_early_still_gets_a_response(autojump_clock, cluster, one, make) -> None:
+async def test_the_sender_receives_the_error_when_a_large_snapshot_is_rejected_mid_upload(
+    autojump_clock, cluster, one, make
+) -> None:
     two = await cluster.add(2, peers=[1, 2], cluster_id=0xC2)
     two.handler.state = [bytes(100_000)] * 100
     two.transport.send([make.snap(to=1, from_=2)])
@@ -199,7 +203,7 @@ async def test_hash_kv_is_served_to_peers(autojump_clock, cluster, one) -> None:
         assert (refused.status, refused.body) == (400, b"error unmarshalling request\n")
 
 
-async def test_another_clusters_hash_is_ignored(autojump_clock, cluster, one) -> None:
+async def test_fetching_a_hash_from_a_member_of_another_cluster_fails(autojump_clock, cluster, one) -> None:
     """Otherwise a cluster that is being replaced at the same addresses would appear corrupt."""
     dialer = cluster.network.host("m2")
     with pytest.raises(HashUnavailable, match="another cluster"):
@@ -214,14 +218,16 @@ async def test_downgrade_status_is_served(autojump_clock, cluster, one) -> None:
     assert (await ask(cluster, "POST", "/downgrade/enabled", body=b"")).status == 405
 
 
-async def test_non_http_input_is_rejected_harmlessly(autojump_clock, cluster, one) -> None:
+async def test_non_http_input_closes_the_connection_and_the_listener_keeps_serving(
+    autojump_clock, cluster, one
+) -> None:
     stream = await cluster.network.host("stranger").dial(cluster.url(1))
     await stream.send_all(b"\x16\x03\x01 not http\r\n\r\n")
     assert await stream.receive_some() == b"", "the connection must close without a response, as in etcd"
     assert (await ask(cluster, "GET", "/version")).status == 200
 
 
-async def test_a_silent_connection_is_closed(autojump_clock, cluster, one) -> None:
+async def test_a_connection_that_sends_no_request_is_closed(autojump_clock, cluster, one) -> None:
     stream = await cluster.network.host("stranger").dial(cluster.url(1))
     assert await stream.receive_some() == b""
 
@@ -275,7 +281,7 @@ def listening(one, listener, lines=None, **other) -> PeerListener:
 
 
 @pytest.mark.parametrize("number", [errno.EMFILE, errno.ECONNABORTED, errno.EPROTO])
-async def test_a_failed_accept_does_not_stop_the_listener(autojump_clock, nursery, one, number) -> None:
+async def test_a_transient_accept_error_does_not_stop_the_listener(autojump_clock, nursery, one, number) -> None:
     listener = Listener(*[OSError(number, "not now")] * 3)
     await nursery.start(listening(one, listener).run)
     await trio.sleep(1)
@@ -306,7 +312,7 @@ async def test_an_unexpected_handshake_exception_closes_only_one_peer_connection
     assert [entry["event"] for entry in lines.entries] == ["closed a peer connection after an unexpected error"]
 
 
-async def test_a_broken_listener_stops_the_member(autojump_clock, one) -> None:
+async def test_a_fatal_accept_error_propagates_from_the_listener(autojump_clock, one) -> None:
     with pytest.RaisesGroup(pytest.RaisesExc(OSError, match="gone"), flatten_subgroups=True):
         await listening(one, Listener(OSError(errno.EBADF, "gone"))).run()
 

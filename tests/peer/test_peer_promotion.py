@@ -36,13 +36,13 @@ async def post(cluster, rest, *, method="POST", fields=()):
     return response
 
 
-async def test_the_leader_promotes_and_returns_the_members(pair, autojump_clock):
+async def test_a_promotion_forwarded_to_the_leader_returns_the_member_list(pair, autojump_clock):
     forwarder, _ = pair
     assert await forwarder.promote(2, 2**64 - 1) == (Member(2**64 - 1, "promoted", ("http://m:2380",)),)
 
 
 @pytest.mark.parametrize("number", REFUSALS)
-async def test_a_refusal_is_relayed_unchanged(pair, autojump_clock, number):
+async def test_a_promotion_error_from_the_leader_is_relayed_unchanged(pair, autojump_clock, number):
     forwarder, _ = pair
     with pytest.raises(ApiError) as refused:
         await forwarder.promote(2, number)

@@ -20,7 +20,7 @@ async def test_messages_are_sent_by_post_when_no_stream_is_open(autojump_clock, 
     assert one.handler.unreachable == []
 
 
-async def test_an_unknown_sender_can_be_replied_to(autojump_clock, cluster, make) -> None:
+async def test_a_member_can_reply_to_a_sender_that_is_not_in_its_member_list(autojump_clock, cluster, make) -> None:
     one, two = await remote_pair(cluster)
     one.transport.send([make.app(1)])
     await two.handler.wait_received(1)
@@ -30,7 +30,7 @@ async def test_an_unknown_sender_can_be_replied_to(autojump_clock, cluster, make
     assert len(cluster.messages(2, "a member that is not yet known")) == 1
 
 
-async def test_a_full_pipeline_drops_messages_and_reports_it(autojump_clock, cluster, make) -> None:
+async def test_a_full_pipeline_drops_messages_and_reports_the_peer_unreachable(autojump_clock, cluster, make) -> None:
     one = await cluster.add(1, peers=[1, 2])
     cluster.network.host("m2").listen(cluster.url(2))  # an address that never responds
     one.transport.send([make.beat(index) for index in range(PIPELINE_QUEUE_CAPACITY + WORKERS + 5)])
@@ -39,7 +39,9 @@ async def test_a_full_pipeline_drops_messages_and_reports_it(autojump_clock, clu
     assert counters.dropped_messages == WORKERS + 5
 
 
-async def test_failed_posts_are_reported_and_logged_once(autojump_clock, cluster, make) -> None:
+async def test_every_failed_post_reports_the_peer_unreachable_but_only_the_first_is_logged(
+    autojump_clock, cluster, make
+) -> None:
     one = await cluster.add(1, peers=[1, 2])
     for _ in range(5):
         one.transport.send([make.beat(1)])
@@ -50,7 +52,9 @@ async def test_failed_posts_are_reported_and_logged_once(autojump_clock, cluster
     assert counters.sent_failures == 5
 
 
-async def test_a_peer_that_accepts_but_never_responds_times_out(autojump_clock, cluster, make) -> None:
+async def test_a_post_times_out_if_the_peer_accepts_the_connection_but_never_responds(
+    autojump_clock, cluster, make
+) -> None:
     one = await cluster.add(1, peers=[1, 2])
     cluster.network.host("m2").listen(cluster.url(2))
     one.transport.send([make.beat(1)])

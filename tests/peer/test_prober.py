@@ -24,7 +24,7 @@ def test_go_timestamps_are_parsed(text: str, seconds: float) -> None:
     assert parse_time(format_time(seconds)) == pytest.approx(seconds, abs=1e-6)
 
 
-def test_round_trips_are_counted_by_bucket() -> None:
+def test_round_trip_times_are_counted_in_histogram_buckets() -> None:
     trips = RoundTrips().with_one(0.0001).with_one(0.00015).with_one(1000)
     assert (trips.counts[0], trips.counts[1], trips.counts[-1]) == (1, 1, 1)
     assert len(trips.counts) == len(ROUND_TRIP_BOUNDS_SECONDS) + 1
@@ -56,7 +56,7 @@ async def test_clock_drift_and_recovery_are_each_logged_once(autojump_clock, clu
 
 
 @pytest.mark.parametrize("body", [b"", b"[]", b"{}", b'{"Now":5}', b'{"Now":"2023-11-14T22:13:20"}', b"[" * 4000])
-async def test_an_invalid_response_is_a_peer_failure(body: bytes) -> None:
+async def test_an_invalid_probe_response_raises_peer_failure(body: bytes) -> None:
     class Connection:
         async def request(self, *_: object, **__: object) -> SimpleNamespace:
             return SimpleNamespace(status=200, body=body)
@@ -66,7 +66,7 @@ async def test_an_invalid_response_is_a_peer_failure(body: bytes) -> None:
         await prober._probe(Connection())
 
 
-async def test_one_slow_probe_is_smoothed(autojump_clock) -> None:
+async def test_round_trip_time_smoothing_dampens_a_single_slow_probe(autojump_clock) -> None:
     class Connection:
         async def request(self, *_: object, **__: object) -> SimpleNamespace:
             await trio.sleep(delays.pop(0))

@@ -24,7 +24,9 @@ MEMBERS = (
         b"[]",  # a member that has not received the log yet
     ],
 )
-async def test_a_peer_without_a_member_list_is_skipped(autojump_clock, cluster, nursery, other: bytes) -> None:
+async def test_fetch_cluster_skips_a_peer_that_returns_no_member_list(
+    autojump_clock, cluster, nursery, other: bytes
+) -> None:
     for number, body in ((1, other), (2, encode_members(MEMBERS))):
         listener = cluster.network.host(f"m{number}").listen(cluster.url(number))
         nursery.start_soon(trio.serve_listeners, _answer(body), [listener])
@@ -43,7 +45,7 @@ async def test_fetching_the_cluster_fails_if_no_peer_responds(autojump_clock, cl
     assert trio.current_time() - began == 10
 
 
-async def test_a_member_reports_its_cluster(autojump_clock, cluster) -> None:
+async def test_fetch_cluster_returns_the_cluster_id_members_and_version(autojump_clock, cluster) -> None:
     node = await cluster.add(1, peers=[1])
     node.handler.listed = MEMBERS
     asked = await fetch_cluster(cluster.network.host("new"), [node.url], step_seconds=10, log=cluster.log)

@@ -19,7 +19,7 @@ async def test_a_snapshot_is_fully_received_before_it_is_delivered_to_raft(autoj
     assert [c.snapshots_received for c in two.transport.counters()] == [1]
 
 
-async def test_a_damaged_snapshot_is_dropped_and_reported(autojump_clock, cluster, make) -> None:
+async def test_a_corrupt_snapshot_is_discarded_and_the_sender_reports_failure(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     one.handler.state = (b"state", b"damage", b"end")
     one.transport.send([make.snap()])
@@ -52,7 +52,9 @@ async def test_a_truncated_snapshot_is_dropped(autojump_clock, cluster, make) ->
     assert one.handler.sources[0].closed
 
 
-async def test_a_snapshot_to_a_peer_that_vanishes_is_reported(autojump_clock, cluster, make) -> None:
+async def test_a_snapshot_is_reported_as_failed_if_the_peer_disconnects_mid_transfer(
+    autojump_clock, cluster, make
+) -> None:
     one, two = await cluster.pair()
     one.handler.state = [bytes(100_000)] * 100
     cluster.network.partition("m2", "m1", one_way=True)

@@ -59,7 +59,9 @@ async def test_messages_queue_in_order_after_a_partial_write(autojump_clock, clu
     assert two.handler.received[len(sent) :] == [make.app(6)], "the stream must keep delivering messages"
 
 
-async def test_a_message_queued_during_a_heartbeat_is_sent_after_it(autojump_clock, cluster, make) -> None:
+async def test_a_message_queued_behind_a_partially_written_heartbeat_is_delivered(
+    autojump_clock, cluster, make
+) -> None:
     """The socket accepted part of a heartbeat, and the task is waiting to send the rest."""
     one, two = await cluster.pair()
     writer = one.transport.peer(2)._writers
@@ -76,7 +78,9 @@ async def test_a_message_queued_during_a_heartbeat_is_sent_after_it(autojump_clo
     assert one.is_active(2)
 
 
-async def test_a_broken_stream_is_reported_once_and_outside_the_sending_round(autojump_clock, cluster, make) -> None:
+async def test_a_broken_stream_reports_the_peer_unreachable_once_after_send_returns(
+    autojump_clock, cluster, make
+) -> None:
     one, _ = await cluster.pair()
     cluster.network.drop_connections("m1", "m2")
     one.transport.send([large(1), large(2), make.app(3)])
@@ -89,7 +93,9 @@ async def test_a_broken_stream_is_reported_once_and_outside_the_sending_round(au
     assert counters.sent_failures == 1
 
 
-async def test_a_replaced_stream_drops_its_backlog_and_reports_once(autojump_clock, cluster, make) -> None:
+async def test_a_replaced_stream_drops_its_backlog_and_reports_the_peer_unreachable_once(
+    autojump_clock, cluster, make
+) -> None:
     one, two = await cluster.pair()
     cluster.network.partition("m1", "m2")
     one.transport.send([large(1), make.app(2)])
@@ -115,7 +121,7 @@ async def link(cluster):
     return one.transport.peer(2).link
 
 
-async def test_queued_messages_are_sent_after_the_upgrade(autojump_clock, link, nursery, make) -> None:
+async def test_queued_messages_are_sent_after_the_websocket_upgrade(autojump_clock, link, nursery, make) -> None:
     writer, reader = StreamWriter(link=link), Reader()
     ours, theirs = trio.testing.memory_stream_pair()
     assert writer.mailbox.put(make.app(1))
@@ -148,7 +154,7 @@ async def test_a_blocking_stream_keeps_message_order(autojump_clock, link, nurse
     assert reader.frames > len(sent) // 2
 
 
-async def test_a_multi_megabyte_frame_is_sent_in_slices(autojump_clock, cluster) -> None:
+async def test_a_60_mb_message_is_delivered_intact(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
     message = Message(MessageType.APP, 2, 1, term=1, index=1, entries=(Entry(1, 2, data=bytes(60_000_000)),))
     one.transport.send([message])

@@ -41,7 +41,7 @@ async def test_peers_with_rejected_certificates_are_dialled_once_per_second(auto
     assert len(dials) <= streams_and_prober
 
 
-async def test_appends_have_their_own_stream(autojump_clock, cluster, make) -> None:
+async def test_appends_and_heartbeats_use_separate_streams(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     dials = cluster.network.dials
     one.transport.send([make.app(1), make.beat(1), make.app(2)])
@@ -50,17 +50,21 @@ async def test_appends_have_their_own_stream(autojump_clock, cluster, make) -> N
     assert cluster.network.dials == dials  # no pipeline was needed
 
 
-async def test_a_commit_notice_is_sent_with_the_next_entries(autojump_clock, cluster, make) -> None:
+async def test_a_commit_index_update_is_piggybacked_on_the_next_append(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     one.transport.send([make.commit(1)])
     one.transport.send([make.commit(2)])
     await trio.testing.wait_all_tasks_blocked()
     assert not two.handler.received
     one.transport.send([make.app(2)])
-    assert await two.handler.wait_received(1) == [make.app(2)], "the append must supersede the queued commit notices"
+    assert await two.handler.wait_received(1) == [make.app(2)], (
+        "the append must replace the queued commit index updates"
+    )
 
 
-async def test_a_commit_notice_is_sent_within_two_milliseconds(autojump_clock, cluster, make) -> None:
+async def test_a_commit_index_update_is_sent_after_a_short_delay_if_no_append_follows(
+    autojump_clock, cluster, make
+) -> None:
     one, two = await cluster.pair()
     begin = trio.current_time()
     one.transport.send([make.commit(1)])
@@ -145,7 +149,7 @@ async def test_messages_addressed_to_other_members_are_dropped(autojump_clock, c
     assert len(cluster.messages(2, "dropped a message from a peer")) == 2
 
 
-async def test_peers_are_added_moved_and_removed_at_runtime(autojump_clock, cluster, make) -> None:
+async def test_peers_can_be_added_removed_and_given_new_urls_at_runtime(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     one.handler.members.add(3)
     one.transport.reconcile([PeerInfo(2, (two.url,)), PeerInfo(3, (cluster.url(3),))], [])
@@ -164,7 +168,7 @@ async def test_peers_are_added_moved_and_removed_at_runtime(autojump_clock, clus
     assert one.is_active(3)  # the second of its URLs
 
 
-async def test_stopping_a_member_never_hangs_or_stops_its_peer(autojump_clock, cluster, make) -> None:
+async def test_a_partitioned_member_stops_immediately_and_its_peer_keeps_running(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     cluster.network.partition("m1", "m2")
     one.transport.send([make.app(1)])
@@ -179,7 +183,7 @@ async def test_stopping_a_member_never_hangs_or_stops_its_peer(autojump_clock, c
     assert entry["reason"] == "the other side closed the connection"
 
 
-async def test_messages_queued_on_a_broken_stream_are_reported(autojump_clock, cluster, make) -> None:
+async def test_sending_on_a_broken_stream_reports_the_peer_unreachable(autojump_clock, cluster, make) -> None:
     one, _ = await cluster.pair()
     cluster.network.drop_connections("m1", "m2")
     one.transport.send([make.app(1), make.beat(2)])
@@ -195,7 +199,7 @@ async def test_messages_to_unknown_peers_are_dropped_and_logged_once(autojump_cl
     assert one.handler.unreachable == []
 
 
-async def test_peer_traffic_is_counted(autojump_clock, cluster, make) -> None:
+async def test_peer_counters_track_bytes_and_disconnections(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     before = one.transport.counters()[0].sent_bytes, two.transport.counters()[0].received_bytes
     one.transport.send([make.app(1)])
@@ -208,7 +212,7 @@ async def test_peer_traffic_is_counted(autojump_clock, cluster, make) -> None:
     assert one.transport.counters()[0].disconnections == 1
 
 
-async def test_a_peer_that_reads_nothing_times_out(autojump_clock, cluster) -> None:
+async def test_sending_times_out_if_the_peer_stops_reading(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
     cluster.network.partition("m1", "m2")
     entry = Entry(1, 1, data=bytes(1_000_000))
@@ -234,7 +238,7 @@ async def test_a_peer_that_refuses_connections_is_reported_down(autojump_clock, 
     assert set(one.handler.gone) == {2}
     seen = len(one.handler.gone)
     await trio.sleep(1)
-    assert len(one.handler.gone) > seen, "the peer must be reported again while it remains down"
+    assert len(one.handler.gone) > seen, "the peer must be reported down repeatedly while it refuses connections"
 
 
 async def test_a_partitioned_peer_is_not_reported_down(autojump_clock, cluster) -> None:
@@ -269,7 +273,9 @@ async def test_a_peer_is_not_reported_down_while_its_stream_is_open(autojump_clo
     assert not one.handler.gone
 
 
-async def test_each_commit_restarts_the_delay_of_the_commit_notice(autojump_clock, cluster, make) -> None:
+async def test_each_commit_restarts_the_delay_before_a_commit_index_update_is_sent(
+    autojump_clock, cluster, make
+) -> None:
     """No separate commit notice is sent while entries arrive faster than the notice delay."""
     one, two = await cluster.pair()
     for index in range(1, 20):
@@ -282,7 +288,7 @@ async def test_each_commit_restarts_the_delay_of_the_commit_notice(autojump_cloc
     assert await two.handler.wait_received(20) == [*(make.app(index) for index in range(1, 20)), make.commit(19)]
 
 
-async def test_commit_notices_are_timed_per_peer(autojump_clock, cluster, make) -> None:
+async def test_each_peer_has_a_separate_delay_timer_for_commit_index_updates(autojump_clock, cluster, make) -> None:
     one = await cluster.add(1, peers=[1, 2, 3])
     others = [await cluster.add(number, peers=[1, number]) for number in (2, 3)]
     await trio.sleep(1)
@@ -300,7 +306,9 @@ async def test_commit_notices_are_timed_per_peer(autojump_clock, cluster, make) 
     assert arrived_after == pytest.approx({2: DELAY_SECONDS, 3: DELAY_SECONDS}, rel=0.01)
 
 
-async def test_traffic_to_other_peers_does_not_flush_a_commit_notice(autojump_clock, cluster, make) -> None:
+async def test_traffic_to_other_peers_does_not_flush_a_delayed_commit_index_update(
+    autojump_clock, cluster, make
+) -> None:
     one = await cluster.add(1, peers=[1, 2, 3])
     two, three = [await cluster.add(number, peers=[1, number]) for number in (2, 3)]
     await trio.sleep(1)
@@ -323,10 +331,10 @@ async def test_non_urgent_heartbeats_are_coalesced(autojump_clock, cluster, make
     one.transport.send([beats[0]])
     one.transport.send([make.beat(4)])
     await trio.testing.wait_all_tasks_blocked()
-    assert two.handler.received[1:] == [make.beat(4)], "an urgent heartbeat must replace the delayed one"
+    assert two.handler.received[1:] == [make.beat(4)], "an urgent heartbeat must replace the delayed heartbeat"
 
 
-async def test_a_commit_notice_for_a_peer_without_a_stream_is_posted_immediately(autojump_clock, cluster, make) -> None:
+async def test_a_commit_index_update_is_posted_immediately_if_no_stream_is_open(autojump_clock, cluster, make) -> None:
     one = await cluster.add(1, peers=[1, 2])
     listener = cluster.network.host("m2").listen(cluster.url(2))
     one.transport.send([make.commit(1)])
@@ -350,14 +358,16 @@ async def test_a_peer_is_not_reported_down_while_one_of_its_streams_is_open(auto
     assert one.handler.gone
 
 
-async def test_a_commit_notice_is_not_replaced_by_entries_of_a_later_term(autojump_clock, cluster, make) -> None:
+async def test_a_commit_index_update_is_not_replaced_by_an_append_from_a_later_term(
+    autojump_clock, cluster, make
+) -> None:
     one, two = await cluster.pair()
     later = replace(make.app(2), term=2)
     one.transport.send([make.commit(1), later])
     assert await two.handler.wait_received(2) == [make.commit(1), later]
 
 
-async def test_silence_is_detected_on_a_previously_active_stream(autojump_clock, cluster) -> None:
+async def test_an_active_peer_becomes_inactive_after_the_read_timeout(autojump_clock, cluster) -> None:
     one, _ = await cluster.pair()
     await trio.sleep(10 * HEARTBEAT_SECONDS)
     cluster.network.partition("m1", "m2")
@@ -386,7 +396,9 @@ class Answers:
 
 
 @pytest.mark.parametrize("between", ["silence", "connected"])
-async def test_a_refused_address_counts_as_down_until_it_is_retried(autojump_clock, cluster, between) -> None:
+async def test_a_peer_is_down_only_if_the_latest_dial_to_each_address_was_refused(
+    autojump_clock, cluster, between
+) -> None:
     """A peer is down if every address refused its last attempt. A timeout or a success resets that."""
     dialer = Answers()
     node = await cluster.add(1, peers=[1], dialer=dialer)
@@ -402,7 +414,9 @@ async def test_a_refused_address_counts_as_down_until_it_is_retried(autojump_clo
             return type(failure)
         return None
 
-    assert await connect("refused") is PeerFailure, "the peer is not down while its other address is untried"
+    assert await connect("refused") is PeerFailure, (
+        "the peer must not be reported down until both addresses have refused"
+    )
     assert await connect("refused") is PeerGone
     await connect(between)
     assert await connect("refused") is PeerFailure

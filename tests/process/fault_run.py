@@ -233,7 +233,7 @@ def run(folder: Path, *, seconds: float, seed: int, upgrade_from: str | None = N
                     upgrade(faults, servers)
                 print("Faults:", dict(Counter(inject_faults(faults, servers, seconds, Random(seed)))), flush=True)
                 client.stdin.close()
-                assert client.wait(60 + seconds) == 0, "the client failed"
+                assert client.wait(60 + seconds) == 0, "the Go workload client exited with an error; see client.log"
             finally:
                 client.kill()
             check_hashes(servers)

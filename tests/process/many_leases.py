@@ -73,7 +73,7 @@ def run(route: str, arguments: argparse.Namespace) -> bool:
         command = [program("clientv3"), "-test.run=^TestManyLeases$", "-test.v", "-test.timeout=10m"]
         done = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, check=False)
         seconds = time.monotonic() - began
-        assert all(load.poll() is None for load in loads), "a load generator exited"
+        assert all(load.poll() is None for load in loads), "a load generator exited before the run ended"
         writes = int(status(members[0])["header"]["revision"])
         reads = sum_metric(members, "etcd_mvcc_range_total")
         print(f"{route}: {writes / seconds:.0f} writes and {reads / seconds:.0f} reads per second")

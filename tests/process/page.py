@@ -48,7 +48,7 @@ class Page:
         text = (REPOSITORY / "docs" / (of or self._name)).read_text()
         (section,) = re.findall(rf"^## {heading}\n(.*?)(?=^## |\Z)", text, re.MULTILINE | re.DOTALL)
         found = re.findall(r"^```sh\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
-        assert found, f"{heading} has no commands"
+        assert found, f"the docs section {heading!r} has no shell code blocks"
         return [self.here(block) for block in found]
 
     def here(self, command: str) -> str:
@@ -73,7 +73,7 @@ class Page:
             timeout=SECONDS_MAX,
             check=False,
         )
-        assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
+        assert done.returncode == 0, f"a documented command failed: {command}\n{done.stdout}{done.stderr}"
         return done.stdout
 
     def talk(self, command: str) -> subprocess.Popen[str]:

@@ -95,7 +95,7 @@ def contents_of(response: dict) -> Contents:
 
 def contents_of_backup(messages: bytes, path: Path) -> Contents:
     data = b"".join(b64decode(json.loads(line)["result"]["blob"]) for line in messages.splitlines())
-    assert sha256(data[:-32]).digest() == data[-32:], "a backup's checksum does not match"
+    assert sha256(data[:-32]).digest() == data[-32:], "the backup's SHA-256 trailer does not match its contents"
     path.write_bytes(data)
     with BoltReader(path) as database:
         kvs = (decode_record(raw) for key, raw in engine_pairs(database) if key.startswith(REVISION_PREFIX))
@@ -105,7 +105,8 @@ def contents_of_backup(messages: bytes, path: Path) -> Contents:
 def expect_same(what: str, found: Contents, expected: Contents) -> None:
     wrong = [] if found == expected else [key for key in found | expected if found.get(key) != expected.get(key)]
     assert not wrong, (
-        f"{what} differs in {len(wrong)} keys: {wrong[0]} is {found.get(wrong[0])}, not {expected.get(wrong[0])}"
+        f"{what} has {len(wrong)} wrong keys; for {wrong[0]}, "
+        f"expected {expected.get(wrong[0])}, got {found.get(wrong[0])}"
     )
 
 
@@ -243,7 +244,7 @@ class Soak:
         for server in self._servers:
             self._check_member(server)
             hashes[server.name] = request(server, "/v3/maintenance/hashkv", {"revision": self._revision})["hash"]
-        assert len(set(hashes.values())) == 1, f"the hashes differ at revision {self._revision}: {hashes}"
+        assert len(set(hashes.values())) == 1, f"the members' KV hashes differ at revision {self._revision}: {hashes}"
 
 
 def check_level(name: str, samples: list[Usage]) -> None:
@@ -252,7 +253,7 @@ def check_level(name: str, samples: list[Usage]) -> None:
     before, after = (Usage(*map(max, zip(*part, strict=True))) for part in (samples[third:-third], samples[-third:]))
     print(f"{name}: peaks of {before}, then {after}")
     for field, earlier, later, slack in zip(Usage._fields, before, after, SLACK, strict=True):
-        assert later <= 1.1 * earlier + slack, f"{name}: {field} grew from {earlier} MB to {later} MB"
+        assert later <= 1.1 * earlier + slack, f"possible leak in {name}: {field} grew from {earlier} MB to {later} MB"
 
 
 def cpu_seconds(servers: list[Server]) -> float:

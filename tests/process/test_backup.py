@@ -32,7 +32,7 @@ def save(server: Server, path: Path) -> None:
     path.write_bytes(data)
 
 
-def test_a_snapshot_restores_to_a_member_of_a_new_cluster(tmp_path: Path) -> None:
+def test_restoring_a_snapshot_keeps_keys_and_leases_and_assigns_a_new_member_id(tmp_path: Path) -> None:
     old = lone_member("trioetcd", tmp_path / "old")
     with running(old):
         for number in range(100):

@@ -164,9 +164,9 @@ def check_everything_is_there(servers: list[Server], writers: list[Writer], watc
     last_values = {event.key: (event.value, event.revision) for event in history}
     assert kvs == last_values, "the stored keys must match the watch events"
     missing = {event for writer in writers for event in writer.acknowledged} - set(history)
-    assert not missing, f"acknowledged writes are missing from the history: {sorted(missing)[:5]}"
+    assert not missing, f"acknowledged writes are missing from the watch events: {sorted(missing)[:5]}"
     values = Counter(event.value for event in history)
-    assert max(values.values()) == 1, f"values were written more than once: {values.most_common(3)}"
+    assert max(values.values()) == 1, f"some writes were applied more than once: {values.most_common(3)}"
 
 
 def first_difference(got: list[Event], expected: list[Event]) -> str:

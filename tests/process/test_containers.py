@@ -91,7 +91,7 @@ def test_the_image_runs_a_member_that_passes_its_health_check(tmp_path: Path) ->
 
 @pytest.mark.parametrize("prefix", ["ETCD_", "TRIOETCD_"])
 @pytest.mark.parametrize("file", ["docker/Dockerfile", "systemd/trioetcd.service"])
-def test_the_users_variables_override_the_packaged_defaults(file: str, prefix: str) -> None:
+def test_user_environment_variables_override_the_packaged_defaults(file: str, prefix: str) -> None:
     text = (REPOSITORY / "contrib" / file).read_text()
     defaults = dict(re.findall(r"^(?:ENV |Environment=)(\w*ETCD_\w+)=(.*)", text, re.MULTILINE))
     assert defaults
@@ -118,14 +118,14 @@ def test_all_deployment_files_use_the_same_local_image_name() -> None:
     assert all(f" {IMAGE}" in line for line in texts[0].splitlines() if "docker run" in line)
 
 
-def test_the_image_matches_the_pod_spec() -> None:
+def test_the_image_user_and_volume_match_the_pod_spec() -> None:
     pod = manifests()["StatefulSet trioetcd"]["spec"]["template"]["spec"]
     image = dockerfile()
     assert image["USER"] == [str(pod["securityContext"]["runAsUser"])]
     assert image["VOLUME"] == [pod["containers"][0]["volumeMounts"][0]["mountPath"]]
 
 
-def test_the_image_provides_etcds_programs(tmp_path: Path) -> None:
+def test_the_image_provides_the_etcd_etcdctl_and_etcdutl_commands(tmp_path: Path) -> None:
     (link,) = (line for line in dockerfile()["RUN"] if "ln -s" in line)
     places = {"/usr/local/bin": str(tmp_path), "/opt/trioetcd/bin": str(Path(sys.executable).parent)}
     subprocess.run(placed(link, places), shell=True, check=True)

@@ -63,7 +63,7 @@ def fenced(kind: str, *pages: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_documented_tests_pass(tmp_path: Path) -> None:
+def test_the_documented_pytest_examples_pass(tmp_path: Path) -> None:
     for number, code in enumerate(fenced("testing", "README.md", "docs/PYTEST.md")):
         (tmp_path / f"test_{number}.py").write_text(code)
     # An editable install made before the entry point was declared would not load the plugin by itself.
@@ -72,7 +72,7 @@ def test_documented_tests_pass(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_documented_embedding_runs(
+def test_the_documented_embedded_server_examples_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)

@@ -28,7 +28,7 @@ def test_a_history_across_a_power_loss_is_linearizable(tmp_path, capfd, monkeypa
 
 
 @pytest.mark.slow
-def test_a_relay_cuts_only_one_direction(tmp_path):
+def test_a_leader_with_only_outbound_traffic_blocked_learns_of_the_new_leader(tmp_path):
     servers = cluster_of("trioetcd", tmp_path, count=3)
     relays = Relays(servers)
     with relays.running(), running(*servers):
@@ -43,7 +43,7 @@ def test_a_relay_cuts_only_one_direction(tmp_path):
         )
 
 
-def test_a_filled_disk_refuses_writes(tmp_path):
+def test_the_disk_full_fault_makes_writes_fail_until_it_is_lifted(tmp_path):
     with small_disk(tmp_path / "disk") as disk:
         with filled(disk), pytest.raises(OSError, match="No space left"):
             (disk / "file").write_bytes(b"data")
@@ -54,7 +54,7 @@ def test_a_filled_disk_refuses_writes(tmp_path):
     ("has_failed", "found", "is_legal"),
     [(False, "new", True), (False, "", False), (True, "", True), (True, "new", True), (True, "other", False)],
 )
-def test_the_checker_rejects_lost_and_invented_writes(has_failed, found, is_legal):
+def test_the_linearizability_checker_rejects_lost_and_phantom_writes(has_failed, found, is_legal):
     put = {"Kind": "put", "Value": "new", "Call": 1, "Return": 2, "Failed": has_failed}
     get = {"Kind": "get", "Found": found, "Call": 3, "Return": 4}
     history = json.dumps(put) + json.dumps(get)

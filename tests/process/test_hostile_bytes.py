@@ -205,7 +205,9 @@ def test_the_server_survives_random_bytes_on_both_ports(tmp_path: Path) -> None:
             while sent < REQUESTS_MIN or time.monotonic() < end:
                 hostile.send(port, mutated(random, samples))
                 sent += 1
-                assert server.exit_code() is None, f"seed {seed}, request {sent} at {port}:\n{server.log_tail()}"
+                assert server.exit_code() is None, (
+                    f"the server exited after request {sent} to port {port} (seed {seed}):\n{server.log_tail()}"
+                )
         hostile.close()
         put(server, "after", "value")
         _, kvs = everything(server)

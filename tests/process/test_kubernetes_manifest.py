@@ -123,7 +123,7 @@ class Pod:
 def pods(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[Pod]]:
     """Three ready Pods. The fixture's parameter lists their name servers."""
     service = manifests()[f"Service {STATEFUL_SET['serviceName']}"]["spec"]
-    assert service["publishNotReadyAddresses"], "the Service must publish unready addresses, as `Pod.start` assumes"
+    assert service["publishNotReadyAddresses"], "the Service must set publishNotReadyAddresses"
     with pod_network() as network, ExitStack() as stack:
         pods = [Pod(number, network, tmp_path, request.param) for number in range(STATEFUL_SET["replicas"])]
         for number, pod in enumerate(pods):
@@ -147,5 +147,5 @@ def test_pods_form_a_cluster_and_rejoin_with_new_addresses(pods: list[Pod]) -> N
 
 
 @pytest.mark.parametrize("pods", [[PodNetwork.DEAD_NAME_SERVER, PodNetwork.NAME_SERVER]], indirect=True)
-def test_pods_form_a_cluster_while_the_first_name_server_is_down(pods: list[Pod]) -> None:
+def test_pods_form_a_cluster_while_the_first_dns_server_is_down(pods: list[Pod]) -> None:
     assert pods[0].execute("trioetcd", "put", "key", "value", "--command-timeout=1m") == "OK\n"

@@ -76,7 +76,9 @@ def test_clusters_that_start_concurrently_choose_different_ports(tmp_path: Path)
         (["1", "--name=a"], "--name differs between members"),
     ],
 )
-def test_mismatched_folders_and_flags_are_rejected(tmp_path: Path, arguments: list[str], reason: str) -> None:
+def test_arguments_that_conflict_with_the_existing_cluster_config_are_rejected(
+    tmp_path: Path, arguments: list[str], reason: str
+) -> None:
     (tmp_path / "m1.yaml").write_text("name: m1")
     result = CliRunner().invoke(main, ["cluster", "--folder", str(tmp_path), *arguments])
     assert (result.exit_code, reason in result.output) == (1, True), result.output
@@ -88,7 +90,7 @@ def test_an_invalid_flag_leaves_no_files_behind(tmp_path: Path) -> None:
     assert not (tmp_path / "new").exists()
 
 
-def test_the_same_command_can_be_repeated(tmp_path: Path) -> None:
+def test_configuring_a_cluster_again_with_the_same_flags_is_idempotent(tmp_path: Path) -> None:
     flags = {"enable-ui": "true", "snapshot-catchup-entries": "7", "feature-gates": "LeaseCheckpoint=true"}
     with ExitStack() as reserved:
         assert configure(3, tmp_path, flags, reserved) == configure(3, tmp_path, flags, reserved)

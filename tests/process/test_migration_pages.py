@@ -134,7 +134,7 @@ def test_a_running_kube_apiserver_loses_no_write_and_no_event(page: Page) -> Non
     assert load.events == {name: LIFECYCLE for names in load.completed for name in names}
 
 
-def test_the_documented_key_copy_works(page: Page) -> None:
+def test_the_documented_commands_copy_keys_between_clusters(page: Page) -> None:
     with MemoryServer() as old, MemoryServer() as new, old.connect() as source, new.connect() as target:
         source.put("a", "b")
         page.environment.update(OLD=old.endpoints[0], NEW=new.endpoints[0])

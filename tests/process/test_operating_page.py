@@ -116,7 +116,7 @@ def replace(page: Page, name: str) -> None:
     assert replacing.wait() == 0
 
 
-def test_quorum_is_restored_with_or_without_the_lost_members(page: Page, first: Server) -> None:
+def test_quorum_is_restored_by_restarting_members_or_by_force_new_cluster(page: Page, first: Server) -> None:
     *serving, talk = page.blocks("Three members")
     for command in serving:
         page.start(command)
@@ -160,7 +160,7 @@ def fill(server: Server) -> int:
     raise AssertionError("the database never exceeded its quota")
 
 
-def test_a_full_database_accepts_writes_again_after_recovery(page: Page, first: Server) -> None:
+def test_a_database_over_quota_accepts_writes_after_the_documented_recovery(page: Page, first: Server) -> None:
     page.start(f"{alone(page).strip()} --quota-backend-bytes 16000000 --quota-alarm-auto-disarm=false")
     page.wait_serving(alone(page))
     last = fill(first)
@@ -170,7 +170,7 @@ def test_a_full_database_accepts_writes_again_after_recovery(page: Page, first: 
     put(first, "history", "more")
 
 
-def test_a_snapshot_is_restored_in_place_of_the_old_member(page: Page, first: Server) -> None:
+def test_the_documented_backup_and_restore_commands_recover_the_saved_keys(page: Page, first: Server) -> None:
     save, restore = page.blocks("Backup and restore")
     page.start(alone(page))
     page.wait_serving(alone(page))

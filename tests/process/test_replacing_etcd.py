@@ -72,7 +72,7 @@ def files(directory: Path) -> dict[Path, tuple[int, int]]:
 
 
 @each_etcd
-def test_etcd_does_not_touch_our_data_directory(kind: str, tmp_path: Path) -> None:
+def test_etcd_fails_to_start_on_a_trioetcd_data_dir_and_leaves_it_unchanged(kind: str, tmp_path: Path) -> None:
     member = lone_member("trioetcd", tmp_path)
     with running(member):
         put(member, "a", "1")
@@ -82,7 +82,7 @@ def test_etcd_does_not_touch_our_data_directory(kind: str, tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_a_wal_that_etcd_truncated_is_recovered_by_following_the_error_message(tmp_path: Path) -> None:
+def test_the_command_in_the_startup_error_recovers_a_wal_truncated_by_etcd(tmp_path: Path) -> None:
     member = lone_member("trioetcd", tmp_path / "with space")
     with running(member):
         put(member, "a", "1")
@@ -108,7 +108,7 @@ def keys_as_root(server: Server) -> list[m.KeyValue]:
         return client.get("", prefix=True).kvs
 
 
-def test_import_keeps_a_key_whose_lease_was_granted_without_a_token(tmp_path: Path) -> None:
+def test_import_keeps_a_key_whose_lease_was_granted_without_an_auth_token(tmp_path: Path) -> None:
     etcd, member = lone_member("etcd", tmp_path / "etcd", extra=WAL_ONLY), lone_member("trioetcd", tmp_path)
     with running(etcd):
         enable_auth(etcd)
@@ -124,7 +124,7 @@ def test_import_keeps_a_key_whose_lease_was_granted_without_a_token(tmp_path: Pa
 
 
 @pytest.mark.slow
-def test_import_rejects_data_whose_meaning_depends_on_the_etcd_patch_release(tmp_path: Path) -> None:
+def test_import_rejects_wal_entries_that_etcd_patch_releases_apply_differently(tmp_path: Path) -> None:
     etcd, member = lone_member("etcd", tmp_path / "etcd", extra=WAL_ONLY), lone_member("trioetcd", tmp_path)
     with running(etcd):
         enable_auth(etcd)
@@ -154,7 +154,7 @@ def test_import_and_export_use_the_most_recent_of_several_directories(tmp_path: 
     assert json.loads(run("utl", "snapshot", "status", tmp_path / "back", "-w=json").output)["totalKey"] == 2
 
 
-def test_a_bumped_revision_matches_etcds_hash_and_survives_a_snapshot(tmp_path: Path) -> None:
+def test_restoring_with_bump_revision_gives_the_same_revision_and_hashes_as_etcd(tmp_path: Path) -> None:
     source = lone_member("newest-etcd", tmp_path / "source")
     with running(source):
         put(source, "a", "1")
@@ -195,7 +195,9 @@ def identity(server: Server) -> tuple[object, ...]:
 
 
 @each_etcd
-def test_a_single_member_is_converted_and_etcd_still_runs_on_the_original(kind: str, tmp_path: Path) -> None:
+def test_a_single_member_data_dir_is_converted_and_etcd_can_run_on_the_saved_original(
+    kind: str, tmp_path: Path
+) -> None:
     etcd = lone_member(kind, tmp_path, extra=WAL_ONLY)
     member = switched(etcd, "trioetcd")
     member.command = [*member.command, "--initial-cluster-token=ignored", "--initial-cluster-state=existing"]
@@ -215,7 +217,7 @@ def test_a_single_member_is_converted_and_etcd_still_runs_on_the_original(kind: 
 
 @each_etcd
 @pytest.mark.slow
-def test_a_cluster_restored_by_etcdutl_is_converted(kind: str, tmp_path: Path) -> None:
+def test_data_dirs_restored_by_etcdutl_are_converted_at_startup(kind: str, tmp_path: Path) -> None:
     source = lone_member(kind, tmp_path / "source")
     with running(source):
         put(source, "a", "1")
@@ -231,7 +233,9 @@ def test_a_cluster_restored_by_etcdutl_is_converted(kind: str, tmp_path: Path) -
 
 @each_etcd
 @pytest.mark.slow
-def test_converting_one_member_of_a_cluster_is_refused_unless_forced(kind: str, tmp_path: Path) -> None:
+def test_converting_a_data_dir_from_a_multi_member_cluster_requires_force_new_cluster(
+    kind: str, tmp_path: Path
+) -> None:
     cluster = cluster_of(kind, tmp_path, count=2, extra=WAL_ONLY)
     with running(*cluster):
         put(cluster[0], "a", "1")
@@ -248,7 +252,7 @@ def test_converting_one_member_of_a_cluster_is_refused_unless_forced(kind: str, 
 
 
 @each_etcd
-def test_an_etcd_that_starts_during_the_conversion_keeps_its_directory(
+def test_data_dir_conversion_is_aborted_if_etcd_starts_concurrently(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A service manager restarts etcd, which waits for the lock on its database and then accepts writes."""
@@ -309,7 +313,9 @@ def assert_converted(config: MemberConfig) -> None:
 
 @pytest.mark.parametrize("separate_wal", [False, True])
 @pytest.mark.slow
-def test_a_conversion_survives_a_crash_at_every_step(killed_etcd: Path, tmp_path: Path, separate_wal: bool) -> None:
+def test_data_dir_conversion_recovers_from_a_crash_at_any_step(
+    killed_etcd: Path, tmp_path: Path, separate_wal: bool
+) -> None:
     root = tmp_path / "root"
     config = MemberConfig(data_dir=root / "data", wal_dir=root / "wal" if separate_wal else None)
     for step in count():
@@ -319,7 +325,9 @@ def test_a_conversion_survives_a_crash_at_every_step(killed_etcd: Path, tmp_path
         crashing = CrashingFileSystem(step)
         with suppress(Crash):
             convert_in_place(config, crashing, null_logger())
-        assert (config.data_dir / "proxy").exists(), "etcd must not start on a half-converted directory"
+        assert (config.data_dir / "proxy").exists(), (
+            "the `proxy` marker must exist, to keep etcd from starting on a half-converted data dir"
+        )
         convert_in_place(config, OsFileSystem(), null_logger())
         assert_converted(config)
         original = config.data_dir / "etcd-original" / "member"
@@ -331,7 +339,9 @@ def test_a_conversion_survives_a_crash_at_every_step(killed_etcd: Path, tmp_path
     assert step > 10
 
 
-def test_etcds_database_stays_locked_until_its_wal_is_moved_away(killed_etcd: Path, tmp_path: Path) -> None:
+def test_data_dir_conversion_holds_the_etcd_database_lock_until_the_wal_is_moved(
+    killed_etcd: Path, tmp_path: Path
+) -> None:
     """Otherwise an etcd that is already past its check of the directory could accept writes into the original files."""
     data_dir, checked = shutil.copytree(killed_etcd, tmp_path / "data"), []
 
@@ -347,7 +357,9 @@ def test_etcds_database_stays_locked_until_its_wal_is_moved_away(killed_etcd: Pa
     assert checked == [data_dir / "member"]
 
 
-def test_a_restore_script_may_replace_only_the_member_directory(killed_etcd: Path, tmp_path: Path) -> None:
+def test_a_data_dir_is_converted_again_after_its_member_subdirectory_is_replaced(
+    killed_etcd: Path, tmp_path: Path
+) -> None:
     config = MemberConfig(data_dir=tmp_path)
     for _ in range(2):
         shutil.copytree(killed_etcd / "member", tmp_path / "member")
@@ -357,7 +369,7 @@ def test_a_restore_script_may_replace_only_the_member_directory(killed_etcd: Pat
     assert files(tmp_path / "etcd-original") == files(tmp_path / "etcd-original.1") == files(killed_etcd)
 
 
-def test_an_emptied_etcd_wal_is_not_imported_as_if_it_had_no_writes(killed_etcd: Path, tmp_path: Path) -> None:
+def test_import_reports_a_zero_length_etcd_wal_segment(killed_etcd: Path, tmp_path: Path) -> None:
     (segment,) = shutil.copytree(killed_etcd, tmp_path / "etcd").glob("member/wal/*.wal")
     segment.write_bytes(b"")
     assert "is empty" in run("utl", "import", tmp_path / "etcd", "--data-dir", tmp_path / "new").output

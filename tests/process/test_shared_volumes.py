@@ -33,7 +33,7 @@ def tree(directory: Path) -> list[Path]:
     return [directory, *directory.rglob("*")]
 
 
-def test_a_group_writable_shared_volume_works(member: Server) -> None:
+def test_a_member_runs_on_a_group_writable_volume_owned_by_another_user(member: Server) -> None:
     for path in tree(member.data_dir):  # what the kubelet does for `fsGroup`
         os.chown(path, -1, GID)
         path.chmod(path.stat().st_mode | (0o070 | stat.S_ISGID if path.is_dir() else 0o060))
@@ -42,7 +42,7 @@ def test_a_group_writable_shared_volume_works(member: Server) -> None:
         assert set(everything(member)[1]) == {"before", "after"}
 
 
-def test_root_owned_files_are_reported_until_they_are_fixed(member: Server) -> None:
+def test_startup_fails_and_suggests_chown_while_data_files_are_owned_by_root(member: Server) -> None:
     def own(*paths: Path) -> None:
         for path in paths:
             os.chown(path, UID, GID)

@@ -46,7 +46,7 @@ def read_until_it_ends(server: Server) -> int:
 
 
 @pytest.mark.slow
-def test_a_truncated_table_is_reported_at_exit_and_at_the_next_start(server: Server) -> None:
+def test_a_truncated_sstable_is_reported_at_exit_and_at_the_next_start(server: Server) -> None:
     try:
         server.spawn()
         server.wait_ready()
@@ -61,7 +61,7 @@ def test_a_truncated_table_is_reported_at_exit_and_at_the_next_start(server: Ser
         server.stop()
 
 
-def test_hashing_detects_a_truncated_table_before_a_read_does(server: Server) -> None:
+def test_hash_kv_detects_a_truncated_sstable_without_triggering_sigbus(server: Server) -> None:
     try:
         server.spawn()
         server.wait_ready()

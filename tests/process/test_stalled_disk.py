@@ -30,7 +30,7 @@ def stalled(server, strace):
             tracer.kill()
 
 
-def test_a_stalled_leader_steps_down_and_keeps_serving(tmp_path):
+def test_a_leader_with_a_stalled_disk_steps_down_and_still_serves_serializable_reads(tmp_path):
     strace = require("strace")
     servers = cluster_of("trioetcd", tmp_path, count=3)
     with running(*servers):

@@ -180,7 +180,7 @@ def test_startup_fails_with_contradictory_flags(server: Server) -> None:
     assert_refused(server, "election-timeout")
 
 
-def test_startup_fails_if_the_name_is_not_in_the_cluster(server: Server) -> None:
+def test_startup_fails_if_the_member_name_is_not_in_the_initial_cluster(server: Server) -> None:
     server.command = [*server.command, "--name=somebody"]
     assert_refused(server, "somebody")
 
@@ -196,7 +196,7 @@ def damage(path: Path, share: float) -> None:
 
 @pytest.mark.parametrize("share", [0.0, 0.3, 0.6])
 @pytest.mark.slow
-def test_startup_fails_with_a_damaged_wal(filled: Server, share: float) -> None:
+def test_startup_fails_with_a_corrupt_wal(filled: Server, share: float) -> None:
     segment = last_segment(filled)
     damage(segment, share)
     assert_refused(filled, str(segment.name))
@@ -221,7 +221,7 @@ def engine_files(server: Server) -> list[Path]:
     )
 
 
-def test_a_damaged_database_is_never_served_as_older_state(filled: Server) -> None:
+def test_database_corruption_never_causes_silent_data_loss(filled: Server) -> None:
     """The WAL can no longer replay what is in the database, so corruption must not look like an older state."""
     files = engine_files(filled)
     assert files, sorted(filled.data_dir.rglob("*"))
@@ -255,7 +255,7 @@ def check_not_as_if_empty(server: Server) -> None:
         server.stop()
 
 
-def test_the_startup_log_has_etcds_lines(server: Server) -> None:
+def test_the_startup_log_contains_the_same_key_fields_and_ready_message_as_etcd(server: Server) -> None:
     """etcd's operators look for these lines in the startup log."""
     with started(server), contextlib.suppress(Refused):
         call(server, "/v3/maintenance/status", {})

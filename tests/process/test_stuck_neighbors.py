@@ -36,7 +36,9 @@ def status_of(port: int, path: str) -> int:
     ],
     ids=["metrics", "client", "peer"],
 )
-def test_idle_connections_do_not_lock_out_new_ones(tmp_path: Path, listener: str, count: int, sent: bytes) -> None:
+def test_idle_connections_are_evicted_to_admit_new_connections(
+    tmp_path: Path, listener: str, count: int, sent: bytes
+) -> None:
     (metrics_port,) = free_ports(1)
     member = lone_member("trioetcd", tmp_path, extra=[f"--listen-metrics-urls=http://127.0.0.1:{metrics_port}"])
     if listener == "client":

@@ -101,7 +101,7 @@ def put_v2(server: Server) -> tuple[int, str]:
 
 @pytest.mark.parametrize("earlier", ["0.1.0"], indirect=True)
 @pytest.mark.slow
-def test_the_v2_api_waits_for_the_last_member(tmp_path: Path, earlier: list[str]) -> None:
+def test_v2_writes_are_rejected_until_every_member_is_upgraded(tmp_path: Path, earlier: list[str]) -> None:
     """The earlier version would exit on a v2 entry, so v2 writes are rejected until the upgrade is complete."""
     first, second = servers = cluster_of("trioetcd", tmp_path, count=2, extra=("--enable-v2",))
     second.use_program(earlier)

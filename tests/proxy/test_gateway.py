@@ -70,7 +70,7 @@ async def talk(under_test: Gateway, text: bytes = b"hello, all of you") -> bytes
     return received
 
 
-async def test_bytes_are_relayed_round_robin(autojump_clock: MockClock) -> None:
+async def test_connections_are_relayed_to_members_round_robin(autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
         members = Members(nursery)
         under_test = gateway(members)
@@ -79,7 +79,7 @@ async def test_bytes_are_relayed_round_robin(autojump_clock: MockClock) -> None:
     assert members.served == {"a": 2, "b": 2, "c": 2}
 
 
-async def test_a_down_member_is_skipped_until_it_returns(autojump_clock: MockClock) -> None:
+async def test_a_down_member_is_skipped_until_the_retry_delay_has_passed(autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
         members = Members(nursery)
         under_test = gateway(members)
@@ -103,7 +103,7 @@ async def test_a_down_member_is_skipped_until_it_returns(autojump_clock: MockClo
         ([Endpoint("a", 1, 0, 0), Endpoint("b", 1, 0, 3)], {"a": 10, "b": 990}),
     ],
 )
-def test_priorities_and_weights_are_honored(endpoints: list[Endpoint], expected: dict[str, int]) -> None:
+def test_endpoints_are_picked_by_priority_and_weight(endpoints: list[Endpoint], expected: dict[str, int]) -> None:
     under_test = Gateway(endpoints=endpoints, dial=_nobody, retry_seconds=1, random=Random(1), log=null_logger())
     picked = Counter(one.host for _ in range(1000) if (one := under_test.pick()) is not None)
     assert set(picked) == set(expected)
@@ -115,7 +115,7 @@ async def _nobody(_host: str, _port: int) -> trio.abc.HalfCloseableStream:
 
 
 @pytest.mark.process
-def test_the_gateway_command_relays_connections() -> None:
+def test_the_gateway_command_starts_exits_on_sigterm_and_rejects_invalid_endpoints() -> None:
     (port,) = free_ports(1)
     command = [sys.executable, "-m", "trioetcd", "gateway", "start", f"--listen-addr=127.0.0.1:{port}"]
     with subprocess.Popen([*command, "--endpoints=http://127.0.0.1:1"], stderr=subprocess.PIPE) as process:

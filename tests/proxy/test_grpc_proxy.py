@@ -104,7 +104,7 @@ async def test_identical_watches_are_coalesced(autojump_clock: MockClock) -> Non
         assert watchers(cluster) == 0
 
 
-async def test_a_watch_survives_its_members_failure(autojump_clock: MockClock) -> None:
+async def test_a_watch_misses_no_events_when_upstream_members_restart(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, proxy(cluster) as services, services.watches.open(ANYONE) as session:
         session.handle(create())
         await receive(session)
@@ -117,7 +117,7 @@ async def test_a_watch_survives_its_members_failure(autojump_clock: MockClock) -
         assert await values(session, 9) == [b"%d" % number for number in range(9)]
 
 
-async def test_the_proxy_follows_membership(autojump_clock: MockClock) -> None:
+async def test_the_proxy_discovers_added_members_and_fails_over_to_them(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, upstream_of(cluster) as upstream, trio.open_nursery() as nursery:
         nursery.start_soon(partial(upstream.follow_members, interval_seconds=1, log=null_logger()))
         services = ProxyServices(upstream=upstream, nursery=nursery)
@@ -135,7 +135,9 @@ async def test_the_proxy_follows_membership(autojump_clock: MockClock) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_a_compacted_watch_is_reported(autojump_clock: MockClock) -> None:
+async def test_a_watch_from_a_compacted_revision_is_cancelled_with_the_compact_revision(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(1) as cluster, proxy(cluster) as services, services.watches.open(ANYONE) as session:
         for _ in range(5):
             newest = await put(services, b"a")
@@ -145,7 +147,7 @@ async def test_a_compacted_watch_is_reported(autojump_clock: MockClock) -> None:
         assert (created.created, canceled.canceled, canceled.compact_revision) == (True, True, newest)
 
 
-async def test_a_watch_with_an_expired_token_must_be_recreated(autojump_clock: MockClock) -> None:
+async def test_a_watch_with_an_expired_auth_token_fails_when_the_proxy_reconnects(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, auth_token_ttl_seconds=2, bcrypt_cost=4) as cluster, proxy(cluster) as services:
         [member] = cluster.members
         await set_up(member)
@@ -166,7 +168,7 @@ async def test_a_watch_with_an_expired_token_must_be_recreated(autojump_clock: M
             assert refused.cancel_reason == "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token"
 
 
-async def test_one_lease_renewal_serves_all_clients(autojump_clock: MockClock) -> None:
+async def test_concurrent_keep_alives_for_one_lease_are_coalesced(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxy(cluster) as services:
         await ask(services, "LeaseGrant", m.LeaseGrantRequest(ID=7, TTL=60))
         answers: list[Any] = []
@@ -224,7 +226,7 @@ async def test_the_ordering_option_prevents_stale_serializable_reads(
             assert (found.header.revision, cluster.asked) == (revision, asked)
 
 
-async def test_clients_see_proxies_instead_of_members(autojump_clock: MockClock) -> None:
+async def test_member_list_returns_the_registered_proxies_instead_of_the_members(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, upstream_of(cluster) as upstream, trio.open_nursery() as nursery:
 
         def registry(number: int, prefix: str = "proxies") -> Registry:
@@ -237,7 +239,9 @@ async def test_clients_see_proxies_instead_of_members(autojump_clock: MockClock)
             return {member.name: member.clientURLs for member in members}
 
         assert await told(registry(1, prefix="")) == {"host1": ["10.0.0.1:23790"]}
-        assert await told(registry(1)) == {"host1": ["10.0.0.1:23790"]}, "no other proxy should be registered yet"
+        assert await told(registry(1)) == {"host1": ["10.0.0.1:23790"]}, (
+            "MemberList must return only this proxy while no proxies are registered"
+        )
         await cluster.client.put("proxies/10.0.0.9:1", "written by hand")
         second = trio.CancelScope()
 
@@ -260,7 +264,7 @@ async def test_clients_see_proxies_instead_of_members(autojump_clock: MockClock)
         nursery.cancel_scope.cancel()
 
 
-async def test_a_proxy_serves_even_if_registration_fails(autojump_clock: MockClock) -> None:
+async def test_proxy_registration_is_retried_after_a_failure(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, upstream_of(cluster) as upstream, trio.open_nursery() as nursery:
         alarm = m.AlarmRequest(memberID=cluster.members[0].id, alarm=m.AlarmType.NOSPACE)
         await cluster.client.call(replace(alarm, action=m.AlarmAction.ACTIVATE))
@@ -314,7 +318,7 @@ def test_flags_that_need_tls_do_not_fall_back_to_plaintext(flag: str) -> None:
 
 @pytest.mark.process
 @pytest.mark.slow
-def test_clients_do_not_inherit_the_identity_of_the_proxys_certificate(tmp_path: Path) -> None:
+def test_the_proxy_refuses_to_start_if_its_client_certificate_has_a_common_name(tmp_path: Path) -> None:
     authority = Authority(trustme.CA(), tmp_path)
     port, nobody = free_ports(2)
     command = [sys.executable, "-m", "trioetcd", "grpc-proxy", "start", f"--listen-addr=127.0.0.1:{port}"]

@@ -24,7 +24,7 @@ async def parts_of(client, request):
 
 
 @pytest.mark.parametrize("options", [{}, {"limit": 4}, {"limit": 1}, {"count_only": True}, {"key": b"z"}], ids=str)
-async def test_the_last_key_of_a_range_stream_arrives_with_the_header(autojump_clock: MockClock, options):
+async def test_the_final_range_stream_message_contains_the_header_and_the_last_key(autojump_clock: MockClock, options):
     async with MemoryCluster(1) as cluster, proxied(cluster) as proxy:
         for number in range(6):
             await cluster.client.put(f"k{number}", bytes(1_000_000))

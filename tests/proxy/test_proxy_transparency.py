@@ -29,7 +29,7 @@ async def http(cluster: MemoryCluster, *request: object) -> Response:
     [None, m.AuthUserDeleteRequest(name="alice"), m.AuthUserRevokeRoleRequest(name="alice", role="r")],
     ids=["enable auth", "delete user", "revoke role"],
 )
-async def test_a_watch_that_could_be_coalesced_is_still_authorized(autojump_clock: MockClock, change: object) -> None:
+async def test_watch_coalescing_does_not_bypass_permission_checks(autojump_clock: MockClock, change: object) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster, proxied(cluster) as proxy:
         [member], token = cluster.members, None
         if change is not None:
@@ -44,7 +44,7 @@ async def test_a_watch_that_could_be_coalesced_is_still_authorized(autojump_cloc
                 assert await drain(second) == []
 
 
-async def test_a_keep_alive_never_reuses_an_earlier_response(autojump_clock: MockClock) -> None:
+async def test_keep_alive_responses_are_never_cached(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster, proxied(cluster) as proxy:
         renew = m.LeaseKeepAliveRequest(ID=7)
         assert (await proxy.call(renew)).TTL == 0
@@ -89,7 +89,7 @@ async def test_new_watches_miss_nothing_after_a_restore_to_an_older_revision(aut
             assert [response.header.revision for response in await drain(new)] == [3]
 
 
-async def test_the_leases_of_one_stream_are_renewed_concurrently(autojump_clock: MockClock) -> None:
+async def test_keep_alives_on_one_stream_are_forwarded_concurrently(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxied(cluster, rtt=0.05) as proxy:
         leases = range(1, 501)
         for lease in leases:
@@ -123,7 +123,7 @@ async def test_a_slow_client_catches_up_without_delaying_others(autojump_clock: 
             assert len((await fast.receive()).events) == 1
         metrics = (await http(cluster, "GET", "/proxy/metrics")).body
         assert b"\netcd_grpc_proxy_watchers_coalescing_total 0\n" in metrics, (
-            "the slow watch must be paused, not buffered"
+            "the proxy must pause the slow watch instead of buffering its events"
         )
         slow.send(PROGRESS)
         *events, progress = await drain(slow)
@@ -157,7 +157,9 @@ async def test_progress_notifications_reach_idle_watches_that_requested_them(aut
             assert sorted(response.watch_id for response in await drain(stream)) == notified
 
 
-async def test_progress_never_regresses_after_failover_to_a_lagging_member(autojump_clock: MockClock) -> None:
+async def test_the_watch_progress_revision_never_decreases_after_failover_to_a_lagging_member(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(3) as cluster, proxied(cluster) as proxy:
         first, lagging, last = cluster.members
         await (await cluster.wait_leader()).client.call(m.MoveLeaderRequest(targetID=last.id))
@@ -177,7 +179,7 @@ async def test_progress_never_regresses_after_failover_to_a_lagging_member(autoj
                 lagging.release_disk()
 
 
-async def test_large_responses_are_fragmented_on_request(autojump_clock: MockClock) -> None:
+async def test_large_watch_responses_are_split_if_the_fragment_option_is_set(autojump_clock: MockClock) -> None:
     async with (
         MemoryCluster(1, max_request_bytes=300_000) as cluster,
         proxied(cluster, max_request_bytes=300_000) as proxy,
@@ -190,7 +192,7 @@ async def test_large_responses_are_fragmented_on_request(autojump_clock: MockClo
             assert [(len(one.events), one.fragment) for one in await drain(stream)] == [(3, True), (2, False)]
 
 
-async def test_require_leader_is_honored(autojump_clock: MockClock) -> None:
+async def test_requests_with_require_leader_fail_while_the_cluster_has_no_leader(autojump_clock: MockClock) -> None:
     async with (
         MemoryCluster(2) as cluster,
         proxied(cluster) as proxy,
@@ -229,7 +231,9 @@ async def test_watches_fail_over_from_a_partitioned_member(autojump_clock: MockC
         assert values(await drain(stream)) == [b"1"]
 
 
-async def test_a_compaction_cancels_only_the_watches_that_lag_behind_it(autojump_clock: MockClock) -> None:
+async def test_a_compaction_cancels_only_watches_that_resume_below_the_compact_revision(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(1) as cluster, proxied(cluster) as proxy, proxy.stream(create()) as stream:
         await stream.receive()
         for _ in range(5):
@@ -255,14 +259,14 @@ async def test_a_new_watch_fails_when_no_member_is_reachable(autojump_clock: Moc
         assert values(await drain(old, 3)) == [b"1"]
 
 
-async def test_an_oversized_token_does_not_break_the_shared_connection(autojump_clock: MockClock) -> None:
+async def test_an_oversized_auth_token_is_rejected_as_invalid(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster, proxied(cluster):
         await set_up(cluster.members[0])
         response = await http(cluster, "POST", "/v3/kv/put", [(b"Authorization", b"\xff" * 60_000)], b'{"key":"YQ=="}')
         assert b"invalid auth token" in response.body
 
 
-async def test_an_oversized_watch_fails_only_its_own_stream(autojump_clock: MockClock) -> None:
+async def test_an_oversized_watch_request_fails_without_affecting_other_streams(autojump_clock: MockClock) -> None:
     async with (
         MemoryCluster(1, max_request_bytes=1000) as cluster,
         proxied(cluster) as proxy,

@@ -32,7 +32,7 @@ def vote(*, frm: int, term: int, index: int = 1, log_term: int = 1, kind: Messag
     return Message(kind, to=1, from_=frm, term=term, index=index, log_term=log_term)
 
 
-def test_timeouts_are_random_between_one_and_two_election_timeouts() -> None:
+def test_the_randomized_election_timeout_is_between_one_and_two_times_the_configured_value() -> None:
     stops: list[int] = []
 
     class Recorder(Zero):
@@ -69,7 +69,7 @@ def test_candidate_without_responses_campaigns_again_in_a_later_term() -> None:
     assert (member.core.term, member.core.vote, member.core.state) == (2, 1, StateType.CANDIDATE)
 
 
-def test_own_vote_counts_only_once_it_is_durable() -> None:
+def test_candidate_counts_its_own_vote_only_after_persisting_it() -> None:
     member = TestMember(1, ConfState(voters=(1,)))
     member.node.campaign()
     assert member.core.state is StateType.CANDIDATE
@@ -78,7 +78,7 @@ def test_own_vote_counts_only_once_it_is_durable() -> None:
     assert member.storage.initial_state()[0] == HardState(1, 1, 1)
 
 
-def test_vote_is_granted_again_only_to_the_same_candidate_in_a_term() -> None:
+def test_member_votes_for_only_one_candidate_per_term() -> None:
     member = TestMember(1, THREE)
     answers = member.step(vote(frm=2, term=1), vote(frm=3, term=1), vote(frm=2, term=1))
     assert [(m.to, m.reject) for m in answers] == [(2, False), (3, True), (2, False)]
@@ -92,13 +92,13 @@ def test_votes_require_an_up_to_date_log(index: int, log_term: int, granted: boo
     assert member.core.vote == (2 if granted else 0)
 
 
-def test_no_vote_while_a_leader_of_the_term_is_known() -> None:
+def test_vote_request_is_rejected_if_the_term_already_has_a_known_leader() -> None:
     member = TestMember(1, THREE)
     (_, answer) = member.step(Message(MessageType.HEARTBEAT, to=1, from_=3, term=1), vote(frm=2, term=1))
     assert answer.reject
 
 
-def test_two_rejections_from_three_voters_end_a_campaign() -> None:
+def test_candidate_rejected_by_a_majority_becomes_a_follower() -> None:
     member = TestMember(1, THREE)
     member.node.campaign()
     member.work()
@@ -107,7 +107,7 @@ def test_two_rejections_from_three_voters_end_a_campaign() -> None:
     assert member.core.state is StateType.FOLLOWER
 
 
-def test_only_the_first_response_of_a_voter_counts() -> None:
+def test_duplicate_vote_responses_from_one_voter_count_once() -> None:
     member = TestMember(1, ConfState(voters=(1, 2, 3, 4, 5)))
     member.node.campaign()
     member.work()
@@ -135,7 +135,7 @@ def test_pre_vote_rejection_from_a_later_term_advances_the_term() -> None:
     assert (member.core.term, member.core.state) == (5, StateType.FOLLOWER)
 
 
-def test_late_vote_and_pre_vote_responses_are_not_confused() -> None:
+def test_late_pre_vote_response_is_not_counted_as_a_vote() -> None:
     member = TestMember(1, THREE)
     member.node.campaign()
     member.work()
@@ -160,7 +160,7 @@ def test_stale_leader_is_notified_of_the_current_term(setting: str) -> None:
     assert not member.step(Message(MessageType.HEARTBEAT_RESP, to=1, from_=3, term=2))
 
 
-def test_leader_of_an_earlier_term_is_ignored_without_pre_vote_and_check_quorum() -> None:
+def test_stale_leader_is_ignored_when_pre_vote_and_check_quorum_are_disabled() -> None:
     member = TestMember(1, THREE)
     member.step(vote(frm=2, term=4))
     assert not member.step(Message(MessageType.HEARTBEAT, to=1, from_=3, term=2))
@@ -242,14 +242,14 @@ def test_member_with_unapplied_configuration_changes_does_not_campaign() -> None
     assert member.core.state is StateType.CANDIDATE
 
 
-def test_leader_ignores_campaign() -> None:
+def test_calling_campaign_on_the_leader_has_no_effect() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     leader.node.campaign()
     assert (leader.core.term, leader.core.state) == (1, StateType.LEADER)
 
 
-def test_invalid_transitions_raise_with_member_and_term() -> None:
+def test_invalid_role_transitions_raise_an_error_naming_the_member_and_term() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     with pytest.raises(RaftInvariantError, match="member 1 in term 1: invalid transition from LEADER to CANDIDATE"):
@@ -260,7 +260,7 @@ def test_invalid_transitions_raise_with_member_and_term() -> None:
         election.become_leader(group[2].core)
 
 
-def test_every_role_has_a_rule_for_every_message() -> None:
+def test_every_role_has_a_handler_for_every_message_type() -> None:
     assert all(set(handlers) == set(MessageType) for handlers in HANDLERS.values())
     assert set(HANDLERS) == set(StateType)
 
@@ -282,7 +282,7 @@ def test_transferee_campaigns_without_pre_vote() -> None:
     assert group[2].core.state is StateType.LEADER
 
 
-def test_transfer_is_ignored_for_learners_non_members_and_the_leader() -> None:
+def test_leadership_transfer_to_a_learner_a_non_member_or_the_leader_is_ignored() -> None:
     group = TestGroup((1, 2, 3), learners=(4,))
     leader = group.elect(1)
     for target in (4, 9, 1):
@@ -293,7 +293,7 @@ def test_transfer_is_ignored_for_learners_non_members_and_the_leader() -> None:
     assert leader.node.basic_status().lead_transferee == 3
 
 
-def test_transfer_is_forwarded_by_a_follower_that_knows_a_leader() -> None:
+def test_follower_forwards_a_leadership_transfer_request_if_the_leader_is_known() -> None:
     group = TestGroup((1, 2, 3))
     group[2].node.transfer_leader(2)
     assert not group[2].work()

@@ -35,7 +35,7 @@ def stored(*terms: int, first: int = 3) -> MemoryStorage:
 # -- MemoryStorage: the model of a LogStorage ---------------------------------------------------------------------
 
 
-def test_storage_resumes_after_a_recovered_snapshot() -> None:
+def test_storage_is_initialized_from_a_recovered_snapshot_hard_state_and_entries() -> None:
     found = Snapshot(SnapshotMetadata(ConfState((1, 2, 3)), 10, 2))
     storage = MemoryStorage(hard_state=HardState(3, 1, 12), snapshot=found, entries=entries(3, 3, 3, first=11))
     assert storage.initial_state() == (HardState(3, 1, 12), ConfState((1, 2, 3)))
@@ -59,7 +59,7 @@ def test_storage_reports_compacted_and_unavailable_entries() -> None:
         storage.entries(3, 7, NO_LIMIT)
 
 
-def test_storage_append_overwrites_and_skips_compacted_entries() -> None:
+def test_storage_append_overwrites_conflicting_entries_and_skips_compacted_entries() -> None:
     storage = stored(1, 1, 1)
     storage.append([])
     storage.append(entries(9, first=2))
@@ -92,7 +92,7 @@ def test_storage_compacts_and_creates_snapshots() -> None:
 # -- RaftLog ------------------------------------------------------------------------------------------------------
 
 
-def test_terms_span_stable_and_unstable_entries() -> None:
+def test_term_lookup_covers_both_stable_and_unstable_entries() -> None:
     log = RaftLog(storage=stored(1, 2))
     log.append(entries(3, first=5))
     assert [log.term_or_zero(index) for index in (1, 2, 3, 4, 5, 6)] == [0, 1, 1, 2, 3, 0]
@@ -105,7 +105,7 @@ def test_terms_span_stable_and_unstable_entries() -> None:
         log.term(6)
 
 
-def test_a_pending_snapshot_hides_earlier_entries() -> None:
+def test_entries_before_a_pending_snapshot_are_reported_as_compacted() -> None:
     log = RaftLog(storage=stored(1, 2))
     log.restore(Snapshot(SnapshotMetadata(index=9, term=3)))
     log.append(entries(4, first=10))
@@ -166,7 +166,7 @@ def test_conflict_search_stops_at_the_start_of_the_log() -> None:
     assert RaftLog(storage=storage).find_conflict_by_term(2, 3) == (0, 0)
 
 
-def test_commit_needs_the_current_term_and_never_decreases() -> None:
+def test_commit_index_advances_only_to_a_current_term_entry_and_never_decreases() -> None:
     log = RaftLog(storage=stored(1, 1, 2))
     assert not log.maybe_commit(4, 2)
     assert log.maybe_commit(5, 2)
@@ -177,7 +177,7 @@ def test_commit_needs_the_current_term_and_never_decreases() -> None:
         log.commit_to(6)
 
 
-def test_applied_index_never_exceeds_committed_or_decreases() -> None:
+def test_applied_index_cannot_decrease_or_exceed_the_commit_index() -> None:
     log = RaftLog(storage=stored(1, 1, 1))
     log.commit_to(4)
     log.applied_to(4)
@@ -186,7 +186,7 @@ def test_applied_index_never_exceeds_committed_or_decreases() -> None:
             log.applied_to(index)
 
 
-def test_committed_entries_are_paged_by_the_apply_limit() -> None:
+def test_committed_entries_are_returned_in_batches_limited_by_max_applying_size() -> None:
     log = RaftLog(storage=stored(1, 1, 1, 1), max_applying_size_bytes=13)
     log.commit_to(6)
     first = log.next_committed(allow_unstable=True)
@@ -198,7 +198,7 @@ def test_committed_entries_are_paged_by_the_apply_limit() -> None:
     assert [e.index for e in log.next_committed(allow_unstable=True)] == [5, 6]
 
 
-def test_unstable_entries_are_applied_only_if_allowed() -> None:
+def test_next_committed_returns_unstable_entries_only_with_allow_unstable() -> None:
     log = RaftLog(storage=stored(1))
     log.append(entries(1, first=4))
     log.commit_to(4)
@@ -218,7 +218,7 @@ def test_pending_snapshot_is_applied_before_entries() -> None:
         log.slice(4, 6, NO_LIMIT)
 
 
-def test_entries_out_of_range_are_refused() -> None:
+def test_reading_entries_outside_the_log_range_raises() -> None:
     log = RaftLog(storage=stored(1, 1))
     with pytest.raises(Compacted, match="entry 2 is compacted: the first index is 3"):
         log.entries(2, NO_LIMIT)
@@ -227,7 +227,7 @@ def test_entries_out_of_range_are_refused() -> None:
     assert [e.index for e in log.scan(3, 5, 1)] == [3, 4]
 
 
-def test_truncated_page_of_stored_entries_is_not_extended_with_unstable_entries() -> None:
+def test_size_limited_read_leaves_no_gap_between_stable_and_unstable_entries() -> None:
     log = RaftLog(storage=stored(1, 1))
     log.append(entries(1, 1, first=5))
     size = entry_size(Entry(1, 3))
@@ -242,7 +242,7 @@ def test_truncated_page_of_stored_entries_is_not_extended_with_unstable_entries(
 # -- Unstable -----------------------------------------------------------------------------------------------------
 
 
-def test_entries_are_returned_only_once() -> None:
+def test_unstable_entries_are_returned_for_saving_only_once_unless_overwritten() -> None:
     unstable = Unstable(offset=5)
     unstable.truncate_and_append(entries(1, 1, first=5))
     assert unstable.has_next
@@ -293,7 +293,7 @@ def test_gaps_and_out_of_range_slices_are_detected() -> None:
 # -- sizes ----------------------------------------------------------------------------------------------------------
 
 
-def test_sizes_match_the_encoding() -> None:
+def test_computed_entry_sizes_match_the_protobuf_encoding() -> None:
     assert [varint_size(value) for value in (0, 127, 128, 2**63)] == [1, 1, 2, 10]
     assert entry_size(Entry(1, 300)) == 4 + 1 + 2
     assert entry_size(Entry(1, 1, data=b"x" * 200)) == 6 + 1 + 2 + 200
@@ -302,13 +302,13 @@ def test_sizes_match_the_encoding() -> None:
     assert payload_size(many) == 3
 
 
-def test_size_limited_prefix_has_at_least_one_entry() -> None:
+def test_limit_size_keeps_at_least_one_entry() -> None:
     many = entries(1, 1, 1, first=1)
     assert [len(limit_size(many, limit)) for limit in (0, 6, 12, 17, 18, NO_LIMIT)] == [1, 1, 2, 2, 3, 3]
     assert limit_size([], 0) == []
 
 
-def test_the_stored_log_tracks_its_size() -> None:
+def test_storage_tracks_payload_bytes_across_appends_compactions_and_snapshots() -> None:
     storage = MemoryStorage()
     storage.append([Entry(1, index, data=b"x" * 10) for index in range(1, 11)])
     assert storage.payload_bytes == 100

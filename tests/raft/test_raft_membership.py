@@ -51,7 +51,7 @@ def tracker() -> Tracker:
 # -- the leader's checks, and the effects of a change ------------------------------------------------------------
 
 
-def test_change_takes_effect_when_it_is_applied() -> None:
+def test_conf_change_takes_effect_when_it_is_applied() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     leader.node.propose_conf_change(ConfChange(REMOVE, 3))
@@ -60,7 +60,7 @@ def test_change_takes_effect_when_it_is_applied() -> None:
     assert sorted(leader.node.status().progress) == [1, 2]
 
 
-def test_second_change_waits_until_the_first_is_applied() -> None:
+def test_conf_change_is_replaced_by_an_empty_entry_while_another_is_pending() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     leader.node.propose_conf_change(v2((LEARNER, 3)))
@@ -70,7 +70,7 @@ def test_second_change_waits_until_the_first_is_applied() -> None:
     assert leader.applied[-1] == Entry(1, 4)
 
 
-def test_new_leader_accepts_no_change_until_its_log_is_applied() -> None:
+def test_new_leader_accepts_no_conf_change_until_its_log_is_applied() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     group.lost = lambda message: message.type is MessageType.APP_RESP
@@ -114,7 +114,7 @@ def test_joint_configuration_needs_both_majorities_to_commit() -> None:
     assert leader.node.status().config.conf_state() == ConfState(voters=(1, 4, 5))
 
 
-def test_demoted_voter_counts_until_the_joint_configuration_is_left() -> None:
+def test_demoted_voter_becomes_a_learner_only_after_leaving_the_joint_configuration() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     leader.node.propose_conf_change(v2((LEARNER, 3), transition=ConfChangeTransition.JOINT_EXPLICIT))
@@ -126,7 +126,7 @@ def test_demoted_voter_counts_until_the_joint_configuration_is_left() -> None:
     assert leader.node.status().config.conf_state() == ConfState(voters=(1, 2), learners=(3,))
 
 
-def test_auto_leave_waits_for_a_transfer_to_end() -> None:
+def test_joint_configuration_auto_leave_waits_for_a_pending_leadership_transfer() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     leader.node.propose_conf_change(v2((LEARNER, 3), transition=ConfChangeTransition.JOINT_IMPLICIT))
@@ -168,7 +168,7 @@ def test_removing_a_member_can_commit_pending_entries() -> None:
     assert leader.core.log.committed == waiting
 
 
-def test_transfer_to_a_removed_member_is_aborted() -> None:
+def test_leadership_transfer_is_aborted_when_the_transferee_is_removed() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     leader.node.propose_conf_change(ConfChange(REMOVE, 3))
@@ -178,7 +178,7 @@ def test_transfer_to_a_removed_member_is_aborted() -> None:
     assert leader.node.basic_status().lead_transferee == 0
 
 
-def test_transfer_to_a_remaining_member_continues() -> None:
+def test_leadership_transfer_continues_when_an_unrelated_member_is_removed() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     leader.node.transfer_leader(2)
@@ -186,13 +186,13 @@ def test_transfer_to_a_remaining_member_continues() -> None:
     assert leader.node.basic_status().lead_transferee == 2
 
 
-def test_applying_an_invalid_change_stops_the_member() -> None:
+def test_applying_an_invalid_conf_change_raises_an_invariant_error() -> None:
     member = TestMember(1, ConfState(voters=(1,)))
     with pytest.raises(RaftInvariantError, match=r"does not follow from voters=\(1\): removed all voters"):
         member.node.apply_conf_change(ConfChange(REMOVE, 1))
 
 
-def test_change_covered_by_a_pending_snapshot_is_skipped() -> None:
+def test_conf_change_covered_by_a_pending_snapshot_is_skipped() -> None:
     member = TestMember(2, ConfState((1, 2, 3)))
     ahead = ConfState((1, 2), learners=(3,))
     snapshot = Snapshot(SnapshotMetadata(ahead, 9, 1))
@@ -202,7 +202,7 @@ def test_change_covered_by_a_pending_snapshot_is_skipped() -> None:
     assert member.node.apply_conf_change(ConfChange(REMOVE, 3)) == ConfState((1, 2))
 
 
-def test_malformed_change_from_another_member_is_rejected_without_effect() -> None:
+def test_malformed_conf_change_from_another_member_is_rejected_and_not_appended() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     bad = Entry(0, 0, EntryType.CONF_CHANGE_V2, b"\x08")
@@ -211,7 +211,7 @@ def test_malformed_change_from_another_member_is_rejected_without_effect() -> No
     assert leader.core.log.last_index() == 2
 
 
-def test_node_restarts_in_a_joint_configuration() -> None:
+def test_joint_configuration_is_restored_from_conf_state() -> None:
     state = ConfState((2, 1), (5,), (2, 3), (3,), auto_leave=True)
     configuration, progress = restore(tracker=tracker(), conf_state=state, last_index=7)
     assert configuration.conf_state() == ConfState((1, 2), (5,), (2, 3), (3,), auto_leave=True)
@@ -257,7 +257,7 @@ def test_invalid_configurations_are_detected(
         check_invariants(configuration, progress)
 
 
-def test_updates_and_changes_with_id_zero_are_no_ops() -> None:
+def test_update_node_and_member_id_zero_leave_the_configuration_unchanged() -> None:
     t = tracker()
     t.switch(*Changer.of(t, 1).simple([ConfChangeSingle(ADD, 1)]))
     same = v2((ADD, 0))
@@ -269,7 +269,7 @@ def test_updates_and_changes_with_id_zero_are_no_ops() -> None:
         Changer.of(t, 1).change(v2((REMOVE, 1)))
 
 
-def test_rejected_change_has_no_effect() -> None:
+def test_rejected_conf_change_has_no_effect() -> None:
     t = tracker()
     t.switch(*Changer.of(t, 1).simple([ConfChangeSingle(ADD, 1)]))
     with pytest.raises(ConfChangeRefused, match="removed all voters"):
@@ -296,12 +296,12 @@ def test_rejected_change_has_no_effect() -> None:
         (ConfChangeV2(context=b"c"), "08001a0163"),
     ],
 )
-def test_encoding_matches_etcd(change: ConfChange | ConfChangeV2, data: str) -> None:
+def test_conf_change_encoding_matches_etcd(change: ConfChange | ConfChangeV2, data: str) -> None:
     assert encode_conf_change(change).hex() == data
     assert decode_conf_change_entry(conf_change_entry(change)) == change
 
 
-def test_empty_bytes_decode_to_an_empty_change_and_unknown_fields_are_skipped() -> None:
+def test_conf_change_decoding_accepts_empty_input_and_skips_unknown_fields() -> None:
     assert decode_conf_change_v2(b"") == ConfChangeV2()
     unknown = bytes.fromhex("280131" + "00" * 8 + "3d" + "00" * 4 + "420161")
     assert decode_conf_change(bytes.fromhex("10011807") + unknown) == ConfChange(REMOVE, 7)
@@ -318,11 +318,11 @@ def test_empty_bytes_decode_to_an_empty_change_and_unknown_fields_are_skipped() 
         ("3100", "a field of 8 bytes"),
     ],
 )
-def test_damaged_bytes_are_refused(data: str, reason: str) -> None:
+def test_decoding_a_corrupt_conf_change_raises(data: str, reason: str) -> None:
     with pytest.raises(ConfChangeMalformed, match=reason):
         decode_conf_change(bytes.fromhex(data))
 
 
-def test_entry_of_another_type_is_refused() -> None:
+def test_decoding_a_normal_entry_as_a_conf_change_raises() -> None:
     with pytest.raises(ConfChangeMalformed, match="entry 1/2"):
         decode_conf_change_entry(Entry(1, 2))
