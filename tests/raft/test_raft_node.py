@@ -60,7 +60,7 @@ def test_contradictory_settings_are_rejected(settings: dict[str, Any], reason: s
         Config(storage=MemoryStorage(), random=Zero(), **{**sound, **settings})
 
 
-def test_invariant_errors_are_not_raft_errors() -> None:
+def test_raft_invariant_error_is_not_a_subclass_of_raft_error() -> None:
     assert not issubclass(RaftInvariantError, RaftError)
     assert issubclass(ConfigInvalid, RaftError)
 
@@ -69,7 +69,7 @@ def test_invariant_errors_are_not_raft_errors() -> None:
 
 
 @pytest.mark.parametrize("kind", [MessageType.HUP, MessageType.CHECK_QUORUM, MessageType.STORAGE_APPEND_RESP])
-def test_local_messages_from_other_members_are_rejected(kind: MessageType) -> None:
+def test_local_only_message_types_from_other_members_are_rejected(kind: MessageType) -> None:
     member = TestMember(1, THREE)
     with pytest.raises(StepLocalMessage, match=f"{kind.name} came from member 2"):
         member.node.step(Message(kind, to=1, from_=2))
@@ -119,14 +119,14 @@ def test_leader_sends_while_persisting_and_followers_persist_first() -> None:
     assert ready.must_sync
 
 
-def test_new_term_is_persisted_before_responding_to_its_leader() -> None:
+def test_follower_persists_a_new_term_before_responding_to_the_leader() -> None:
     member = TestMember(2, THREE)
     member.node.step(Message(MessageType.HEARTBEAT, to=2, from_=1, term=3))
     ready = member.ready()
     assert (list(ready.messages_now), kinds(ready.messages_after_save)) == ([], [MessageType.HEARTBEAT_RESP])
 
 
-def test_snapshot_is_returned_once_and_applied_on_advance() -> None:
+def test_snapshot_appears_in_one_ready_and_is_marked_applied_by_advance() -> None:
     member = TestMember(2, THREE)
     snapshot = Snapshot(SnapshotMetadata(THREE, 9, 1), b"state")
     member.node.step(Message(MessageType.SNAP, to=2, from_=1, term=1, snapshot=snapshot))
@@ -139,7 +139,7 @@ def test_snapshot_is_returned_once_and_applied_on_advance() -> None:
     assert not member.node.has_ready()
 
 
-def test_election_timeout_can_be_fixed() -> None:
+def test_set_election_timeout_overrides_the_randomized_timeout() -> None:
     member = TestMember(1, THREE)
     member.node.set_election_timeout(2)
     member.node.tick()
@@ -148,7 +148,7 @@ def test_election_timeout_can_be_fixed() -> None:
     assert member.node.has_ready()
 
 
-def test_status_is_frozen_and_has_progress_only_on_a_leader() -> None:
+def test_status_is_immutable_and_includes_progress_only_on_the_leader() -> None:
     group = TestGroup((1, 2), learners=(3,))
     leader = group.elect(1)
     status = leader.node.status()
@@ -184,7 +184,7 @@ def test_invalid_messages_are_not_sent(message: Message, reason: str) -> None:
 # -- asynchronous storage -------------------------------------------------------------------------------------------
 
 
-def test_asynchronous_snapshot_from_an_earlier_term_is_still_applied() -> None:
+def test_snapshot_is_applied_even_if_the_term_changes_during_the_async_storage_write() -> None:
     member = TestMember(2, THREE, async_storage_writes=True)
     snapshot = Snapshot(SnapshotMetadata(THREE, 9, 1))
     member.node.step(Message(MessageType.SNAP, to=2, from_=1, term=1, snapshot=snapshot))
@@ -198,7 +198,7 @@ def test_asynchronous_snapshot_from_an_earlier_term_is_still_applied() -> None:
     assert member.core.log.applied == 9
 
 
-def test_asynchronous_snapshot_is_applied_when_storage_reports_it() -> None:
+def test_snapshot_is_applied_when_the_async_storage_write_completes() -> None:
     member = TestMember(2, THREE, async_storage_writes=True)
     snapshot = Snapshot(SnapshotMetadata(THREE, 9, 1))
     member.node.step(Message(MessageType.SNAP, to=2, from_=1, term=1, snapshot=snapshot))
@@ -210,7 +210,7 @@ def test_asynchronous_snapshot_is_applied_when_storage_reports_it() -> None:
     assert member.core.promotable()
 
 
-def test_late_storage_report_without_a_snapshot_is_ignored() -> None:
+def test_storage_append_response_from_an_earlier_term_leaves_entries_unstable() -> None:
     member = TestMember(2, THREE, async_storage_writes=True)
     member.node.step(Message(MessageType.APP, to=2, from_=1, term=1, index=1, log_term=1, entries=(Entry(1, 2),)))
     (append,) = member.node.ready().messages
@@ -219,7 +219,7 @@ def test_late_storage_report_without_a_snapshot_is_ignored() -> None:
     assert [entry.index for entry in member.core.log.unstable.entries] == [2]
 
 
-def test_empty_apply_report_is_ignored() -> None:
+def test_storage_apply_response_without_entries_is_ignored() -> None:
     member = TestMember(2, THREE, async_storage_writes=True)
     member.node.step(Message(MessageType.STORAGE_APPLY_RESP, to=2, from_=LOCAL_APPLY_THREAD))
     assert member.core.log.applied == 1
@@ -254,7 +254,7 @@ def test_inflight_window_is_limited_by_messages_and_bytes() -> None:
     assert window.full
 
 
-def test_rejection_while_replicating_resets_the_next_index_to_follow_the_match_index() -> None:
+def test_rejected_append_in_replicate_state_resets_next_index_to_match_plus_one() -> None:
     p = progress()
     p.maybe_update(4)
     p.become_replicate()
@@ -263,7 +263,7 @@ def test_rejection_while_replicating_resets_the_next_index_to_follow_the_match_i
     assert (p.maybe_decrease(6, 2), p.next) == (True, 5)
 
 
-def test_rejections_while_probing_must_match_the_last_probe() -> None:
+def test_rejected_append_in_probe_state_is_ignored_unless_it_matches_the_last_probe() -> None:
     p = progress(next_index=10)
     p.sent_entries(1, 1)
     assert p.paused
@@ -274,7 +274,7 @@ def test_rejections_while_probing_must_match_the_last_probe() -> None:
     assert not p.paused
 
 
-def test_nothing_is_sent_while_a_snapshot_is_in_flight() -> None:
+def test_replication_to_a_follower_is_paused_while_a_snapshot_is_in_flight() -> None:
     p = progress()
     p.become_snapshot(8)
     assert (p.state, p.next, p.paused) == (ProgressState.SNAPSHOT, 9, True)
@@ -284,7 +284,7 @@ def test_nothing_is_sent_while_a_snapshot_is_in_flight() -> None:
     assert p.next == 9
 
 
-def test_commit_index_is_sent_only_if_it_can_advance_the_follower() -> None:
+def test_commit_index_is_sent_only_if_the_follower_can_commit_more_entries() -> None:
     p = progress(next_index=5)
     p.sent_commit = 3
     assert [p.can_bump_commit(index) for index in (3, 4, 9)] == [False, True, True]
@@ -292,7 +292,7 @@ def test_commit_index_is_sent_only_if_it_can_advance_the_follower() -> None:
     assert not p.can_bump_commit(9)
 
 
-def test_progress_prints_as_in_etcd() -> None:
+def test_progress_string_format_matches_etcd() -> None:
     p = progress(is_learner=True)
     p.become_replicate()
     p.sent_entries(1, 1)
@@ -304,7 +304,7 @@ def test_progress_prints_as_in_etcd() -> None:
     assert str(ProgressStatus.of(p)) == "StateSnapshot match=0 next=8 learner paused pendingSnap=7"
 
 
-def test_node_can_start_without_a_configuration() -> None:
+def test_node_with_empty_membership_starts_and_stays_idle() -> None:
     node = RawNode(Config(id=4, election_tick=10, heartbeat_tick=1, storage=MemoryStorage(), random=Zero()))
     for _ in range(100):
         node.tick()

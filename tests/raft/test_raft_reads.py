@@ -11,7 +11,7 @@ def read_request(context: bytes, from_: int = 0) -> Message:
     return Message(MessageType.READ_INDEX, from_=from_, entries=(Entry(0, 0, data=context),))
 
 
-def test_safe_read_takes_a_round_of_heartbeats() -> None:
+def test_read_index_waits_for_a_quorum_of_heartbeat_responses() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     leader.node.read_index(b"r")
@@ -24,7 +24,7 @@ def test_safe_read_takes_a_round_of_heartbeats() -> None:
     assert len(leader.reads) == 1
 
 
-def test_only_followers_that_confirmed_the_last_read_get_urgent_heartbeats() -> None:
+def test_read_heartbeats_may_be_delayed_for_followers_outside_the_last_read_quorum() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
 
@@ -48,7 +48,7 @@ def test_only_followers_that_confirmed_the_last_read_get_urgent_heartbeats() -> 
     assert read(b"e", 3) == {2}
     leader.node.tick()
     assert not any(message.may_wait for message in leader.work()), (
-        "periodic heartbeats must be urgent for every follower"
+        "periodic heartbeats must not be marked as delayable (may_wait)"
     )
 
 
@@ -62,7 +62,7 @@ def test_confirming_a_read_confirms_earlier_reads() -> None:
     assert [read.request_context for read in leader.reads] == [b"a", b"b"]
 
 
-def test_lost_confirmation_is_requested_again_by_the_next_heartbeat() -> None:
+def test_next_heartbeat_confirms_a_read_after_earlier_heartbeats_were_lost() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     group.cut_off(1)
@@ -98,7 +98,7 @@ def test_read_waits_for_the_first_commit_of_the_term() -> None:
     assert leader.reads == [ReadState(3, b"early")]
 
 
-def test_sole_voter_responds_immediately() -> None:
+def test_sole_voter_serves_read_index_immediately() -> None:
     member = TestMember(1, ConfState(voters=(1,)))
     member.node.campaign()
     member.work()
@@ -142,7 +142,7 @@ def test_follower_forwards_a_read_and_gets_the_response() -> None:
         assert not group[1].reads
 
 
-def test_without_a_leader_a_read_is_dropped() -> None:
+def test_read_index_is_dropped_when_there_is_no_leader() -> None:
     group = TestGroup((1, 2, 3))
     group[2].node.read_index(b"r")
     assert not group.settle()
@@ -151,7 +151,7 @@ def test_without_a_leader_a_read_is_dropped() -> None:
     assert MessageType.READ_INDEX not in kinds(group[2].work())
 
 
-def test_response_without_a_read_context_is_ignored() -> None:
+def test_read_index_response_without_a_context_is_ignored() -> None:
     member = TestMember(2, ConfState(voters=(1, 2)))
     member.step(Message(MessageType.READ_INDEX_RESP, to=2, from_=1, term=1, index=9))
     assert not member.reads
@@ -188,7 +188,7 @@ def test_queue_keeps_the_first_of_two_requests_with_the_same_context() -> None:
         ((1, 3, 4), (2,), MessageType.HEARTBEAT),
     ],
 )
-def test_a_requester_counts_toward_the_quorum_only_for_its_own_read(voters, learners, expected) -> None:
+def test_a_follower_that_forwards_a_read_counts_toward_the_quorum_of_that_read_only(voters, learners, expected) -> None:
     leader = TestGroup(voters, learners=learners).elect(1)
     leader.node.read_index(b"earlier")
     leader.work()
@@ -197,7 +197,7 @@ def test_a_requester_counts_toward_the_quorum_only_for_its_own_read(voters, lear
     assert not leader.reads
 
 
-def test_a_requester_in_a_later_term_ignores_the_deposed_leaders_response() -> None:
+def test_a_follower_ignores_a_read_index_response_from_an_earlier_term() -> None:
     follower = TestMember(2, ConfState(voters=(1, 2, 3)))
     follower.step(Message(MessageType.HEARTBEAT, to=2, from_=3, term=2))
     entries = read_request(b"r").entries
@@ -205,7 +205,7 @@ def test_a_requester_in_a_later_term_ignores_the_deposed_leaders_response() -> N
     assert not follower.reads
 
 
-def test_reads_probe_for_a_lost_append_once_per_heartbeat_interval() -> None:
+def test_read_heartbeat_responses_trigger_only_one_append_per_heartbeat_interval() -> None:
     leader = TestGroup((1, 2, 3)).elect(1)
     leader.node.propose(b"lost")
     leader.node.tick()

@@ -17,7 +17,7 @@ def group_led_by_a_removed_member() -> tuple[TestGroup, TestMember, TestMember]:
     return group, removed, group[2]
 
 
-def test_a_removed_leader_does_not_confirm_reads_without_a_voter() -> None:
+def test_a_removed_leader_serves_no_reads_while_partitioned_from_the_remaining_voter() -> None:
     """The only remaining voter is another member, which may have committed more entries as the next leader."""
     group, removed, voter = group_led_by_a_removed_member()
     group.cut_off(1)
@@ -30,7 +30,7 @@ def test_a_removed_leader_does_not_confirm_reads_without_a_voter() -> None:
     assert removed.reads == []
 
 
-def test_a_removed_leader_serves_reads_that_the_voter_confirms() -> None:
+def test_a_removed_leader_serves_reads_that_the_remaining_voter_confirms() -> None:
     group, removed, _ = group_led_by_a_removed_member()
     removed.node.read_index(b"read")
     group.settle()

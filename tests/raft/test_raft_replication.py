@@ -42,7 +42,7 @@ def test_entries_reach_all_members_in_order() -> None:
     assert [member.data() for member in group.members.values()] == [expected] * 3
 
 
-def test_a_follower_with_a_higher_commit_index_is_not_counted() -> None:
+def test_append_response_past_the_end_of_the_leader_log_does_not_count_toward_commit() -> None:
     """The follower has another cluster's data, so the leader continues with the others."""
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
@@ -59,7 +59,7 @@ def test_a_follower_with_a_higher_commit_index_is_not_counted() -> None:
     assert leader.core.log.committed == last
 
 
-def test_leader_counts_its_own_entries_once_they_are_durable() -> None:
+def test_leader_counts_itself_toward_commit_only_after_persisting_the_entry() -> None:
     member = TestMember(1, ConfState(voters=(1,)))
     member.node.campaign()
     member.work()
@@ -176,7 +176,7 @@ def test_uncommitted_entries_are_bounded_and_freed_when_applied() -> None:
     leader.node.propose(b"y")
 
 
-def test_proposals_are_forwarded_or_dropped() -> None:
+def test_proposals_are_forwarded_to_the_leader_or_dropped_if_there_is_no_leader() -> None:
     group = TestGroup((1, 2, 3))
     with pytest.raises(ProposalDropped, match="member 2 has no leader in term 0"):
         group[2].node.propose(b"x")
@@ -189,14 +189,14 @@ def test_proposals_are_forwarded_or_dropped() -> None:
         group[2].node.propose(b"x")
 
 
-def test_forwarding_can_be_turned_off() -> None:
+def test_proposal_forwarding_can_be_disabled() -> None:
     group = TestGroup((1, 2, 3), disable_proposal_forwarding=True)
     group.elect(1)
     with pytest.raises(ProposalDropped, match="member 2 does not forward to the leader 1 of term 1"):
         group[2].node.propose(b"x")
 
 
-def test_forwarded_proposal_can_be_dropped_by_the_leader() -> None:
+def test_forwarded_proposal_is_dropped_during_a_leadership_transfer() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     leader.node.transfer_leader(2)
@@ -206,7 +206,7 @@ def test_forwarded_proposal_can_be_dropped_by_the_leader() -> None:
         leader.node.step(Message(MessageType.PROP, to=1, from_=3))
 
 
-def test_transfer_is_aborted_after_an_election_timeout() -> None:
+def test_leadership_transfer_is_aborted_after_an_election_timeout() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     group.cut_off(2)
@@ -217,7 +217,7 @@ def test_transfer_is_aborted_after_an_election_timeout() -> None:
     leader.node.propose(b"x")
 
 
-def test_lagging_transferee_catches_up_first() -> None:
+def test_lagging_transferee_catches_up_before_becoming_leader() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     group.cut_off(2)
@@ -231,7 +231,7 @@ def test_lagging_transferee_catches_up_first() -> None:
     assert group[2].data() == [b"x"]
 
 
-def test_compacted_entries_are_replaced_by_a_snapshot() -> None:
+def test_follower_that_needs_compacted_entries_receives_a_snapshot() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     group.cut_off(3)
@@ -271,7 +271,7 @@ def lagging(state: ConfState = THREE) -> TestMember:
 HEARTBEAT_ANSWER = Message(MessageType.HEARTBEAT_RESP, to=1, from_=3, term=1)
 
 
-def test_follower_is_probed_after_a_snapshot_once_it_responds() -> None:
+def test_after_a_snapshot_the_leader_waits_for_a_heartbeat_response_before_probing() -> None:
     leader = lagging()
     assert kinds(leader.step(HEARTBEAT_ANSWER)) == [MessageType.SNAP]
     progress = leader.core.tracker.progress[3]
@@ -291,7 +291,7 @@ def test_failed_snapshot_is_sent_again() -> None:
     assert kinds(leader.step(HEARTBEAT_ANSWER)) == [MessageType.SNAP]
 
 
-def test_snapshot_reports_for_non_members_or_other_progress_states_are_ignored() -> None:
+def test_report_snapshot_is_ignored_for_non_members_and_when_no_snapshot_is_in_flight() -> None:
     leader = lagging()
     leader.node.report_snapshot(3, ok=True)
     leader.node.report_snapshot(9, ok=True)
@@ -310,7 +310,7 @@ def test_snapshot_is_sent_only_to_recently_active_members() -> None:
     assert MessageType.SNAP not in kinds(leader.work())
 
 
-def test_unavailable_snapshot_is_requested_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leader_retries_when_the_snapshot_is_temporarily_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
     leader = lagging()
 
     def unavailable() -> Snapshot:
@@ -322,7 +322,7 @@ def test_unavailable_snapshot_is_requested_again(monkeypatch: pytest.MonkeyPatch
     assert kinds(leader.step(HEARTBEAT_ANSWER)) == [MessageType.SNAP]
 
 
-def test_compaction_without_a_snapshot_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_compacted_without_a_snapshot_raises_an_invariant_error(monkeypatch: pytest.MonkeyPatch) -> None:
     leader = lagging()
     monkeypatch.setattr(leader.storage, "snapshot", Snapshot)
     with pytest.raises(RaftInvariantError, match="member 3 needs entry 3, the log begins at 8"):
@@ -341,7 +341,7 @@ def snap(index: int, term: int = 1, state: ConfState = THREE, message_term: int 
     return Message(MessageType.SNAP, to=2, from_=1, term=message_term, snapshot=snapshot)
 
 
-def test_snapshot_is_ignored_if_old_or_not_for_this_member() -> None:
+def test_snapshot_is_ignored_if_stale_or_if_its_membership_excludes_the_receiver() -> None:
     member = TestMember(2, THREE)
     stranger = snap(9, state=ConfState(voters=(1, 3)))
     nothing = Message(MessageType.SNAP, to=2, from_=1, term=1)
@@ -360,7 +360,7 @@ def test_snapshot_that_matches_existing_entries_only_commits_them() -> None:
     assert member.storage.last_index() == 3
 
 
-def test_snapshot_reaches_a_candidate_of_the_same_term() -> None:
+def test_candidate_becomes_a_follower_on_a_snapshot_from_the_same_term() -> None:
     member = TestMember(2, THREE)
     member.node.campaign()
     member.work()
@@ -368,14 +368,14 @@ def test_snapshot_reaches_a_candidate_of_the_same_term() -> None:
     assert (member.core.state, member.core.lead, member.core.log.committed) == (StateType.FOLLOWER, 1, 9)
 
 
-def test_non_contiguous_append_stops_the_member() -> None:
+def test_non_contiguous_append_raises_an_invariant_error() -> None:
     member = TestMember(2, THREE)
     message = Message(MessageType.APP, to=2, from_=1, term=1, index=1, log_term=1, entries=(Entry(1, 3),))
     with pytest.raises(RaftInvariantError, match=r"1 entries 3\.\.3 were sent to follow index 1"):
         member.node.step(message)
 
 
-def test_commit_index_past_the_log_stops_the_member() -> None:
+def test_commit_index_past_the_end_of_the_log_raises_an_invariant_error() -> None:
     member = TestMember(2, THREE)
     with pytest.raises(RaftInvariantError, match="commit index 9 is out of range: the last index is 1"):
         member.node.step(Message(MessageType.HEARTBEAT, to=2, from_=1, term=1, commit=9))
@@ -418,7 +418,7 @@ def test_lost_entries_are_detected_at_startup() -> None:
         TestMember(1, THREE, storage=storage, applied=0)
 
 
-def test_unsynced_commit_index_may_be_lower_than_the_snapshot_index() -> None:
+def test_startup_advances_a_stale_commit_index_to_the_snapshot_index() -> None:
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(SnapshotMetadata(THREE, 9, 2)))
     storage.set_hard_state(HardState(2, 1, 7))
@@ -426,7 +426,7 @@ def test_unsynced_commit_index_may_be_lower_than_the_snapshot_index() -> None:
     assert (member.core.log.committed, member.core.term, member.core.vote) == (9, 2, 1)
 
 
-def test_stored_and_unstable_entries_are_paged_with_and_without_a_limit() -> None:
+def test_log_slice_applies_the_size_limit_across_stored_and_unstable_entries() -> None:
     member = TestMember(1, ConfState(voters=(1,)), max_size_per_msg=NO_LIMIT)
     member.node.campaign()
     member.work()
@@ -441,7 +441,7 @@ def test_stored_and_unstable_entries_are_paged_with_and_without_a_limit() -> Non
     assert list(log.entries(9, NO_LIMIT)) == []
 
 
-def test_commit_notices_are_delayed_except_to_the_proposer() -> None:
+def test_commit_index_updates_are_delayed_except_to_the_proposing_follower() -> None:
     group = TestGroup((1, 2, 3), delay_commit_notices=True)
     leader = group.elect(1)
     leader.node.propose(b"a")
@@ -450,10 +450,10 @@ def test_commit_notices_are_delayed_except_to_the_proposer() -> None:
     assert leader.data() == [b"a"]
     assert [group[member].core.log.committed for member in (2, 3)] == [committed - 1] * 2
     assert leader.node.send_commit(committed)
-    assert not leader.node.send_commit(committed), "the followers already know this commit index"
+    assert not leader.node.send_commit(committed), "the leader must not send the same commit index twice"
     group.settle()
     assert group[2].data() == group[3].data() == [b"a"]
-    assert not group[2].node.send_commit(committed), "only the leader sends commit notices"
+    assert not group[2].node.send_commit(committed), "a follower must not send commit index updates"
 
     group[2].node.propose(b"b")
     group.settle()
@@ -461,7 +461,7 @@ def test_commit_notices_are_delayed_except_to_the_proposer() -> None:
     assert group[3].data() == [b"a"]
 
 
-def test_a_missed_commit_notice_is_sent_after_the_next_response() -> None:
+def test_commit_index_update_blocked_by_a_full_window_is_sent_after_the_next_response() -> None:
     group = TestGroup((1, 2, 3), delay_commit_notices=True, max_inflight_msgs=1)
     leader = group.elect(1)
     late: list[Message] = []
@@ -471,7 +471,9 @@ def test_a_missed_commit_notice_is_sent_after_the_next_response() -> None:
     committed = leader.core.log.committed
     leader.node.send_commit(committed)
     group.settle()
-    assert kinds(late) == [MessageType.APP], "nothing more may be sent while the follower's window is full"
+    assert kinds(late) == [MessageType.APP], (
+        "the leader must send nothing more while the follower's inflight window is full"
+    )
     [told] = leader.step(*group[3].step(*late))
     group[3].step(told)
     assert group[3].data() == [b"a"]

@@ -48,13 +48,13 @@ def test_all_invariants_hold_in_every_run() -> None:
     print(f"{summary.seeds} seeds, {summary.steps} steps, {dict(summary.counts)}")  # noqa: T201 (its numbers are a result: -rP shows them)
     assert [(failure.seed, str(failure.violation)) for failure in summary.failures] == []
     assert summary.seeds == SEEDS
-    assert summary.counts[STUCK_REMOVAL] <= SEEDS / 500, "too many runs ended with a removal that blocks convergence"
+    assert summary.counts[STUCK_REMOVAL] <= SEEDS / 500, "too many runs failed to converge because of a member removal"
     assert [kind for kind in KINDS if summary.counts[kind] < SEEDS / 10] == []
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
 @pytest.mark.slow
-def test_a_planted_bug_is_found(bug: Bug) -> None:
+def test_the_simulation_detects_each_planted_bug(bug: Bug) -> None:
     found = seeds_until_found(bug, limit=SEEDS_TO_FIND_A_BUG_MAX)
     assert found is not None, f"the simulation missed a planted bug: {bug.breaks}"
     print(f"{bug.name}: found by {found.seed + 1} seeds: {found.violation}")  # noqa: T201 (its numbers are a result: -rP shows them)
@@ -62,13 +62,13 @@ def test_a_planted_bug_is_found(bug: Bug) -> None:
     assert whole.violation is None, "the same seed must pass without the planted bug"
 
 
-def test_a_seed_replays_exactly() -> None:
+def test_the_same_seed_produces_an_identical_run() -> None:
     assert run_seed(11) == run_seed(11)
     assert run_seed(11).fingerprint != run_seed(12).fingerprint
 
 
 @pytest.mark.slow
-def test_a_failure_replays_exactly() -> None:
+def test_a_failing_seed_reproduces_the_same_violation() -> None:
     bug = next(bug for bug in BUGS if bug.name == "skip-log-matching")
     first = seeds_until_found(bug, limit=SEEDS_TO_FIND_A_BUG_MAX)
     assert first is not None
@@ -77,7 +77,7 @@ def test_a_failure_replays_exactly() -> None:
     assert str(again.violation) == str(first.violation)
 
 
-def test_a_seed_replays_in_another_process() -> None:
+def test_the_same_seed_produces_an_identical_run_in_another_process() -> None:
     """Runs must not depend on set order or string hashes, which differ between processes."""
     outputs = {_simulate("--seed", "11", hash_seed=hash_seed) for hash_seed in ("1", "2")}
     assert len(outputs) == 1
@@ -85,7 +85,7 @@ def test_a_seed_replays_in_another_process() -> None:
     assert f"seed 11: {outcome.steps} steps, fingerprint {outcome.fingerprint & (2**64 - 1):016x}" in outputs.pop()
 
 
-def test_the_command_reports_a_failure_and_how_to_reproduce_it() -> None:
+def test_the_simulator_cli_reports_a_failure_and_how_to_reproduce_it() -> None:
     output = _simulate("--seeds", "3", "--jobs", "1", "--bug", "forget-vote", status=1)
     assert "FAILED" in output
     assert "python -m tests.raft.simulate --seed 0 --bug forget-vote" in output

@@ -13,7 +13,7 @@ PATHS = list(transcripts([FOLDER]))
 
 
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: str(path.relative_to(FOLDER)))
-def test_transcript_matches(path: Path) -> None:
+def test_raft_output_matches_the_recorded_transcript(path: Path) -> None:
     failure = check(path)
     assert failure is None, str(failure)
 
@@ -33,7 +33,7 @@ def test_log_lines_are_ignored_in_expected_and_actual_output() -> None:
     assert without_log("INFO x") == without_log("ok") == "ok"
 
 
-def test_double_fences_and_continuation_lines_round_trip() -> None:
+def test_parser_round_trips_double_separators_and_continuation_lines() -> None:
     text = "# head\nvote cfg=(1,\\\n 2) \n----\n----\nfirst\n\nlast\n----\n----\n\nvote\nin\n----\nout\n\n# tail\n"
     transcript = parse(text)
     assert [case.expected for case in transcript.cases] == ["first\n\nlast", "out"]
@@ -45,7 +45,7 @@ def test_double_fences_and_continuation_lines_round_trip() -> None:
 SPOILED = "vote cfg=(1) votes=(y)\n----\nVoteLost\n"
 
 
-def test_runner_counts_and_locates_failures(
+def test_runner_reports_the_number_of_failures_and_their_file_and_line(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "good.txt").write_text(SPOILED.replace("Lost", "Won"))

@@ -100,13 +100,15 @@ class Alarms:
             lambda: expected <= self._model.alarms.keys(), "corruption to be detected", timeout_seconds=seconds
         )
         for request in (self._workload.put(), m.DeleteRangeRequest(**ALL_KEYS), m.LeaseGrantRequest(TTL=2)):
-            assert not await clients.call(request, clients.voter_route()), f"a corrupt cluster accepted: {request}"
+            assert not await clients.call(request, clients.voter_route()), (
+                f"a write was accepted despite a CORRUPT alarm: {request}"
+            )
 
     def _alter(self, member: MemoryMember, revision: int) -> None:
         """Change the value that was written at `revision`, differently on each member."""
         machine = member.parts.machine
         ((key, record),) = machine.store.records(revision, revision)
-        assert decode_record(record).value, "cannot corrupt a tombstone, because it has no value"
+        assert decode_record(record).value, "the record chosen for corruption must have a value, but is a tombstone"
         machine.engine.write([(key, record[:-1] + bytes([128 + self._cluster.members.index(member)]))])
         self._model.corrupt_members.add(member.id)
 
@@ -119,4 +121,4 @@ class Alarms:
         except* StartRefused:
             pass
         else:
-            assert self._model.compacted > compacted, f"a corrupt member started: {member.name}"
+            assert self._model.compacted > compacted, f"a member with corrupt data was allowed to start: {member.name}"

@@ -57,7 +57,9 @@ class BackgroundChecks:
         listed = {one.id for one in machine.members.members()}
         if member.id in listed and machine.applied.index > MEMBERS_MAX:  # until then, flags name the peers
             actual = {member.id, *(peer_id for peer_id, peer in peers.items() if peer.is_member)}
-            assert actual == listed, f"a member has the wrong peers: {member.name}: {actual}, not {listed}"
+            assert actual == listed, (
+                f"transport peers differ from the member list: {member.name}: expected {listed}, got {actual}"
+            )
 
     def _check_stored_access(self, member: ThreadedMember) -> None:
         """Reload one member's state after each change to users or roles."""

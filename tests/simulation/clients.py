@@ -120,7 +120,9 @@ class Clients:
         self.counts["proxy" if route.url == PROXY_URL else route.transport] += 1
         self._check_latency(request, route, start, None)
         if isinstance(request, _TIMED) and not getattr(request, "serializable", False):
-            assert not self._health.is_unpromoted(route.url), f"a learner served a request: {request}"
+            assert not self._health.is_unpromoted(route.url), (
+                f"a learner served a request that only voters may serve: {request}"
+            )
         if isinstance(request, _KV):
             self._check_response(request, route, start, response)
         elif isinstance(request, m.LeaseGrantRequest | m.LeaseKeepAliveRequest | m.LeaseTimeToLiveRequest):
@@ -174,11 +176,15 @@ class Clients:
     def _check_lease(self, request: Any, start: _Start, response: Any) -> None:
         model = self._model
         if isinstance(request, m.LeaseTimeToLiveRequest) and response.grantedTTL:
-            assert response.grantedTTL == model.leases.get(request.ID, response.grantedTTL), f"wrong TTL: {response}"
+            assert response.grantedTTL == model.leases.get(request.ID, response.grantedTTL), (
+                f"LeaseTimeToLive returned the wrong granted TTL: {response}"
+            )
             keys = [model.keys_of(request.ID, revision) for revision in range(start.revision, model.revision + 1)]
-            assert sorted(response.keys) in keys, f"a lease lists the wrong keys: {response}, not any of {keys}"
+            assert sorted(response.keys) in keys, f"a lease has the wrong keys: expected one of {keys}, got {response}"
         elif response.TTL > 0:
-            assert model.leases.get(response.ID, response.TTL) == response.TTL, f"wrong TTL: {response}"
+            assert model.leases.get(response.ID, response.TTL) == response.TTL, (
+                f"a lease response has the wrong TTL: {response}"
+            )
             model.promise(response.ID, start.time + response.TTL)
         else:
             assert request.ID not in model.leases, f"a live lease was reported as gone: {request}"
@@ -204,7 +210,9 @@ class Clients:
         else:
             is_serializable = getattr(request, "serializable", False)
             expected = self._model.read(request, revision, 0 if is_serializable else start.compacted)
-            assert result == expected, f"a read returned wrong data: {request} at {revision}: {result}, not {expected}"
+            assert result == expected, (
+                f"a read returned wrong data: {request} at revision {revision}: expected {expected}, got {result}"
+            )
             if is_serializable:
                 return
             if route.user == GUEST:
@@ -212,7 +220,7 @@ class Clients:
                     f"a read succeeded without permission: {request}"
                 )
         oldest = start.visible_revision
-        assert revision >= oldest, f"a response was stale: {route} returned {revision} after {oldest}"
+        assert revision >= oldest, f"a response was stale: {route}: expected revision >= {oldest}, got {revision}"
         self.revision = max(self.revision, revision)
 
     def _check_refusal(self, request: Any, route: Route, start: _Start, error: EtcdError) -> None:
@@ -239,7 +247,9 @@ class Clients:
         """Check that a write was committed, with this result, between its request and its response."""
         outcomes = self._model.outcomes
         candidates = [one for one in outcomes[start.outcomes :] if one.request == outcome.request]
-        assert outcome in candidates, f"a write's response does not match the log: {outcome}, not in {candidates}"
+        assert outcome in candidates, (
+            f"a write response matches no committed result: expected one of {candidates}, got {outcome}"
+        )
 
 
 def _is_outage(error: Exception) -> bool:

@@ -34,7 +34,7 @@ async def check_at_rest(cluster: MemoryCluster, model: Model, learner_ids: set[i
         for place, one in (("memory", machine), ("a restart", restarted)):
             for name, actual in _state(one).items():
                 assert actual == expected[name], (
-                    f"the final state is wrong: {name} of {member.name} in {place}: {actual}, not {expected[name]}"
+                    f"wrong final state: {name} of {member.name} in {place}: expected {expected[name]}, got {actual}"
                 )
         check_restart(member)
 
@@ -42,7 +42,9 @@ async def check_at_rest(cluster: MemoryCluster, model: Model, learner_ids: set[i
 def check_restart(member: MemoryMember) -> None:
     """Check that users, roles, leases, members and alarms are stored. A later write could hide that they were not."""
     machine = member.parts.machine
-    assert _reopen(machine).pack_without_keys() == machine.pack_without_keys(), f"a restart loses state: {member.name}"
+    assert _reopen(machine).pack_without_keys() == machine.pack_without_keys(), (
+        f"the state reloaded from storage differs from memory: {member.name}"
+    )
 
 
 def _reopen(machine: StateMachine) -> StateMachine:

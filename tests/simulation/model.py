@@ -174,7 +174,9 @@ class Model:
         """Record that a client may rely on a lease until then."""
         until = self._promised_until[lease] = max(until, self._promised_until.get(lease, 0))
         expired_at = self._expired_at.get(lease, until)
-        assert expired_at >= until - 1e-6, f"a lease expired early: {lease:x} at {expired_at}, not {until}"
+        assert expired_at >= until - 1e-6, (
+            f"a lease expired early: {lease:x} expired at {expired_at}, but was valid until {until}"
+        )
 
     def keys_of(self, lease: int, revision: int = -1) -> list[bytes]:
         return sorted(key for key, kv in self.states[revision].items() if lease and kv.lease == lease)

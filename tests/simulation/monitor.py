@@ -164,7 +164,9 @@ class Monitor:
             assert op.member_id in self._model.corrupt_members, f"a healthy member was reported as corrupt: {op}"
         elif isinstance(op, AlarmRaised):
             quota = self._space_monitors[proposals]._quota
-            assert quota.limit_bytes <= TIGHT_QUOTA_BYTES, f"an alarm was raised far below the quota: {op}"
+            assert quota.limit_bytes <= TIGHT_QUOTA_BYTES, (
+                f"a NOSPACE alarm was raised although usage was far below the quota: {op}"
+            )
         elif isinstance(op, AlarmEnded):
             self._check_disarming(self._space_monitors[proposals], op)
 
@@ -175,9 +177,9 @@ class Monitor:
         machine = monitor._machine
         self.note("alarm disarmed", monitor._member_id)
         is_manual = self._alarms[machine.applied.index].get((NOSPACE, op.member_id))
-        assert op.alarm == NOSPACE and not is_manual, f"an operator's alarm was disarmed: {op}"  # noqa: PT018
+        assert op.alarm == NOSPACE and not is_manual, f"a manual or CORRUPT alarm was auto-disarmed: {op}"  # noqa: PT018
         is_full = 100 * machine.used_bytes >= DISARM_PERCENT * monitor._quota.limit_bytes
-        assert not is_full, f"an alarm was disarmed without free space: {op}"
+        assert not is_full, f"a NOSPACE alarm was disarmed before enough space was freed: {op}"
         is_responsible = op.member_id == monitor._member_id or machine.members.get(op.member_id) is None
         assert is_responsible, f"a member disarmed another member's alarm: {op}"
 
@@ -185,11 +187,15 @@ class Monitor:
         core = promotion._raw_node._core
         if member_id in core.tracker.progress:
             learner, leader = self._logs[member_id].last_index, core.tracker.progress[core.id].match
-            assert learner >= 0.9 * leader, f"a lagging learner was promoted: at {learner} of {leader}"
+            assert learner >= 0.9 * leader, (
+                f"a lagging learner was promoted: learner index {learner}, leader index {leader}"
+            )
 
     def _on_auto_compaction(self, _: object, compactor: AutoCompactor, revision: int) -> None:
         age = trio.current_time() - self._model.committed_at[revision]
-        assert age >= compactor._policy.period_seconds - 1e-6, f"history expired early: {revision} after {age} s"
+        assert age >= compactor._policy.period_seconds - 1e-6, (
+            f"auto-compaction ran too early: revision {revision} was only {age} s old"
+        )
 
     def _on_put(self, *_: object, has_waited: bool = False) -> None:
         self.note("put served by a task" if has_waited else "put served inline")
@@ -225,7 +231,7 @@ class Monitor:
             self.note("crash during a WAL write")
         else:
             expected = {index: term for index, term in before.terms.items() if index > after.snapshot_index}
-            assert terms == expected, f"a restart changed the log: {expected} became {terms}"
+            assert terms == expected, f"a restart changed the Raft log: expected terms {expected}, got {terms}"
 
     def _on_send(self, _: None, transport: Transport, messages: Sequence[Message]) -> None:
         sender = transport.local.member_id
@@ -240,7 +246,7 @@ class Monitor:
                     vote = sender if message.type is MessageType.VOTE else message.to
                     assert log.remembers(message.term, vote), f"a vote was sent before it was durable: {message}"
                     assert self._votes.setdefault((sender, message.term), vote) == vote, (
-                        f"a member voted twice: {message}"
+                        f"a member voted for two candidates in one term: {message}"
                     )
                     self.note("vote", sender)
                 case MessageType.APP_RESP if not message.reject and log.hard_state.term <= message.term:
@@ -266,11 +272,13 @@ class Monitor:
                 one for one in log.slice(log.applied + 1, log.last_index() + 1, sys.maxsize) if one.type is not NORMAL
             ]
             own = [one for one in pending if one.term == term]
-            assert not own or len(pending) == 1, f"membership changes overlap: {pending}"
+            assert not own or len(pending) == 1, (
+                f"a leader proposed a membership change while another was pending: {pending}"
+            )
         if ready.hard_state is not None and ready.hard_state.commit > max(self._commit_index, len(self._committed) - 1):
             index = self._commit_index = ready.hard_state.commit
             voters = driver._raw_node._core.tracker.configuration.voters
-            assert not voters & self.unpromoted, f"a learner counts as a voter: {voters}"
+            assert not voters & self.unpromoted, f"an unpromoted learner was in the voter set: {voters}"
             copies = sum(self._logs[voter].has(index, term) for voter in voters)
             assert copies > len(voters) // 2, f"entry {index} was committed before it was durable on a quorum"
 

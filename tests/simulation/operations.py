@@ -298,7 +298,9 @@ class Operations(Faults):
                     async for piece in pieces:
                         file.write(piece)
                 if member.is_running and member.parts is run:  # after a restart it may still be replaying its log
-                    assert summarize_database(Path(file.name)).revision >= revision, "a backup lacks a deletion"
+                    assert summarize_database(Path(file.name)).revision >= revision, (
+                        "a snapshot is missing a deletion that was acknowledged before the snapshot began"
+                    )
 
     async def _compare_hashes(self, revision: int) -> None:
         hashes: dict[int, int] = {}
@@ -306,7 +308,9 @@ class Operations(Faults):
             if found := await self._call(member, m.HashKVRequest(revision=revision)):
                 if self._rig.model.compacted >= revision and not self._rig.model.states[revision]:
                     return  # as in etcd, compacting a revision that deleted the last key changes its hash
-                assert hashes.setdefault(found.compact_revision, found.hash) == found.hash, f"hashes differ: {found}"
+                assert hashes.setdefault(found.compact_revision, found.hash) == found.hash, (
+                    f"members returned different HashKV hashes for one revision: {found}"
+                )
 
     async def move_leader(self, *_: object) -> None:
         if leader := self._cluster.leader():

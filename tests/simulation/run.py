@@ -231,7 +231,7 @@ class _Simulation:
         await cluster.wait_for(
             lambda: all(map(Watcher.is_caught_up, watchers)), "every watcher to catch up", timeout_seconds=15
         )
-        assert self.monitor.reached["new leader"] == elections, "a healthy cluster changed its leader"
+        assert self.monitor.reached["new leader"] == elections, "the leader changed although no fault was active"
 
     async def _check_timely_expiry(self) -> None:
         """A lease expires on time, although writes and the renewals of another lease continue."""
@@ -254,7 +254,9 @@ class _Simulation:
         survivor = self._clients.voter()
         others = cluster.others(survivor)
         request = m.MemberRemoveRequest(ID=others[0].id) if len(others) == 1 else self._workload.put()
-        assert await self._clients.call(request, self._clients.route(survivor)), f"a request failed: {request}"
+        assert await self._clients.call(request, self._clients.route(survivor)), (
+            f"a write to a healthy cluster failed: {request}"
+        )
         if len(others) == 1:
             cluster.members = (survivor,)
             if others[0].is_running:

@@ -24,7 +24,7 @@ from trioetcd.testing.member import MemoryMember
 
 
 @pytest.mark.parametrize("seed", range(1, 5))
-def test_all_checks_pass(seed):
+def test_a_simulated_cluster_violates_no_invariant(seed):
     world = draw_world(seed)
     report = run_world(replace(world, settings=world.settings | {"quota_backend_bytes": 0}))
     assert all(report.requests[kind] for kind in ("grpc", "json", "watch events", "with a latency bound"))
@@ -41,14 +41,14 @@ class Steps(trio.abc.Instrument):
         self.taken.append((trio.current_time(), task.name))
 
 
-def test_a_seed_replays_exactly():
+def test_the_same_seed_produces_an_identical_run():
     world, first, second = replace(draw_world(7), size=3, has_auth=True, has_proxy=True), Steps(), Steps()
     assert run_world(world, instrument=first) == run_world(world, instrument=second)
     for one, other in zip(first.taken, second.taken, strict=True):
         assert one == other
 
 
-def test_a_failure_is_reduced_to_the_fault_that_causes_it(monkeypatch):
+def test_a_failing_schedule_shrinks_to_the_fault_that_causes_the_failure(monkeypatch):
     async def fail(_):
         raise AssertionError("the planted bug")
 
@@ -61,7 +61,9 @@ def test_a_failure_is_reduced_to_the_fault_that_causes_it(monkeypatch):
 
 
 @pytest.mark.parametrize(("term", "is_bounded"), [(2, True), (3, False)])
-async def test_only_a_repeated_election_suspends_the_latency_bound(autojump_clock, term, is_bounded):
+async def test_request_latency_check_is_suspended_only_if_an_election_needs_several_rounds(
+    autojump_clock, term, is_bounded
+):
     monitor = Monitor(Model())
     health = Health(draw_world(1), MemoryCluster(), monitor)
     voter = SimpleNamespace(local=SimpleNamespace(member_id=1))
@@ -76,17 +78,17 @@ def test_every_fault_kind_is_implemented():
 
 
 @pytest.mark.parametrize("name", LIMITS)
-def test_a_limit_still_exists(name):
+def test_each_overridden_constant_exists_and_differs_from_its_override_values(name):
     assert resolve_name(name) not in LIMITS[name]
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
-def test_a_planted_bug_still_applies(bug):
+def test_each_planted_bug_still_patches_the_current_source_and_compiles(bug):
     path, source = mutate(bug)
     assert compile(source, path, "exec")
 
 
-def test_a_planted_bug_may_quote_the_source_verbatim(tmp_path):
+def test_a_planted_bug_pattern_may_use_either_quote_style_but_must_match_exactly_once(tmp_path):
     (tmp_path / "trioetcd").mkdir()
     (tmp_path / "trioetcd/example.py").write_text('a = "old"\nb = a + a\n')
     for old, new in (('"old"', '"new"'), ("'old'", "'new'")):

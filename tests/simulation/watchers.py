@@ -43,7 +43,9 @@ class Crowd:
     def receive(self) -> None:
         while (delivery := self._stream.take()) is not None:
             has_new_store = self._machine.store is not self._store  # a snapshot may lack the history
-            assert has_new_store or not delivery.canceled, f"a watcher that kept up was canceled: {delivery}"
+            assert has_new_store or not delivery.canceled, (
+                f"a watcher was canceled although it was not lagging: {delivery}"
+            )
             if delivery.events:
                 first, last = self._next_revisions[delivery.watch_id], delivery.events[-1].mod_revision
                 missed = [one for one in self._model.events if first <= one.kv.mod_revision <= last]
@@ -52,7 +54,7 @@ class Crowd:
                     for events in (delivery.events, [one for one in missed if one.kv.key == KEYS[0]])
                 )
                 assert actual == expected, (
-                    f"one of many watchers on a key got the wrong events: {actual}, not {expected}"
+                    f"a watcher on a shared key got the wrong events: expected {expected}, got {actual}"
                 )
                 self._next_revisions[delivery.watch_id] = last + 1
 
@@ -85,7 +87,7 @@ class Watcher:
                 self._active = {}
                 for record in records.values():
                     problems = check_watch(record, self._model.events)
-                    assert not problems, f"a watch broke its guarantees: {record.request}: {problems}"
+                    assert not problems, f"a watch violated etcd's watch guarantees: {record.request}: {problems}"
             await trio.sleep(0.3)
 
     def _extra_watch(self, watch_id: int) -> m.WatchCreateRequest:
@@ -144,7 +146,9 @@ class Watcher:
                 rest = await stream.receive()
                 if rest is None:
                     return
-                assert rest.watch_id == watch_id, f"a watch response interrupted the fragments of another: {rest}"
+                assert rest.watch_id == watch_id, (
+                    f"a fragmented response was interleaved with another watch's response: {rest}"
+                )
                 response, rest.events = rest, [*response.events, *rest.events]
                 continue
             if response.canceled:
@@ -198,7 +202,7 @@ class Watcher:
                             position += 1
                         expected = self._model.events[position].kv
                         assert event.kv == expected, (
-                            f"a resumed watch delivered the wrong event: {event.kv}, not {expected}"
+                            f"a resumed watch delivered the wrong event: expected {expected}, got {event.kv}"
                         )
                         self.revision, position = expected.mod_revision, position + 1
             except Compacted as error:

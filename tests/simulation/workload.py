@@ -208,7 +208,9 @@ class Workload:
         if done := await self._clients.call(m.ProclaimRequest(leader=leader, value=value)):
             kv = self._model.states[done.header.revision].get(leader.key, m.KeyValue())
             actual = kv.value, kv.create_revision, kv.lease
-            assert actual == (value, leader.rev, leader.lease), f"Proclaim stored the wrong key: {leader}: {kv}"
+            assert actual == (value, leader.rev, leader.lease), (
+                f"Proclaim left the leader key with the wrong value, create revision or lease: {leader}: {kv}"
+            )
 
     async def _guest_request(self) -> None:
         choice = self._random.choice

@@ -134,16 +134,20 @@ class BackupSimulation(Simulation):
     def _check_complete(self, revision: int, until: float) -> None:
         if revision < self._model.revision:
             committed_at = self._model.committed_at[revision + 1]
-            assert until <= committed_at + 0.002, f"the backup is reported complete, but lacks revision {revision + 1}"
-        assert until <= self._promoted_at, "the backup is reported complete past the standby's promotion"
+            assert until <= committed_at + 0.002, (
+                f"the backup claimed to be up to date, but lacked revision {revision + 1}"
+            )
+        assert until <= self._promoted_at, (
+            "the backup of the old source claimed to be up to date after the standby was promoted"
+        )
 
     def _check_files(self) -> None:
         """A crash leaves no damage, and loses nothing that was reported as stored."""
         if not self._reported_revision:
             return
-        assert verify(self._archive, lambda _: None).problems == [], "the backup is damaged"
+        assert verify(self._archive, lambda _: None).problems == [], "backup verification reported problems"
         latest = choose(self._archive, Target())
-        assert latest.revision >= self._reported_revision, "a revision that was reported as stored is lost"
+        assert latest.revision >= self._reported_revision, "the backup lost a revision that it had reported as stored"
         self._check_point(latest, hash_at=inspect(latest.generation).last_hash)
 
     async def check(self) -> None:
@@ -163,7 +167,7 @@ class BackupSimulation(Simulation):
                 continue
             revision = self._check_point(point)
             assert self._model.committed_at[revision] <= seconds, (
-                f"a restore by time includes later writes: {seconds} s"
+                f"a restore to time {seconds} s included writes committed after that time"
             )
             reached["restored time"] += 1
 
@@ -172,7 +176,7 @@ class BackupSimulation(Simulation):
         revision = machine.store.revision
         assert revision == point.revision
         assert keys_of(machine) == self._model.states[revision], (
-            f"a restore differs from the model: revision {revision}"
+            f"the restored keys differ from the model at revision {revision}"
         )
         self._check_complete(revision, synced_ms / 1000 - START_OF_TIME)
         return revision

@@ -95,19 +95,21 @@ class History:
                 self._check_copy(machine, other.model)
         self.check_fences()
         assert sum(one.is_writable and not one.is_written_off for one in self.clusters) <= 1, (
-            "both clusters are writable"
+            "the source and the standby must never be writable at the same time"
         )
 
     def check_fences(self) -> None:
         for cluster in self.clusters:
-            assert not cluster.fences & self.reported_lifted, "a fence that was reported as lifted is active"
+            assert not cluster.fences & self.reported_lifted, (
+                "a cluster was still fenced after its fence was reported as lifted"
+            )
 
     def _check_copy(self, machine: StateMachine, model: Model) -> None:
         status, revision = machine.standby.status, machine.store.revision
         if status.synced_ms and revision < model.revision:
             committed_ms = 1000 * (START_OF_TIME + model.committed_at[revision + 1])
             assert status.synced_ms <= committed_ms + 1, (
-                f"the reported lag is too low: revision {revision + 1} is missing"
+                f"the standby under-reported its lag: it claimed to be in sync without revision {revision + 1}"
             )
         if status.synced_ms and self.reached["APPLY"] % 8 == 0:
             assert keys_of(machine) == model.states[revision], (
@@ -121,7 +123,9 @@ class History:
             assert revision == source.revision, (
                 f"a fenced promotion lost revisions: expected {source.revision}, got {revision}"
             )
-            assert set(machine.leases.all) == set(source.leases), "a fenced promotion changed the leases"
+            assert set(machine.leases.all) == set(source.leases), (
+                "the promoted standby's leases differ from those of the fenced source"
+            )
         assert keys_of(machine) == source.states[revision], f"the standby differs from the model at revision {revision}"
         own.model, own.is_written_off = Model(), False
         own.promoted_revision, own.was_forced = revision, bool(bump)

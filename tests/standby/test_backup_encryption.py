@@ -26,7 +26,9 @@ async def archive(pair: Pair) -> Backups:
     return archive
 
 
-async def test_only_the_private_key_reveals_the_data(autojump_clock: MockClock, archive: Backups, pair: Pair) -> None:
+async def test_an_encrypted_backup_is_readable_only_with_the_matching_private_key(
+    autojump_clock: MockClock, archive: Backups, pair: Pair
+) -> None:
     await pair.source_client.put("in the snapshot", "a secret")
     async with archive.recording(upload_seconds=10):
         await pair.source_client.put("in a segment", "a secret")
@@ -72,7 +74,7 @@ async def test_an_encrypted_backup_starts_a_new_generation_on_restart_and_never_
         await archive.job().run()
 
 
-async def test_a_source_rollback_during_a_backup_restart_is_detected(
+async def test_a_source_rolled_back_while_the_backup_job_was_stopped_is_detected(
     autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
     for count in (3, 0):
@@ -83,7 +85,7 @@ async def test_a_source_rollback_during_a_backup_restart_is_detected(
     assert "choose one with --generation" in archive.restore(code=1)
 
 
-async def test_retention_needs_no_key_and_keeps_the_last_intact_snapshot(
+async def test_retention_needs_no_private_key_and_keeps_the_last_intact_snapshot(
     autojump_clock: MockClock, archive: Backups
 ) -> None:
     async with archive.recording(upload_seconds=10, snapshot_seconds=1):
@@ -132,7 +134,9 @@ def test_bad_keys_and_urls_are_rejected_without_printing_a_key(tmp_path: Path) -
         assert (result.exit_code != 0, message in result.output, private in result.output) == (True, True, False)
 
 
-def test_a_missing_optional_dependency_is_explained(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_error_for_missing_pyrage_names_the_extra_to_install(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setitem(sys.modules, "pyrage", None)
     monkeypatch.delitem(sys.modules, "trioetcd.standby.stores.encryption")
     result = CliRunner().invoke(backup, ["verify", str(tmp_path), "--identity=key"], catch_exceptions=False)

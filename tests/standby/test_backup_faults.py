@@ -26,7 +26,7 @@ async def archive(pair: Pair) -> Backups:
 
 
 @pytest.mark.parametrize("error_seconds", [3600, -3600])
-async def test_a_brief_clock_error_does_not_change_a_restore(
+async def test_restore_by_time_picks_the_right_revision_despite_a_brief_clock_jump(
     autojump_clock: MockClock, archive: Backups, error_seconds: int
 ) -> None:
     async with archive.recording():
@@ -75,7 +75,7 @@ async def test_a_restore_does_not_default_to_the_empty_state_of_a_wiped_source(
     assert f"Restored revision {1 + writes} " in archive.restore("--generation=2")
 
 
-async def test_a_fenced_source_does_not_count_as_backed_up(
+async def test_the_backup_is_not_reported_as_current_while_the_source_is_fenced(
     autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
     async with archive.recording(snapshot_seconds=10):
@@ -107,7 +107,7 @@ async def test_the_backup_continues_when_the_fence_is_lifted(
 
 @pytest.mark.parametrize("reverse", [False, True])
 @pytest.mark.parametrize("seconds", [1000, 3])
-async def test_a_slow_copy_of_a_running_backup_is_restorable(
+async def test_a_backup_directory_copied_slowly_while_being_written_is_restorable(
     autojump_clock: MockClock, archive: Backups, pair: Pair, tmp_path: Path, reverse: bool, seconds: int
 ) -> None:
     """Like rsync, list the files first, and skip those that have vanished by the time they are copied."""
@@ -127,7 +127,7 @@ async def test_a_slow_copy_of_a_running_backup_is_restorable(
     assert archive.restored_hash() == machine_of(pair.source).store.hash_kv().hash
 
 
-async def test_verify_ignores_a_generation_that_expires_meanwhile(
+async def test_verify_ignores_a_generation_that_retention_deletes_during_verification(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with archive.recording(snapshot_seconds=1):
@@ -170,7 +170,9 @@ async def test_changes_are_still_recorded_when_there_is_no_space_for_a_snapshot(
         assert archive.status().problem == ""
 
 
-async def test_a_backlog_is_recorded_over_a_slow_link(autojump_clock: MockClock, archive: Backups, pair: Pair) -> None:
+async def test_the_backup_catches_up_on_a_large_revision_over_a_slow_link(
+    autojump_clock: MockClock, archive: Backups, pair: Pair
+) -> None:
     """The backlog is one revision, which takes more than a minute to arrive."""
     async with archive.recording():
         pass

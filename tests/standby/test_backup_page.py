@@ -47,7 +47,7 @@ def is_backed_up(port: int, revision: int) -> bool:
     return '"true"' in get(port, "/health") and f"\ntrioetcd_backup_revision {revision}.0\n" in get(port, "/metrics")
 
 
-def test_drill_restore_from_s3_after_losing_every_host(page: Page) -> None:
+def test_documented_commands_restore_a_cluster_from_s3_after_losing_every_host(page: Page) -> None:
     for name in ("age", "age-keygen"):
         (page.folder / ".venv/bin" / name).symlink_to(conda_program(name))
     source = cluster_of("trioetcd", page.folder / "source", count=3, extra=["--bcrypt-cost=4"])
@@ -102,7 +102,7 @@ def test_drill_restore_from_s3_after_losing_every_host(page: Page) -> None:
             anonymous.get("early")
 
 
-def test_etcd_restores_the_state_before_everything_was_deleted(page: Page) -> None:
+def test_a_backup_from_before_all_keys_were_deleted_can_be_restored_into_etcd(page: Page) -> None:
     source = cluster_of("newest-etcd", page.folder / "source", count=1)
     (page.folder / ".venv/bin/etcdutl").symlink_to(program("etcdutl"))
     page.environment["SOURCE"] = urls(source)
@@ -131,7 +131,7 @@ def test_etcd_restores_the_state_before_everything_was_deleted(page: Page) -> No
         assert len(client.leases().leases) == 50
 
 
-def test_a_backup_written_by_0_3_0_is_restored_and_continued(page: Page) -> None:
+def test_a_backup_written_by_release_0_3_0_can_be_restored_and_appended_to(page: Page) -> None:
     *old_program, _ = earlier_command(extract_earlier_version(page.folder / "old", "0.3.0"))
     source, (port,) = cluster_of("etcd", page.folder / "source", count=1), free_ports(1)
     directory, restored, hashes = page.folder / "backups", page.folder / "restored.snap", {}

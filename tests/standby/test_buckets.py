@@ -81,7 +81,7 @@ def test_a_listing_continues_across_pages(url: str, relay: Relay) -> None:
     assert (store.list("many"), store.list("many-more")) == ([], ["other"])
 
 
-def test_an_object_is_never_replaced(url: str) -> None:
+def test_create_never_overwrites_an_existing_object(url: str) -> None:
     store = Bucket(url)
     store.create("object", b"first")
     store.create("object", b"first")
@@ -102,7 +102,7 @@ def test_a_slow_but_progressing_upload_does_not_hit_the_stall_timeout(
     assert len(relay.requests) == 1
 
 
-def test_errors_name_the_location_and_the_cause(url: str, relay: Relay, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_s3_errors_name_the_bucket_url_and_the_cause(url: str, relay: Relay, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
     with pytest.raises(OSError, match="SignatureDoesNotMatch") as caught:
         Bucket(url).list()
@@ -114,7 +114,7 @@ def test_errors_name_the_location_and_the_cause(url: str, relay: Relay, monkeypa
 
 
 @pytest.mark.parametrize("fault", ["is_down", "loses_responses"])
-async def test_no_revision_is_lost_or_repeated_in_an_outage(
+async def test_no_revision_is_lost_or_duplicated_during_an_s3_outage(
     archive: Backups, pair: Pair, relay: Relay, fault: str
 ) -> None:
     archive.use_encryption()
@@ -151,7 +151,7 @@ async def test_the_source_may_compact_during_a_slow_snapshot_upload(archive: Bac
     assert "gap" not in output
 
 
-async def test_retention_deletes_objects_and_a_download_is_restorable(
+async def test_retention_deletes_old_objects_and_a_local_copy_of_the_bucket_is_restorable(
     archive: Backups, pair: Pair, tmp_path: Path
 ) -> None:
     async with archive.recording(upload_seconds=0.2, snapshot_seconds=1, retention_seconds=0.1):
@@ -167,7 +167,7 @@ async def test_retention_deletes_objects_and_a_download_is_restorable(
     assert archive.restored_hash() == machine_of(pair.source).store.hash_kv().hash
 
 
-async def test_one_of_two_backups_to_the_same_destination_stops(archive: Backups, pair: Pair) -> None:
+async def test_one_backup_job_fails_if_two_jobs_write_to_the_same_destination(archive: Backups, pair: Pair) -> None:
     async def run_both() -> None:
         async with archive.recording(upload_seconds=0.2), background() as nursery:
             await wait_stored(archive)

@@ -27,7 +27,7 @@ async def archive(pair: Pair) -> Backups:
     return Backups(pair)
 
 
-async def test_restore_to_just_before_everything_was_deleted(
+async def test_restore_recovers_the_state_from_just_before_all_keys_were_deleted(
     autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
     client, random = pair.source_client, Random(2)
@@ -51,7 +51,7 @@ async def test_restore_to_just_before_everything_was_deleted(
     assert replicated_state(machine_of(pair.standby)) == state
 
 
-async def test_every_revision_survives_restarts_and_new_generations(
+async def test_every_revision_is_restorable_across_backup_restarts_and_new_generations(
     autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
     for _ in range(2):
@@ -82,7 +82,7 @@ def truncate(path: Path) -> None:
 
 @pytest.mark.parametrize("damage", [Path.unlink, flip_a_bit, truncate])
 @pytest.mark.parametrize("index", [1, -1])
-async def test_the_error_names_a_damaged_segment(
+async def test_verify_and_restore_errors_name_the_corrupt_segment(
     autojump_clock: MockClock, archive: Backups, index: int, damage: Callable[[Path], None]
 ) -> None:
     async with archive.recording():
@@ -99,7 +99,7 @@ async def test_the_error_names_a_damaged_segment(
 
 @pytest.mark.parametrize("damage", [Path.unlink, truncate])
 @pytest.mark.parametrize("name", ["snapshot.db", "manifest.json"])
-async def test_a_damaged_generation_is_reported_and_not_continued(
+async def test_a_corrupt_generation_is_reported_and_the_backup_starts_a_new_generation(
     autojump_clock: MockClock, archive: Backups, name: str, damage: Callable[[Path], None]
 ) -> None:
     async with archive.recording():
@@ -113,7 +113,7 @@ async def test_a_damaged_generation_is_reported_and_not_continued(
 
 
 @pytest.mark.parametrize("torn_bytes", [5, 30])
-async def test_a_torn_record_after_a_crash_is_not_damage(
+async def test_a_torn_record_after_a_crash_is_not_reported_as_corruption(
     autojump_clock: MockClock, archive: Backups, torn_bytes: int
 ) -> None:
     async with archive.recording(segment_bytes=1 << 20):
@@ -128,14 +128,16 @@ async def test_a_torn_record_after_a_crash_is_not_damage(
     assert "revisions 2 to 5" in archive.verify()
 
 
-async def test_retention_keeps_the_whole_period_restorable(autojump_clock: MockClock, archive: Backups) -> None:
+async def test_pruning_keeps_the_entire_retention_period_restorable(
+    autojump_clock: MockClock, archive: Backups
+) -> None:
     async with archive.recording(snapshot_seconds=1, retention_seconds=2.5):
         await archive.write(60)
     assert archive.numbers() == [4, 5, 6, 7]
     assert "generation-000004" in archive.restore(f"--time={format_time(archive.pair.runtime.now_ms() - 2500)}")
 
 
-async def test_a_restored_source_makes_revisions_ambiguous(
+async def test_restore_by_revision_requires_the_generation_flag_after_a_source_rollback(
     autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
     async with archive.recording():
@@ -156,7 +158,7 @@ async def test_a_backup_directory_allows_only_one_writer(autojump_clock: MockClo
                 pass
 
 
-async def test_writes_during_the_last_snapshot_are_restored(
+async def test_restore_uses_the_previous_generation_if_the_newest_has_not_caught_up(
     autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
     """The source is lost before the new generation catches up, so only the previous one has the newest writes."""
@@ -190,7 +192,7 @@ async def test_verify_fails_for_a_stale_backup(
     assert "ends in the future" in archive.verify(1, "--max-age=1m")
 
 
-async def test_verify_compares_a_restore_with_the_sources_hash(
+async def test_verify_compares_the_restored_data_with_the_hash_of_the_source(
     autojump_clock: MockClock, archive: Backups, pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = pair.source_client

@@ -22,13 +22,15 @@ async def large_pair(tmp_path: Path) -> AsyncIterator[Pair]:
         yield opened
 
 
-async def test_force_is_refused_while_the_source_is_writable(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_forced_promotion_is_refused_while_the_source_is_writable(autojump_clock: MockClock, pair: Pair) -> None:
     with pytest.raises(PromotionFailed, match="running and not fenced"):
         await pair.force()
     assert await writable(pair) == ["source"]
 
 
-async def test_force_cancels_watches_and_needs_only_a_quorum(autojump_clock: MockClock, tmp_path: Path) -> None:
+async def test_forced_promotion_cancels_watches_and_needs_only_a_quorum_of_the_standby(
+    autojump_clock: MockClock, tmp_path: Path
+) -> None:
     async with open_pair(tmp_path, 3) as pair:
         async with pair.following():
             await pair.source_client.put("kept", "v")
@@ -49,7 +51,9 @@ async def test_force_cancels_watches_and_needs_only_a_quorum(autojump_clock: Moc
         await pair.standby.wait_converged()
 
 
-async def test_a_failing_attempt_cannot_unfence_a_forced_promotion(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_a_failed_promotion_keeps_the_source_fenced_after_a_concurrent_forced_promotion(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     async def force_then_fail() -> None:
         await pair.force()
         raise PromotionFailed("the switch failed")
@@ -60,7 +64,7 @@ async def test_a_failing_attempt_cannot_unfence_a_forced_promotion(autojump_cloc
 
 
 @pytest.mark.parametrize("is_only_endpoint", [False, True])
-async def test_an_isolated_member_does_not_mean_that_the_source_is_lost(
+async def test_forced_promotion_is_refused_if_only_one_source_member_is_isolated(
     autojump_clock: MockClock, large_pair: Pair, is_only_endpoint: bool
 ) -> None:
     first = large_pair.source.members[0]
@@ -72,7 +76,7 @@ async def test_an_isolated_member_does_not_mean_that_the_source_is_lost(
     assert machine_of(large_pair.standby).standby.active
 
 
-async def test_a_timeout_does_not_mean_that_the_source_is_lost(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_forced_promotion_is_refused_if_the_source_times_out(autojump_clock: MockClock, pair: Pair) -> None:
     pair.source.network.partition("client", "m0")
     with pytest.raises(PromotionFailed, match=r"cannot tell whether .*10.0.0.1:2379"):
         await pair.force()
@@ -80,7 +84,7 @@ async def test_a_timeout_does_not_mean_that_the_source_is_lost(autojump_clock: M
 
 
 @pytest.mark.parametrize("code", [Code.RESOURCE_EXHAUSTED, Code.UNAVAILABLE, Code.INTERNAL])
-async def test_an_error_does_not_mean_that_the_source_is_lost(
+async def test_forced_promotion_is_refused_if_the_source_returns_an_error(
     autojump_clock: MockClock, pair: Pair, code: Code
 ) -> None:
     async def fail(_: object) -> None:
@@ -91,7 +95,9 @@ async def test_an_error_does_not_mean_that_the_source_is_lost(
     assert await writable(pair) == ["source"]
 
 
-async def test_the_source_is_lost_if_a_majority_is_down(autojump_clock: MockClock, large_pair: Pair) -> None:
+async def test_forced_promotion_succeeds_if_a_majority_of_the_source_is_down(
+    autojump_clock: MockClock, large_pair: Pair
+) -> None:
     for member in large_pair.source.members[1:]:
         await member.kill()
     await large_pair.force()

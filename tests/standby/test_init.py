@@ -21,7 +21,7 @@ def run(*args: object) -> Result:
     return CliRunner().invoke(main, [*map(str, args)], catch_exceptions=False)
 
 
-def test_members_created_from_different_snapshots_are_not_one_cluster(tmp_path: Path) -> None:
+def test_members_created_from_different_snapshots_get_different_cluster_ids(tmp_path: Path) -> None:
     """They would have the same log but different data, and hashes are compared with only one of them."""
     with MemoryServer() as source, source.connect() as client:
         for name in ("early", "late"):

@@ -27,7 +27,7 @@ async def promoted(tmp_path: Path) -> AsyncIterator[MemoryCluster]:
         yield pair.standby
 
 
-async def test_members_with_empty_disks_do_not_form_a_cluster(
+async def test_wiped_members_refuse_to_start_as_a_new_cluster(
     autojump_clock: MockClock, promoted: MemoryCluster
 ) -> None:
     for member in promoted.members[1:]:

@@ -26,7 +26,7 @@ def get(port: int, path: str) -> tuple[int, str]:
     return response.status, response.body.decode()
 
 
-async def test_metrics_and_health_follow_the_status() -> None:
+async def test_metrics_and_health_endpoints_reflect_the_current_job_status() -> None:
     (port,), status = free_ports(1), SimpleNamespace(problem="", lag=0.5, errors=0)
     async with serving_status([Url("http", "127.0.0.1", port)], status=lambda: status, rows=ROWS, log=null_logger()):
         assert await trio.to_thread.run_sync(get, port, "/health") == (200, '{"health":"true","reason":""}')
@@ -42,7 +42,7 @@ async def test_metrics_and_health_follow_the_status() -> None:
 @pytest.mark.parametrize(
     ("url", "message"), [("https://127.0.0.1:1", "TLS is not supported"), ("nonsense", "nonsense")]
 )
-def test_an_unusable_metrics_url_is_rejected(url: str, message: str) -> None:
+def test_an_https_or_malformed_metrics_url_is_rejected(url: str, message: str) -> None:
     result = CliRunner().invoke(
         click.command()(metrics_option(lambda metrics_urls: None)), ["--listen-metrics-urls", url]
     )

@@ -55,7 +55,7 @@ async def test_lease_timers_start_at_promotion(autojump_clock: MockClock, pair: 
     assert await pair.standby_client.get_value("leased") is None
 
 
-async def test_a_switch_script_that_times_out_lifts_the_fence(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_the_source_is_unfenced_if_the_switch_script_times_out(autojump_clock: MockClock, pair: Pair) -> None:
     async with pair.following():
         await trio.sleep(1)
         with pytest.raises(PromotionFailed, match=r"within 15 s.*fence was lifted"):
@@ -63,7 +63,7 @@ async def test_a_switch_script_that_times_out_lifts_the_fence(autojump_clock: Mo
         assert await writable(pair) == ["source"]
 
 
-async def test_cancellation_lifts_the_fence(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_cancelling_a_promotion_unfences_the_source(autojump_clock: MockClock, pair: Pair) -> None:
     with trio.move_on_after(5):
         await pair.promote(switch=trio.sleep_forever)
     assert await writable(pair) == ["source"]
@@ -79,7 +79,9 @@ async def test_diverged_data_is_detected_before_fencing(autojump_clock: MockCloc
     assert await writable(pair) == ["source"]
 
 
-async def test_a_delayed_open_has_no_effect_after_the_fence_is_lifted(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_a_delayed_request_to_enable_standby_writes_is_rejected_after_a_rollback(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     delayed: list[StandbyRequest] = []
 
     async def delay(request: StandbyRequest) -> None:
@@ -93,7 +95,9 @@ async def test_a_delayed_open_has_no_effect_after_the_fence_is_lifted(autojump_c
     assert await writable(pair) == ["source"]
 
 
-async def test_a_lost_response_to_open_is_a_success(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_promotion_succeeds_if_the_response_to_enabling_standby_writes_is_lost(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     async def lose_response(request: object) -> None:
         await pair.standby_client.call(request)
         raise Unavailable(Code.UNAVAILABLE, "lost")
@@ -103,7 +107,9 @@ async def test_a_lost_response_to_open_is_a_success(autojump_clock: MockClock, p
 
 
 @pytest.mark.parametrize("winner", ["source", "standby"])
-async def test_an_unknown_outcome_keeps_the_fence(autojump_clock: MockClock, pair: Pair, winner: str) -> None:
+async def test_the_source_stays_fenced_if_the_promotion_outcome_is_unknown(
+    autojump_clock: MockClock, pair: Pair, winner: str
+) -> None:
     with pytest.raises(PromotionFailed, match="stays fenced"):
         await pair.promote(switch=pair.standby.members[0].kill)
     await pair.standby.start_all()
@@ -113,7 +119,7 @@ async def test_an_unknown_outcome_keeps_the_fence(autojump_clock: MockClock, pai
 
 
 @pytest.mark.parametrize("winner", ["source", "standby"])
-async def test_a_command_that_races_a_promotion_leaves_one_cluster_writable(
+async def test_unfence_or_promote_during_a_promotion_leaves_exactly_one_cluster_writable(
     autojump_clock: MockClock, pair: Pair, winner: str
 ) -> None:
     with pytest.raises(PromotionFailed):
@@ -121,7 +127,9 @@ async def test_a_command_that_races_a_promotion_leaves_one_cluster_writable(
     assert await writable(pair) == [winner]
 
 
-async def test_another_standbys_fence_is_respected(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_a_fence_set_by_another_standby_fails_the_promotion_and_stays_in_place(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     async def race(request: object) -> object:
         await pair.source_client.call(m.AlarmRequest(m.AlarmAction.ACTIVATE, 99, m.AlarmType.CORRUPT))
         return await pair.source_client.call(request)
@@ -132,7 +140,9 @@ async def test_another_standbys_fence_is_respected(autojump_clock: MockClock, pa
     assert [alarm.memberID for alarm in machine_of(pair.source).alarms.get()] == [99]
 
 
-async def test_a_disarmed_fence_fails_the_promotion(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_promotion_fails_if_the_fence_alarm_is_disarmed_right_after_being_raised(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     async def disarm(request: m.AlarmRequest) -> object:
         await pair.source_client.call(request)
         return await pair.source_client.call(m.AlarmRequest(m.AlarmAction.DEACTIVATE, request.memberID, request.alarm))
@@ -143,7 +153,7 @@ async def test_a_disarmed_fence_fails_the_promotion(autojump_clock: MockClock, p
 
 
 @pytest.mark.parametrize("is_rearmed", [False, True])
-async def test_a_fence_disarmed_during_the_switch_fails_the_promotion(
+async def test_promotion_fails_if_the_fence_alarm_is_disarmed_while_the_switch_script_runs(
     autojump_clock: MockClock, pair: Pair, is_rearmed: bool
 ) -> None:
     client = pair.source_client
@@ -173,7 +183,9 @@ async def test_a_gateway_switched_to_the_standby_is_not_mistaken_for_the_source(
         await pair.promote(source=gateway, switch=trio.sleep_forever, pause_seconds_max=1)
 
 
-async def test_a_delayed_fence_is_lifted_by_the_rollback(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_rollback_unfences_the_source_even_if_the_fence_request_was_delayed(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     async with trio.open_nursery() as nursery:
         with pytest.raises(PromotionFailed, match="fence was lifted"):
             await pair.promote(source=delaying_fence(pair, nursery, 5), pause_seconds_max=1)
@@ -204,7 +216,9 @@ def delaying_fence(pair: Pair, nursery: trio.Nursery, seconds: float) -> Interce
     return Intercepted(pair.source_client, m.AlarmAction.ACTIVATE, delay)
 
 
-async def test_a_failed_retry_reports_the_earlier_fence(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_a_failed_promotion_retry_reports_that_an_earlier_attempt_still_fences_the_source(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     with pytest.raises(PromotionFailed, match="stays fenced"):
         await pair.promote(switch=pair.standby.members[0].kill)
     await pair.standby.start_all()
@@ -232,7 +246,7 @@ def as_version(pair: Pair, version: str) -> Intercepted:
         ("3.5.1", False, False),
     ],
 )
-async def test_a_fence_that_would_disable_permission_checks_is_refused(
+async def test_promotion_is_refused_if_fencing_would_disable_permission_checks_on_the_source(
     autojump_clock: MockClock, pair: Pair, version: str, has_auth: bool, is_refused: bool
 ) -> None:
     if has_auth:
@@ -242,7 +256,9 @@ async def test_a_fence_that_would_disable_permission_checks_is_refused(
     assert await writable(pair) == ["source" if is_refused else "standby"]
 
 
-async def test_auth_changes_made_after_an_unsafe_fence_are_not_copied(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_auth_changes_after_fencing_are_not_copied_with_allow_unsafe_fence(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     async def fence_then_add_user(request: object) -> object:
         response = await pair.source_client.call(request)
         await pair.source_client.call(m.AuthUserAddRequest(name="behind", password="pw"))

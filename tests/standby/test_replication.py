@@ -65,7 +65,7 @@ async def test_users_and_passwords_are_copied(autojump_clock: MockClock, pair: P
         await read_status(pair.standby.client)
 
 
-async def test_writes_and_linearizable_reads_are_refused(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_a_standby_refuses_writes_and_linearizable_reads(autojump_clock: MockClock, pair: Pair) -> None:
     client = pair.standby.client
     for request in (
         m.PutRequest(key=b"k"),
@@ -89,7 +89,9 @@ async def test_writes_and_linearizable_reads_are_refused(autojump_clock: MockClo
     assert (await client.get("first", serializable=True)).kvs[0].value == b"1"
 
 
-async def test_leases_do_not_expire_while_the_replicator_is_down(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_leases_do_not_expire_on_the_standby_while_the_replicator_is_down(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     async with pair.following():
         await pair.source_client.put("leased", "v", lease=(await pair.source_client.lease_grant(5)).ID)
     await trio.sleep(30)
@@ -99,7 +101,7 @@ async def test_leases_do_not_expire_while_the_replicator_is_down(autojump_clock:
     assert not machine_of(pair.standby).leases
 
 
-async def test_large_deletions_stay_one_revision(autojump_clock: MockClock, tmp_path: Path) -> None:
+async def test_a_large_deletion_is_replicated_as_a_single_revision(autojump_clock: MockClock, tmp_path: Path) -> None:
     """Long keys make a deletion exceed one request. Interleaved keys keep a lease from looking like a range."""
     async with open_pair(tmp_path, max_txn_ops=1000, slice_size=SliceSize(deletions=100)) as pair, pair.following():
         client = pair.source_client
@@ -115,7 +117,7 @@ async def test_large_deletions_stay_one_revision(autojump_clock: MockClock, tmp_
 
 
 @pytest.mark.parametrize("bump", [0, 1000])
-async def test_a_source_compacted_at_its_last_revision_can_be_followed(
+async def test_a_source_compacted_at_its_latest_revision_can_be_replicated(
     autojump_clock: MockClock, pair: Pair, bump: int
 ) -> None:
     await pair.source_client.compact((await pair.source_client.delete("first")).header.revision, physical=True)
@@ -136,7 +138,7 @@ async def test_a_source_compacted_at_its_last_revision_can_be_followed(
         ("other", "abc", "restored or replaced, or the endpoints are wrong"),
     ],
 )
-async def test_a_restored_source_is_reported(
+async def test_a_source_restored_from_an_older_snapshot_is_reported_as_diverged(
     autojump_clock: MockClock, pair: Pair, token: str, values: str, message: str
 ) -> None:
     async with pair.following():
@@ -153,7 +155,9 @@ async def test_a_restored_source_is_reported(
     assert machine_of(pair.standby).store.revision == 4
 
 
-async def test_swapped_endpoints_add_nothing_to_a_normal_clusters_log(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_swapping_source_and_standby_endpoints_fails_without_writing_to_the_source(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     await trio.sleep(10)
     before = machine_of(pair.source).applied
     with pytest.raises(NotStandby):
@@ -161,7 +165,9 @@ async def test_swapped_endpoints_add_nothing_to_a_normal_clusters_log(autojump_c
     assert machine_of(pair.source).applied == before
 
 
-async def test_a_new_member_becomes_part_of_the_standby(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_a_member_added_to_a_standby_cluster_is_also_in_standby_mode(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     session = await StandbySession.claim(pair.standby_client)
     added = await pair.standby.call_member_add(is_learner=True)
     await session.write(NEXT)
@@ -170,7 +176,9 @@ async def test_a_new_member_becomes_part_of_the_standby(autojump_clock: MockCloc
     assert pair.standby.members[1].parts.machine.standby.active
 
 
-async def test_resent_chunks_apply_once_across_a_restart(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_chunks_resent_after_a_standby_restart_are_applied_only_once(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     client, data = pair.standby_client, encode_changes(NEXT)
     await StandbySession.claim(client)
     for request in (StandbyRequest(Action.STAGE, 1, 1, data[:9]), StandbyRequest(Action.APPLY, 1, 2, data[9:])):
@@ -182,7 +190,9 @@ async def test_resent_chunks_apply_once_across_a_restart(autojump_clock: MockClo
     assert machine_of(pair.standby).store.revision == 3
 
 
-async def test_a_superseded_session_can_neither_write_nor_open(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_a_superseded_replicator_session_can_neither_write_nor_promote_the_standby(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     old = await StandbySession.claim(pair.standby_client)
     await StandbySession.claim(pair.standby_client)
     with pytest.raises(EtcdError, match="taken over"):
@@ -231,7 +241,9 @@ def limit_bandwidth(cluster: MemoryCluster, bytes_per_second: int) -> None:
 
 
 @pytest.mark.parametrize("side", ["source", "standby"])
-async def test_a_backlog_is_copied_over_a_slow_link(autojump_clock: MockClock, pair: Pair, side: str) -> None:
+async def test_the_standby_catches_up_on_a_large_revision_over_a_slow_link(
+    autojump_clock: MockClock, pair: Pair, side: str
+) -> None:
     """The backlog is one revision, which takes more than a minute to arrive."""
     await pair.source_client.txn(success=[put_op(f"k{number}", bytes(100_000)) for number in range(12)])
     limit_bandwidth(getattr(pair, side), 20_000)
@@ -257,7 +269,9 @@ async def test_a_rejected_password_is_reported_and_can_be_corrected(autojump_clo
         assert not (await read_status(renewed)).error
 
 
-async def test_health_and_lag_follow_the_source(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_replicator_health_and_lag_reflect_a_source_outage_and_recovery(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     follower = Follower(hash_seconds=5, **pair.arguments)
     async with background() as nursery:
         nursery.start_soon(follower.run)

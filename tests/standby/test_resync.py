@@ -73,7 +73,7 @@ async def test_a_standby_resyncs_after_the_source_compacts_past_its_revision(
 
 
 @pytest.mark.slow
-async def test_the_standby_survives_a_power_loss_at_any_point_of_the_swap(
+async def test_the_standby_survives_a_power_loss_at_any_point_of_installing_a_snapshot(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
     (member,) = pair.standby.members
@@ -110,7 +110,7 @@ def is_done(pair: Pair, revision: int) -> bool:
     return member.parts.machine.store.revision == revision and not member.parts.snapshotter.is_installing
 
 
-async def test_the_old_data_can_be_promoted_until_the_snapshot_is_complete(
+async def test_a_standby_promoted_during_a_resync_keeps_its_previous_data(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
     async def promote_first(request: object) -> object:
@@ -137,7 +137,7 @@ async def test_an_invalid_snapshot_changes_nothing(autojump_clock: MockClock, pa
 
 
 @pytest.mark.parametrize("evidence", ["bump", "different key", "seen going back"])
-async def test_a_restored_source_does_not_overwrite_the_standby(
+async def test_a_source_restored_from_backup_overwrites_the_standby_only_with_confirmation(
     autojump_clock: MockClock, pair: Pair, evidence: str
 ) -> None:
     client = pair.source_client
@@ -161,7 +161,9 @@ async def test_a_restored_source_does_not_overwrite_the_standby(
 
 
 @pytest.mark.parametrize("is_compacted", [False, True])
-async def test_failback_after_a_fenced_promotion(autojump_clock: MockClock, pair: Pair, is_compacted: bool) -> None:
+async def test_the_old_source_rejoins_as_a_standby_and_fails_back_after_a_fenced_promotion(
+    autojump_clock: MockClock, pair: Pair, is_compacted: bool
+) -> None:
     await enable_auth(pair.source_client)
     await pair.source_client.put("leased", "v", lease=(await pair.source_client.lease_grant(600)).ID)
     for _ in range(3):
@@ -177,7 +179,7 @@ async def test_failback_after_a_fenced_promotion(autojump_clock: MockClock, pair
     assert await pair.source_client.get_value("leased") == b"v"
 
 
-async def test_discarding_writes_lost_by_a_forced_promotion_needs_confirmation(
+async def test_rejoin_after_a_forced_promotion_needs_confirmation_to_discard_unreplicated_writes(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
     async with pair.following():
@@ -225,7 +227,7 @@ async def test_a_write_during_rejoin_is_not_discarded(autojump_clock: MockClock,
 
 
 @pytest.mark.parametrize("is_promoted", [False, True])
-async def test_swapped_endpoints_do_not_demote_the_live_cluster(
+async def test_rejoin_with_swapped_endpoints_does_not_demote_the_writable_cluster(
     autojump_clock: MockClock, pair: Pair, is_promoted: bool
 ) -> None:
     if is_promoted:

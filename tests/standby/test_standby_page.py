@@ -92,7 +92,7 @@ def wait_verified(page: Page, standby_variable: str = "STANDBY") -> None:
     wait_for(lambda: re.search(r"verified revision: \d", page.run(status)), "a hash check", seconds_max=90, every=0.5)
 
 
-def test_kube_apiserver_migrates_under_load_and_returns(page: Page) -> None:
+def test_kube_apiserver_migrates_from_etcd_and_back_under_load_without_losing_events(page: Page) -> None:
     source = cluster_of("newest-etcd", page.folder / "source", count=3)
     standby = cluster_of("trioetcd", page.folder / "standby", count=3)
     (page.folder / ".venv/bin/etcdutl").symlink_to(program("etcdutl"))
@@ -179,7 +179,7 @@ def test_promotion_works_over_tls_with_auth_after_failed_attempts(page: Page, ki
                 old.put("k", "the fence survives a crash")
 
 
-def test_lag_is_reported_and_a_lost_source_is_replaced(page: Page) -> None:
+def test_a_standby_reports_lag_and_can_be_promoted_after_the_source_is_lost(page: Page) -> None:
     source = cluster_of("etcd", page.folder / "source", count=1)
     standby = cluster_of("trioetcd", page.folder / "standby", count=1, extra=["--enable-ui"])
     with running(*source):
@@ -238,7 +238,7 @@ def test_kube_apiserver_fails_over_and_back_with_tls_and_auth(page: Page) -> Non
     assert load.events == {name: LIFECYCLE for names in load.completed for name in names}
 
 
-def test_a_standby_of_the_previous_release_continues_and_resyncs(page: Page) -> None:
+def test_a_standby_upgraded_from_release_0_3_0_keeps_replicating_and_can_resync(page: Page) -> None:
     source = cluster_of("etcd", page.folder / "source", count=1)
     standby = cluster_of("trioetcd", page.folder / "standby", count=1)
     earlier = earlier_command(extract_earlier_version(page.folder / "earlier", "0.3.0"))
@@ -282,7 +282,7 @@ def test_a_standby_of_the_previous_release_continues_and_resyncs(page: Page) -> 
             assert promoted.lease_time_to_live(9, keys=True).keys == [b"leased"]
 
 
-async def test_the_dashboard_shows_a_standbys_lag_and_keys(page: Page) -> None:
+async def test_the_dashboard_shows_the_lag_and_keys_of_a_standby(page: Page) -> None:
     executable = chromium()
     source = cluster_of("etcd", page.folder / "source", count=1)
     standby = cluster_of("trioetcd", page.folder / "standby", count=1, extra=["--enable-ui"])

@@ -11,7 +11,7 @@ import trio
 from trioetcd.cli.replication.switch import run_switch, until_hangup
 
 
-async def test_cancellation_stops_the_children_of_the_script(tmp_path: Path) -> None:
+async def test_cancellation_kills_the_child_processes_of_the_switch_script(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
     async with trio.lowlevel.FdStream(os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK)) as pipe:
         with (tmp_path / "pipe").open("wb"):  # until the child has opened it too
@@ -23,7 +23,7 @@ async def test_cancellation_stops_the_children_of_the_script(tmp_path: Path) -> 
             assert await pipe.receive_some() == b""
 
 
-async def test_repeated_sighups_do_not_interrupt_the_rollback() -> None:
+async def test_a_second_sighup_does_not_interrupt_a_promotion_rollback() -> None:
     steps = []
     async with until_hangup():
         try:

@@ -97,7 +97,7 @@ KEY_OPS: list[tuple[object, list[str]]] = [
 
 @pytest.mark.parametrize("depth", [None, 0, 1, 7])
 @pytest.mark.parametrize(("op", "who"), KEY_OPS)
-def test_key_permissions_apply_at_every_depth(
+def test_key_permissions_apply_to_plain_requests_and_nested_transactions(
     machine: StateMachine, op: object, who: list[str], depth: int | None
 ) -> None:
     assert allowed(machine, op if depth is None else nested(op, depth)) == who
@@ -187,18 +187,18 @@ def test_administration_requires_root(machine: StateMachine) -> None:
     assert allowed(machine, m.AuthStatusRequest()) == ["nobody", *EVERYBODY]
 
 
-def test_users_see_themselves_and_their_roles(machine: StateMachine) -> None:
+def test_non_root_users_can_read_their_own_user_and_roles(machine: StateMachine) -> None:
     assert allowed(machine, m.AuthUserGetRequest(name="reader")) == ["reader", "root"]
     assert allowed(machine, m.AuthUserGetRequest(name="")) == ["nobody", "root"]  # only to learn that there is none
     assert allowed(machine, m.AuthRoleGetRequest(role="of-reader")) == ["reader", "root"]
 
 
-def test_a_request_without_a_rule_is_denied_even_to_root(machine: StateMachine) -> None:
+def test_a_request_type_without_an_access_rule_is_denied_even_to_root(machine: StateMachine) -> None:
     for user in ("", "all", "root"):
         assert verdict(machine, user, object()) == "PERMISSION_DENIED"
 
 
-def test_every_logged_request_type_has_a_rule() -> None:
+def test_every_request_type_in_the_raft_log_has_an_access_rule() -> None:
     missing = [op.__name__ for op in requests._OPERATIONS.values() if op not in access.RULES]
     assert missing == []
 

@@ -127,7 +127,7 @@ def test_a_rejected_change_has_no_effect(machine: StateMachine) -> None:
             assert machine.digest() == before, request
 
 
-def test_a_response_has_the_store_revision(machine: StateMachine) -> None:
+def test_an_auth_response_header_carries_the_mvcc_revision(machine: StateMachine) -> None:
     do(machine, m.PutRequest(key=b"k"))
     assert do(machine, add_role("r")).header == m.ResponseHeader(revision=2)
 
@@ -136,7 +136,7 @@ def grants_of(machine: StateMachine, role: str) -> list[tuple[int, bytes, bytes]
     return [(one.permType, one.key, one.range_end) for one in machine.auth.role_get(role).perm]
 
 
-def test_grants_are_ordered_and_replaced_as_in_etcd(machine: StateMachine) -> None:
+def test_role_permissions_are_ordered_and_replaced_as_in_etcd(machine: StateMachine) -> None:
     do(machine, add_role("r"))
     kl, km = (b"k", b"l"), (b"k", b"m")
     steps: list[tuple[tuple[int, bytes, bytes], list[tuple[int, bytes, bytes]]]] = [
@@ -154,7 +154,7 @@ def test_grants_are_ordered_and_replaced_as_in_etcd(machine: StateMachine) -> No
     assert grants_of(machine, "r") == [(READ, b"a", b"b"), (WRITE, *kl), (READ, b"k", b"")]
 
 
-def test_lists_and_roles_are_sorted(machine: StateMachine) -> None:
+def test_user_and_role_lists_are_sorted_by_name(machine: StateMachine) -> None:
     for name in ("b", "é", "a"):
         do(machine, user(name))
         do(machine, add_role(name))
@@ -167,21 +167,21 @@ def test_lists_and_roles_are_sorted(machine: StateMachine) -> None:
     assert machine.auth.user_get("é").roles == ["a", "root"]
 
 
-def test_missing_users_and_roles_cannot_be_read(machine: StateMachine) -> None:
+def test_getting_a_missing_user_or_role_fails_with_not_found(machine: StateMachine) -> None:
     with pytest.raises(ApiError, match="user name not found"):
         machine.auth.user_get("u")
     with pytest.raises(ApiError, match="role name not found"):
         machine.auth.role_get("root")
 
 
-def test_the_root_role_lists_full_access(machine: StateMachine) -> None:
+def test_the_root_role_always_reports_readwrite_on_all_keys(machine: StateMachine) -> None:
     do(machine, add_role("root"))
     assert grants_of(machine, "root") == [(READWRITE, b"", b"\0")]
     do(machine, grant("root", READWRITE, b"x"))
     assert grants_of(machine, "root") == [(READWRITE, b"", b"\0")]
 
 
-def test_password_checks_follow_etcds_order(machine: StateMachine) -> None:
+def test_password_lookup_errors_have_the_same_precedence_as_in_etcd(machine: StateMachine) -> None:
     auth = machine.auth
     with pytest.raises(ApiError, match="authentication is not enabled"):
         auth.password_hash("nobody")
@@ -196,7 +196,7 @@ def test_password_checks_follow_etcds_order(machine: StateMachine) -> None:
     assert auth.password_hash("root") == b"$2a$04$"
 
 
-def test_a_plaintext_password_is_ignored(machine: StateMachine) -> None:
+def test_the_state_machine_ignores_the_plaintext_field_of_a_password_change(machine: StateMachine) -> None:
     enable(machine, u=[])
     do(machine, m.AuthUserChangePasswordRequest(name="u", password="secret"), "root")
     assert machine.auth.password_hash("u") == b""

@@ -33,7 +33,9 @@ def expected(given_grants: list[Grant], kinds: tuple[int, int], start: bytes, ra
 
 @settings(deadline=None, max_examples=500)
 @given(grants, keys, endpoints)
-def test_a_range_is_covered_if_all_its_keys_are(given_grants: list[Grant], start: bytes, range_end: bytes) -> None:
+def test_permissions_cover_a_range_only_if_they_cover_every_key_in_the_range(
+    given_grants: list[Grant], start: bytes, range_end: bytes
+) -> None:
     permitted = permitted_by(given_grants)
     assert permitted.readable.covers(start, range_end) == expected(given_grants, (READ, READWRITE), start, range_end)
     assert permitted.writable.covers(start, range_end) == expected(given_grants, (WRITE, READWRITE), start, range_end)
@@ -55,7 +57,7 @@ def test_an_open_ended_range_needs_an_open_ended_permission() -> None:
     assert not KeyRanges([(b"b", None)]).covers(b"a", b"\0")
 
 
-def test_an_empty_set_covers_nothing() -> None:
+def test_an_empty_set_of_ranges_covers_no_key() -> None:
     assert not KeyRanges([]).covers(b"a", b"")
 
 
@@ -68,7 +70,7 @@ def test_covers_all_is_true_only_if_every_key_is_covered() -> None:
     assert not ranges.covers_all([b"a"])
 
 
-def test_a_key_span_must_be_covered_by_a_single_interval() -> None:
+def test_covers_span_is_true_only_if_one_range_contains_both_the_first_and_last_key() -> None:
     ranges = KeyRanges([(b"b", b"d"), (b"x", None)])
     assert ranges.covers_span(b"b", b"c")
     assert ranges.covers_span(b"x", b"z")

@@ -86,7 +86,7 @@ def test_auth_state_survives_a_restart() -> None:
     assert again.digest() == machine.digest()
 
 
-def test_every_change_alters_the_digest() -> None:
+def test_every_auth_change_alters_the_state_machine_digest() -> None:
     machine = new_machine()
     changes = [
         m.AuthUserAddRequest(name="root", hashedPassword=HASHED),
@@ -125,7 +125,7 @@ def test_listeners_are_notified_of_token_invalidation() -> None:
         assert heard.take() == expected, request
 
 
-def test_a_token_carries_the_index_of_its_entry() -> None:
+def test_a_simple_token_ends_with_the_raft_index_at_which_it_was_granted() -> None:
     machine = new_machine()
     asked = TokenGranted(name="u", simple_token="abc")
     assert refused(do(machine, asked)) == "AUTH_NOT_ENABLED"
@@ -141,7 +141,7 @@ def test_a_token_carries_the_index_of_its_entry() -> None:
     assert heard.take() == []
 
 
-def test_a_snapshot_keeps_listeners_and_revokes_changed_users_tokens() -> None:
+def test_installing_a_snapshot_revokes_tokens_of_changed_users_and_keeps_listeners() -> None:
     behind, ahead = set_up(), set_up()
     heard = Heard(behind.auth)
     do(ahead, change_password("u"), "root")
@@ -167,7 +167,7 @@ def test_a_snapshot_that_disables_auth_drops_all_tokens() -> None:
     assert refused(do(machine, put(b"k"))) == ""
 
 
-def test_lease_access_is_independent_of_deletion_progress() -> None:
+def test_lease_permission_checks_ignore_keys_still_being_deleted_in_the_background() -> None:
     """Members finish a deletion at different times, but must reach the same decisions meanwhile."""
     for steps_before in (1, 3, 100):
         machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=2, deletions=2, tombstones=2))
@@ -178,7 +178,9 @@ def test_lease_access_is_independent_of_deletion_progress() -> None:
         assert refused(do(machine, put(b"y", lease=7), "u")) == "PERMISSION_DENIED"
         index = machine.applied.index + 1
         deletion = Proposal(index, (RaftRequest(delete(b"a", b"b"), "root", machine.auth.revision),))
-        assert not [*machine.apply_in_slices(Committed(index, 1, deletion))], "the deletion must be applied in one step"
+        assert not [*machine.apply_in_slices(Committed(index, 1, deletion))], (
+            "apply_in_slices must apply the deletion without yielding"
+        )
         for work in islice(machine.write_behind(), steps_before):
             if work is not None:
                 work()

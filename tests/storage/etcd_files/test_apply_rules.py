@@ -50,7 +50,7 @@ def txn(**put: object) -> m.TxnRequest:
         (OUTDATED_ROOT, m.PutRequest(key=b"own"), False),
     ],
 )
-def test_requests_are_replayed_if_all_etcd_releases_agree_on_them(
+def test_wal_replay_permits_or_denies_a_request_if_all_etcd_releases_agree(
     caller: AuthInfo, op: object, permitted: bool
 ) -> None:
     assert was_permitted(state(), caller, op) is permitted
@@ -67,7 +67,7 @@ def test_requests_are_replayed_if_all_etcd_releases_agree_on_them(
         (NOBODY, m.DeleteRangeRequest(key=b"other"), (NOSPACE,)),
     ],
 )
-def test_requests_on_which_etcd_releases_disagree_raise_unknown_outcome(
+def test_wal_replay_raises_unknown_outcome_if_etcd_releases_disagree_on_a_request(
     caller: AuthInfo, op: object, alarms: tuple[object, ...]
 ) -> None:
     with pytest.raises(UnknownOutcome):

@@ -42,12 +42,12 @@ def test_a_database_round_trips(seed: int, tmp_path: Path) -> None:
     assert read(tmp_path / "db", list(buckets)) == buckets
 
 
-def test_a_missing_bucket_is_empty(tmp_path: Path) -> None:
+def test_a_missing_bucket_reads_as_empty(tmp_path: Path) -> None:
     write(tmp_path / "db", {b"key": [(b"a", b"1")]})
     assert read(tmp_path / "db", [b"lease"]) == {b"lease": []}
 
 
-def test_one_intact_meta_page_is_enough(tmp_path: Path) -> None:
+def test_a_database_is_readable_if_one_of_its_two_meta_pages_is_corrupt(tmp_path: Path) -> None:
     pairs = [(b"%04d" % number, b"v") for number in range(1000)]
     write(tmp_path / "db", {b"key": pairs})
     whole = (tmp_path / "db").read_bytes()
@@ -68,7 +68,7 @@ def test_one_intact_meta_page_is_enough(tmp_path: Path) -> None:
         (lambda data: data[: 5 * PAGE_BYTES + 10] + b"\xff" + data[5 * PAGE_BYTES + 11 :], "page 5"),
     ],
 )
-def test_damage_is_reported_with_its_location(damage: object, named: str, tmp_path: Path) -> None:
+def test_corruption_is_reported_with_its_location(damage: object, named: str, tmp_path: Path) -> None:
     path = tmp_path / "db"
     write(path, {b"key": [(b"%04d" % number, b"v" * 50) for number in range(1000)]})
     path.write_bytes(damage(path.read_bytes()))  # type: ignore[operator]
@@ -76,7 +76,7 @@ def test_damage_is_reported_with_its_location(damage: object, named: str, tmp_pa
         read(path, [b"key"])
 
 
-def test_a_page_with_two_parents_is_reported_as_damage(tmp_path: Path) -> None:
+def test_a_page_referenced_twice_is_reported_as_corruption(tmp_path: Path) -> None:
     """The page's keys would be read twice and its sibling's never. Nested, such pages would take exponential time."""
     write(path := tmp_path / "db", {b"key": [(b"%04d" % number, b"v" * 50) for number in range(1000)]})
     data = bytearray(path.read_bytes())
@@ -89,7 +89,7 @@ def test_a_page_with_two_parents_is_reported_as_damage(tmp_path: Path) -> None:
         read(path, [b"key"])
 
 
-def test_a_zeroed_bucket_root_page_is_reported_as_damage(tmp_path: Path) -> None:
+def test_a_zeroed_bucket_root_page_id_is_reported_as_corruption(tmp_path: Path) -> None:
     write(path := tmp_path / "db", {b"bucket": [(b"a", bytes(PAGE_BYTES))]})
     before, name, after = path.read_bytes().partition(b"bucket")
     path.write_bytes(before + name + bytes(8) + after[8:])

@@ -59,16 +59,16 @@ def indexes(folder: Path, after: int) -> list[tuple[int, int]]:
     return [(one.Index, one.Term) for one in read_log(folder, after).entries]
 
 
-def test_entries_after_an_index_are_read(log: Log) -> None:
+def test_read_log_returns_only_entries_after_the_given_index(log: Log) -> None:
     assert indexes(log.folder, 0) == [(1, 1), (2, 1), (3, 1), (4, 1), (5, 1)]
     assert indexes(log.folder, 4) == [(5, 1)]
     assert indexes(log.folder, 5) == []
     assert read_log(log.folder, 0).committed == 2, (
-        "the commit index must be the recorded one, although later entries exist"
+        "the commit index must come from the WAL's hard state, not from the last entry"
     )
 
 
-def test_a_later_leader_replaces_entries(log: Log) -> None:
+def test_entries_from_a_later_term_overwrite_conflicting_entries(log: Log) -> None:
     log.entries((3, 2), (4, 2))
     assert indexes(log.folder, 0) == [(1, 1), (2, 1), (3, 2), (4, 2)]
     assert indexes(log.folder, 3) == [(4, 2)]
@@ -82,7 +82,7 @@ def test_entries_overwritten_before_the_start_index_do_not_reappear(log: Log) ->
     assert indexes(log.folder, 3) == [(4, 2)]
 
 
-def test_a_log_continued_after_overwritten_entries_is_read_in_full(log: Log) -> None:
+def test_overwritten_entries_are_kept_if_a_later_entry_continues_from_them(log: Log) -> None:
     """etcd writes such a log after restarting from a snapshot at entry 3."""
     log.entries((2, 2), (3, 2), (6, 3))
     assert indexes(log.folder, 3) == [(4, 1), (5, 1), (6, 3)]
@@ -99,7 +99,7 @@ def test_a_torn_tail_is_skipped_and_reported(log: Log) -> None:
 
 
 @pytest.mark.parametrize("file", [0, 1])
-def test_damage_is_refused_with_its_location(log: Log, file: int) -> None:
+def test_a_corrupt_wal_record_raises_a_checksum_error(log: Log, file: int) -> None:
     path = sorted(log.folder.iterdir())[file]
     data = bytearray(path.read_bytes())
     data[300] ^= 1

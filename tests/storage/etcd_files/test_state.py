@@ -58,7 +58,7 @@ def write(engine: MemoryEngine, path: Path) -> None:
     path.write_bytes(b"".join((writer.meta_pages(), *pages)))
 
 
-def test_a_state_round_trips(engine: MemoryEngine, tmp_path: Path) -> None:
+def test_member_state_round_trips_through_the_etcd_database_format(engine: MemoryEngine, tmp_path: Path) -> None:
     write(engine, tmp_path / "db")
     again = MemoryEngine()
     with BoltReader(tmp_path / "db") as database:
@@ -92,13 +92,13 @@ def test_the_summary_counts_live_keys(engine: MemoryEngine, tmp_path: Path) -> N
     ("bucket", "key"),
     [(b"key", b"short"), (b"meta", b"finishedCompactRev"), (b"meta", b"term"), (b"auth", b"authRevision")],
 )
-def test_a_truncated_number_is_reported_as_damage(bucket: bytes, key: bytes) -> None:
+def test_a_truncated_integer_field_is_reported_as_corruption(bucket: bytes, key: bytes) -> None:
     database = SimpleNamespace(items=lambda name: [(key, b"short")] if name == bucket else [])
     with pytest.raises(StateDamage, match="truncated"):
         list(engine_pairs(database))
 
 
-def test_v2_keys_in_a_damaged_snapshot_are_not_dropped_silently(engine: MemoryEngine, tmp_path: Path) -> None:
+def test_import_is_refused_if_a_corrupt_snapshot_file_could_lose_v2_keys(engine: MemoryEngine, tmp_path: Path) -> None:
     for name in ("snap", "wal"):
         (tmp_path / "member" / name).mkdir(parents=True)
     write(engine, tmp_path / "member/snap/db")

@@ -67,14 +67,14 @@ def test_the_newest_readable_snapshot_is_used(tmp_path: Path) -> None:
         ("2026-12-24T03:36:27+02:00", 1_798_076_187_000_000_000),
     ],
 )
-def test_times_are_kept_to_the_nanosecond(end: str, expires: int) -> None:
+def test_imported_expiration_times_keep_nanosecond_precision(end: str, expires: int) -> None:
     machine = StateMachine.open(engine=MemoryEngine())
     replay(machine, [], V2Snapshot(5, state_with({"a": node(7, "ü", end=end)})))
     file = machine.v2.find(b"/1/a")
     assert (file.value, file.modified, file.expires) == ("ü".encode(), 7, expires)
 
 
-def test_a_request_is_replayed_once_per_store() -> None:
+def test_wal_replay_skips_entries_that_the_v2_or_v3_store_has_already_applied() -> None:
     """The v2 store is replayed from its snapshot, which is older than the database."""
 
     def v2(index: int, value: bytes) -> RaftEntry:

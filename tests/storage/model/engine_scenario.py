@@ -138,7 +138,7 @@ class EngineScenario(Scenario):
             expect_same(
                 "after recovery, the contents match no position", sorted(found.items()), sorted(contents.items())
             )
-        assert matches[-1] >= durable, f"after recovery, the position is {matches[-1]}, but {durable} was durable"
+        assert matches[-1] >= durable, f"recovery restored only {matches[-1]} write batches, but {durable} were durable"
         return matches[-1]
 
     def close(self) -> None:
@@ -279,7 +279,9 @@ class EngineScenario(Scenario):
         while self.flushing is not None or self.flushed < len(self.batches):
             self.step_flush()
         engine = self.engine
-        assert (engine.weight, engine.flushed_batches) == (0, engine.accepted_batches), "the buffer is not empty"
+        assert (engine.weight, engine.flushed_batches) == (0, engine.accepted_batches), (
+            "the write buffer must be empty after a flush"
+        )
 
     # -- durability
 
@@ -435,7 +437,9 @@ class EngineScenario(Scenario):
         assert size_bytes <= 1.1 * size_of(pairs) + 20 * len(pairs) + 100_000, (
             "the range is too large on disk after compaction"
         )
-        assert size_bytes >= 0.2 * size_of(pairs) - 100_000, "range_bytes underestimates the range"
+        assert size_bytes >= 0.2 * size_of(pairs) - 100_000, (
+            "range_bytes reported far less than the size of the data in the range"
+        )
 
     def compact_in_pieces(self) -> None:
         self.flush()
@@ -480,7 +484,9 @@ class EngineScenario(Scenario):
                 if not is_overdue and self.random.random() < 0.3:
                     self.open_view()
         if is_idle and is_overdue:
-            assert self.bookkeeping_size() < 7 * self.bookkeeping_bytes, "LevelDB's own files were not trimmed"
+            assert self.bookkeeping_size() < 7 * self.bookkeeping_bytes, (
+                "LevelDB's LOG and MANIFEST files were not trimmed"
+            )
         if release := self.engine.release_removed():
             release()
         if self.random.random() < 0.3:
@@ -501,5 +507,5 @@ class EngineScenario(Scenario):
         live_bytes, size_bytes = size_of(self.contents.items()), self.engine.size_bytes()
         values_bytes = sum(map(len, self.contents.values()))
         assert values_bytes <= size_bytes <= 1.1 * live_bytes + 20 * len(self.contents) + 50_000, (
-            f"{live_bytes} bytes of data have a size of {size_bytes} after compacting"
+            f"expected a database size near {live_bytes} bytes after compaction, got {size_bytes}"
         )

@@ -177,7 +177,7 @@ class Scenario:
             finally:
                 receiver.abort()
             assert self.folder.has_received(position) == (self.snapshot == position), (
-                "has_received disagrees with the model"
+                "has_received must be true only for the snapshot that was fully received"
             )
 
     def expect_refused(self, receiver) -> None:
@@ -189,4 +189,4 @@ class Scenario:
 
     def expect_only_the_active_engine(self) -> None:
         names = {path.name for path in self.directory.iterdir()} - {"db.snap-reopen"}
-        assert names == {"db"}, f"engines were left behind: {names}"
+        assert names == {"db"}, f"expected only the active 'db' directory, found {names}"

@@ -32,7 +32,7 @@ def test_a_record_is_read_from_the_engine_only_once() -> None:
     assert cache.reads == 1
 
 
-def test_unused_records_are_evicted_and_used_ones_stay() -> None:
+def test_eviction_keeps_recently_used_records() -> None:
     cache = CountingCache()
     for rev in range(1, 1_000):
         cache.load(rev)
@@ -51,7 +51,7 @@ def test_cached_records_and_encodings_share_one_size_limit() -> None:
     assert not any(map(cache.has, range(1_000)))
 
 
-def test_only_the_last_oversized_record_is_kept() -> None:
+def test_only_the_most_recent_record_larger_than_the_cache_limit_is_kept() -> None:
     cache = CountingCache(bytes_max=10)
     for rev in (1, 2):
         cache.load(rev)

@@ -60,13 +60,15 @@ CASES: list[tuple[object, tuple[int, int, int, int, int]]] = [
 
 
 @pytest.mark.parametrize(("op", "expected"), CASES)
-def test_requests_are_counted_as_in_etcd(machine: StateMachine, op: object, expected: tuple[int, ...]) -> None:
+def test_requests_increment_the_operation_counters_as_in_etcd(
+    machine: StateMachine, op: object, expected: tuple[int, ...]
+) -> None:
     before = counted(machine)
     do(machine, op)
     assert tuple(now - then for now, then in zip(counted(machine), before, strict=True)) == expected
 
 
-def test_a_read_only_transaction_counts_as_one_range(machine: StateMachine) -> None:
+def test_a_read_only_transaction_counts_one_range_per_compare_and_per_get(machine: StateMachine) -> None:
     read_txn(machine.store, txn(get(), guards=1))
     assert counted(machine) == (2, 1, 0, 1, 4)
     read_txn(machine.store, txn(get()))
@@ -79,7 +81,7 @@ def test_lease_revocation_counts_one_delete_per_key(machine: StateMachine) -> No
     assert counted(machine) == (0, 3, 2, 1, 6)
 
 
-def test_counts_survive_a_reload(machine: StateMachine) -> None:
+def test_operation_counters_survive_a_state_machine_reload(machine: StateMachine) -> None:
     machine.reload(MemoryEngine())
     do(machine, m.PutRequest(b"c"))
     assert counted(machine) == (0, 2, 0, 0, 5)

@@ -16,7 +16,7 @@ SIZES = (0, 1, 127, 128, 300, 20_000)
 
 
 @pytest.mark.parametrize("seed", range(200))
-def test_direct_encodings_match_the_codecs(seed: int) -> None:
+def test_encoding_a_stored_record_directly_matches_the_protobuf_and_json_codecs(seed: int) -> None:
     random = Random(f"{seed} encodings")
     version, *revisions = (random.choice(NUMBERS) for _ in range(3))
     create, mod = sorted(revisions)

@@ -15,13 +15,13 @@ def sorted_numbers(values: list[int], *, descending: bool = False) -> list[int]:
     return [number for number, _ in rows]
 
 
-def test_tie_order_of_seven_values() -> None:
+def test_ties_among_seven_values_are_ordered_as_in_etcd() -> None:
     values = [0 if number % 3 == 0 else 1 for number in range(7)]
     assert sorted_numbers(values) == [0, 3, 6, 1, 2, 4, 5]
     assert sorted_numbers(values, descending=True) == [1, 2, 4, 5, 0, 3, 6]
 
 
-def test_equal_values_keep_their_order() -> None:
+def test_a_list_of_all_equal_values_keeps_its_order() -> None:
     assert sorted_numbers([1] * 20) == sorted_numbers([1] * 20, descending=True) == list(range(20))
 
 
@@ -37,7 +37,7 @@ FIFTY_DOWN = [
 # fmt: on
 
 
-def test_tie_order_of_fifty_values() -> None:
+def test_ties_among_fifty_values_are_ordered_as_in_etcd() -> None:
     values = [number % 3 for number in range(50)]
     assert sorted_numbers(values) == FIFTY_UP
     assert sorted_numbers(values, descending=True) == FIFTY_DOWN
@@ -45,7 +45,7 @@ def test_tie_order_of_fifty_values() -> None:
 
 @pytest.mark.parametrize("count", [0, 1, 2, 6, 12, 13, 40, 41, 300, FOLLOWED_MAX + 1])
 @pytest.mark.parametrize("kinds", [1, 2, 7, 1000])
-def test_the_result_is_sorted(count: int, kinds: int) -> None:
+def test_random_values_are_sorted_in_ascending_and_descending_order(count: int, kinds: int) -> None:
     values = [random.Random(f"{count} {kinds} {number}").randrange(kinds) for number in range(count)]
     for descending in (False, True):
         found = sorted_numbers(values, descending=descending)
@@ -53,7 +53,7 @@ def test_the_result_is_sorted(count: int, kinds: int) -> None:
         assert [values[number] for number in found] == sorted(values, reverse=descending)
 
 
-def test_the_heapsort_fallback_sorts() -> None:
+def test_the_heapsort_fallback_sorts_the_range_at_the_recursion_limit() -> None:
     ranks = [random.Random(number).randrange(20) for number in range(100)]
     sorter = _Sorter(list(ranks))
     sorter._quicksort(10, 90, 0)  # the recursion limit is reached
