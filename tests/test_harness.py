@@ -61,7 +61,7 @@ def importers(folder: str, module_pattern: str) -> list[Path]:
 
 
 @pytest.mark.parametrize("folder", ["bench", "tests/harness"])
-def test_only_the_harness_is_imported_from_the_tests(folder: str) -> None:
+def test_benchmarks_and_the_harness_import_no_test_modules_outside_the_harness(folder: str) -> None:
     assert importers(folder, r"tests\b(?!\.harness)") == []
 
 

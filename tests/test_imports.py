@@ -26,7 +26,7 @@ PROGRAMS = {
 
 
 @pytest.mark.parametrize("program", PROGRAMS, ids=lambda program: program.rpartition(" ")[2])
-def test_programs_skip_rarely_needed_imports(program: str) -> None:
+def test_entry_points_do_not_import_rarely_needed_modules_at_startup(program: str) -> None:
     command = [sys.executable, "-c", f"{program}; import sys; print(*sys.modules)"]
     loaded = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
     assert PROGRAMS[program].intersection(loaded) == set()

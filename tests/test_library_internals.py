@@ -34,7 +34,7 @@ def test_trio_counts_how_often_a_task_was_scheduled() -> None:
     assert trio.run(count) == 1
 
 
-def test_trio_schedules_tasks_from_a_seedable_generator() -> None:
+def test_trio_scheduling_order_is_reproducible_from_a_seed() -> None:
     """Used by `testing/simulation.py`, through `_r` and `_ALLOW_DETERMINISTIC_SCHEDULING` in `trio._core._run`."""
 
     async def task_order() -> list[int]:
@@ -77,7 +77,7 @@ def test_pyopenssl_connections_expose_their_openssl_objects() -> None:
     with pytest.raises(SSL.WantReadError):
         connection._raise_ssl_error(connection._ssl, result)
     assert lib.BIO_read(connection._from_ssl, buffer, 1) == 1
-    assert buffer[0] == b"\x16", "the output does not start with a handshake record"
+    assert buffer[0] == b"\x16", "expected OpenSSL's output to start with a TLS handshake record (0x16)"
     assert lib.BIO_write(connection._into_ssl, b"\x16", 1) == 1
 
 
@@ -88,7 +88,7 @@ def test_cryptography_binds_the_openssl_functions_that_we_call() -> None:
     assert {name for name in names if not hasattr(Binding().lib, name)} == set()
 
 
-def test_click_takes_a_commands_options_from_its_callback() -> None:
+def test_click_reads_options_from_the_click_params_attribute_of_a_callback() -> None:
     """Used by `cli/ctl/command.py`."""
 
     def callback() -> None: ...
@@ -98,7 +98,7 @@ def test_click_takes_a_commands_options_from_its_callback() -> None:
     assert click.command()(callback).params == [first, second]
 
 
-def test_no_other_module_imports_library_internals() -> None:
+def test_only_allowlisted_modules_import_library_internals() -> None:
     internal = re.compile(r"hpack\.|cryptography\.hazmat\.bindings|(?!trioetcd\b)\w+(\.\w+)*\._")
     importers = {
         path.relative_to(SOURCE).as_posix()

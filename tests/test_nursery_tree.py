@@ -60,19 +60,21 @@ async def debug_tasks(cluster: MemoryCluster, member: MemoryMember, query: str =
     return response.body
 
 
-async def test_a_stop_ends_nursery_levels_from_the_innermost_to_the_outermost(autojump_clock: MockClock) -> None:
+async def test_shutdown_closes_nurseries_from_the_innermost_to_the_outermost(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         with endings() as ended:
             await cluster.members[0].stop()
         last_before = -1
         for level, names in LEVELS:
             when = ended.of_level(names)
-            assert len(when) == len(names), f"not all tasks of {level} have ended"
-            assert min(when) > last_before, f"{level} ended before the levels inside it"
+            assert len(when) == len(names), f"some tasks of the {level} nursery did not exit during shutdown"
+            assert min(when) > last_before, (
+                f"a task of the {level} nursery exited before the inner nurseries had closed"
+            )
             last_before = max(when)
 
 
-async def test_a_stop_ends_streams_immediately_and_gives_requests_a_grace_period(
+async def test_shutdown_waits_only_a_grace_period_for_pending_requests(
     autojump_clock: MockClock,
 ) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
@@ -105,7 +107,7 @@ async def test_a_stop_ends_streams_immediately_and_gives_requests_a_grace_period
         nursery.cancel_scope.cancel()
 
 
-async def test_a_stop_without_pending_requests_is_immediate(autojump_clock: MockClock) -> None:
+async def test_shutdown_without_pending_requests_is_immediate(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         (member,) = cluster.members
         await member.client.put("key", "value")
@@ -114,7 +116,7 @@ async def test_a_stop_without_pending_requests_is_immediate(autojump_clock: Mock
         assert trio.current_time() - began < 0.2
 
 
-async def test_a_task_that_raises_stops_the_member_with_its_error(autojump_clock: MockClock) -> None:
+async def test_an_exception_in_a_task_stops_the_member_and_propagates(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         (member,) = cluster.members
         member.may_fail = True
@@ -146,7 +148,7 @@ async def test_a_member_starts_again_after_a_cancellation(autojump_clock: MockCl
         assert (await member.client.get("", prefix=True)).kvs[2].key == b"2"
 
 
-async def test_no_task_of_a_member_is_left_behind(autojump_clock: MockClock) -> None:
+async def test_a_stopped_member_leaves_no_tasks_running(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         for member in cluster.members:
             await member.stop()
@@ -162,7 +164,7 @@ def tasks_below(task: trio.lowlevel.Task | None) -> Iterator[trio.lowlevel.Task]
                 yield from tasks_below(child)
 
 
-async def test_the_live_tree_names_every_task(autojump_clock: MockClock) -> None:
+async def test_the_debug_tasks_endpoint_lists_every_task(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         member = cluster.members[0]
         text = (await debug_tasks(cluster, member)).decode()
@@ -175,7 +177,7 @@ async def test_the_live_tree_names_every_task(autojump_clock: MockClock) -> None
         assert {"depth", "name", "waits_at"} <= lines[0].keys()
 
 
-async def test_the_live_tree_shows_each_tasks_wait_and_its_duration(autojump_clock: MockClock) -> None:
+async def test_the_debug_tasks_endpoint_shows_what_each_task_awaits_and_for_how_long(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         nursery.start_soon(trio.sleep_forever, name="the one that hangs")
         await trio.sleep(60)
@@ -188,7 +190,7 @@ async def test_the_live_tree_shows_each_tasks_wait_and_its_duration(autojump_clo
         nursery.cancel_scope.cancel()
 
 
-async def test_an_address_in_use_is_an_error_and_leaves_nothing_open(autojump_clock: MockClock) -> None:
+async def test_startup_fails_if_the_address_is_in_use_and_succeeds_once_it_is_free(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, start=False) as cluster:
         (member,) = cluster.members
         other = cluster.network.host("other").listen(member.client_url)

@@ -76,7 +76,7 @@ async def get(connection: ClientConnection) -> bytes:
     return (await connection.request("POST", "/v3/kv/range", [], b'{"key":"aw=="}')).body
 
 
-async def test_the_driver_syncs_a_put_and_a_failed_sync_is_not_acknowledged(network: AnyPort) -> None:
+async def test_the_raft_task_fsyncs_a_put_and_the_put_fails_if_the_fsync_fails(network: AnyPort) -> None:
     async with MemoryCluster(1) as cluster:
         (member,) = cluster.members
         member.may_fail = True
@@ -121,7 +121,7 @@ def garbled(random: Random, body: bytes) -> bytes:
     return body[:place] + other + body[place + random.choice([len(other), len(other), 0]) :]
 
 
-async def test_inline_calls_and_calls_with_a_task_give_the_same_responses(network: AnyPort) -> None:
+async def test_requests_get_the_same_responses_whether_served_inline_or_in_a_task(network: AnyPort) -> None:
     random = Random(0)
     requests = []
     for path, body in (
@@ -148,7 +148,7 @@ async def test_inline_calls_and_calls_with_a_task_give_the_same_responses(networ
     assert outcomes[0] == outcomes[1]
 
 
-async def test_repeated_identical_puts_are_rejected_once_auth_is_enabled(network: AnyPort) -> None:
+async def test_anonymous_puts_on_an_open_connection_are_rejected_once_auth_is_enabled(network: AnyPort) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster:
         (member,) = cluster.members
         connection = await network.connect()
@@ -187,7 +187,7 @@ async def test_a_put_does_not_get_the_late_result_of_the_previous_put(
         await connection.aclose()
 
 
-async def test_a_burst_shares_one_fsync_and_a_partial_burst_is_still_flushed(network: AnyPort) -> None:
+async def test_concurrent_puts_share_one_fsync_and_a_smaller_batch_is_still_synced(network: AnyPort) -> None:
     request = b'POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Length: 29\r\n\r\n{"key":"aw==","value":"bmV3"}'
     async with MemoryCluster(1) as cluster:
         streams = [
@@ -239,7 +239,9 @@ async def test_closed_connections_are_freed_without_garbage_collection(network: 
             received = b""
             while answer not in received:
                 received += await stream.receive_some()
-            assert live_connection_types(), "OF_A_CONNECTION must name the classes that serve a connection"
+            assert live_connection_types(), (
+                "expected an open connection to have live objects of the classes in OF_A_CONNECTION"
+            )
             await stream.aclose()
         with trio.fail_after(10):
             while live_connection_types():  # noqa: ASYNC110 # no event tells

@@ -136,7 +136,7 @@ def test_every_module_has_a_docstring(package: list[Module]) -> None:
     assert silent == []
 
 
-def test_restricted_calls_are_used_only_by_their_owners(package: list[Module]) -> None:
+def test_restricted_functions_are_called_only_from_allowlisted_modules(package: list[Module]) -> None:
     found = [
         f"{module}:{line} uses {name}: {ban.reason}"
         for module in package
@@ -147,7 +147,7 @@ def test_restricted_calls_are_used_only_by_their_owners(package: list[Module]) -
     assert found == []
 
 
-def test_every_exemption_for_a_restricted_call_is_used(package: list[Module]) -> None:
+def test_the_allowlist_for_restricted_functions_has_no_unused_entries(package: list[Module]) -> None:
     """An exemption that is no longer needed must be deleted."""
     used = {(str(module), name) for module in package for name, _ in module.uses}
     idle = [
@@ -160,7 +160,7 @@ def test_every_exemption_for_a_restricted_call_is_used(package: list[Module]) ->
     assert idle == []
 
 
-def test_no_file_contains_a_machine_path_or_registry_host() -> None:
+def test_no_file_contains_a_machine_specific_path_or_package_registry_host() -> None:
     found = [
         f"{path.relative_to(ROOT)}:{number}: {line.strip()[:100]}"
         for path in tracked_files()
@@ -170,7 +170,7 @@ def test_no_file_contains_a_machine_path_or_registry_host() -> None:
     assert found == []
 
 
-def test_the_scanner_resolves_imports_and_skips_annotations() -> None:
+def test_the_restricted_call_scanner_resolves_import_aliases_and_skips_annotations() -> None:
     code = """
 import time as clock
 import os.path

@@ -74,7 +74,7 @@ def test_a_member_builds_no_response_when_no_client_is_waiting(machine: StateMac
 
 
 @pytest.mark.parametrize("name", ENTRIES)
-def test_the_proposing_member_reads_only_a_few_slices_during_apply(machine: StateMachine, name: str) -> None:
+def test_apply_uses_bounded_memory_on_the_member_that_builds_the_response(machine: StateMachine, name: str) -> None:
     committed = entry(machine, *ENTRIES[name])
     with allocates_at_most(10 * VALUE_BYTES):
         machine.apply([committed], lambda *_: None)
@@ -114,7 +114,9 @@ def deliveries(machine: StateMachine, stream: WatchStream) -> list[Any]:
 
 @pytest.mark.parametrize("prev_kv", [False, True])
 @pytest.mark.parametrize("name", ["puts", "delete", "revoke"])
-def test_watchers_get_large_previous_values_after_apply(machine, name: str, prev_kv: bool, monkeypatch) -> None:
+def test_large_prev_kvs_for_watchers_are_loaded_after_apply_not_during_it(
+    machine, name: str, prev_kv: bool, monkeypatch
+) -> None:
     monkeypatch.setattr(watch_hub, "_BYTES_PER_REPLAY", 2 * VALUE_BYTES)
     stream = WatchStream(machine.watch_hub, lambda: None)
     stream.create(m.WatchCreateRequest(b"k", b"l", prev_kv=prev_kv))
@@ -127,7 +129,7 @@ def test_watchers_get_large_previous_values_after_apply(machine, name: str, prev
     assert all((event.prev_kv is not None) == prev_kv for event in delivery.events)
 
 
-def test_a_watcher_is_canceled_if_one_revisions_previous_values_are_too_large(machine, monkeypatch) -> None:
+def test_a_watcher_is_canceled_if_the_prev_kvs_of_one_revision_are_too_large(machine, monkeypatch) -> None:
     monkeypatch.setattr(watch_hub, "PREVIOUS_BYTES_MAX", 3 * VALUE_BYTES)
     start = machine.store.revision + 1
     do(machine, m.PutRequest(KEYS[0]), *ENTRIES["delete"])
@@ -142,7 +144,9 @@ def test_a_watcher_is_canceled_if_one_revisions_previous_values_are_too_large(ma
     assert sum(len(one.events) for one in deliveries(machine, plain)) == 1 + len(KEYS)
 
 
-def test_a_transaction_that_would_copy_too_much_is_refused(machine: StateMachine, monkeypatch) -> None:
+def test_a_transaction_that_copies_too_many_bytes_with_ignore_value_is_refused(
+    machine: StateMachine, monkeypatch
+) -> None:
     monkeypatch.setattr(checks, "COPIED_BYTES_MAX", 10 * VALUE_BYTES)
     puts = [m.PutRequest(key, ignore_value=True) for key in KEYS]
     assert checks.check_txn(txn(txn(*puts)))
@@ -151,7 +155,7 @@ def test_a_transaction_that_would_copy_too_much_is_refused(machine: StateMachine
         checks.check_work(machine.store, txn(txn(*puts[:11])))
 
 
-def test_the_cost_of_an_entry_counts_deleted_keys_and_copied_values(machine: StateMachine) -> None:
+def test_the_estimated_apply_cost_includes_deleted_keys_and_copied_values(machine: StateMachine) -> None:
     entries = ENTRIES["puts"], ENTRIES["revoke"], [m.PutRequest(KEYS[0], ignore_value=True)] * 8
     assert [machine.cost(entry(machine, *ops).proposal) for ops in entries] == [0, 0.1, 0.5]
 
@@ -188,14 +192,14 @@ def test_a_transaction_that_compares_too_many_bytes_is_refused(machine: StateMac
         admit(machine, build(27))
 
 
-def test_comparing_mod_revisions_does_not_count_value_bytes_toward_the_limit(machine: StateMachine) -> None:
+def test_mod_revision_compares_do_not_count_toward_the_limit_on_compared_bytes(machine: StateMachine) -> None:
     request = txn(PUT, compare=(m.Compare(target=m.CompareTarget.MOD, key=KEYS[0], mod_revision=2),) * 3000)
     admit(machine, request)
     assert machine.cost(entry(machine, request).proposal) == 0
 
 
 @pytest.mark.parametrize("compares", [(ONE_KEY,) * 100, (ALL_KEYS,)], ids=["keys", "range"])
-def test_an_entry_yields_between_transactions_that_compare_large_values(machine: StateMachine, compares) -> None:
+def test_apply_yields_between_transactions_that_compare_large_values(machine: StateMachine, compares) -> None:
     committed = entry(machine, *[txn(PUT, compare=compares)] * 11)
     assert machine.is_large(committed.proposal)
     assert len(list(machine.apply_in_slices(committed))) == 11

@@ -35,7 +35,7 @@ def file(engine: MemoryEngine, tmp_path: Path) -> Path:
     return path
 
 
-def test_a_backup_file_contains_the_whole_engine(file: Path, engine: MemoryEngine) -> None:
+def test_a_backup_file_contains_every_record_of_the_database(file: Path, engine: MemoryEngine) -> None:
     summary = summarize(file)
     assert summary.revision == 201
     assert summary.total_keys == len(list(engine.range(b"", None)))
@@ -45,7 +45,7 @@ def test_a_backup_file_contains_the_whole_engine(file: Path, engine: MemoryEngin
     assert found == list(engine.range(b"", None))
 
 
-def test_a_missing_digest_is_accepted_only_on_request(file: Path) -> None:
+def test_a_backup_without_a_sha256_is_accepted_only_if_the_hash_check_is_skipped(file: Path) -> None:
     data = file.read_bytes()
     whole = summarize(file)
     for cut in (data[:-32], data[:-32] + bytes(32)):
@@ -56,7 +56,7 @@ def test_a_missing_digest_is_accepted_only_on_request(file: Path) -> None:
         assert found._replace(size_bytes=0) == whole._replace(size_bytes=0)
 
 
-def test_zero_padding_is_accepted(file: Path) -> None:
+def test_a_backup_file_with_zero_padding_is_accepted(file: Path) -> None:
     whole = summarize(file)
     stream = file.read_bytes()[:-32] + bytes(500)
     file.write_bytes(stream + sha256(stream).digest())
@@ -64,7 +64,7 @@ def test_zero_padding_is_accepted(file: Path) -> None:
 
 
 @pytest.mark.parametrize("check_hash", [True, False])
-def test_a_damaged_file_is_rejected(file: Path, check_hash: bool) -> None:
+def test_a_corrupt_backup_file_is_rejected(file: Path, check_hash: bool) -> None:
     data = file.read_bytes()
     damaged = (
         b"",
@@ -81,7 +81,7 @@ def test_a_damaged_file_is_rejected(file: Path, check_hash: bool) -> None:
             summarize(file, check_hash=check_hash)
 
 
-def test_regroup_replaces_the_members_and_keeps_the_keys(engine: MemoryEngine) -> None:
+def test_forming_a_new_cluster_replaces_the_members_and_keeps_the_keys(engine: MemoryEngine) -> None:
     machine = StateMachine.open(engine=engine)
     machine.members.replace([Member(id=1, name="old", peer_urls=("http://old:1",))])
     machine.members.set_cluster_version("3.5.0")
@@ -91,7 +91,7 @@ def test_regroup_replaces_the_members_and_keeps_the_keys(engine: MemoryEngine) -
     members = [Member(id=9, name="b", peer_urls=("http://b:1",)), Member(id=5, name="a", peer_urls=("http://a:1",))]
     position = machine.regroup(members)
     assert position == AppliedPosition(3, 1, ConfState(voters=(5, 9))), (
-        "the position must follow the entries that start each member's log"
+        "the applied index must be higher than the bootstrap entries (one per member)"
     )
     assert machine.regroup(members[:1]) == position._replace(conf_state=ConfState(voters=(9,)))
     machine.regroup(members)

@@ -49,7 +49,7 @@ def test_reads_match_an_unbuffered_engine_at_every_step_of_a_flush(seed: int) ->
             assert list(map(view.get, KEYS)) == list(map(dict(state).get, KEYS))
 
 
-def test_buffered_writes_are_counted_until_their_flush_finishes() -> None:
+def test_writes_count_toward_the_buffer_size_until_their_flush_finishes() -> None:
     engine = BufferedEngine(MemoryEngine())
     engine.start_buffering(Mock())
     engine.write([(b"key", bytes(10_000))])

@@ -28,7 +28,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Directory:
     return write_directory(tmp_path_factory.mktemp("written"))
 
 
-def test_an_undamaged_directory_is_served(directory: Directory, tmp_path: Path) -> None:
+def test_a_member_serves_all_data_from_an_intact_data_dir(directory: Directory, tmp_path: Path) -> None:
     assert fault_of(directory, None, tmp_path / "copy") is None
 
 
@@ -53,7 +53,7 @@ def test_bit_flips_and_truncations_are_tolerated_or_detected(directory: Director
         assert fault_of(directory, damage, tmp_path / "copy") is None, damage
 
 
-def test_a_manifest_torn_by_a_crash_is_not_damage(tmp_path: Path) -> None:
+def test_a_manifest_torn_by_a_crash_is_recovered_without_data_loss(tmp_path: Path) -> None:
     """The tables and logs that an edit drops still exist until it is durable, so a torn edit loses nothing."""
     engine = LevelEngine.open(tmp_path / "db", create=True)
     for number in range(50):
@@ -79,7 +79,7 @@ def test_a_manifest_torn_by_a_crash_is_not_damage(tmp_path: Path) -> None:
     assert {one.file.name for one in cuts} == {manifest.name}
 
 
-def test_an_emptied_older_log_leaves_no_gap_in_the_data(tmp_path: Path) -> None:
+def test_a_newer_leveldb_log_is_discarded_if_a_crash_emptied_the_older_log(tmp_path: Path) -> None:
     """Two log files are live during a memtable flush, and a crash may lose all of the first."""
     database = plyvel.DB(str(tmp_path / "db"), create_if_missing=True)
     database.put(b"a", b"1")
@@ -96,7 +96,7 @@ def test_an_emptied_older_log_leaves_no_gap_in_the_data(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_the_error_names_a_damaged_table(tmp_path: Path) -> None:
+def test_a_checksum_error_names_the_corrupt_table_file(tmp_path: Path) -> None:
     engine = LevelEngine.open(tmp_path / "db", create=True)
     for number in range(1000):
         engine.write([(b"%04d" % number, b"value%d" % number * 20)])
@@ -133,7 +133,7 @@ for n in range(start, 1 << 30):
 
 
 @pytest.mark.process
-def test_a_killed_members_data_opens_intact(tmp_path: Path) -> None:
+def test_the_database_opens_intact_after_the_writing_process_is_killed(tmp_path: Path) -> None:
     """Repeatedly kill a process that writes, flushes and compacts continuously."""
     chance = Random(2)
     written = 0
@@ -141,8 +141,8 @@ def test_a_killed_members_data_opens_intact(tmp_path: Path) -> None:
         with subprocess.Popen([sys.executable, "-c", WRITER, str(tmp_path / "db")], stdout=subprocess.PIPE) as writer:
             assert writer.stdout is not None
             found = writer.stdout.readline()
-            assert found, "the writer exited without reporting progress"
-            assert int(found) >= written, "writes completed before the kill must survive in the page cache"
+            assert found, "the writer subprocess exited before printing its write count"
+            assert int(found) >= written, "writes that completed before SIGKILL were lost"
             written = int(found)
             for _ in range(chance.randrange(1, 30)):
                 writer.stdout.readline()

@@ -36,7 +36,7 @@ steps = st.lists(
 @settings(
     max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow]
 )
-def test_both_engines_behave_alike(
+def test_the_leveldb_and_in_memory_engines_behave_the_same(
     tmp_path_factory: pytest.TempPathFactory, steps: list[Any], queries: list[Any]
 ) -> None:
     level = LevelEngine.open(tmp_path_factory.mktemp("db") / "db", create=True)
@@ -110,7 +110,7 @@ def test_a_range_does_not_see_concurrent_writes(engine: Engine) -> None:
     assert list(engine.range(b"", None)) == [(b"a", b"1"), (b"b", b"2"), (b"d", b"1")]
 
 
-def test_a_view_does_not_see_later_writes(engine: Engine) -> None:
+def test_a_snapshot_view_does_not_see_later_writes(engine: Engine) -> None:
     engine.write([(b"a", b"1")])
     with engine.view() as view:
         engine.write([(b"a", b"2"), (b"b", b"2")])
@@ -188,7 +188,7 @@ def test_a_missing_database_is_never_recreated(tmp_path: Path) -> None:
         LevelEngine.open(tmp_path / "db", create=True)
 
 
-def test_create_redoes_an_interrupted_creation_but_keeps_a_database(tmp_path: Path) -> None:
+def test_create_replaces_a_half_created_database_but_keeps_a_complete_database(tmp_path: Path) -> None:
     (tmp_path / "db").mkdir()
     (tmp_path / "db" / "MANIFEST-000001").write_bytes(b"half")
     (tmp_path / "db" / "000003.log").touch()
@@ -201,7 +201,7 @@ def test_create_redoes_an_interrupted_creation_but_keeps_a_database(tmp_path: Pa
     engine.close()
 
 
-def test_a_flipped_bit_in_a_table_is_an_error_when_it_is_read(tmp_path: Path) -> None:
+def test_reading_a_table_with_a_flipped_bit_raises_a_checksum_error(tmp_path: Path) -> None:
     filled(tmp_path / "db")
     engine = LevelEngine.open(tmp_path / "db", create=False)
     engine.compact()
@@ -231,7 +231,7 @@ def test_a_flipped_bit_in_metadata_prevents_opening(tmp_path: Path, pattern: str
         LevelEngine.open(tmp_path / "db", create=False)
 
 
-def test_files_and_directory_are_owner_only(tmp_path: Path) -> None:
+def test_database_files_and_directory_have_owner_only_permissions(tmp_path: Path) -> None:
     filled(tmp_path / "db")
     LevelEngine.open(tmp_path / "db", create=False).close()
     assert stat.S_IMODE((tmp_path / "db").stat().st_mode) == 0o700
@@ -251,7 +251,7 @@ def test_compaction_reclaims_space_of_unflushed_data(tmp_path: Path, bounds: tup
         assert [key for key, _ in engine.range(b"", None)] == [b"%03d" % number for number in range(95, 100)]
 
 
-def test_files_are_checked_during_a_compaction(tmp_path: Path) -> None:
+def test_the_missing_table_check_ignores_files_removed_by_a_running_compaction(tmp_path: Path) -> None:
     random = Random(1)
     with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
         for _ in range(10):

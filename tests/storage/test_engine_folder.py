@@ -37,7 +37,7 @@ def stream_of(value: bytes) -> list[bytes]:
 
 
 @pytest.mark.parametrize("second", [7, 8])
-def test_concurrent_transfers_do_not_interfere(folder: LevelEngineFolder, second: int) -> None:
+def test_concurrent_snapshot_transfers_do_not_interfere(folder: LevelEngineFolder, second: int) -> None:
     early, late = folder.receive(7), folder.receive(second)
     head, *rest = stream_of(b"state")
     early.feed(head)
@@ -53,7 +53,7 @@ def test_concurrent_transfers_do_not_interfere(folder: LevelEngineFolder, second
     engine.close()
 
 
-def test_an_engine_received_twice_keeps_the_first_copy(folder: LevelEngineFolder) -> None:
+def test_a_snapshot_received_twice_can_still_be_installed(folder: LevelEngineFolder) -> None:
     receivers = [folder.receive(7), folder.receive(7)]
     for receiver in receivers:
         for piece in stream_of(b"state"):
@@ -65,7 +65,7 @@ def test_an_engine_received_twice_keeps_the_first_copy(folder: LevelEngineFolder
     engine.close()
 
 
-def test_startup_removes_leftover_transfers(folder: LevelEngineFolder, tmp_path: Path) -> None:
+def test_startup_removes_files_left_by_snapshot_transfers(folder: LevelEngineFolder, tmp_path: Path) -> None:
     folder.open(create=True).close()
     whole = folder.receive(7)
     for piece in stream_of(b"state"):
@@ -84,7 +84,7 @@ def receive_whole(folder: LevelEngineFolder, index: int) -> None:
     receiver.finish()
 
 
-def test_superseded_received_engines_are_removed(folder: LevelEngineFolder, tmp_path: Path) -> None:
+def test_received_snapshots_are_removed_once_superseded(folder: LevelEngineFolder, tmp_path: Path) -> None:
     folder.open(create=True).close()
     for index in (7, 8, 9, 10):
         receive_whole(folder, index)
@@ -92,7 +92,9 @@ def test_superseded_received_engines_are_removed(folder: LevelEngineFolder, tmp_
     coming.feed(stream_of(b"state")[0])
     folder.swap_in(9)
     names = ["db", "db.snap-0000000000000006.5", "db.snap-000000000000000a"]
-    assert sorted(path.name for path in tmp_path.iterdir()) == names, "newer and unfinished engines must be kept"
+    assert sorted(path.name for path in tmp_path.iterdir()) == names, (
+        "installing a snapshot must remove older snapshots, and keep newer and partially received ones"
+    )
     folder.discard_passed(9)
     assert sorted(path.name for path in tmp_path.iterdir()) == names
     folder.discard_passed(10)
@@ -103,7 +105,7 @@ def test_superseded_received_engines_are_removed(folder: LevelEngineFolder, tmp_
     engine.close()
 
 
-def test_an_outgoing_transfer_fails_when_its_engine_is_closed(folder: LevelEngineFolder) -> None:
+def test_sending_a_snapshot_fails_if_the_database_is_closed_meanwhile(folder: LevelEngineFolder) -> None:
     engine = folder.open(create=True)
     engine.write([(b"%d" % number, bytes(40_000)) for number in range(4)])
     view = engine.view()
@@ -138,7 +140,7 @@ def value_in_use(folder: LevelEngineFolder) -> bytes | None:
 
 @pytest.mark.parametrize("number", [errno.EXDEV, errno.EBUSY])
 @pytest.mark.parametrize("names", [["db"], ["db.snap-0000000000000007"], ["db", "db.snap-0000000000000007"]])
-def test_an_engine_is_installed_where_directories_cannot_be_renamed(
+def test_a_snapshot_is_installed_even_if_directories_cannot_be_renamed(
     tmp_path: Path, number: int, names: list[str]
 ) -> None:
     folder = LevelEngineFolder(directory=tmp_path, filesystem=FixedDirectories(number, *names), log=null_logger())
@@ -151,7 +153,7 @@ def test_an_engine_is_installed_where_directories_cannot_be_renamed(
     assert [path.name for path in tmp_path.iterdir()] == ["db"]
 
 
-def test_a_file_by_file_installation_is_completed_after_a_crash_at_any_step(
+def test_a_file_by_file_snapshot_installation_completes_after_a_crash_at_any_step(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     steps = {name: getattr(Path, name) for name in ("unlink", "hardlink_to")}
@@ -213,7 +215,7 @@ assert value_in_use(folder) == b"7"
 
 
 @pytest.mark.process
-def test_an_engine_is_installed_on_overlayfs(tmp_path: Path) -> None:
+def test_a_snapshot_can_be_installed_on_overlayfs(tmp_path: Path) -> None:
     """The active directories are in the lower overlayfs layer, as when a container image includes a data directory."""
     for name in ("lower", "upper", "work", "merged"):
         (tmp_path / name).mkdir()
@@ -235,11 +237,11 @@ def test_an_engine_is_installed_on_overlayfs(tmp_path: Path) -> None:
         stdout=-1,
         text=True,
     )
-    assert done.stdout == f"{errno.EXDEV}\n", "this test needs directories that cannot be renamed"
+    assert done.stdout == f"{errno.EXDEV}\n", "expected renaming a directory on overlayfs to fail with EXDEV"
 
 
 @pytest.mark.parametrize("is_simulated", [False, True])
-def test_the_first_engine_received_for_an_index_is_kept(tmp_path: Path, is_simulated: bool) -> None:
+def test_the_first_snapshot_received_for_a_raft_index_is_kept(tmp_path: Path, is_simulated: bool) -> None:
     """Two snapshots of one index can differ in their compacted history, and the first may already have been scanned."""
     if is_simulated:
         filesystem = MemoryFileSystem()

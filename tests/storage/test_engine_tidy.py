@@ -44,7 +44,7 @@ def tidy(engine: LevelEngine, between: Callable[[], object] = lambda: None) -> N
             between()
 
 
-def test_the_oldest_views_expire_when_several_copies_are_pinned(
+def test_the_oldest_snapshot_views_expire_when_they_pin_too_much_disk_space(
     engine: LevelEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leveldb_reader, "PINNED_SLACK_BYTES", 100_000)
@@ -62,7 +62,9 @@ def test_the_oldest_views_expire_when_several_copies_are_pinned(
         assert list(view.range(b"", None)) == PAIRS
 
 
-def test_a_single_view_outlives_the_deletion_of_all_data(engine: LevelEngine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_single_snapshot_view_stays_readable_after_all_keys_are_deleted(
+    engine: LevelEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(leveldb_reader, "PINNED_SLACK_BYTES", 0)
     view = engine.view()
     for _ in range(3):
@@ -75,7 +77,7 @@ def test_a_single_view_outlives_the_deletion_of_all_data(engine: LevelEngine, mo
     assert engine.size_bytes() < 20_000
 
 
-def test_reads_of_one_view_can_be_interleaved(engine: LevelEngine) -> None:
+def test_interleaved_scans_and_gets_on_one_snapshot_view_return_correct_data(engine: LevelEngine) -> None:
     with engine.view() as view:
         scans = zip(view.range(b"", b"050"), view.range(b"050", None), strict=True)
         found = [(first, second, view.get(b"010"), view.get(b"0100")) for first, second in scans]
@@ -106,7 +108,9 @@ def test_reads_continue_while_the_database_is_reopened(engine: LevelEngine, tmp_
     assert engine.get(b"000") == b"later"
 
 
-def test_a_view_postpones_reopening_but_not_forever(engine: LevelEngine, tmp_path: Path, grow) -> None:
+def test_a_snapshot_view_delays_reopening_leveldb_until_its_metadata_is_too_large(
+    engine: LevelEngine, tmp_path: Path, grow
+) -> None:
     with engine.view() as view:
         for factor in (1, 7):
             grow(factor)
@@ -120,7 +124,7 @@ def test_a_view_postpones_reopening_but_not_forever(engine: LevelEngine, tmp_pat
             view.get(b"000")
 
 
-def test_reopening_never_interrupts_a_scan_of_the_engine(engine: LevelEngine, grow) -> None:
+def test_reopening_leveldb_never_interrupts_a_range_scan(engine: LevelEngine, grow) -> None:
     scan = engine.range(b"", None)
     first = next(scan)
     grow(8)
@@ -128,7 +132,7 @@ def test_reopening_never_interrupts_a_scan_of_the_engine(engine: LevelEngine, gr
     assert [first, *scan] == PAIRS
 
 
-def test_a_full_disk_only_postpones_reopening(
+def test_reopening_leveldb_is_retried_later_if_the_disk_is_full(
     engine: LevelEngine, tmp_path: Path, grow, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_) -> None:

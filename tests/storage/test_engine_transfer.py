@@ -36,7 +36,7 @@ def read_engine(pieces: Iterable[bytes], engine: MemoryEngine) -> TransferTotal:
     return reader.finish()
 
 
-def test_a_leveldb_is_rebuilt_from_transferred_pairs(tmp_path: Path) -> None:
+def test_a_transfer_creates_an_exact_copy_of_a_leveldb_database(tmp_path: Path) -> None:
     source = LevelEngine.open(tmp_path / "source", create=True)
     source.write(list(filled(3000).range(b"", None)))
     receiver = EngineReceiver(path=tmp_path / "copy")
@@ -61,7 +61,7 @@ def test_a_leveldb_is_rebuilt_from_transferred_pairs(tmp_path: Path) -> None:
 
 @given(pairs=st.dictionaries(st.binary(max_size=4), st.binary(max_size=100)), piece=st.integers(1, 300))
 @settings(deadline=None)
-def test_any_content_transfers_in_chunks_of_any_size(pairs: dict[bytes, bytes], piece: int) -> None:
+def test_arbitrary_data_is_transferred_intact_with_any_chunk_size(pairs: dict[bytes, bytes], piece: int) -> None:
     source, copy = MemoryEngine(), MemoryEngine()
     source.write(list(pairs.items()))
     stream = b"".join(write_engine(source))
@@ -70,7 +70,7 @@ def test_any_content_transfers_in_chunks_of_any_size(pairs: dict[bytes, bytes], 
     assert list(copy.range(b"", None)) == sorted(pairs.items())
 
 
-def test_a_value_larger_than_a_slice_gets_its_own_slice() -> None:
+def test_a_value_larger_than_the_chunk_size_is_transferred_intact() -> None:
     source, copy = MemoryEngine(), MemoryEngine()
     source.write([(b"a", bytes(200_000)), (b"b", b"")])
     read_engine(write_engine(source), copy)
@@ -97,14 +97,14 @@ def test_every_truncation_is_detected() -> None:
         read_engine([stream, b"x"], MemoryEngine())
 
 
-def test_a_lost_or_duplicated_slice_is_detected() -> None:
+def test_a_lost_duplicated_or_reordered_chunk_is_detected() -> None:
     pieces = list(write_engine(filled(3000)))
     for wrong in (pieces[:2] + pieces[3:], pieces[:3] + pieces[2:], [*pieces[:1], pieces[2], pieces[1], *pieces[3:]]):
         with pytest.raises(TransferDamage, match="checksum"):
             read_engine(wrong, MemoryEngine())
 
 
-def test_a_huge_length_is_rejected_without_waiting_for_its_data() -> None:
+def test_an_oversized_length_field_is_rejected_before_the_payload_arrives() -> None:
     stream = b"".join(write_engine(filled(1)))
     with pytest.raises(TransferDamage, match="invalid slice header"):
         read_engine([stream[:8] + b"\xff\xff\xff\xff" + stream[12:17]], MemoryEngine())
@@ -120,7 +120,7 @@ def test_an_aborted_receiver_leaves_no_files(tmp_path: Path) -> None:
     assert not (tmp_path / "copy").exists()
 
 
-def test_a_received_engine_has_a_small_log_to_replay(tmp_path: Path) -> None:
+def test_a_received_snapshot_leaves_only_a_small_leveldb_log_to_replay(tmp_path: Path) -> None:
     value = random.Random(1).randbytes(1 << 16)
     pairs = [(b"r%04d" % number, value) for number in range(480)]
     receiver = EngineReceiver(path=tmp_path / "db")
@@ -128,4 +128,4 @@ def test_a_received_engine_has_a_small_log_to_replay(tmp_path: Path) -> None:
         receiver.feed(piece)
     receiver.finish()
     left = sum(file.stat().st_size for file in (tmp_path / "db").glob("*.log"))
-    assert left < 12 << 20, "the received log must be small, or replaying it would stall the follower"
+    assert left < 12 << 20, "the LevelDB log of a received snapshot must be under 12 MiB, so that replay is fast"

@@ -17,7 +17,7 @@ from trioetcd.testing.cluster import MemoryCluster
 
 
 @pytest.mark.parametrize("failing", ["the swap", "the installed engine"])
-async def test_a_failed_directory_sync_stops_the_member(
+async def test_a_failed_directory_fsync_during_snapshot_installation_stops_the_member(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock, failing: str
 ) -> None:
     sync_directory = OsFileSystem.sync_directory

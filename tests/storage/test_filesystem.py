@@ -81,7 +81,7 @@ def test_a_failed_sync_raises() -> None:
     file.close()
 
 
-def test_files_and_directories_are_owner_only(tmp_path: Path) -> None:
+def test_files_and_directories_have_owner_only_permissions(tmp_path: Path) -> None:
     fs = OsFileSystem()
     fs.make_directory(tmp_path / "a" / "b")
     fs.create(tmp_path / "a" / "b" / "x").close()
@@ -97,7 +97,7 @@ def test_a_directory_lock_is_exclusive_and_names_its_holder(tmp_path: Path) -> N
         pass
 
 
-def test_a_killed_holder_releases_the_lock(tmp_path: Path) -> None:
+def test_the_directory_lock_is_released_when_the_holding_process_is_killed(tmp_path: Path) -> None:
     program = (
         "import sys, pathlib\n"
         "from trioetcd.storage.filesystem import lock_directory\n"
@@ -116,7 +116,7 @@ def test_a_killed_holder_releases_the_lock(tmp_path: Path) -> None:
             assert (tmp_path / "lock").read_text() == f"{os.getpid()}\n"
 
 
-def test_a_disk_failure_suggests_a_remedy() -> None:
+def test_a_disk_failure_message_suggests_a_fix() -> None:
     full = DiskFailure(Path("/wal"), "writing", OSError(errno.ENOSPC, "No space left on device"))
     assert str(full) == (
         "writing /wal failed: No space left on device; writes have stopped; "

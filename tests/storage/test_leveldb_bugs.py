@@ -35,7 +35,7 @@ def compact_in_pieces(engine: LevelEngine) -> None:
         engine.compact(start, end)
 
 
-def test_keys_that_were_deleted_under_an_open_view_stay_deleted(tmp_path: Path) -> None:
+def test_keys_deleted_while_a_snapshot_view_is_open_stay_deleted(tmp_path: Path) -> None:
     pairs = random_pairs()
     with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
         engine.write(pairs)
@@ -71,12 +71,12 @@ def write_with_snapshot(path: Path, compression: str | None) -> list[bytes]:
             database.delete(end)
             database.compact_range(start=start, stop=end)
         revived = [key for key, _ in database]
-    assert len(revived) > 1, "the test directory must reproduce the LevelDB bug that revives deleted keys"
+    assert len(revived) > 1, "test setup failed to reproduce the LevelDB bug that makes deleted keys reappear"
     return revived
 
 
 @pytest.mark.parametrize("compression", [None, "snappy"])
-def test_a_directory_from_an_earlier_release_does_not_revive_deleted_keys(
+def test_deleted_keys_do_not_reappear_in_a_database_from_an_earlier_release(
     tmp_path: Path, compression: str | None
 ) -> None:
     write_with_snapshot(tmp_path / "db", compression)
@@ -88,7 +88,7 @@ def test_a_directory_from_an_earlier_release_does_not_revive_deleted_keys(
 
 
 @pytest.mark.parametrize("place", ["log", "table"])
-def test_a_split_key_that_was_written_again_is_kept(tmp_path: Path, place: str) -> None:
+def test_repairing_a_key_split_across_tables_keeps_a_newer_value(tmp_path: Path, place: str) -> None:
     key, *_ = write_with_snapshot(tmp_path / "db", None)
     with open_unprotected(tmp_path / "db") as database:
         database.put(key, bytes(32_000))  # the repeated deletions will span two blocks of the log
@@ -99,7 +99,7 @@ def test_a_split_key_that_was_written_again_is_kept(tmp_path: Path, place: str) 
         assert [(found, len(value)) for found, value in engine.range(b"", None)] == [(key, 32_000)]
 
 
-def test_writes_into_a_gap_of_a_running_compaction_hide_no_keys(tmp_path: Path) -> None:
+def test_writes_between_the_key_ranges_of_a_running_compaction_lose_no_keys(tmp_path: Path) -> None:
     """The compaction joins "a" keys and "z" keys in one table, while "m" keys fill many memtables."""
     keys = [prefix + b"%06d" % n for prefix, size in ((b"a", 3000), (b"z", 100)) for n in range(size)]
     with closing(LevelEngine.open(tmp_path / "db", create=True, write_buffer_bytes=64 << 10)) as engine:
@@ -116,7 +116,7 @@ def test_writes_into_a_gap_of_a_running_compaction_hide_no_keys(tmp_path: Path) 
         assert sum(engine.get(key) is None for key in keys) == 0
 
 
-def test_a_creation_that_lost_its_first_manifest_is_restarted(tmp_path: Path) -> None:
+def test_database_creation_starts_over_if_the_first_manifest_is_empty(tmp_path: Path) -> None:
     (tmp_path / "db").mkdir()
     (tmp_path / "db" / "MANIFEST-000001").touch()
     (tmp_path / "db" / "CURRENT").write_text("MANIFEST-000001\n")

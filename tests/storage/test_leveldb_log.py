@@ -58,7 +58,7 @@ def zero(file: Path, offset: int, size: int) -> None:
     file.write_bytes(data)
 
 
-def test_an_intact_log_is_unchanged(tmp_path: Path) -> None:
+def test_opening_an_intact_log_truncates_nothing(tmp_path: Path) -> None:
     filled(tmp_path / "db")
     engine = LevelEngine.open(tmp_path / "db", create=False)
     assert not engine.cuts
@@ -68,7 +68,7 @@ def test_an_intact_log_is_unchanged(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("offset", [0, 4096, 30_000, 32_768, 70_000, 149_999])
 @pytest.mark.parametrize("harm", [flip, lambda file, offset: zero(file, offset, 4096)])
-def test_unsynced_batches_are_truncated_at_the_damage(
+def test_an_unsynced_log_is_truncated_at_the_first_corrupt_batch(
     tmp_path: Path, harm: Callable[[Path, int], None], offset: int
 ) -> None:
     log = filled(tmp_path / "db")
@@ -87,7 +87,7 @@ def test_a_torn_tail_is_truncated_at_any_byte_of_the_last_batches(tmp_path: Path
         assert index_of(copy) == (1 if cut < size / 3 else 0)
 
 
-def test_truncation_is_reported_and_permanent(tmp_path: Path) -> None:
+def test_log_truncation_is_reported_once_and_later_writes_survive_reopening(tmp_path: Path) -> None:
     log = filled(tmp_path / "db")
     size = log.stat().st_size
     flip(log, 70_000)
@@ -118,7 +118,7 @@ def test_synced_data_is_never_truncated(tmp_path: Path) -> None:
     assert 31 <= index_of(tmp_path / "db") < 45
 
 
-def test_a_damaged_synced_file_prevents_opening(tmp_path: Path) -> None:
+def test_a_corrupt_sync_marker_file_prevents_opening_the_database(tmp_path: Path) -> None:
     filled(tmp_path / "db", synced=30)
     flip(tmp_path / "db" / "SYNCED", 3)
     with pytest.raises(EngineDamage, match="SYNCED is damaged"):
@@ -153,7 +153,7 @@ def two_live_logs(path: Path) -> tuple[Path, Path]:
     return old, new
 
 
-def test_a_truncated_older_log_leaves_no_gap_unlike_in_plain_leveldb(tmp_path: Path) -> None:
+def test_a_newer_log_is_discarded_if_the_older_log_is_truncated(tmp_path: Path) -> None:
     old, new = two_live_logs(tmp_path / "db")
     shutil.copytree(tmp_path / "db", tmp_path / "whole")
     written = index_of(tmp_path / "whole")

@@ -21,7 +21,7 @@ def failing(number: int):
 
 
 @pytest.mark.parametrize("number", [errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS])
-def test_a_file_is_extended_without_fallocate_or_holes(
+def test_preallocation_works_without_support_for_fallocate_or_sparse_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
     with closing(OsFileSystem().create(tmp_path / "file")) as file, monkeypatch.context() as patch:
@@ -33,7 +33,7 @@ def test_a_file_is_extended_without_fallocate_or_holes(
         assert (file.read(0, 100), file.written_size()) == (b"data\0\0\0\0", 8)
 
 
-def test_a_full_disk_is_still_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_preallocation_raises_if_the_disk_is_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "posix_fallocate", failing(errno.ENOSPC), raising=False)
     with closing(OsFileSystem().create(tmp_path / "file")) as file, pytest.raises(OSError, match="No space"):
         file.preallocate(8)

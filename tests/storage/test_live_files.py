@@ -57,7 +57,9 @@ def held(directory: Path) -> list[str]:
     return sorted(descriptors(directory) + [path.name for path in paths if path.parent == directory])
 
 
-def test_each_range_of_a_table_file_is_flushed_to_disk_once(tmp_path: Path, begun: list[tuple[str, int, int]]) -> None:
+def test_writeback_starts_once_for_each_byte_range_of_a_table_file(
+    tmp_path: Path, begun: list[tuple[str, int, int]]
+) -> None:
     files = LiveFiles(tmp_path)
     files.note_written(CHECK_INTERVAL_BYTES)
     make(tmp_path / "000007.ldb", b"x" * 100)
@@ -80,7 +82,9 @@ def test_each_range_of_a_table_file_is_flushed_to_disk_once(tmp_path: Path, begu
     files.close()
 
 
-def test_live_files_are_rescanned_after_enough_writes(tmp_path: Path, begun: list[tuple[str, int, int]]) -> None:
+def test_the_leveldb_directory_is_rescanned_once_enough_bytes_are_written(
+    tmp_path: Path, begun: list[tuple[str, int, int]]
+) -> None:
     make(tmp_path / "000007.ldb")
     files = LiveFiles(tmp_path)
     files.note_written(CHECK_INTERVAL_BYTES - 1)
@@ -100,7 +104,7 @@ def test_a_concurrently_removed_table_is_skipped(
     assert held(tmp_path) == []
 
 
-def test_removed_files_are_held_open_until_released(tmp_path: Path) -> None:
+def test_files_deleted_by_leveldb_stay_open_until_explicitly_released(tmp_path: Path) -> None:
     for name in ("000003.log", "000004.ldb", "CURRENT"):
         make(tmp_path / name)
     files = LiveFiles(tmp_path)
@@ -130,7 +134,7 @@ def test_a_file_created_in_the_same_mtime_tick_is_found(tmp_path: Path) -> None:
     files.close()
 
 
-def test_released_files_that_are_still_open_are_closed_at_shutdown(tmp_path: Path) -> None:
+def test_shutdown_closes_deleted_files_that_are_still_waiting_to_be_closed(tmp_path: Path) -> None:
     make(tmp_path / "000003.log")
     files = LiveFiles(tmp_path)
     files.note_written(CHECK_INTERVAL_BYTES)
@@ -143,7 +147,9 @@ def test_released_files_that_are_still_open_are_closed_at_shutdown(tmp_path: Pat
     close()  # finds nothing to do
 
 
-def test_running_out_of_descriptors_is_tolerated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_writes_succeed_when_the_directory_scan_runs_out_of_file_descriptors(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def refuse(*_: object) -> Never:
         raise OSError(errno.EMFILE, "Too many open files")
 
@@ -160,7 +166,7 @@ def test_running_out_of_descriptors_is_tolerated(tmp_path: Path, monkeypatch: py
         assert level.get(b"k") == b"w" * CHECK_INTERVAL_BYTES
 
 
-def test_compaction_output_is_held_open_without_another_write(tmp_path: Path) -> None:
+def test_tables_created_by_compaction_are_held_open_even_if_no_write_follows(tmp_path: Path) -> None:
     with closing(LevelEngine.open(tmp_path / "db", create=True)) as level:
         level.write([(b"k", b"v" * 1_000)])
         level.compact()
@@ -231,7 +237,7 @@ def test_writeback_starts_for_tables_under_load(
     assert held(tmp_path / "db") == []
 
 
-def test_a_received_engine_holds_no_removed_files_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_receiving_a_snapshot_leaves_no_deleted_files_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     random = Random(1)
     source = MemoryEngine()
     source.write([(b"r%06d" % number, random.randbytes(32 << 10)) for number in range(1_500)])

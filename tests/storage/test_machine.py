@@ -71,12 +71,12 @@ def test_a_batch_of_entries_is_one_engine_write(machine: StateMachine, engine: C
     assert list(told) == [10, 12]
     assert told[10] == [m.PutResponse(m.ResponseHeader(revision=revision)) for revision in (2, 3)]
     assert told[12] == []
-    assert writes_when_told == [0, 0], "results must be delivered before the engine write"
+    assert writes_when_told == [0, 0], "apply must deliver results before it writes the batch to the storage engine"
     assert engine.writes == [(3, False)]  # two versions, and the position
     assert machine.applied == AppliedPosition(3, 1, ConfState())
 
 
-def test_a_rejection_does_not_keep_its_request_in_memory(machine: StateMachine) -> None:
+def test_the_error_for_a_rejected_request_does_not_keep_the_request_in_memory(machine: StateMachine) -> None:
     told: list[object] = []
     proposal = Proposal(1, (RaftRequest(put(b"a", bytes(1_000_000), lease=7)),))
     machine.apply([Committed(1, 1, proposal)], on_results=lambda _, results: told.extend(results))
@@ -88,14 +88,16 @@ def test_a_rejection_does_not_keep_its_request_in_memory(machine: StateMachine) 
     )
 
 
-def test_state_partially_modified_by_a_bug_is_not_written(machine: StateMachine, engine: CountingEngine) -> None:
+def test_an_unexpected_exception_during_apply_writes_no_partial_state(
+    machine: StateMachine, engine: CountingEngine
+) -> None:
     requests = (RaftRequest(put(b"a", b"new")), RaftRequest(object()))
     with pytest.raises(KeyError):
         machine.apply([Committed(1, 1, Proposal(1, requests))])
     assert engine.writes == []
 
 
-def test_a_legacy_position_key_is_migrated_by_the_next_batch(engine: CountingEngine) -> None:
+def test_the_legacy_applied_index_key_is_migrated_by_the_next_write(engine: CountingEngine) -> None:
     machine = StateMachine.open(engine=engine)
     do(machine, put(b"a"))
     position = engine.get(POSITION)
@@ -116,7 +118,7 @@ def test_requests_see_earlier_writes_in_their_batch(machine: StateMachine) -> No
     assert machine.store.range(m.RangeRequest(key=b"a", revision=3)).kvs == [m.KeyValue(b"a", 2, 3, 2, b"1", 0)]
 
 
-def test_entries_must_be_contiguous(machine: StateMachine) -> None:
+def test_applying_an_entry_after_an_index_gap_raises(machine: StateMachine) -> None:
     with pytest.raises(AssertionError, match="entry 2 of term 1 cannot be applied after entry 0"):
         machine.apply([Committed(2, 1, None)])
 
@@ -181,7 +183,7 @@ def test_revoking_a_lease_deletes_its_keys_in_one_revision(machine: StateMachine
     assert do(machine, m.LeaseRevokeRequest(ID=5)) == [of(ErrorKind.LEASE_NOT_FOUND)]
 
 
-def test_invalid_grants_are_rejected(machine: StateMachine) -> None:
+def test_invalid_lease_grants_are_rejected(machine: StateMachine) -> None:
     do(machine, m.LeaseGrantRequest(ID=-5, TTL=10))
     assert do(
         machine,
@@ -191,7 +193,7 @@ def test_invalid_grants_are_rejected(machine: StateMachine) -> None:
     ) == [of(ErrorKind.LEASE_EXIST), of(ErrorKind.LEASE_NOT_FOUND), of(ErrorKind.LEASE_TTL_TOO_LARGE)]
 
 
-def test_leases_with_ids_of_any_size_survive_a_restart(machine: StateMachine, engine: CountingEngine) -> None:
+def test_leases_with_negative_or_extreme_ids_survive_a_restart(machine: StateMachine, engine: CountingEngine) -> None:
     ids = (-5, 1, 2**63 - 1, -(2**63))
     do(machine, *(m.LeaseGrantRequest(ID=one, TTL=60) for one in ids))
     checkpoints = [m.LeaseCheckpoint(ID=1, remaining_TTL=30), m.LeaseCheckpoint(ID=99, remaining_TTL=1)]
@@ -202,7 +204,7 @@ def test_leases_with_ids_of_any_size_survive_a_restart(machine: StateMachine, en
     assert again.digest() == machine.digest()
 
 
-def test_grants_and_revocations_are_reported(machine: StateMachine) -> None:
+def test_lease_grants_and_revocations_notify_the_listener(machine: StateMachine) -> None:
     machine.leases.set_listener(listener := Mock())
     do(machine, m.LeaseGrantRequest(ID=5, TTL=10), m.LeaseRevokeRequest(ID=5))
     assert [(name, lease.id) for name, (lease,), _ in listener.mock_calls] == [("note_granted", 5), ("note_revoked", 5)]
@@ -254,7 +256,7 @@ def test_alarms_are_raised_listed_and_disarmed(machine: StateMachine, engine: Co
     assert not again.alarms.corrupt
 
 
-def test_a_nospace_alarm_blocks_growth(machine: StateMachine) -> None:
+def test_a_nospace_alarm_rejects_puts_and_lease_grants_but_allows_deletes(machine: StateMachine) -> None:
     do(machine, put(b"k"), m.LeaseGrantRequest(ID=1, TTL=9), alarm(ACTIVATE, NOSPACE))
     puts = [m.RequestOp(request_put=put(b"x"))]
     refused = [
@@ -276,7 +278,7 @@ def test_a_nospace_alarm_allows_a_nested_put_as_in_etcd(machine: StateMachine) -
     assert revisions([response]) == [2]
 
 
-def test_a_corrupt_alarm_blocks_changes(machine: StateMachine) -> None:
+def test_a_corrupt_alarm_rejects_writes(machine: StateMachine) -> None:
     do(machine, put(b"k"), alarm(ACTIVATE, CORRUPT))
     refused = [
         put(b"x"),
@@ -290,7 +292,7 @@ def test_a_corrupt_alarm_blocks_changes(machine: StateMachine) -> None:
     assert machine.store.range(m.RangeRequest(key=b"k")).count == 1
 
 
-def test_attributes_and_cluster_version_are_applied(machine: StateMachine) -> None:
+def test_member_attributes_and_cluster_version_requests_are_applied(machine: StateMachine) -> None:
     assert do(machine, MemberAttributes(member_id=1, name="n"), ClusterVersionSet(version="3.5.0")) == [None, None]
     assert machine.members.cluster_version == "3.5.0"
 
@@ -301,7 +303,7 @@ def test_the_durability_barrier_is_a_synced_write(machine: StateMachine, engine:
     assert engine.writes[-1] == (1, True)
 
 
-def test_a_view_is_consistent_at_one_applied_position(machine: StateMachine) -> None:
+def test_a_snapshot_view_holds_the_state_at_its_applied_index(machine: StateMachine) -> None:
     do(machine, put(b"k"))
     position, view = machine.view()
     do(machine, put(b"k", b"later"))
@@ -314,7 +316,7 @@ def test_a_view_is_consistent_at_one_applied_position(machine: StateMachine) -> 
     assert other.store.range(m.RangeRequest(key=b"k")).kvs[0].value == b"v"
 
 
-def test_a_reloaded_machine_resumes_at_the_engines_position(machine: StateMachine) -> None:
+def test_the_state_machine_resumes_at_the_applied_index_of_an_installed_snapshot(machine: StateMachine) -> None:
     ahead = StateMachine.open(engine=MemoryEngine())
     do(ahead, put(b"a"), put(b"b"))
     do(ahead, put(b"c"))
@@ -324,14 +326,14 @@ def test_a_reloaded_machine_resumes_at_the_engines_position(machine: StateMachin
     assert revisions(do(machine, put(b"d"))) == [5]
 
 
-def test_lease_listeners_survive_a_reload(machine: StateMachine) -> None:
+def test_lease_listeners_stay_registered_after_a_snapshot_is_installed(machine: StateMachine) -> None:
     machine.leases.set_listener(listener := Mock())
     machine.reload(MemoryEngine())
     do(machine, m.LeaseGrantRequest(ID=5, TTL=10))
     listener.note_granted.assert_called_once_with(machine.leases.all[5])
 
 
-def test_a_key_with_a_long_history_is_compacted_in_slices(machine: StateMachine, engine: CountingEngine) -> None:
+def test_a_key_with_a_long_history_is_compacted_in_batches(machine: StateMachine, engine: CountingEngine) -> None:
     do(machine, *[put(b"k")] * 100)
     do(machine, m.CompactionRequest(revision=101))
     engine.writes.clear()
@@ -388,7 +390,7 @@ def test_cached_reads_are_never_stale(machine: StateMachine, engine: CountingEng
     assert keys_and_values(machine) == [(b"b", b"3")]
 
 
-def test_a_range_reads_each_version_from_the_engine_once(machine: StateMachine, engine: CountingEngine) -> None:
+def test_repeated_range_reads_are_served_from_the_cache(machine: StateMachine, engine: CountingEngine) -> None:
     do(machine, put(b"a"), put(b"b"))
     keys_and_values(machine)
     asked = engine.gets
@@ -396,4 +398,4 @@ def test_a_range_reads_each_version_from_the_engine_once(machine: StateMachine, 
     assert engine.gets == asked
     do(machine, put(b"b", b"new"))
     keys_and_values(machine)
-    assert engine.gets == asked, "an overwritten value must be cached without an engine read"
+    assert engine.gets == asked, "a put must update the cache, so that the next range needs no engine read"

@@ -126,7 +126,9 @@ def write_all(machine: StateMachine) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_sliced_apply_matches_a_single_step(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_incremental_apply_gives_the_same_results_as_applying_in_one_step(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(SortedKeys, "PART_KEYS", 4)  # so that a deletion shares many sublists with the index
     monkeypatch.setattr(leases, "_LISTED_MAX", 3 + 40 * (seed % 2))
     random = Random(f"{seed} slices")
@@ -151,7 +153,7 @@ def test_sliced_apply_matches_a_single_step(seed: int, monkeypatch: pytest.Monke
             next(behind)
             position = machine.view()[0].index
             assert position == index if machine.is_written else position < index, (
-                "the position must cover only completely written entries"
+                "a snapshot's applied index must include an entry only once the entry is fully written to the engine"
             )
             if random.random() < 0.3:
                 read_both(plain.machine, machine, random)
@@ -184,7 +186,9 @@ def test_prev_kvs_of_a_large_deletion_are_read_in_steps() -> None:
     while isinstance(result, Unfinished):
         next(steps)
         result, taken = first_slice(result.slices), taken + 1
-    assert taken >= 300 // SMALL.keys - 4, "apply may read at most four slices"
+    assert taken >= 300 // SMALL.keys - 4, (
+        "apply must read at most four batches of prev_kvs and leave the rest for later steps"
+    )
     assert [kv.key for kv in result.prev_kvs] == [b"%04d" % number for number in range(300)]
 
 
@@ -294,7 +298,7 @@ def test_a_progress_notification_never_overtakes_an_event() -> None:
 
 
 @pytest.mark.parametrize("is_behind", [False, True])
-def test_a_watcher_created_mid_entry_gets_the_remaining_events(is_behind: bool) -> None:
+def test_a_watcher_created_while_an_entry_is_applied_gets_the_remaining_events(is_behind: bool) -> None:
     machine = machine_of(*PUTS)
     small = m.DeleteRangeRequest(key=KEYS[0], range_end=KEYS[2])
     requests = tuple(map(RaftRequest, [small, m.PutRequest(key=b"other"), DELETION]))
@@ -316,7 +320,7 @@ def test_a_historical_watch_is_served_while_a_large_deletion_is_written() -> Non
     stream = WatchStream(machine.watch_hub, lambda: None)
     stream.create(m.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=2))
     assert not run_to_completion(machine.watch_hub.catch_up_slices()), (
-        "catch-up must wait until the deletion is fully written"
+        "watcher catch-up must report no further work while the deletion is still being written"
     )
     assert keys_told(stream) == KEYS
     write_all(machine)
@@ -324,7 +328,7 @@ def test_a_historical_watch_is_served_while_a_large_deletion_is_written() -> Non
     assert keys_told(stream) == KEYS
 
 
-def test_a_deletion_during_catch_up_is_delivered(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unsynced_watcher_gets_a_deletion_applied_while_it_catches_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_hub, "_WATCHERS_PER_SLICE", 1)
     machine = machine_of(*PUTS)
     machine.apply([Committed(2, 1, Proposal(2, (RaftRequest(m.CompactionRequest(revision=40)),)))])
@@ -346,7 +350,7 @@ def keys_told(stream: WatchStream) -> list[bytes]:
     return [event.kv.key for one in told for event in one.response(m.ResponseHeader()).events]
 
 
-def test_a_rejected_large_deletion_still_returns_its_result() -> None:
+def test_a_large_deletion_rejected_by_a_corrupt_alarm_returns_the_error() -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SMALL)
     do(machine, *(m.PutRequest(key=key) for key in KEYS))
     do(machine, m.AlarmRequest(action=m.AlarmAction.ACTIVATE, memberID=1, alarm=m.AlarmType.CORRUPT))
@@ -356,7 +360,7 @@ def test_a_rejected_large_deletion_still_returns_its_result() -> None:
     assert results == [ApiError.of(ErrorKind.CORRUPT)]
 
 
-def test_a_large_deletion_that_finishes_mid_entry_gets_its_result() -> None:
+def test_a_large_deletion_returns_prev_kvs_if_flushed_before_the_rest_of_its_entry() -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SMALL)
     do(machine, *(m.PutRequest(key=key) for key in KEYS))
     results = []
@@ -370,7 +374,7 @@ def test_a_large_deletion_that_finishes_mid_entry_gets_its_result() -> None:
     assert [kv.key for kv in finish(results[0]).prev_kvs] == KEYS[:5]
 
 
-def test_a_revocation_does_not_touch_the_keys_of_a_later_deletion() -> None:
+def test_a_lease_revocation_overlapping_a_range_deletion_leaves_the_correct_keys() -> None:
     """Short sublists of the index are merged one by one, until they reach those shared with the deletion."""
     machine = StateMachine.open(engine=MemoryEngine())
     keys = [b"%05d" % number for number in range(7000)]

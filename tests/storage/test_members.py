@@ -22,14 +22,14 @@ from trioetcd.storage.members import (
 ADD, REMOVE, UPDATE, ADD_LEARNER = ConfChangeType
 
 
-def test_ids_match_etcd() -> None:
+def test_member_and_cluster_ids_match_etcd() -> None:
     """The expected IDs come from a single etcd 3.5.1 member with the default token."""
     member_id = compute_member_id(["http://127.0.0.1:41380"], "etcd-cluster")
     assert member_id == 17010963214147749224
     assert compute_cluster_id([member_id]) == 16128400632968936350
 
 
-def test_ids_do_not_depend_on_input_order() -> None:
+def test_member_and_cluster_ids_do_not_depend_on_input_order() -> None:
     urls = ["http://b:2380", "http://a:2380"]
     assert compute_member_id(urls, "t") == compute_member_id(reversed(urls), "t")
     assert compute_cluster_id([1, 2]) == compute_cluster_id([2, 1])
@@ -67,7 +67,7 @@ def of(kind: ErrorKind) -> ApiError:
     return ApiError.of(kind)
 
 
-def test_members_are_added_updated_and_removed_permanently() -> None:
+def test_members_can_be_added_updated_and_removed_but_not_re_added() -> None:
     cluster = Cluster()
     assert cluster.try_change(change(ADD, member(1))) == (member(1),)
     assert cluster.try_change(change(ADD, member(2))) == (member(1), member(2))
@@ -99,7 +99,7 @@ def test_learners_are_added_and_promoted() -> None:
     assert cluster.try_change(change(ADD, learner, is_promote=True)) == (member(1), member(2))
 
 
-def test_a_duplicate_change_is_applied_once() -> None:
+def test_a_duplicate_conf_change_is_applied_once() -> None:
     cluster = Cluster()
     cluster.try_change(change(ADD, member(1)))
     cluster.try_change(change(ADD, member(2)))
@@ -111,7 +111,9 @@ def test_a_duplicate_change_is_applied_once() -> None:
     assert cluster.try_change(moved) == SUPERSEDED
     assert cluster.try_change(change(UPDATE, member(2), based_on=at)) == SUPERSEDED
     assert cluster.try_change(change(ADD, member(1), based_on=at + 1)) == of(ErrorKind.MEMBER_EXIST)
-    assert cluster.machine.members.changed_at == at + 1, "a rejected change must not update changed_at"
+    assert cluster.machine.members.changed_at == at + 1, (
+        "a rejected conf change must not update the index of the last membership change"
+    )
 
 
 def test_membership_survives_a_restart() -> None:
@@ -142,7 +144,7 @@ def test_conf_change_v2_is_supported() -> None:
         cluster.try_change(ConfChangeV2(changes=(ConfChangeSingle(ADD, 1), ConfChangeSingle(ADD, 2))))
 
 
-def test_conf_change_contexts_round_trip_and_reject_damage() -> None:
+def test_conf_change_contexts_round_trip_and_malformed_contexts_are_rejected() -> None:
     data = encode_member_context(member(5), is_promote=True, proposal_id=2**64 - 1, based_on=2**63)
     assert decode_member_context(data) == MemberContext(member(5), True, 2**64 - 1, 2**63)
     assert decode_member_context(encode_member_context(member(5))) == MemberContext(member(5))

@@ -39,12 +39,12 @@ def outcomes(mode: CrashMode, *, seeds: int = 200) -> set[bytes]:
     return found
 
 
-def test_a_crash_drops_or_keeps_unsynced_data_by_mode() -> None:
+def test_the_crash_mode_decides_whether_unsynced_data_is_dropped_or_kept() -> None:
     assert outcomes(CrashMode.DROP) == {b"a" * 1024}
     assert outcomes(CrashMode.KEEP) == {b"a" * 512 + b"b" * 1024}
 
 
-def test_a_torn_write_stops_at_any_byte() -> None:
+def test_a_crash_can_tear_a_write_at_any_byte() -> None:
     found = outcomes(CrashMode.TORN, seeds=400)
     assert len(found) > 100
     wanted = {b"a" * 512 + b"b" * size + b"a" * (512 - size) for size in range(1025)}
@@ -74,7 +74,7 @@ def test_a_directory_entry_is_durable_only_after_the_directory_is_synced() -> No
     assert fs.list_directory(FILE.parent) == []
 
 
-def test_a_successful_sync_after_a_failed_one_does_not_make_data_durable() -> None:
+def test_retrying_a_failed_fsync_does_not_make_the_data_durable() -> None:
     fs = disk()
     synced_file(fs, b"old")
     fs.fail_sync(after=2)
@@ -90,7 +90,7 @@ def test_a_successful_sync_after_a_failed_one_does_not_make_data_durable() -> No
     assert fs.content(FILE) == b"old"
 
 
-def test_a_full_disk_rejects_writes_and_stale_handles_fail() -> None:
+def test_writes_fail_on_a_full_disk_and_on_files_opened_before_a_crash() -> None:
     fs = disk()
     synced_file(fs, b"12345")
     fs.capacity_bytes = 8
@@ -104,7 +104,7 @@ def test_a_full_disk_rejects_writes_and_stale_handles_fail() -> None:
         file.write(0, b"x")
 
 
-def test_bit_rot_and_truncation_change_durable_data() -> None:
+def test_injected_bit_flips_and_truncations_persist_across_a_crash() -> None:
     fs = disk()
     synced_file(fs, b"abc")
     fs.flip_bit(FILE, 1, bit=1)
@@ -113,7 +113,7 @@ def test_bit_rot_and_truncation_change_durable_data() -> None:
     assert fs.content(FILE) == b"a`"
 
 
-def test_a_cloned_disk_is_independent_and_the_hook_sees_each_operation() -> None:
+def test_a_cloned_disk_is_independent_and_before_operation_runs_for_each_operation() -> None:
     seen: list[str] = []
     fs = MemoryFileSystem(before_operation=seen.append)
     fs.make_directory(FILE.parent)

@@ -71,7 +71,9 @@ def test_proposals_round_trip(proposal: Proposal) -> None:
 
 @settings(deadline=None)
 @given(proposals, st.data())
-def test_a_damaged_proposal_decodes_or_raises_malformed_proposal(proposal: Proposal, data: st.DataObject) -> None:
+def test_decoding_a_corrupt_proposal_raises_no_error_other_than_malformed_proposal(
+    proposal: Proposal, data: st.DataObject
+) -> None:
     raw = bytearray(encode_proposal(proposal))
     raw[data.draw(st.integers(0, len(raw) - 1))] ^= 1 << data.draw(st.integers(0, 7))
     for damaged in (bytes(raw), bytes(raw[:-1])):
@@ -98,7 +100,7 @@ def test_a_damaged_proposal_decodes_or_raises_malformed_proposal(proposal: Propo
         (5, "cannot be read"),
     ],
 )
-def test_errors_name_the_problem(fields: object, says: str) -> None:
+def test_proposal_decoding_errors_say_what_is_malformed(fields: object, says: str) -> None:
     with pytest.raises(MalformedProposal, match=says):
         decode_proposal(msgpack.packb(fields))
 
@@ -110,7 +112,7 @@ def test_proposal_size_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
         decode_proposal(encode_proposal(proposal))
 
 
-def test_the_format_is_stable() -> None:
+def test_the_proposal_encoding_matches_known_bytes() -> None:
     """The encoding must not change: logs on disk and members of other versions use it."""
     proposal = Proposal(
         7,

@@ -33,13 +33,13 @@ def largest_step(step) -> int:
     return largest
 
 
-def test_the_index_grows_in_small_steps() -> None:
+def test_adding_a_key_to_the_index_never_makes_a_large_allocation() -> None:
     index = KeyIndex()
     assert largest_step(lambda number, key: index.add(key, revision(2, number))) < STEP_BYTES_MAX
     assert largest_step(lambda number, key: index.add(key, revision(3, number, tombstone=True))) < STEP_BYTES_MAX
 
 
-def test_a_compaction_collects_its_keys_in_small_steps() -> None:
+def test_compacting_a_key_never_makes_a_large_allocation() -> None:
     index = KeyIndex()
     for number, key in enumerate(KEYS * 2):
         index.add(key, revision(2 + number, 0))
@@ -48,7 +48,7 @@ def test_a_compaction_collects_its_keys_in_small_steps() -> None:
     assert list(index.compactable()) == []
 
 
-def test_the_lease_table_grows_in_small_steps() -> None:
+def test_adding_a_lease_never_makes_a_large_allocation() -> None:
     table = LeaseTable(shard_size=300)
     assert largest_step(lambda number, _: table.add(Lease(number - 5, 10))) < STEP_BYTES_MAX
     assert list(table) == list(range(-5, len(KEYS) - 5))
@@ -58,7 +58,7 @@ def test_the_lease_table_grows_in_small_steps() -> None:
     assert (len(table), table.find(1)) == (250, None)
 
 
-def test_keys_are_attached_in_small_steps() -> None:
+def test_attaching_a_key_to_a_lease_never_makes_a_large_allocation() -> None:
     leases = StateMachine.open(engine=MemoryEngine()).leases
     leases.grant(1, 10)
     assert largest_step(lambda _, key: leases.attach(1, key)) < STEP_BYTES_MAX
@@ -71,5 +71,5 @@ def test_typical_keys_spread_evenly_across_shards(shape: bytes) -> None:
 
 
 @pytest.mark.parametrize("step", [1, 7, 400, 1_001, 30_000])
-def test_sampled_keys_are_evenly_spaced(step: int) -> None:
+def test_sampling_sorted_keys_returns_every_nth_key(step: int) -> None:
     assert SortedKeys(KEYS).every(step) == KEYS[::step]

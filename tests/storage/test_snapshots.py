@@ -44,7 +44,7 @@ def test_the_newest_snapshot_with_a_wal_marker_is_loaded() -> None:
     assert files.load_newest([]) is None
 
 
-def test_any_damage_falls_back_to_the_previous_snapshot() -> None:
+def test_the_previous_snapshot_is_loaded_if_the_newest_is_corrupt() -> None:
     fs = MemoryFileSystem()
     saved(fs, 10, 20)
     size = len(fs.content(SNAP / name(20)))
@@ -121,7 +121,7 @@ def test_writes_are_refused_after_a_failed_write() -> None:
     assert SnapshotFiles(fs=fs, directory=SNAP).load_newest(marked(10, 20)) == metadata(10)
 
 
-def test_an_unfinished_snapshot_does_not_displace_the_valid_one() -> None:
+def test_a_newer_snapshot_without_a_wal_marker_does_not_get_the_valid_snapshot_purged() -> None:
     fs = MemoryFileSystem()
     files = saved(fs, 1, 5)
     assert files.load_newest(marked(1)) == metadata(1)

@@ -59,7 +59,7 @@ def test_appended_entries_are_read_back_from_real_files(tmp_path: Path) -> None:
     assert stat.S_IMODE(wal_directory.stat().st_mode) == stat.S_IMODE(wal_directory.parent.stat().st_mode) == 0o700
 
 
-def test_a_log_spans_segments_and_restarts() -> None:
+def test_entries_are_read_back_across_several_segments_and_restarts() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     for index in range(1, 200):
@@ -109,10 +109,10 @@ def test_an_append_zero_fills_unwritten_blocks() -> None:
     log.sync()
     log.append(None, [entry(10)])
     assert len(log.status().segments) == 2
-    assert written[-1][1] == slice_bytes, "zero fill must restart in a new segment"
+    assert written[-1][1] == slice_bytes, "the first append to a new segment must zero-fill the first 64 KiB"
 
 
-def test_later_entries_replace_earlier_ones() -> None:
+def test_appending_at_an_existing_index_replaces_the_log_from_that_index() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(None, entries(1, 8))
@@ -145,7 +145,7 @@ def test_overwritten_entries_do_not_reappear_after_a_snapshot() -> None:
     assert contents.entries == [*entries(1, 5), *entries(6, 12, term=3)]
 
 
-def test_a_log_continued_after_overwritten_entries_is_read_in_full() -> None:
+def test_a_legacy_log_with_entries_appended_after_overwritten_entries_is_fully_read() -> None:
     """Earlier versions wrote such logs after restarting from a snapshot that followed overwritten entries."""
     fs, log = overwritten()
     log.append(HardState(4, 1, 20), [])
@@ -159,7 +159,7 @@ def test_a_log_continued_after_overwritten_entries_is_read_in_full() -> None:
     assert contents.entries == [*entries(16, 20, term=2), *entries(21, 22, term=4)]
 
 
-def test_a_log_replaced_by_a_snapshot_cannot_be_read_without_it() -> None:
+def test_opening_the_log_from_before_an_installed_snapshot_fails() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(HardState(1, 1, 3), entries(1, 20))
@@ -234,7 +234,7 @@ def test_a_new_segment_is_created_by_sync_not_by_append() -> None:
     assert [one.index for one in contents.entries] == list(range(1, index + 1))
 
 
-def test_a_snapshot_marker_releases_older_segments_only_after_it_is_synced() -> None:
+def test_older_segments_can_be_purged_only_after_the_snapshot_marker_is_synced() -> None:
     fs = filled()
     log, _ = WriteAheadLog.open(fs=fs, directory=WAL, start=START)
     log.append_marker(WalSnapshot(240, 1))
@@ -250,7 +250,7 @@ def test_a_snapshot_marker_releases_older_segments_only_after_it_is_synced() -> 
     assert contents.entries == entries(241, 249)
 
 
-def test_a_missing_marker_or_one_with_another_term_is_rejected() -> None:
+def test_open_fails_if_the_snapshot_marker_is_missing_or_has_the_wrong_term() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(HardState(1, 1, 5), entries(1, 5))
@@ -261,7 +261,7 @@ def test_a_missing_marker_or_one_with_another_term_is_rejected() -> None:
         WriteAheadLog.open(fs=fs, directory=WAL, start=WalSnapshot(5, 2))
 
 
-def test_a_marker_advances_the_commit_index_and_is_ignored_if_uncommitted() -> None:
+def test_a_snapshot_marker_raises_the_commit_index_unless_a_later_hard_state_lowers_it() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(HardState(1, 1, 3), entries(1, 5))
@@ -296,7 +296,7 @@ def test_a_snapshot_from_the_leader_and_its_hard_state_are_one_record() -> None:
     assert (contents.hard_state, contents.entries) == (HardState(2, 0, 9), [])
 
 
-def test_a_gap_in_the_indexes_is_refused() -> None:
+def test_open_fails_on_a_gap_in_the_entry_indexes() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(None, entries(1, 5))
@@ -343,7 +343,7 @@ def refused(fs: MemoryFileSystem, match: str) -> WalDamage:
     return caught.value
 
 
-def test_a_missing_last_segment_is_refused() -> None:
+def test_open_fails_if_the_last_segment_is_missing() -> None:
     """A follower may have acknowledged the entries in the segment without applying any of them."""
     fs = MemoryFileSystem()
     log = created(fs)
@@ -361,14 +361,14 @@ def test_a_missing_last_segment_is_refused() -> None:
     assert refused(fs, f"this segment is missing .the last is {before.name}").file.name.startswith(last.name[:16])
 
 
-def test_a_missing_segment_is_refused() -> None:
+def test_open_fails_if_a_middle_segment_is_missing() -> None:
     fs = filled()
     fs.unlink(segments(fs)[1])
     assert refused(fs, "the segment before it is missing").file == segments(fs)[1]
 
 
 @pytest.mark.parametrize("marked", [False, True])
-def test_a_missing_segment_is_refused_even_if_a_later_segment_has_the_marker(marked: bool) -> None:
+def test_open_fails_on_a_missing_segment_even_if_the_snapshot_marker_comes_after_it(marked: bool) -> None:
     """A member that is slow to apply writes the marker long after the entry."""
     fs = filled()
     log, _ = WriteAheadLog.open(fs=fs, directory=WAL, start=START)
@@ -404,14 +404,14 @@ def test_a_purged_segment_that_reappears_after_a_power_loss_is_ignored_and_purge
     assert segments(fs) == remaining
 
 
-def test_a_truncated_segment_is_refused() -> None:
+def test_open_fails_on_a_truncated_segment() -> None:
     for position in (0, -1):
         fs = filled()
         fs.truncate(segments(fs)[position], 3000)
         assert refused(fs, "it was truncated").offset == 3000
 
 
-def test_a_renamed_or_foreign_segment_is_rejected() -> None:
+def test_open_fails_if_a_segment_was_renamed_or_comes_from_another_wal() -> None:
     fs = filled()
     fs.rename(segments(fs)[-1], segments(fs)[-1].with_name(f"{len(segments(fs)) - 1:016x}-{1:016x}.wal"))
     refused(fs, "it was renamed")
@@ -421,7 +421,7 @@ def test_a_renamed_or_foreign_segment_is_rejected() -> None:
     refused(fs, "chain is broken")
 
 
-def test_a_zeroed_page_in_the_middle_is_refused_with_file_and_offset() -> None:
+def test_open_fails_on_a_zeroed_sector_and_reports_the_file_and_offset() -> None:
     fs = filled()
     for path in segments(fs):
         image = fs.clone()
@@ -475,7 +475,7 @@ def test_data_from_a_failed_sync_is_rewritten_at_the_next_start() -> None:
 
 
 @pytest.mark.parametrize("after", range(1, 8))  # every sync in the creation of the first two segments
-def test_a_failed_sync_loses_no_entry_that_is_written_after_a_restart(after: int) -> None:
+def test_entries_written_after_a_failed_sync_and_a_restart_are_durable(after: int) -> None:
     fs = MemoryFileSystem()
     fs.fail_sync(after=after)
 
@@ -497,7 +497,7 @@ def test_a_failed_sync_loses_no_entry_that_is_written_after_a_restart(after: int
     assert WriteAheadLog.open(fs=fs, directory=WAL, start=START)[1].entries == [*contents.entries, last]
 
 
-def test_create_open_and_purge_failures_are_disk_failures() -> None:
+def test_io_errors_in_create_open_and_purge_raise_disk_failure() -> None:
     with pytest.raises(DiskFailure, match="creating"):
         created(MemoryFileSystem(capacity_bytes=SEGMENT - 1))
     fs = filled()
@@ -542,7 +542,7 @@ def test_metadata_too_large_for_a_segment_header_is_rejected() -> None:
         WriteAheadLog.create(fs=MemoryFileSystem(), directory=WAL, metadata=bytes(5000))
 
 
-def test_a_closed_log_raises() -> None:
+def test_syncing_a_closed_log_raises() -> None:
     log = created(MemoryFileSystem())
     log.close()
     log.close()
@@ -550,7 +550,7 @@ def test_a_closed_log_raises() -> None:
         log.sync()
 
 
-def test_another_thread_may_encode_in_the_middle_of_a_record() -> None:
+def test_record_encoding_is_reentrant() -> None:
     """A garbage collection can release the GIL at any point, while the event loop encodes a snapshot."""
 
     class Interrupted(list):

@@ -164,7 +164,7 @@ def test_a_crash_at_any_operation_is_recoverable_and_loses_no_synced_entry(image
     assert opens > 1000
 
 
-def test_a_crash_between_zero_filling_appends_loses_nothing() -> None:
+def test_a_crash_during_appends_that_zero_fill_blocks_loses_no_synced_entry() -> None:
     scenario = Scenario(scale=40)
     scenario.run()
     for image in scenario.images:
@@ -187,7 +187,7 @@ class ForgetsBytes(MemoryFileSystem):
 
 
 @pytest.mark.parametrize("disk", [ForgetsNames, ForgetsBytes])
-def test_the_crash_checks_detect_a_missing_sync(disk: type[MemoryFileSystem]) -> None:
+def test_the_crash_test_harness_detects_a_skipped_fsync(disk: type[MemoryFileSystem]) -> None:
     scenario = Scenario(disk)
     scenario.run()
     image = scenario.images[-1]
@@ -283,14 +283,14 @@ def test_every_bit_flip_is_detected_or_falls_in_the_truncated_tail() -> None:
     assert cut
 
 
-def test_a_zeroed_sector_is_damage_if_a_later_record_shows_it_was_synced() -> None:
+def test_a_zeroed_sector_in_synced_data_is_reported_as_corruption() -> None:
     fs, path, _, _ = small_log()
     fs.overwrite(path, 256, bytes(100))
     with pytest.raises(WalDamage, match=r"the record at offset \d+ shows that this record had been synced"):
         opened(fs)
 
 
-def test_records_after_a_missing_sector_are_truncated() -> None:
+def test_unsynced_records_after_a_lost_sector_are_truncated() -> None:
     fs, path, states, ends = small_log()
     log, _ = WriteAheadLog.open(fs=fs, directory=WAL, start=START)
     for index in range(6, 10):
@@ -304,7 +304,7 @@ def test_records_after_a_missing_sector_are_truncated() -> None:
     assert contents.torn.size_bytes > 900
 
 
-def test_a_length_beyond_the_end_of_the_file_is_rejected_before_reading() -> None:
+def test_a_huge_record_length_is_rejected_by_the_header_checksum() -> None:
     fs, path, _, _ = small_log()
     fs.overwrite(path, 0, b"\xff\xff\xff\x7f")
     with pytest.raises(WalDamage, match="header's checksum"):

@@ -36,14 +36,16 @@ def run_barrier(path: Path, monkeypatch: pytest.MonkeyPatch, error: int = 0) -> 
     return calls
 
 
-def test_the_sync_runs_after_writeback(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_durability_barrier_runs_writeback_before_fsync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert run_barrier(tmp_path, monkeypatch) == [(0, STEP_BYTES), (STEP_BYTES, STEP_BYTES), "sync"]
 
 
-def test_without_writeback_support_only_the_sync_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_durability_barrier_still_fsyncs_if_writeback_is_unsupported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert run_barrier(tmp_path, monkeypatch, errno.ENOSYS) == [(0, STEP_BYTES), "sync"]
 
 
-def test_a_failed_writeback_fails_the_barrier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_durability_barrier_raises_if_writeback_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(EngineDamage, match="Input/output error"):
         run_barrier(tmp_path, monkeypatch, errno.EIO)

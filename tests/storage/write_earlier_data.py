@@ -56,7 +56,9 @@ def write_directory(folder: Path) -> None:
 
     import trioetcd
 
-    assert Path(trioetcd.__file__).is_relative_to(folder), f"{trioetcd.__file__} is not the earlier version"
+    assert Path(trioetcd.__file__).is_relative_to(folder), (
+        f"expected to import the earlier release, but imported {trioetcd.__file__}"
+    )
 
     told = trio.run(_write_directory, folder, clock=trio.testing.MockClock(autojump_threshold=0))
     (folder / "told.json").write_text(json.dumps(told, indent=1))

@@ -20,7 +20,7 @@ async def read(client: Client) -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("ending", ["stop", "cancel", "kill"])
-def test_the_client_stays_open_while_its_member_is_running(ending: str, seed: int) -> None:
+def test_the_client_of_an_exiting_member_stays_open_until_the_member_has_stopped(ending: str, seed: int) -> None:
     async def main() -> None:
         async with MemoryCluster(1, seed=seed) as cluster, trio.open_nursery() as nursery:
             (member,) = cluster.members
@@ -41,7 +41,9 @@ def test_the_client_stays_open_while_its_member_is_running(ending: str, seed: in
 @pytest.mark.parametrize("turns", range(8))
 @pytest.mark.parametrize("is_connected", [False, True])
 @pytest.mark.parametrize("transport", ["grpc", "json"])
-def test_a_call_in_progress_can_outlive_its_client(transport: str, is_connected: bool, turns: int) -> None:
+def test_closing_a_client_does_not_crash_calls_in_progress_and_rejects_new_calls(
+    transport: str, is_connected: bool, turns: int
+) -> None:
     async def main() -> None:
         async with VirtualEtcd(1).running() as etcd, trio.open_nursery() as nursery:
             async with etcd.connect(transport=transport, connections_max=1) as client:

@@ -79,7 +79,7 @@ async def test_dropped_connections_are_broken_at_both_ends(autojump_clock) -> No
             await stream.send_all(b"x")
 
 
-async def test_a_url_is_bound_exclusively_and_can_be_reused_after_closing(autojump_clock) -> None:
+async def test_a_url_cannot_be_bound_again_until_its_listener_is_closed(autojump_clock) -> None:
     network = MemoryNetwork()
     _, _, listener = await connect(network)
     with pytest.raises(OSError, match="already in use"):
@@ -90,7 +90,7 @@ async def test_a_url_is_bound_exclusively_and_can_be_reused_after_closing(autoju
     network.host("c").listen(URL)
 
 
-async def test_an_unaccepted_connection_is_reset(autojump_clock) -> None:
+async def test_closing_a_listener_resets_connections_that_were_not_yet_accepted(autojump_clock) -> None:
     network = MemoryNetwork()
     listener = network.listen("a", "http://a:1")
     client = await network.dial("b", "http://a:1")

@@ -25,7 +25,7 @@ from trioetcd.testing.virtual import VirtualEtcd
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause", "partition"])
-def test_a_faulty_leader_is_replaced_and_rejoins(fault: str) -> None:
+def test_a_killed_paused_or_partitioned_leader_is_replaced_and_can_rejoin(fault: str) -> None:
     with MemoryServer(3) as etcd:
         old = etcd.leader()
         getattr(etcd, fault)(old)
@@ -38,7 +38,7 @@ def test_a_faulty_leader_is_replaced_and_rejoins(fault: str) -> None:
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_advance_expires_exactly_the_leases_that_are_due(size: int) -> None:
+def test_advancing_the_clock_expires_exactly_the_leases_that_are_due(size: int) -> None:
     with MemoryServer(size) as etcd, etcd.connect() as client:
         for ttl in (60, 120, 86_400):
             client.put(str(ttl), lease=client.lease_grant(ttl))
@@ -75,7 +75,7 @@ def test_compact_discards_history() -> None:
             anonymous.get("k")
 
 
-def test_mutual_tls_works_with_other_libraries() -> None:
+def test_mutual_tls_works_with_etcd3gw_and_grpcio() -> None:
     with MemoryServer(tls="mutual") as etcd:
         tls = etcd.tls
         gateway = etcd3gw.client(
@@ -98,7 +98,7 @@ def test_mutual_tls_works_with_other_libraries() -> None:
     assert not Path(tls.key).exists()
 
 
-def test_slow_disk_delays_every_write_until_it_is_reset() -> None:
+def test_slow_disk_delays_each_write_by_the_configured_time() -> None:
     async def main() -> None:
         async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
             for seconds in (0.3, 0.005, 0):
@@ -111,7 +111,7 @@ def test_slow_disk_delays_every_write_until_it_is_reset() -> None:
     simulate(main)
 
 
-def test_members_listen_on_fixed_ports() -> None:
+def test_a_member_listens_on_the_requested_port() -> None:
     (port,) = free_ports(1)
     for _ in range(2):  # the next test can reuse the port immediately
         with MemoryServer(port=port) as etcd, connect([f"http://127.0.0.1:{port}"]) as client:
@@ -121,7 +121,7 @@ def test_members_listen_on_fixed_ports() -> None:
                 MemoryServer(2, port=port - 1)
 
 
-def test_the_settings_of_embed_are_accepted() -> None:
+def test_fixtures_accept_the_same_settings_as_an_embedded_server() -> None:
     settings = {"max_txn_ops": "1", "auto_compaction_retention": "1h", "heartbeat_interval_ms": 10}
 
     async def main() -> None:
@@ -144,7 +144,9 @@ def test_the_settings_of_embed_are_accepted() -> None:
         ({"port": 65_536}, ValueError, "from 0 to 65535"),
     ],
 )
-def test_invalid_settings_are_explained(settings: dict[str, Any], error: type[Exception], message: str) -> None:
+def test_invalid_settings_raise_a_descriptive_error(
+    settings: dict[str, Any], error: type[Exception], message: str
+) -> None:
     with pytest.raises(error, match=message):
         MemoryServer(**settings)
 
@@ -195,7 +197,7 @@ def test_not_async(virtual_etcd):
 
 @pytest.mark.process
 @pytest.mark.slow
-def test_failures_show_logs_and_a_seed_that_reproduces_them(tmp_path: Path) -> None:
+def test_a_failing_test_reports_member_logs_and_a_seed_to_reproduce_the_failure(tmp_path: Path) -> None:
     (tmp_path / "test_app.py").write_text(PROJECT)
 
     def run(*arguments: str) -> str:

@@ -36,7 +36,7 @@ def pytest_collection_modifyitems(items):
 
 
 @pytest.mark.parametrize("order", [1, -1], ids=["anyio-first", "anyio-last"])
-def test_the_order_of_the_plugins_does_not_matter(order, tmp_path):
+def test_virtual_etcd_works_whether_the_anyio_plugin_loads_first_or_last(order, tmp_path):
     (tmp_path / "test_app.py").write_text(PROJECT)
     (tmp_path / "conftest.py").write_text(CONFTEST)
     plugins = ["-panyio.pytest_plugin", "-ptrioetcd.testing.fixtures"][::order]

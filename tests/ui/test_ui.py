@@ -163,7 +163,9 @@ def link(text: str) -> str:
     return f"[...document.querySelectorAll('a, button')].find(e => e.textContent.startsWith({text!r}))"
 
 
-async def test_folders_are_counted_paged_and_updated(cluster: list[Server], tmp_path) -> None:
+async def test_the_key_browser_shows_folder_key_counts_paginates_and_updates_live(
+    cluster: list[Server], tmp_path
+) -> None:
     server = cluster[0]
     keys = [f"/f/{folder}/{number:03}" for folder, size in (("a", 450), ("b", 2), ("c", 300)) for number in range(size)]
     for start in range(0, len(keys), 100):
@@ -187,7 +189,7 @@ async def test_folders_are_counted_paged_and_updated(cluster: list[Server], tmp_
         assert page.problems == []
 
 
-async def test_a_folder_is_searched_and_previewed(cluster: list[Server], tmp_path) -> None:
+async def test_the_key_browser_searches_within_a_prefix_and_previews_values(cluster: list[Server], tmp_path) -> None:
     server = cluster[0]
     keys = [f"/s/filler/{number:04}" for number in range(5100)]  # more than one batch
     for start in range(0, len(keys), 100):
@@ -219,7 +221,7 @@ async def test_a_folder_is_searched_and_previewed(cluster: list[Server], tmp_pat
         assert page.problems == []
 
 
-async def test_json_is_formatted_without_changing_it(cluster: list[Server], tmp_path) -> None:
+async def test_pretty_printing_json_changes_only_whitespace(cluster: list[Server], tmp_path) -> None:
     server, editor = cluster[0], "document.querySelector('#value')"
     original = r'{"id": 12345678901234567890, "2": [1.0, {}], "1": "a, \"b\": {"}'
     formatted = '{\n  "id": 12345678901234567890,\n  "2": [\n    1.0,\n    {}\n  ],\n  "1": "a, \\"b\\": {"\n}'
@@ -249,7 +251,7 @@ async def test_json_is_formatted_without_changing_it(cluster: list[Server], tmp_
         assert page.problems == []
 
 
-async def test_the_ui_compares_versions_of_a_key(cluster: list[Server], tmp_path) -> None:
+async def test_the_ui_shows_a_diff_between_versions_of_a_key(cluster: list[Server], tmp_path) -> None:
     server = cluster[0]
     for key in ("flags/dark-mode", "flags/new-cart", "locks/deploy", "region", "routes/api", "routes/web", "version"):
         put(server, f"shop/{key}", {"region": "eu-west", "version": "2.4.1"}.get(key, "1"))
@@ -289,7 +291,7 @@ async def test_leases_link_to_their_keys(cluster: list[Server], tmp_path) -> Non
         assert page.problems == []
 
 
-async def test_the_ui_shows_alarms_and_tasks(cluster: list[Server], tmp_path) -> None:
+async def test_the_ui_shows_alarms_and_the_trio_task_tree(cluster: list[Server], tmp_path) -> None:
     server = cluster[0]
     async with browsing(chromium(), tmp_path) as page:
         await page.look()
@@ -308,7 +310,7 @@ async def test_the_ui_shows_alarms_and_tasks(cluster: list[Server], tmp_path) ->
         assert page.problems == []
 
 
-async def test_users_log_in_and_edit_only_permitted_keys(cluster: list[Server], tmp_path) -> None:
+async def test_a_user_can_log_in_and_cannot_edit_read_only_keys(cluster: list[Server], tmp_path) -> None:
     server = cluster[0]
     put(server, "app/name", "shop")
     put(server, "secret", "no")

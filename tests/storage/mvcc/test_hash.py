@@ -24,7 +24,7 @@ def machine() -> StateMachine:
     return machine
 
 
-def test_writes_between_slices_do_not_change_the_hash(machine: StateMachine) -> None:
+def test_concurrent_writes_do_not_change_an_incremental_hash(machine: StateMachine) -> None:
     expected = machine.store.hash_kv()
     steps = hash_in_slices(machine.store)
     for _ in range(10):
@@ -36,7 +36,7 @@ def test_writes_between_slices_do_not_change_the_hash(machine: StateMachine) -> 
     assert machine.store.hash_kv() != expected
 
 
-def test_large_values_are_hashed_in_their_own_slices() -> None:
+def test_hashing_yields_between_large_values() -> None:
     machine = StateMachine.open(engine=MemoryEngine())
     do(machine, *(m.PutRequest(key=b"%d" % number, value=bytes(600_000)) for number in range(10)))
     assert len(list(hash_in_slices(machine.store))) == 5
@@ -87,12 +87,14 @@ def test_a_compaction_does_not_change_the_hash_at_its_revision(machine: StateMac
         """Finish the remaining compactions."""
     assert run_to_completion(hashes.for_revision(15)) == before
     assert run_to_completion(hashes.for_revision(18)).compact_revision == 15
-    assert store.hash_kv(18).compact_revision == 18, "the hash must depend only on the state"
+    assert store.hash_kv(18).compact_revision == 18, (
+        "hash_kv must report the current compact revision, not the one saved with a compaction hash"
+    )
     restarted = StateMachine.open(engine=machine.engine).store
     assert run_to_completion(restarted.compaction_hashes.for_revision(18)) == restarted.hash_kv(18) == store.hash_kv(18)
 
 
-def test_space_is_reclaimed_while_a_compaction_computes_its_hash(tmp_path) -> None:
+def test_computing_a_compaction_hash_does_not_block_reclaiming_disk_space(tmp_path) -> None:
     engine = LevelEngine.open(tmp_path / "db", create=True)
     with closing(StateMachine.open(engine=engine, slice_size=SliceSize(keys=5))) as machine:
         store = machine.store

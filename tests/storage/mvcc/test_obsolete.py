@@ -18,7 +18,7 @@ def records(reader: Reader) -> list[tuple[bytes, bytes]]:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_lazy_deletion_with_restarts_matches_immediate_deletion(seed: int) -> None:
+def test_lazy_and_immediate_deletion_of_compacted_records_give_the_same_state(seed: int) -> None:
     random, engine = Random(seed), MemoryEngine()
     lazy, eager = StateMachine.open(engine=engine), StateMachine.open(engine=MemoryEngine())
     for machine in (lazy, eager):

@@ -44,7 +44,7 @@ def test_lookups_match_a_linear_search(
     assert bool(index) == bool(held)
 
 
-def test_the_index_is_rebuilt_as_ranges_are_added_and_removed() -> None:
+def test_the_index_shrinks_and_stays_correct_when_ranges_are_removed() -> None:
     index: RangeIndex[int] = RangeIndex()
     count = 200
     for number in range(count):
@@ -57,7 +57,7 @@ def test_the_index_is_rebuilt_as_ranges_are_added_and_removed() -> None:
     assert len(index._nodes) < count  # private state shows that removed ranges were cleaned up
 
 
-def test_a_range_that_is_added_again_is_found_once() -> None:
+def test_a_removed_and_re_added_range_is_found_exactly_once() -> None:
     index: RangeIndex[int] = RangeIndex()
     for number in range(3):
         index.add(b"a", b"c%d" % number, number)

@@ -94,7 +94,9 @@ def model(machine: StateMachine, request: m.RangeRequest) -> m.RangeResponse:
 @pytest.mark.parametrize("followed_max", [0, 10_000])
 @pytest.mark.parametrize("seed", range(8))
 @pytest.mark.slow(unless={"seed": 0})
-def test_sliced_reads_match_the_model(seed: int, followed_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_incremental_range_reads_match_a_reference_model(
+    seed: int, followed_max: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(go_sort, "FOLLOWED_MAX", followed_max)
     monkeypatch.setattr(sort_runs, "FOLLOWED_MAX", followed_max)
     monkeypatch.setattr(journal, "ENTRIES_MAX", 5 if seed % 2 else 1000)
@@ -144,7 +146,7 @@ def test_compaction_resumes_after_an_abandoned_read() -> None:
     assert machine.store.compaction.finished_revision == machine.store.revision
 
 
-def test_a_range_larger_than_one_slice_is_returned_unfinished() -> None:
+def test_a_range_read_over_the_per_step_limit_needs_further_steps() -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=40, records=20, size_bytes=1000))
     everything = m.RangeRequest(key=b"\0", range_end=b"\0")
     do(machine, *(m.PutRequest(key=b"%02d" % number) for number in range(20)))
@@ -167,7 +169,7 @@ def test_compacted_and_future_revisions_cannot_be_read() -> None:
 
 
 @pytest.mark.parametrize("keys", [100, 2000])
-def test_the_cost_of_a_historical_page_is_independent_of_the_remaining_keys(keys: int) -> None:
+def test_a_paginated_read_at_an_old_revision_takes_one_step_for_any_range_size(keys: int) -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=40))
     do(machine, *(m.PutRequest(b"k%04d" % number) for number in range(keys)))
     request = m.RangeRequest(b"k", b"l", limit=10, revision=machine.store.revision)
@@ -178,7 +180,7 @@ def test_the_cost_of_a_historical_page_is_independent_of_the_remaining_keys(keys
 
 
 @pytest.mark.parametrize("is_finished", [True, False])
-def test_a_pending_write_response_delays_compaction_until_finished_or_dropped(is_finished: bool) -> None:
+def test_compaction_waits_until_a_pending_prev_kv_response_is_built_or_dropped(is_finished: bool) -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=1))
     do(machine, *(m.PutRequest(b"k%02d" % number, b"v") for number in range(20)))
     before = machine.store.range(m.RangeRequest(b"k", b"l")).kvs

@@ -17,7 +17,7 @@ from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
 
 
 @pytest.mark.parametrize("is_restarted", [False, True])
-def test_compaction_accounts_for_records_without_reading_them(monkeypatch, is_restarted: bool) -> None:
+def test_compaction_updates_the_size_in_use_without_reading_records(monkeypatch, is_restarted: bool) -> None:
     engine = MemoryEngine()
     machine = StateMachine.open(engine=engine)
     for size in (0, 100, (4 << 20) - 41, (4 << 20) - 40, 5 << 20, 20_000):

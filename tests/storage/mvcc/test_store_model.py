@@ -170,7 +170,7 @@ StoreMachine.TestCase.settings = settings(max_examples=120, stateful_step_count=
 TestStoreModel = StoreMachine.TestCase
 
 
-def test_the_tombstone_of_a_key_that_is_put_during_a_compaction_is_removed() -> None:
+def test_compaction_removes_a_tombstone_even_if_the_key_is_recreated_meanwhile() -> None:
     state = StoreMachine()
     state.open()
     state.txn(changes=[(b"c", b"")])

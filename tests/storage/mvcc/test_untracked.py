@@ -17,7 +17,7 @@ def tracked_lists() -> int:
     return sum(type(one) is list and bool(one) and type(one[0]) in (bytes, int) for one in gc.get_objects())
 
 
-def test_an_index_is_not_tracked_by_the_gc() -> None:
+def test_a_key_index_filled_key_by_key_is_not_tracked_by_the_gc() -> None:
     random = Random(1)
     keys = [random.randbytes(8) for _ in range(20_000)]
     before = tracked_lists()
@@ -31,7 +31,7 @@ def test_an_index_is_not_tracked_by_the_gc() -> None:
     assert tracked_lists() - before <= 2 * few
 
 
-def test_a_built_index_is_not_tracked_by_the_gc() -> None:
+def test_a_bulk_loaded_key_index_is_not_tracked_by_the_gc() -> None:
     records = [(b"%05d" % (number % 50_000), number << 33) for number in range(1, 150_001)]
     before = tracked_lists()
     index = run_to_completion(KeyIndex.build(iter(records)))
@@ -39,7 +39,7 @@ def test_a_built_index_is_not_tracked_by_the_gc() -> None:
     assert tracked_lists() - before <= 2  # the lists of maximums for live and dead keys
 
 
-def test_an_untracked_list_behaves_like_a_list() -> None:
+def test_a_list_hidden_from_the_gc_behaves_like_a_normal_list() -> None:
     revs = untracked([1])
     assert not gc.is_tracked(revs)
     revs += [2, 3]
@@ -49,7 +49,7 @@ def test_an_untracked_list_behaves_like_a_list() -> None:
 
 
 @pytest.mark.parametrize("keys_max", [1, 7, 40, 10_000])
-def test_an_index_built_in_slices_is_sorted(keys_max: int) -> None:
+def test_a_key_index_loaded_in_batches_is_sorted(keys_max: int) -> None:
     random = Random(keys_max)
     for keys in (
         [],
@@ -62,7 +62,7 @@ def test_an_index_built_in_slices_is_sorted(keys_max: int) -> None:
         assert index.count_live(b"", None) == len(set(keys))
 
 
-def test_shared_parts_of_an_index_are_copied_on_write(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shared_sublists_of_sorted_keys_are_copied_on_write(monkeypatch: pytest.MonkeyPatch) -> None:
     random = Random(5)
     keys = [b"%06d" % number for number in range(20_000)]
     index, found = SortedKeys(keys), set(keys)
@@ -82,4 +82,4 @@ def test_shared_parts_of_an_index_are_copied_on_write(monkeypatch: pytest.Monkey
             removals += 1  # each replaces the part in which it ends
     assert list(deletion) == left
     assert list(index) == sorted(found)
-    assert len(copies) < 60 + removals, "a shared part must be copied once, not on every change"
+    assert len(copies) < 60 + removals, "a shared sublist must be copied once, not on every change"

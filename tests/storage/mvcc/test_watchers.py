@@ -75,7 +75,7 @@ def keys_of(delivery: WatchDelivery) -> list[tuple[int, bytes]]:
     return [(event.mod_revision, event.kv.key) for event in delivery.events]
 
 
-def test_ids_start_at_zero_and_explicit_ids_are_kept() -> None:
+def test_automatic_watch_ids_start_at_zero_and_skip_ids_chosen_by_the_client() -> None:
     world = World()
     stream = world.stream()
     for watch_id in (1, 0, 0, -1):
@@ -119,7 +119,7 @@ def test_canceling_an_unknown_id_sends_no_response() -> None:
     assert stream.take() is None
 
 
-def test_a_transaction_is_one_response() -> None:
+def test_the_events_of_a_transaction_arrive_in_one_watch_response() -> None:
     world = World()
     stream = world.stream()
     stream.create(watch(key=b"m", range_end=b"n"))
@@ -155,7 +155,7 @@ def test_all_watchers_share_one_event_object() -> None:
     assert len(events) == 1
 
 
-def test_a_past_start_revision_is_replayed_from_the_store() -> None:
+def test_a_watch_from_a_past_revision_replays_events_from_the_store() -> None:
     world = World()
     world.do(put(b"k", b"1"))
     world.do(put(b"x"))
@@ -219,7 +219,7 @@ def test_a_compacted_watch_keeps_its_id_until_canceled() -> None:
     assert drain(stream)[0].cancel_reason == ""
 
 
-def test_a_deletion_at_the_compact_revision_is_sent() -> None:
+def test_a_watch_from_the_compact_revision_gets_the_delete_event_at_that_revision() -> None:
     world = World()
     world.do(put(b"k"))
     world.do(delete(b"k"))
@@ -232,7 +232,7 @@ def test_a_deletion_at_the_compact_revision_is_sent() -> None:
     assert keys_of(drain(stream)[1]) == [(3, b"k")]
 
 
-def test_progress_is_sent_when_all_watchers_are_synced() -> None:
+def test_a_progress_request_is_answered_only_once_all_watchers_are_synced() -> None:
     world = World()
     stream = world.stream()
     stream.request_progress()
@@ -247,7 +247,7 @@ def test_progress_is_sent_when_all_watchers_are_synced() -> None:
     assert progress == WatchDelivery(-1, 2)
 
 
-def test_only_idle_watchers_are_sent_progress() -> None:
+def test_only_idle_watchers_get_periodic_progress_notifications() -> None:
     world = World()
     stream = world.stream()
     stream.create(watch(key=b"a", progress_notify=True))
@@ -284,7 +284,7 @@ def test_a_slow_reader_has_a_bounded_queue_and_misses_no_event() -> None:
     assert woken
 
 
-def test_catch_up_builds_one_response_in_several_steps() -> None:
+def test_an_unsynced_watcher_gets_one_response_that_is_built_incrementally() -> None:
     """etcd sends up to 1000 revisions in one response."""
     for count, value in ((10, b"x" * (1 << 20)), (1000, b"v")):
         world = World()
@@ -299,7 +299,7 @@ def test_catch_up_builds_one_response_in_several_steps() -> None:
         assert not world.hub.has_unsynced
 
 
-def test_the_queue_is_bounded_by_bytes() -> None:
+def test_the_queue_of_a_watch_stream_has_a_byte_limit() -> None:
     world = World()
     stream = world.stream(bytes_max=10_000)
     stream.create(watch(key=b"k", prev_kv=True))
@@ -323,7 +323,7 @@ def test_a_closed_stream_leaves_no_watchers_behind() -> None:
     assert stream.take() is None
 
 
-def test_streams_survive_a_snapshot() -> None:
+def test_a_watch_misses_no_event_when_a_snapshot_is_installed() -> None:
     world = World()
     stream = world.stream()
     stream.create(watch(key=b"k"))
@@ -417,7 +417,7 @@ class Reader:
 @settings(max_examples=300, deadline=None)
 @given(steps)
 @pytest.mark.slow
-def test_guarantees_hold_under_slow_readers_and_compactions(plan: list[tuple[object, ...]]) -> None:
+def test_watch_guarantees_hold_with_slow_readers_and_compactions(plan: list[tuple[object, ...]]) -> None:
     world = World()
     readers = [Reader(world) for _ in range(3)]
     for step in plan:
@@ -482,7 +482,7 @@ def told_in_each_step(steps: Generator[None, None, object], streams: Sequence[Wa
     return told
 
 
-def test_watchers_over_the_per_key_limit_catch_up_from_the_store() -> None:
+def test_a_put_notifies_1000_watchers_immediately_and_the_rest_catch_up_later() -> None:
     world = World()
     streams = [world.stream() for _ in range(1_600)]
     for stream in streams:
@@ -499,7 +499,7 @@ def test_watchers_over_the_per_key_limit_catch_up_from_the_store() -> None:
         assert [event for events in first + later for event in events] == [(2, b"k"), (3, b"k")]
 
 
-def test_compaction_and_progress_notices_are_sent_in_slices() -> None:
+def test_progress_notifications_and_compaction_cancellations_are_sent_in_batches() -> None:
     world = World()
     streams = [world.stream() for _ in range(1_300)]
     for stream in streams:

@@ -94,11 +94,11 @@ def test_the_store_survives_a_restart(seed: int, engine: MemoryEngine, machine: 
     while machine.v2.tree.has_garbage:
         do(machine, sync())
     assert records(engine, V2_NODE_PREFIX) == files(machine.v2.tree.root) - 2, (
-        "every node except the two top-level directories must have a record"
+        "the engine must hold one record per v2 node, except for the two top-level directories"
     )
 
 
-def test_the_hash_is_unchanged_on_members_that_never_served_v2(machine: StateMachine) -> None:
+def test_the_state_hash_includes_the_v2_store_only_after_the_first_v2_write(machine: StateMachine) -> None:
     before = machine.pack_without_keys()
     do(machine, V2Request(method="DELETE", path=b"/1/nothing"))
     assert machine.pack_without_keys() == before
@@ -106,7 +106,7 @@ def test_the_hash_is_unchanged_on_members_that_never_served_v2(machine: StateMac
     assert machine.pack_without_keys() != before
 
 
-def test_a_large_directory_disappears_immediately_and_its_records_are_removed_later(
+def test_deleting_a_large_directory_hides_it_immediately_and_removes_records_later(
     engine: MemoryEngine, machine: StateMachine
 ) -> None:
     for start in range(0, 2_500, 500):
@@ -120,7 +120,7 @@ def test_a_large_directory_disappears_immediately_and_its_records_are_removed_la
     for _ in range(3):
         do(machine, sync(5))
     assert records(engine, V2_NODE_PREFIX) == 0
-    assert not machine.v2.is_due(START + 100 * SECOND), "a removed key must not expire"
+    assert not machine.v2.is_due(START + 100 * SECOND), "keys of a deleted directory must not stay scheduled for expiry"
     assert machine.v2.index == event.index
 
 
@@ -142,7 +142,7 @@ def test_a_listing_does_not_see_later_writes(machine: StateMachine) -> None:
     assert whole(machine.v2) != before
 
 
-def test_a_deeply_nested_key_is_handled(machine: StateMachine) -> None:
+def test_a_key_nested_5000_levels_deep_can_be_written_listed_and_deleted(machine: StateMachine) -> None:
     path = "/d" * 5_000
     do(machine, put(path, "deep"))
     assert whole(machine.v2).count(b'"nodes"') == 5_000
@@ -165,7 +165,7 @@ def test_the_history_keeps_1000_events(engine: MemoryEngine, machine: StateMachi
         assert refused.value.kind is V2ErrorKind.EVENT_INDEX_CLEARED
 
 
-def test_keys_expire_in_steps(machine: StateMachine) -> None:
+def test_keys_expire_in_batches_of_1000(machine: StateMachine) -> None:
     for start in range(0, 1_500, 500):
         do(machine, *(put(f"/{number}", expiration=START + SECOND) for number in range(start, start + 500)))
     index = machine.v2.index
@@ -179,7 +179,7 @@ def test_keys_expire_in_steps(machine: StateMachine) -> None:
     assert machine.v2.counts["expireCount"] == 1_500
 
 
-def test_a_client_that_does_not_read_is_dropped(machine: StateMachine) -> None:
+def test_a_watcher_is_dropped_when_too_many_events_are_unread(machine: StateMachine) -> None:
     store = machine.v2
     slow = store.watch(b"/1", recursive=True, stream=True, since=0, wake=lambda: None)
     for _ in range(21):
