@@ -201,6 +201,26 @@ async def test_the_compact_hash_check_is_retried_until_every_member_has_responde
         assert await blamed(leader) == {follower.id}
 
 
+async def test_the_check_waits_for_a_follower_that_has_yet_to_apply_the_compaction(autojump_clock):
+    async with MemoryCluster(3, compact_hash_check_interval_seconds=0.1) as cluster:
+        leader, follower, _ = await leader_first(cluster)
+        rot(leader)
+        follower.disk_seconds = 0.5
+        await leader.client.compact(2)
+        assert await blamed(leader) == {leader.id}
+
+
+async def test_the_compact_hash_check_is_repeated_until_it_can_name_the_corrupt_member(autojump_clock):
+    async with MemoryCluster(3, compact_hash_check_interval_seconds=8.0) as cluster:
+        leader, follower, _ = await leader_first(cluster)
+        rot(leader)
+        await follower.stop()
+        await leader.client.compact(2)
+        assert await blamed(leader) == {0}
+        await follower.start()
+        assert await blamed(leader) == {0, leader.id}
+
+
 async def test_the_timeout_for_peer_hashes_grows_with_the_election_timeout(autojump_clock, monkeypatch):
     slow_hashing(monkeypatch, peer_handler, 15)
     settings = {"heartbeat_interval_ms": 500, "election_timeout_ms": 5000, "corrupt_check_interval_seconds": 8.0}

@@ -36,7 +36,7 @@ PEER_SLOWDOWN_MAX: Final = 4
 """After its own hash, a member waits for its peers this many times as long as that took, plus a response timeout."""
 
 _LAG_SECONDS: Final = 2.0
-"""How long a peer may take to reach the revision. Under steady writes, a follower is always behind the leader."""
+"""How long a peer may take to apply the revision and the compaction. Under steady writes, a follower always lags."""
 _LAG_POLL_SECONDS: Final = 0.2
 
 _RETRY_PAUSE_FACTOR: Final = 10
@@ -56,13 +56,13 @@ async def collect_hashes(machine: StateMachine, peers: Sequence[Member], source:
 
     All members start together, so that a compaction is unlikely to come between them. May raise `ApiError`.
     """
-    revision, started = machine.store.revision, trio.current_time()
+    revision, compacted, started = machine.store.revision, machine.store.compact_revision, trio.current_time()
     hashes: dict[int, PeerHash] = {}
     reasons: dict[int, str] = {}
 
     async def fetch(peer: Member) -> None:
         try:
-            hashes[peer.id] = await _fetch_when_applied(source, peer.peer_urls, revision)
+            hashes[peer.id] = await _fetch_when_applied(source, peer.peer_urls, revision, compacted)
         except HashUnavailable as error:
             reasons[peer.id] = str(error)
 
@@ -85,11 +85,13 @@ async def collect_hashes(machine: StateMachine, peers: Sequence[Member], source:
     return Hashes(own, hashes, own_seconds)
 
 
-async def _fetch_when_applied(source: HashSource, urls: Sequence[str], revision: int) -> PeerHash:
+async def _fetch_when_applied(source: HashSource, urls: Sequence[str], revision: int, compacted: int) -> PeerHash:
     deadline = trio.current_time() + _LAG_SECONDS
     while True:
         try:
-            return await source.fetch(urls, revision)
+            found = await source.fetch(urls, revision)
+            if found.compact_revision >= compacted or trio.current_time() >= deadline:
+                return found
         except HashUnavailable as error:
             if str(error) != ErrorKind.FUTURE_REV.message or trio.current_time() >= deadline:
                 raise
@@ -174,18 +176,21 @@ class CorruptionCheck:
             if not self._leadership.is_leader or (self._after_compactions and compacted == self._compacted):
                 continue
             try:
-                result = await self._check()
+                result, is_complete = await self._check()
             except ApiError as error:
                 self._log.warning("failed to complete the corruption check", error=error.message)
-                result = "incomplete"
+                result, is_complete = "incomplete", False
             self._results[result] += 1
-            if result != "incomplete":
+            if is_complete:
                 self._compacted = compacted
             elif self._after_compactions:
                 await trio.sleep(_RETRY_PAUSE_FACTOR * self._hash_seconds)
 
-    async def _check(self) -> str:
-        """Compare hashes, raise any alarms and return the outcome. May raise `ApiError`."""
+    async def _check(self) -> tuple[str, bool]:
+        """Compare hashes, raise any alarms, and return the outcome and whether every member was compared.
+
+        May raise `ApiError`.
+        """
         machine, own_id = self._machine, self._leadership.member_id
         peers = _peers_of(machine, own_id)
         own, hashes, self._hash_seconds = await collect_hashes(machine, peers, self._source, self._log)
@@ -197,10 +202,11 @@ class CorruptionCheck:
                 states[member_id] = f"{peer.hash:08x}, ahead of the leader"
             elif _is_comparable(own, member_id, peer, self._log):
                 states[member_id] = f"{peer.hash:08x}"
+        is_complete = len(states) > len(peers)
         if corrupt := find_corrupt(states, 1 + len(peers)):
             await self._raise_alarms(corrupt, own.revision, states)
-            return "inconsistent"
-        return "consistent" if len(states) > len(peers) else "incomplete"
+            return "inconsistent", is_complete
+        return "consistent" if is_complete else "incomplete", is_complete
 
     async def _raise_alarms(self, corrupt: list[int], revision: int, states: Mapping[int, str]) -> None:
         log = self._log.bind(revision=revision, hashes=[f"{one:x}: {states[one]}" for one in sorted(states)])
