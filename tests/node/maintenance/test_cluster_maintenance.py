@@ -253,9 +253,12 @@ async def test_writes_continue_during_defragmentation(autojump_clock: MockClock)
             finished.set()
 
         async with trio.open_nursery() as nursery:
+            leader.thread_seconds = 1.0
             nursery.start_soon(defragment)
-            await cluster.client.put("k", "v")
-            assert await cluster.client.get("k")
+            await cluster.wait_for(leader.parts.engine_lock.locked, "the defragmentation to start")
+            await leader.client.put("k", "v")
+            assert (await leader.client.get("k")).kvs
+            assert not finished.is_set(), "the write waited for the defragmentation"
         assert finished.is_set()
         await cluster.wait_converged()
 

@@ -93,13 +93,12 @@ async def test_the_nospace_alarm_clears_after_a_restart_with_a_larger_quota(auto
         await member.client.put("k", "v")
 
 
-async def test_auto_disarm_can_be_turned_off(autojump_clock: object) -> None:
-    async with MemoryCluster(1, start=False) as cluster:
-        member = cluster.members[0]
-        member.config = replace(member.config, quota_backend_bytes=QUOTA, quota_alarm_auto_disarm=False)
-        await cluster.start_all()
-        raised = m.AlarmRequest(action=m.AlarmAction.ACTIVATE, alarm=m.AlarmType.NOSPACE, memberID=member.id)
-        await cluster.client.call(raised)
+async def test_the_alarm_stays_after_space_is_freed_if_auto_disarm_is_off(autojump_clock: object) -> None:
+    async with MemoryCluster(1, quota_backend_bytes=QUOTA, quota_alarm_auto_disarm=False) as cluster:
+        with pytest.raises(EtcdError, match="database space exceeded"):
+            await fill(cluster, 50)
+        deleted = await cluster.client.delete("app/", prefix=True)
+        await cluster.client.compact(deleted.header.revision, physical=True)
         await trio.sleep(3 * INTERVAL_SECONDS)
         assert (await cluster.client.call(m.AlarmRequest())).alarms
 
