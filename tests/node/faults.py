@@ -56,6 +56,26 @@ class Faults:
 
         await self._end_and_restart(member, end, seconds)
 
+    async def kill_during_swap(self, member: MemoryMember, seconds: float | None = None) -> None:
+        """Cut the power while a received snapshot replaces the database."""
+        skipped = iter(range(self._random.randint(0, 1)))
+
+        def check(operation: str) -> None:
+            if (
+                operation.startswith("rename")
+                and ".part" not in operation
+                and "/db" in operation
+                and next(skipped, None) is None
+            ):
+                member.power_off(self._crash_mode())
+
+        async def end() -> None:
+            member.before_operation = check
+            await _wait_for_exit(member)
+            member.before_operation = None
+
+        await self._end_and_restart(member, end, seconds)
+
     async def abort(self, member: MemoryMember, seconds: float | None = None) -> None:
         """Kill only the process. Unsynced data stays in the page cache, where a later power loss can destroy it."""
         await self._end_and_restart(member, member.cancel, seconds)

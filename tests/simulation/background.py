@@ -77,8 +77,12 @@ class BackgroundChecks:
         if member.is_exiting:
             return
         if member.is_leader and self._lacks_quorum(member):
-            term = member.parts.leadership.term
-            yield "stepping down", _STEP_DOWN_SECONDS, lambda: member.parts.leadership.term > term
+            before = member.parts.leadership.term, member.late_messages  # a late message restarts the deadline
+            yield (
+                "stepping down",
+                _STEP_DOWN_SECONDS,
+                lambda: (member.parts.leadership.term, member.late_messages) > before,
+            )
         if not (member.is_slower_than(self._world.disk_seconds) or self._processor.slow_slices):
             yield from self._storage_jobs(member)
             yield from self._watch_jobs(member)

@@ -81,6 +81,7 @@ class Operations(Faults):
         if member.is_running:
             with closing(watchers.Crowd(member.parts.machine, self._rig.model)) as crowd:
                 await self._fall_behind(member, seconds)
+                await trio.sleep(0.7)  # the member reconnects and catches up
                 crowd.receive()
 
     async def _fall_behind(self, member: MemoryMember, seconds: float) -> None:
@@ -98,7 +99,7 @@ class Operations(Faults):
                 await self.isolate(member, seconds)
             await self.drop(member)
             sequels = self.slow_engine, self.stall, self.kill_during_io, self._kill_leader, self._kill_on_install
-            await self._random.choice(sequels)(member, seconds)
+            await self._random.choice([*sequels, self.kill_during_swap])(member, seconds)
 
     async def _kill_leader(self, member: MemoryMember, seconds: float) -> None:
         """Kill the leader, and fire the lagging member's election timer before the others'."""
@@ -136,20 +137,22 @@ class Operations(Faults):
             await self.kill(member, seconds / 10)  # the overwritten entries are still in the WAL file
 
     async def diverge(self, member: MemoryMember, _: float) -> None:
-        """Keep writing to a leader that has lost its quorum, while the disk of its last follower lags behind."""
-        leader = self._cluster.leader() or member
-        follower = self._random.choice(self.learners or self._cluster.others(leader) or [leader])
-        async with trio.open_nursery() as nursery:
-            # If the disk lags first, only the later ones of its unsaved entries are overwritten.
-            steps = [
-                (self._separate, [leader, follower], 3),
-                (self._random.choice([self.stall, self.stall, self.slow_down]), follower, 4.5),
-            ]
-            self._random.shuffle(steps)
-            nursery.start_soon(*steps[0])
-            nursery.start_soon(self._write_steadily, leader, 8, 0.1)
-            await trio.sleep(self._random.uniform(0.1, 0.4))
-            nursery.start_soon(*steps[1])
+        """Keep writing to a leader that has lost its quorum, while the disk of its last follower lags behind.
+
+        If the disk lags first, only the later ones of its unsaved entries are overwritten. Otherwise all of them are,
+        along with some saved ones. Both orders run, because few seeds have a minority with a follower in it.
+        """
+        for order in self._random.sample([1, -1], 2):
+            leader = self._cluster.leader() or member
+            follower = self._random.choice(self.learners or self._cluster.others(leader) or [leader])
+            lag = self._random.choice([self.stall, self.stall, self.stall, self.slow_down])
+            first, second = [(self._separate, [leader, follower], 3), (lag, follower, 4.5)][::order]
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(*first)
+                nursery.start_soon(self._write_steadily, leader, 10, 0.08)
+                await trio.sleep(self._random.uniform(0.1, 0.3))
+                nursery.start_soon(*second)
+            await trio.sleep(0.3)
 
     async def fail_over(self, member: MemoryMember, seconds: float) -> None:
         """Take a member away while the others have writes, reads and renewals in flight."""
@@ -255,7 +258,7 @@ class Operations(Faults):
             with trio.move_on_after(1.5):
                 await self._monitor.wait_for("lease expiring")
             async with trio.open_nursery() as nursery:
-                for one in self._cluster.running:
+                for one in self._cluster.running * 2:  # the route is random, and only some are served inline
                     nursery.start_soon(self._call, one, m.LeaseKeepAliveRequest(ID=lease.ID))
 
     async def slow_link(self, member: MemoryMember, seconds: float) -> None:

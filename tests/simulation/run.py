@@ -225,6 +225,8 @@ class _Simulation:
         for member in cluster.members:
             await self._clients.call(self._workload.put(KEYS[0]), self._clients.route(member))
             await self._clients.call(m.RangeRequest(**ALL_KEYS), self._clients.route(member))
+        if len(cluster.members) == 1:  # only a sole voter renews leases without a ReadIndex round
+            await self._operations.renew_late(cluster.members[0], 0)
         await cluster.wait_for(lambda: not model.leases, "leases to expire", timeout_seconds=TTL_SECONDS_MAX + 2)
         if self._random.random() < 0.25:
             await self._check_timely_expiry()

@@ -182,6 +182,7 @@ class Garbler:
             parts = member.parts
             await trio.sleep(self._random.choice([0.01, 0.2, 2]) * self._random.random())
             if member.is_running and member.parts is parts:
+                member.late_messages += 1
                 deliver(parts.driver._transport.inbox, [message], sender=sender)
 
         def garble(inbox: Inbox, messages: Sequence[Message], *, sender: int) -> None:
@@ -229,6 +230,7 @@ class ThreadedMember(MemoryMember):
     """A member whose blocking work takes effect some time before the event loop learns of it, as in a real thread."""
 
     _engine_free: trio.Event | None = None  # while stalled
+    late_messages = 0  # delivered by the `Garbler`, which ignores partitions
     _busy_until = 0.0  # the end of the disk operations that have started
 
     def stall_engine(self) -> None:

@@ -109,7 +109,7 @@ _OPENINGS = [
     _Opening(("fail_over",), 4.0, (3, 3, 3, 4)),
     _Opening(("stall_watchers",), 1.0),
     _Opening(("slow_link",), 5.0, (2, 3, 3)),
-    _Opening(("diverge",), 4.0, (5,), 0),  # only five members allow a minority with a follower in it
+    _Opening(("diverge",), 9.0, (5,), 0),  # only five members allow a minority with a follower in it
     _Opening(("crowd",), 3.0, (1, 1, 3), limits=_CROWDED),
     _Opening(("lose_forwards",), 4.0, (2, 3, 3)),
     _Opening(("freeze", "diverge"), 3.0, (2, 3, 3), 1),
