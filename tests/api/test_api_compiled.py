@@ -30,7 +30,7 @@ def test_a_second_thread_never_gets_a_partly_compiled_codec():
     assert len(compiled[m.TxnRequest]()) == len(second[1:]) == 3
 
 
-def test_a_codec_compiles_fully_after_an_interrupted_attempt():
+def test_a_codec_compiles_fully_after_an_earlier_compilation_was_interrupted():
     interrupts = [KeyboardInterrupt()]
 
     def source(cls):

@@ -256,7 +256,7 @@ def test_encoding_matches_etcd(gateway: Gateway) -> None:
 
 
 @pytest.mark.parametrize("path", ["/v3/watch", "/v3/lease/keepalive"])
-def test_etcd_also_rejects_the_stream_requests_that_our_decoder_rejects(gateway: Gateway, path: str) -> None:
+def test_etcd_rejects_every_streaming_request_that_the_trioetcd_decoder_rejects(gateway: Gateway, path: str) -> None:
     cls = m.WatchRequest if path == "/v3/watch" else m.LeaseKeepAliveRequest
     field = b"create_request" if path == "/v3/watch" else b"ID"
     for value in VALUES:

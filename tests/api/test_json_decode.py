@@ -23,7 +23,7 @@ INT64 = f"an integer from {-(2**63)} to {2**63 - 1}"
 @pytest.mark.parametrize(
     "body", [b"", b" \r\n\t", b"null", b"null x", b"{}", b"{} trailing", b"{}{", b'{"unknown":{"key":[1]}}']
 )
-def test_a_body_without_known_field_values_decodes_to_an_empty_message(body: bytes) -> None:
+def test_an_empty_body_or_a_body_with_only_unknown_fields_decodes_to_an_empty_message(body: bytes) -> None:
     assert json_codec.decode(m.RangeRequest, body) == m.RangeRequest()
 
 
@@ -117,7 +117,7 @@ def test_invalid_bodies_are_rejected(body: bytes, message: str) -> None:
         (b'{"success":[{"requestPut":[]}]}', "request_put must be an object"),
     ],
 )
-def test_an_error_in_a_nested_message_names_the_invalid_field(body: bytes, message: str) -> None:
+def test_an_invalid_field_in_a_nested_message_is_rejected_and_its_name_is_reported(body: bytes, message: str) -> None:
     with pytest.raises(json_codec.JsonError, match=message):
         json_codec.decode(m.TxnRequest, body)
 
@@ -146,7 +146,7 @@ def test_an_unknown_enum_name_in_a_list_is_skipped() -> None:
     assert json_codec.decode(m.WatchCreateRequest, b'{"filters":["NOSUCH","NODELETE"]}').filters == [1]
 
 
-def test_decoding_an_oversized_message_returns_only_its_size() -> None:
+def test_a_message_over_the_size_limit_is_discarded_but_its_size_is_returned() -> None:
     body = b'{"success":[%b]}' % b",".join([b'{"request_put":{"key":"YQ=="}}'] * 1000)
     size = proto_codec.encoded_size(json_codec.decode(m.TxnRequest, body))
     for size_max, count in ((size, 1000), (size - 1, 0)):
@@ -185,10 +185,10 @@ def test_messages_decode_up_to_the_nesting_limit_and_are_rejected_beyond_it() ->
 @pytest.mark.parametrize(
     "body", [b"", b"null", b"7", b'{"ID":"7"}{}', b'{"ID":"7"} x', b'{"ID":7', b'{"ID":"\\u0037"}']
 )
-def test_decode_single_returns_none_for_input_that_needs_the_full_parser(body: bytes) -> None:
+def test_the_single_message_fast_path_returns_none_for_input_that_needs_the_full_parser(body: bytes) -> None:
     assert json_codec.decode_single(m.LeaseKeepAliveRequest, body) is None
 
 
 @pytest.mark.parametrize("body", [b'{"ID":"7"}', b'\n {"ID": 7}\r\n'])
-def test_decode_single_decodes_one_message(body: bytes) -> None:
+def test_the_single_message_fast_path_decodes_a_keep_alive_request(body: bytes) -> None:
     assert json_codec.decode_single(m.LeaseKeepAliveRequest, body) == m.LeaseKeepAliveRequest(ID=7)

@@ -14,7 +14,7 @@ BOTH = b' {"create_request":{"key":"Zm9v","x":"}\\"{"}}{"cancel_request":{"watch
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 7, 30, 1000])
-def test_input_may_be_split_at_any_byte(size: int) -> None:
+def test_a_stream_decodes_to_the_same_messages_for_any_chunk_size(size: int) -> None:
     decoder = json_codec.StreamDecoder(m.WatchRequest)
     pieces = [BOTH[start : start + size] for start in range(0, len(BOTH), size)]
     assert [message for piece in pieces for message in decoder.feed(piece)] == [CREATE, CANCEL]

@@ -67,7 +67,7 @@ def test_non_canonical_encodings_are_decoded(cls: type, encoded: str, message: o
         ("9b06" * 200, "groups nest deeper than 100"),
     ],
 )
-def test_decode_errors_name_the_problem(encoded: str, message: str) -> None:
+def test_malformed_protobuf_is_rejected_with_a_specific_error_message(encoded: str, message: str) -> None:
     with pytest.raises(proto_codec.ProtoError, match=message) as caught:
         proto_codec.decode(m.PutRequest, bytes.fromhex(encoded))
     assert caught.value.go_message == "proto: cannot parse invalid wire-format data"
@@ -104,7 +104,7 @@ def _delimited(data: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("cluster_id", [1, 0x18, 0x18 << 56, 0x18 << 49, (1 << 64) - 1, 0x1818181818181818])
-def test_headers_round_trip(cluster_id: int) -> None:
+def test_response_headers_round_trip(cluster_id: int) -> None:
     """The decoder caches the bytes that headers share, and must not confuse two headers."""
     for member_id in (2, 0x18 << 56, 0x98 << 49, (1 << 64) - 2):
         for revision in (*range(120, 300), 0x18, 0x1898, 1 << 40, (1 << 40) + 1):
@@ -174,7 +174,7 @@ def _decode_in_steps(cls: type, data: bytes) -> tuple[object, int]:
 
 
 @pytest.mark.parametrize("depth", [45, 127])
-def test_memory_use_does_not_grow_with_nesting(depth: int) -> None:
+def test_decoder_memory_use_does_not_grow_with_nesting_depth(depth: int) -> None:
     txn = m.TxnRequest(success=[m.RequestOp(request_put=m.PutRequest(b"k", bytes(1000)))] * 1000)
     for _ in range(depth):
         txn = m.TxnRequest(success=[m.RequestOp(request_txn=txn)])
@@ -182,7 +182,9 @@ def test_memory_use_does_not_grow_with_nesting(depth: int) -> None:
     tracemalloc.start()
     try:
         next(proto_codec.decode_in_slices(m.TxnRequest, data))
-        assert tracemalloc.get_traced_memory()[1] < len(data), "the first decoding step must not copy the input"
+        assert tracemalloc.get_traced_memory()[1] < len(data), (
+            "the first step of incremental decoding must not copy the input buffer"
+        )
         decoded, _ = _decode_in_steps(m.TxnRequest, data)
         assert tracemalloc.get_traced_memory()[1] < 2 * len(data)
     finally:

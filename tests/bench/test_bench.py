@@ -61,7 +61,7 @@ def test_each_request_is_sent_once_and_timed() -> None:
     assert len(loop.latencies) == 15
 
 
-def test_a_disconnect_raises_the_server_gone_error() -> None:
+def test_a_server_disconnect_makes_the_load_generator_raise_an_error() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
         def hang_up() -> None:
@@ -90,7 +90,7 @@ def test_the_load_generator_finds_the_end_of_an_http_response(data: bytes, end: 
     assert generator.response_end(data) == end
 
 
-def test_percentiles_are_computed() -> None:
+def test_percentile_returns_the_value_at_the_given_rank_or_zero_for_an_empty_list() -> None:
     values = [float(number) for number in range(100)]
     assert percentile(values, 0.5) == 50
     assert percentile(values, 0.99) == 99
@@ -116,7 +116,7 @@ def parse(*arguments: str) -> Options:
     return parse_arguments([(benchmark.name, benchmark.what) for benchmark in BENCHMARKS], arguments)
 
 
-def test_all_benchmarks_run_unless_some_are_named() -> None:
+def test_all_benchmarks_run_by_default_and_arguments_select_a_subset() -> None:
     assert parse().benchmarks == tuple(benchmark.name for benchmark in BENCHMARKS)
     assert parse("load", "stress").benchmarks == ("load", "stress")
     assert parse("--servers", "trioetcd").kinds == ("trioetcd",)

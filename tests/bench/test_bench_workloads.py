@@ -17,7 +17,7 @@ def parse(*arguments: str) -> Options:
     return parse_arguments([("workloads", "")], ["workloads", *arguments])
 
 
-def test_servers_and_workloads_are_ordered_independently_of_the_command_line() -> None:
+def test_the_order_of_servers_and_workloads_does_not_depend_on_the_argument_order() -> None:
     options = parse("--servers=trioetcd,0.2.0,etcd", "--lines=lock,replay")
     assert options.kinds == ("etcd", "0.2.0", "trioetcd")
     assert options.lines == ("replay", "lock")

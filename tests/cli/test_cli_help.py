@@ -31,8 +31,10 @@ def test_every_command_has_a_description_in_its_help(path: tuple[str, ...]) -> N
     assert shown.exit_code == 0, shown.output
     usage, _, rest = shown.output.partition("\n\n")
     assert usage.startswith(f"Usage: {' '.join(('main', *path))}")
-    assert not rest.startswith("Options:"), "the help has no description"
-    assert not re.search(r"^  [a-z-]+  .*\.\.\.$", rest, re.MULTILINE), "a command summary is truncated"
+    assert not rest.startswith("Options:"), "the --help output must include a description of the command"
+    assert not re.search(r"^  [a-z-]+  .*\.\.\.$", rest, re.MULTILINE), (
+        "subcommand summaries in the --help output must not be truncated"
+    )
     assert "\\b" not in shown.output, "a literal \\b marker appeared in the help text"
 
 
@@ -69,7 +71,7 @@ def test_shell_completion_offers_commands_and_options(words: list[str], begun: s
         ("get a --limt", "--limit"),
     ],
 )
-def test_typos_get_a_suggestion(line: str, meant: str) -> None:
+def test_a_misspelled_command_or_option_gets_a_did_you_mean_suggestion(line: str, meant: str) -> None:
     told = CliRunner().invoke(main, line.split()).stderr
     assert f"id you mean {meant!r}?" in told or f"id you mean {meant}" in told
 

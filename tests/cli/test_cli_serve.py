@@ -57,7 +57,7 @@ class FakeMember:
         await stop.wait()
 
 
-def test_serve_freezes_startup_objects_and_sets_the_gc_thresholds() -> None:
+def test_serve_calls_gc_freeze_and_sets_the_gc_thresholds() -> None:
     gc.unfreeze()  # Python 3.12 and other tests may already have frozen objects
     assert serve_member({}, {}, run=FakeMember()) == 0
     assert gc.get_freeze_count() > 10_000
@@ -93,9 +93,7 @@ def test_serve_sets_an_owner_only_umask() -> None:
         ExceptionGroup("tree", [ExceptionGroup("core", [StartRefused("the directory is foreign")])]),
     ],
 )
-def test_an_expected_startup_failure_prints_a_one_line_error(
-    failure: Exception, capfd: pytest.CaptureFixture[str]
-) -> None:
+def test_a_known_startup_failure_prints_a_one_line_error(failure: Exception, capfd: pytest.CaptureFixture[str]) -> None:
     assert serve_member({"log-level": "error"}, {}, run=FakeMember(before=failure)) == 1
     assert capfd.readouterr().err == "trioetcd: the directory is foreign\n"
 
@@ -131,7 +129,7 @@ def test_a_fatal_disk_error_suggests_a_remedy(
         FakeMember(after=OSError(errno.ENOSPC, "No space left on device")),
     ],
 )
-def test_an_unexpected_error_keeps_its_traceback(member: FakeMember, tmp_path: Path) -> None:
+def test_an_unexpected_error_is_logged_with_its_traceback(member: FakeMember, tmp_path: Path) -> None:
     log = tmp_path / "log"
     with pytest.raises(BaseExceptionGroup):
         serve_member({"log-level": "error", "log-outputs": str(log)}, {}, run=member)
@@ -247,7 +245,7 @@ def test_all_invalid_flags_are_reported_together(invoke: Any) -> None:
     ]
 
 
-def test_unknown_flags_are_reported_with_other_errors(invoke: Any) -> None:
+def test_unknown_flags_and_invalid_flag_values_are_reported_together(invoke: Any) -> None:
     result = invoke("-nmae", "m1", "--enable-ui", "--max-wals", "-1", "--heartbeat=5", "--snapshot-count=x", "--bogus")
     assert result.exit_code == 2
     assert result.output.partition("Error: ")[2].splitlines() == [
@@ -259,7 +257,7 @@ def test_unknown_flags_are_reported_with_other_errors(invoke: Any) -> None:
     ]
 
 
-def test_help_shows_supported_flags_and_hides_the_rest(invoke: Any) -> None:
+def test_help_lists_supported_flags_and_hides_unsupported_flags(invoke: Any) -> None:
     result = invoke("--help")
     assert result.exit_code == 0
     assert "--initial-cluster-token TEXT" in result.output

@@ -42,7 +42,9 @@ def test_a_member_notifies_systemd_when_ready_and_when_stopping(tmp_path: Path) 
                 process.kill()
 
 
-async def test_the_watchdog_is_pinged_twice_per_interval(autojump_clock: MockClock, tmp_path: Path) -> None:
+async def test_the_systemd_watchdog_is_pinged_at_half_the_watchdog_timeout(
+    autojump_clock: MockClock, tmp_path: Path
+) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
         manager.setblocking(False)

@@ -46,7 +46,7 @@ def run(*args: object) -> Result:
     return utl("snapshot", *args)
 
 
-def test_snapshot_status_reports_the_expected_fields(file: Path) -> None:
+def test_snapshot_status_prints_hash_revision_key_count_size_and_version(file: Path) -> None:
     simple = run("status", file)
     assert simple.exit_code == 0
     hash_text, revision, keys, size, version = simple.output.rstrip("\n").split(", ")
@@ -215,7 +215,9 @@ def test_snapshot_restore_creates_a_data_dir_and_refuses_to_overwrite_it(file: P
     assert f'data-dir "{tmp_path / "new"}" not empty' in again.output
 
 
-def test_export_gives_the_same_result_for_legacy_and_etcd_format_snapshots(file: Path, tmp_path: Path) -> None:
+def test_export_gives_the_same_result_for_legacy_trioetcd_snapshots_and_etcd_snapshots(
+    file: Path, tmp_path: Path
+) -> None:
     exported = tmp_path / "exported"
     assert CliRunner().invoke(main, ["utl", "export", str(file), str(exported)]).exit_code == 0
     assert run("status", exported, "-w", "json").output == (

@@ -28,7 +28,7 @@ def run(*line: str) -> Result:
     return CliRunner().invoke(main, line)
 
 
-def test_a_token_can_be_used_instead_of_a_password(server: MemoryServer) -> None:
+def test_an_auth_token_can_be_used_instead_of_a_password(server: MemoryServer) -> None:
     at = f"--endpoints={server.endpoints[0]}"
     for line in (["user", "add", "root:secret"], ["auth", "enable"]):
         assert run(at, *line).exit_code == 0

@@ -53,7 +53,7 @@ def end(process: subprocess.Popen[str]) -> int:
     return process.returncode
 
 
-def test_a_watch_prints_events_and_runs_a_command(server: Server) -> None:
+def test_watch_prints_each_event_and_runs_the_given_command_for_each_event(server: Server) -> None:
     run(server, "put", "w", "1")
     show = 'import os; print(os.environ["ETCD_WATCH_EVENT_TYPE"], os.environ["ETCD_WATCH_KEY"], flush=True)'
     process = start(server, "watch", "w", "--rev=1", "--", sys.executable, "-c", show)
@@ -63,7 +63,7 @@ def test_a_watch_prints_events_and_runs_a_command(server: Server) -> None:
     assert end(process) != 0
 
 
-def test_lock_holds_the_lock_until_a_signal_arrives_or_the_child_command_exits(server: Server) -> None:
+def test_the_lock_command_holds_the_lock_until_a_signal_arrives_or_its_child_process_exits(server: Server) -> None:
     holder = start(server, "lock", "l")
     (key, _) = lines(holder, 2)
     assert key.startswith("l/")
@@ -109,7 +109,7 @@ def test_snapshot_save_writes_a_valid_file_with_owner_only_permissions(server: S
     assert json.loads(run(server, "utl", "snapshot", "status", str(file), "-w", "json"))["totalKey"] >= 1
 
 
-def test_a_connection_error_names_the_unreachable_endpoint(server: Server) -> None:
+def test_an_unreachable_endpoint_is_reported_in_the_connection_error(server: Server) -> None:
     process = start(server, "--endpoints=127.0.0.1:1", "--command-timeout=300ms", "get", "a")
     _, errors = process.communicate(timeout=60)
     assert process.returncode == 1

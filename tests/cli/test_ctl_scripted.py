@@ -82,7 +82,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> MockClock:
     return clock
 
 
-def test_the_pause_before_a_range_delete_does_not_count_towards_the_command_timeout(
+def test_the_warning_delay_before_a_range_delete_does_not_count_towards_the_command_timeout(
     server: MemoryServer, clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def sleep(seconds: float) -> None:

@@ -157,7 +157,7 @@ async def test_an_srv_record_whose_target_is_a_dot_is_ignored(system_dns: Namese
     assert [str(record.url) for record in await look_up(SrvDiscovery(DOMAIN))] == ["http://localhost:2380"]
 
 
-async def test_a_wildcard_peer_certificate_may_match_any_ptr_record_of_the_peer_address(
+async def test_a_wildcard_peer_certificate_is_accepted_if_any_ptr_record_of_the_peer_matches(
     system_dns: Nameserver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     system_dns.records["1.2.0.192.in-addr.arpa."] = ["pod.client.test.", "pod.a.peer.test."]

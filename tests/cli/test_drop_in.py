@@ -28,7 +28,9 @@ def run(line: str, **variables: str) -> Result:
     return CliRunner().invoke(main, args, prog_name=program, env=variables, catch_exceptions=False)
 
 
-def test_the_etcd_command_starts_a_member_with_environment_variables_and_no_flags(served: list[MemberConfig]) -> None:
+def test_the_etcd_command_without_flags_starts_a_member_configured_by_environment_variables(
+    served: list[MemberConfig],
+) -> None:
     assert run("etcd", ETCD_NAME="m1").exit_code == 0
     assert [(config.name, config.data_dir) for config in served] == [("m1", Path("m1.etcd"))]
     assert run("etcd --version").output.startswith("etcd Version: ")
@@ -52,7 +54,7 @@ def test_the_package_installs_no_executable_other_than_trioetcd() -> None:
     assert list(tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["scripts"]) == ["trioetcd"]
 
 
-def test_repeated_feature_gates_accumulate(served: list[MemberConfig]) -> None:
+def test_repeated_feature_gates_flags_are_merged(served: list[MemberConfig]) -> None:
     gates = ("InitialCorruptCheck=true,CompactHashCheck=true", "LeaseCheckpoint=true", "CompactHashCheck=false")
     run("trioetcd serve " + " ".join(f"--feature-gates={gate}" for gate in gates))
     (config,) = served
@@ -75,7 +77,7 @@ def test_a_too_short_watch_progress_notify_interval_is_raised_to_the_minimum(ser
         ("--feature-gates=LeaseCheckpointPersist=true", "LeaseCheckpointPersist of --feature-gates"),
     ],
 )
-def test_errors_name_the_flag_as_it_was_typed(flag: str, named: str) -> None:
+def test_an_invalid_flag_is_reported_with_the_spelling_used_on_the_command_line(flag: str, named: str) -> None:
     output = run(f"trioetcd serve {flag}").output
     assert named in output
     assert ("experimental" in output) == ("experimental" in flag)

@@ -39,7 +39,7 @@ def endpoint() -> Iterator[str]:
         yield f"--endpoints={server.endpoints[0]}"
 
 
-def test_a_failed_restore_removes_only_its_own_files(
+def test_a_failed_restore_removes_only_the_files_that_the_restore_created(
     file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object) -> None:
@@ -90,7 +90,7 @@ def test_a_member_refuses_to_start_on_a_data_dir_left_by_a_killed_restore(
 
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt(), etcd.Unavailable(Code.UNAVAILABLE, "connection lost")])
-def test_an_interrupted_export_keeps_the_previous_file(
+def test_an_interrupted_export_leaves_the_existing_output_file_unchanged(
     tmp_path: Path, endpoint: str, monkeypatch: pytest.MonkeyPatch, error: BaseException
 ) -> None:
     async def scan(*_: object, **__: object) -> AsyncIterator[m.KeyValue]:
@@ -104,7 +104,7 @@ def test_an_interrupted_export_keeps_the_previous_file(
     assert tree(tmp_path) == ["keys"]
 
 
-def test_writing_an_output_file_does_not_overwrite_an_existing_dot_part_file(
+def test_writing_an_output_file_does_not_overwrite_an_existing_file_with_a_part_suffix(
     file: Path, tmp_path: Path, endpoint: str
 ) -> None:
     source = file.rename(tmp_path / "out.part")

@@ -8,7 +8,7 @@ from trioetcd.cli.ctl.json_lines import LeaseLine, LineError, read_line
 
 
 @pytest.mark.parametrize("ttl", ["6000", "6000.0", "6e3", '"6000"', '"6000.0"'])
-def test_an_integer_lease_ttl_is_accepted_in_any_json_notation(ttl):
+def test_an_integer_lease_ttl_is_accepted_as_an_int_a_float_or_a_string(ttl):
     line = read_line(f'{{"lease": "1f", "ttl": {ttl}}}')
     assert line == LeaseLine(0x1F, 6000)
     assert type(line.ttl) is int

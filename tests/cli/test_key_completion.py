@@ -20,7 +20,9 @@ def completed(*words: str) -> list[str]:
     return [item.value for item in completer.get_completions([*words], "k")]
 
 
-def test_completion_works_with_tls_and_credentials(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shell_completion_of_keys_works_with_tls_and_credentials(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("trioetcd.cli.ctl.key_completion._SECONDS_MAX", 60)
     monkeypatch.setattr("trioetcd.cli.ctl.settings.prompt_password", pytest.fail)
     server, certificates = lone_member("trioetcd", tmp_path, extra=["--bcrypt-cost=4"]), Certificates(tmp_path)

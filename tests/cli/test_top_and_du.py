@@ -30,7 +30,7 @@ def survivor(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.mark.process
 @pytest.mark.slow
-def test_top_prints_json_without_a_quorum(survivor: str) -> None:
+def test_top_prints_json_even_when_the_cluster_has_no_quorum(survivor: str) -> None:
     up, down = json.loads(CliRunner().invoke(main, ["top", survivor, "--interval=10ms", "-w=json"]).stdout)
     assert (up["name"], down["name"], down["role"]) == ("m1", "m2", "down")
     assert up["memory_bytes"] > 0

@@ -123,7 +123,9 @@ def enter(terminal: int, line: str) -> None:
     os.write(terminal, f"{line}\n".encode())
     shown = b""
     while b"RECORDED" not in shown:
-        assert select.select([terminal], [], [], 60)[0], f"{line!r} did not run the command: {shown!r}"
+        assert select.select([terminal], [], [], 60)[0], (
+            f"the shell did not run {line!r} within 60 s; terminal output: {shown!r}"
+        )
         shown += os.read(terminal, 4096)
 
 
@@ -169,7 +171,7 @@ def test_keys_are_not_tab_completed_in_shells_that_insert_completions_unquoted(
     ("shell", "typed", "offered"),
     [("bash", "plain/", ""), ("bash", "val", "plain,value"), ("zsh", "plain/", ""), ("zsh", "val", "plain\nvalue\n_")],
 )
-def test_an_old_completion_script_is_offered_only_words_that_need_no_shell_quoting(
+def test_completion_scripts_from_older_releases_get_only_words_that_need_no_shell_quoting(
     endpoint: str, shell: str, typed: str, offered: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("trioetcd.cli.ctl.key_completion._SECONDS_MAX", 60)
@@ -193,7 +195,7 @@ def test_tables_escape_control_characters(endpoint: str, line: str) -> None:
     "line",
     ["get --prefix title/", "role list", "role list -w json", "member list", "export", "member replace x http://x:1"],
 )
-def test_a_terminal_receives_no_control_characters(endpoint: str, line: str) -> None:
+def test_control_characters_in_untrusted_text_never_reach_the_terminal(endpoint: str, line: str) -> None:
     terminal, device = pty.openpty()
     with os.fdopen(terminal, "rb", buffering=0) as screen, os.fdopen(device, "wb") as output:
         command = [sys.executable, "-m", "trioetcd", "--endpoints", endpoint, *line.split()]

@@ -291,7 +291,9 @@ def finish(client: blocking.Client, history: History) -> None:
 
 def check(client: blocking.Client, history: History) -> None:
     check_mutual_exclusion(history)
-    assert set(history.totals) == {BALANCE * len(ACCOUNTS)}, "a transaction or mirror read a wrong total balance"
+    assert set(history.totals) == {BALANCE * len(ACCOUNTS)}, (
+        "the account balances read by a transaction or mirror did not add up to the initial total"
+    )
     check_queues(history)
     check_streams(history, {pair.key: pair for pair in client.get("data/", prefix=True).kvs})
 
@@ -300,7 +302,7 @@ def check_mutual_exclusion(history: History) -> None:
     for name, holds in history.holds.items():
         for first, second in itertools.combinations(sorted(holds), 2):
             assert first.left < second.entered or (first.is_shared and second.is_shared), (
-                f"two workers held {name!r} at the same time"
+                f"two workers held the lock {name!r} at the same time"
             )
     counts = [int(event.value) for event in history.events["trio"] if event.key == COUNTER]
     assert counts == list(range(len(counts))), "an increment of the lock-protected counter was lost"
@@ -313,7 +315,7 @@ def check_queues(history: History) -> None:
     )
     lost = set(history.stored) - {*history.removed, *history.started}
     assert [item for item in lost if item.startswith(b"jobs")] == [], "Queue.work() lost items"
-    assert len(lost) <= len(history.failed_gets), "Queue.get() lost items without raising an error"
+    assert len(lost) <= len(history.failed_gets), "more queue items were lost than there were failed Queue.get() calls"
 
 
 def check_streams(history: History, final: dict[bytes, m.KeyValue]) -> None:

@@ -98,7 +98,7 @@ async def test_a_watch_logs_in_again_when_the_jwt_has_an_old_auth_revision(
                     assert event.kv.value == b"3"
 
 
-async def test_a_lock_needs_permission_on_its_prefix(autojump_clock: MockClock) -> None:
+async def test_acquiring_a_lock_requires_permission_on_the_key_prefix_of_the_lock(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster) as client:
         async with client.lock("a/lock", ttl=5) as lock:
             await trio.sleep(2 * TOKEN_SECONDS)
@@ -110,12 +110,12 @@ async def test_a_lock_needs_permission_on_its_prefix(autojump_clock: MockClock) 
         assert (await client.get("a/lock/", prefix=True)).kvs == []
 
 
-async def test_server_side_locks_check_permissions(autojump_clock: MockClock) -> None:
+async def test_the_lock_and_election_rpcs_reject_callers_without_permission(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster) as client:
         for name in (b"a/l", b"l"):
             with pytest.raises(etcd.EtcdError, match="user name is empty"):
                 await cluster.client.call(m.LockRequest(name=name))
-        assert len(cluster.members[0].parts.machine.leases) == 0, "a denied caller must not leave a lease behind"
+        assert len(cluster.members[0].parts.machine.leases) == 0, "a rejected Lock request must not leak a lease"
         with pytest.raises(etcd.EtcdError, match="permission denied"):
             await client.call(m.LockRequest(name=b"l"))
         held = await client.call(m.LockRequest(name=b"a/l"))

@@ -65,7 +65,9 @@ async def test_keys_watches_and_recipes_work_in_the_trio_asyncio_and_blocking_cl
 
 @pytest.mark.parametrize("block", LEASED)
 @for_each_client
-async def test_a_lost_lease_interrupts_a_waiting_call(flavor: Flavor, etcd: MemoryServer, block: str) -> None:
+async def test_losing_a_lease_interrupts_a_call_that_is_blocked_inside_the_lease_context(
+    flavor: Flavor, etcd: MemoryServer, block: str
+) -> None:
     async with flavor.connect(etcd.endpoints) as client:
         await client.queue("queue").put("item")
         with pytest.raises(LeaseLost):
@@ -76,7 +78,7 @@ async def test_a_lost_lease_interrupts_a_waiting_call(flavor: Flavor, etcd: Memo
 
 
 @for_each_client
-async def test_a_put_inside_a_lease_context_raises_lease_lost_once_the_lease_is_lost(
+async def test_a_put_in_the_context_of_a_revoked_lease_raises_a_lease_lost_error(
     flavor: Flavor, etcd: MemoryServer
 ) -> None:
     async with flavor.connect(etcd.endpoints) as client:
@@ -106,7 +108,9 @@ async def test_a_lock_holder_cannot_write_after_a_process_pause_longer_than_the_
 
 @pytest.mark.parametrize("block", TURNS)
 @for_each_client
-async def test_lock_holders_can_fence_their_writes(flavor: Flavor, etcd: MemoryServer, block: str) -> None:
+async def test_a_txn_guarded_by_a_lock_succeeds_only_while_the_lock_is_held(
+    flavor: Flavor, etcd: MemoryServer, block: str
+) -> None:
     async with flavor.connect(etcd.endpoints) as client:
         async with TURNS[block](client) as first:
             assert (await client.get(first.key)).kvs[0].lease == first.lease.id
@@ -196,7 +200,7 @@ async def test_a_mirror_reloads_when_the_cluster_revision_goes_backwards(flavor:
 
 
 @for_each_client
-async def test_a_watch_raises_compacted_when_the_cluster_revision_goes_backwards(
+async def test_a_watch_raises_a_compacted_error_when_the_cluster_revision_goes_backwards(
     flavor: Flavor, etcd: MemoryServer
 ) -> None:
     async with flavor.connect(etcd.endpoints) as client:
@@ -208,7 +212,7 @@ async def test_a_watch_raises_compacted_when_the_cluster_revision_goes_backwards
                 await anext(watch)
 
 
-def test_a_lost_lease_does_not_affect_other_threads(etcd: MemoryServer) -> None:
+def test_losing_a_lease_does_not_interrupt_calls_in_other_threads(etcd: MemoryServer) -> None:
     with etcd.connect() as client, ThreadPoolExecutor() as pool:
         with pytest.raises(LeaseLost), client.lease(2) as lease:
             assert not lease.lost.wait(0)

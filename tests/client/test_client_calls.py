@@ -47,7 +47,7 @@ async def test_client_methods_copy_their_arguments_into_the_request_messages() -
         await client.compact(5, physical=True)
         assert (await client.status()).version == "3.5.1"
         assert (await client.call(m.LeaseGrantRequest(TTL=10))).ID == 1
-        assert cluster.dials == ["one"], "the calls must share one connection"
+        assert cluster.dials == ["one"], "consecutive client calls must reuse one connection"
     assert seen == [
         m.PutRequest(key="k\u00e9".encode(), value=b"\xff", lease=5, prev_kv=True),
         m.RangeRequest(key=b"a", range_end=b"b", limit=2, serializable=True),
@@ -99,7 +99,7 @@ async def test_server_errors_map_to_etcd_error_subclasses(kind: ErrorKind, error
     assert (refusal.value.code, refusal.value.message) == kind.value
 
 
-def test_the_not_supported_for_learner_error_maps_to_unavailable_for_all_etcd_releases() -> None:
+def test_the_rpc_not_supported_for_learner_error_of_any_etcd_release_maps_to_unavailable() -> None:
     _, text = ErrorKind.NOT_SUPPORTED_FOR_LEARNER.value
     for code in (Code.UNAVAILABLE, Code.FAILED_PRECONDITION):
         assert type(error_of(code, text)) is etcd.Unavailable
@@ -146,7 +146,7 @@ async def test_reads_but_not_writes_are_retried_after_a_broken_connection() -> N
             await client.put("k", "v")
         assert members == ["one"]
         assert (await client.get("k")).count == 1
-        assert members == ["one", "two"], "the next call must start at another endpoint"
+        assert members == ["one", "two"], "the call after a broken connection must try another endpoint first"
     members.clear()
     async with cluster_of(handle) as (client, _):
         assert (await client.get("k")).count == 1
@@ -216,7 +216,7 @@ async def test_connect_rejects_invalid_endpoints(endpoints: list[str]) -> None:
             pass
 
 
-async def test_streaming_requests_in_call_and_prefix_with_range_end_in_get_are_rejected() -> None:
+async def test_call_rejects_streaming_requests_and_get_rejects_prefix_combined_with_range_end() -> None:
     async with etcd.connect(["one"]) as client:
         with pytest.raises(TypeError, match="WatchRequest is not the request of a unary call"):
             await client.call(m.WatchRequest())
@@ -225,12 +225,12 @@ async def test_streaming_requests_in_call_and_prefix_with_range_end_in_get_are_r
 
 
 @pytest.mark.parametrize(("prefix", "end"), [(b"a", b"b"), (b"a\xff", b"b"), (b"\xff\xff", b"\0"), (b"", b"\0")])
-def test_the_range_end_of_a_prefix_is_computed(prefix: bytes, end: bytes) -> None:
+def test_a_key_prefix_is_converted_to_the_correct_range_end(prefix: bytes, end: bytes) -> None:
     assert etcd.prefix_end(prefix) == end
 
 
 @pytest.mark.parametrize("cause", [trio.BrokenResourceError(), ServerGone("gone"), Untouched("not looked at")])
-async def test_a_snapshot_raises_unavailable_when_its_connection_breaks(cause: Exception) -> None:
+async def test_a_snapshot_download_raises_an_unavailable_error_when_the_connection_breaks(cause: Exception) -> None:
     class Messages:
         async def receive(self) -> None:
             raise cause

@@ -43,7 +43,7 @@ async def test_closing_a_stream_ends_iteration_for_concurrent_readers(flavor, et
 
 @pytest.mark.parametrize("method", WAITS)
 @for_each_client
-async def test_closing_a_watch_or_mirror_makes_a_waiting_call_raise(flavor, etcd, method):
+async def test_closing_a_watch_or_mirror_raises_a_runtime_error_in_a_blocked_reader(flavor, etcd, method):
     async def wait():
         with pytest.raises(RuntimeError, match="is closed"):
             await getattr(value, method)()

@@ -92,7 +92,9 @@ async def test_an_unread_watch_is_suspended_without_losing_events_or_blocking_ot
         assert hub.status()[:2] == (0, 0)
 
 
-async def test_watches_are_created_and_canceled_on_one_stream(autojump_clock: MockClock) -> None:
+async def test_concurrent_watches_share_one_grpc_stream_and_are_canceled_independently(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(1) as cluster, grpc_client(cluster) as client, client.watch("all") as first:
 
         async def follow(number: int) -> None:
@@ -147,7 +149,7 @@ async def test_the_client_fails_over_when_a_new_connection_gets_no_response(auto
         assert cluster.closed == 1
 
 
-async def test_a_queued_call_starts_when_active_calls_are_cancelled(
+async def test_a_call_queued_by_the_http2_stream_limit_starts_when_active_calls_are_cancelled(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(fake_grpc, "ServerConnection", partial(ServerConnection, streams_max=4))
@@ -249,7 +251,7 @@ def grpc_client(cluster: MemoryCluster) -> AbstractAsyncContextManager[etcd.Clie
     return open_client(cluster.network, [cluster.members[0].client_url], Random(1), transport="grpc")
 
 
-async def test_messages_may_be_larger_than_flow_control_windows(autojump_clock: MockClock) -> None:
+async def test_messages_larger_than_the_flow_control_window_are_delivered(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, max_request_bytes=4_000_000) as cluster, grpc_client(cluster) as client:
         value = bytes(range(256)) * 5_000
         async with trio.open_nursery() as nursery:

@@ -25,7 +25,7 @@ async def test_an_invalid_key_or_value_is_rejected_before_writing(autojump_clock
         assert (await client.get("k")).kvs[0].value == b"kept"
 
 
-async def test_lease_objects_are_accepted_as_ids(autojump_clock: MockClock) -> None:
+async def test_a_lease_object_is_accepted_in_place_of_a_lease_id(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         client = cluster.client
         async with client.lease(10) as lease:
@@ -115,7 +115,7 @@ async def test_an_event_has_type_key_and_value(autojump_clock: MockClock) -> Non
     assert (deleted.type is etcd.EventType.DELETE, deleted.is_delete, deleted.key) == (True, True, b"k")
 
 
-def test_using_the_trio_client_under_asyncio_suggests_the_aio_client() -> None:
+def test_using_the_trio_client_under_asyncio_raises_an_error_that_suggests_the_aio_client() -> None:
     async def main() -> None:
         async with etcd.connect(["host"]):
             pass

@@ -36,7 +36,7 @@ async def test_a_cancelled_call_closes_its_connection(autojump_clock: trio.testi
         assert cluster.dials == ["one", "one"]
 
 
-async def test_a_server_that_accepts_but_never_responds_is_skipped(
+async def test_a_server_that_accepts_connections_but_never_responds_is_skipped(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async def handle(call: Call) -> None:
@@ -84,7 +84,7 @@ async def test_a_watch_fails_over_from_an_unresponsive_server(autojump_clock: tr
             assert await revisions_of(watch, 1) == [3]
 
 
-async def test_a_long_idle_connection_is_not_reused(
+async def test_a_connection_that_has_been_idle_for_over_a_minute_is_not_reused(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async def handle(call: Call) -> None:
@@ -97,7 +97,7 @@ async def test_a_long_idle_connection_is_not_reused(
         assert cluster.dials == ["one", "one"]
 
 
-async def test_calls_over_the_concurrency_limit_wait() -> None:
+async def test_calls_wait_for_a_free_connection_when_the_connection_limit_is_reached() -> None:
     busy = most = 0
 
     async def handle(call: Call) -> None:
@@ -146,7 +146,7 @@ async def test_a_read_on_a_broken_pooled_connection_is_retried_on_the_same_membe
         assert cluster.dials == ["one"] * 3
 
 
-async def test_response_lines_may_be_split_at_any_byte() -> None:
+async def test_watch_responses_split_across_chunks_are_reassembled() -> None:
     async def handle(call: Call) -> None:
         await call.begin()
         lines = [created(1), batch(2), batch(3)]
@@ -196,7 +196,7 @@ async def test_a_slow_reader_applies_backpressure() -> None:
         cluster.make_streams = lockstep_stream_pair
         async with client.watch("k") as watch:
             await trio.testing.wait_all_tasks_blocked()
-            assert told == 2, "the client must not read ahead of the consumer"
+            assert told == 2, "the client must not read watch responses before the application requests them"
             assert await revisions_of(watch, 98) == list(range(2, 100))
 
 
@@ -232,7 +232,9 @@ async def test_an_invalid_watch_response_raises_protocol_error() -> None:
 
 
 @pytest.mark.parametrize("retry_seconds", [0, 30])
-async def test_a_call_in_flight_when_the_client_closes_raises_unavailable(autojump_clock, retry_seconds) -> None:
+async def test_closing_the_client_fails_an_in_flight_call_with_an_unavailable_error(
+    autojump_clock, retry_seconds
+) -> None:
     ours, theirs = trio.testing.memory_stream_pair()
 
     async def open_stream(_: object) -> trio.abc.Stream:

@@ -65,7 +65,9 @@ async def test_losing_a_lease_cancels_the_code_inside_the_lease_context(autojump
 
 
 @pytest.mark.slow(unless={"transport": "grpc"})
-async def test_a_partitioned_client_raises_lease_lost_before_the_lease_expires(autojump_clock: MockClock) -> None:
+async def test_a_partitioned_client_raises_a_lease_lost_error_before_the_lease_expires(
+    autojump_clock: MockClock,
+) -> None:
     async def block(cluster: MemoryCluster) -> None:
         async with cluster.client.lease(9) as lease:
             await cluster.client.put("k", "v", lease=lease.id)
@@ -197,7 +199,9 @@ async def test_a_lease_is_renewed_immediately_after_a_slow_grant_response(autoju
     assert renewed_at == pytest.approx([8, 11], abs=0.1)
 
 
-async def test_cancelling_the_whole_client_still_revokes_its_leases(autojump_clock: MockClock, transport: str) -> None:
+async def test_cancelling_the_scope_around_a_client_still_revokes_the_leases_of_that_client(
+    autojump_clock: MockClock, transport: str
+) -> None:
     async with MemoryCluster(1) as cluster:
         with trio.move_on_after(7):
             async with (

@@ -47,7 +47,7 @@ def test_a_garbage_collected_client_warns_and_stops_its_thread(etcd):
     ],
     ids=["namespace", "within", "queue"],
 )
-def test_a_client_is_not_garbage_collected_while_a_derived_object_is_in_use(etcd, derive):
+def test_a_client_is_not_garbage_collected_while_a_namespace_or_queue_still_uses_the_client(etcd, derive):
     client, thread = connect(etcd)
     derived = derive(client)
     del client

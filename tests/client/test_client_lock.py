@@ -80,7 +80,7 @@ async def test_a_lock_waiter_stays_queued_through_raft_leader_failures(autojump_
             await held.wait()
 
 
-async def test_a_cancelled_waiter_leaves_the_queue(autojump_clock: MockClock) -> None:
+async def test_a_cancelled_lock_waiter_is_removed_from_the_wait_queue(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, cluster.client.lock("l"):
         with trio.move_on_after(3) as scope:
             async with cluster.client.lock("l"):
@@ -103,7 +103,9 @@ async def test_losing_a_lock_cancels_the_critical_section(autojump_clock: MockCl
         assert (await cluster.client.get("late")).count == 0
 
 
-async def test_a_lock_waiter_raises_lease_lost_when_its_key_is_deleted(autojump_clock: MockClock) -> None:
+async def test_deleting_the_key_of_a_lock_waiter_raises_a_lease_lost_error_in_the_waiter(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         refused = trio.Event()
 
@@ -170,7 +172,9 @@ async def test_an_election_observer_sees_every_leader_and_proclaimed_value_in_or
         nursery.cancel_scope.cancel()
 
 
-async def test_lost_leadership_raises_lease_lost(autojump_clock: MockClock) -> None:
+async def test_proclaiming_after_the_election_key_is_deleted_raises_a_lease_lost_error(
+    autojump_clock: MockClock,
+) -> None:
     async def block(client: etcd.Client) -> None:
         async with client.election("e").campaign("a") as leadership:
             await client.delete(leadership.key)

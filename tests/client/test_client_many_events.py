@@ -30,7 +30,7 @@ class Follower:
             async for events in watch.revisions():
                 revisions = {event.kv.mod_revision for event in events if event.kv is not None}
                 assert revisions == {self.revision + 1}, (
-                    f"expected revision {self.revision + 1}, got {sorted(revisions)}"
+                    f"expected watch events at revision {self.revision + 1}, got revisions {sorted(revisions)}"
                 )
                 assert sorted(event.key for event in events) == KEYS
                 self.revision += 1
@@ -107,7 +107,9 @@ async def test_a_watch_delivers_ten_thousand_events(autojump_clock: MockClock) -
             faults.cancel_scope.cancel()
 
 
-async def test_a_reconnecting_watch_raises_compacted_instead_of_skipping_events(autojump_clock: MockClock) -> None:
+async def test_a_reconnecting_watch_raises_a_compacted_error_instead_of_skipping_events(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(3) as cluster:
         client = cluster.client
         async with client.watch("k/", prefix=True) as watch:

@@ -90,7 +90,7 @@ async def test_a_mirror_stays_in_sync_through_a_cluster_restart_and_a_compaction
             assert dict(mirror) == {b"c/b": b"2", b"c/c": b"3"}
 
 
-async def test_a_mirror_survives_a_compaction_during_its_first_read(autojump_clock: MockClock) -> None:
+async def test_a_mirror_survives_a_compaction_during_the_initial_range_scan(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         client = cluster.client
         await client.txn(success=[etcd.put_op(f"c/{number}", "1") for number in range(3)])
@@ -123,7 +123,7 @@ async def test_an_exception_inside_a_mirror_context_propagates_unchanged(autojum
         assert scope.cancelled_caught
 
 
-async def test_wait_changed_sees_a_concurrent_change(autojump_clock: MockClock) -> None:
+async def test_waiting_for_a_mirror_change_does_not_miss_a_concurrent_update(autojump_clock: MockClock) -> None:
     """`wait_changed()` must not hang if the key arrives just after the caller checked `key not in mirror`."""
     for _ in range(30):  # Trio runs ready tasks in random order
         mirror = Mirror()

@@ -89,7 +89,9 @@ async def test_workers_of_old_and_new_releases_skip_items_claimed_by_the_other_r
 
 
 @for_each_client
-async def test_racing_workers_receive_each_item_once(flavor: Flavor, etcd: MemoryServer, old: OldWorker) -> None:
+async def test_racing_workers_of_old_and_new_releases_receive_each_item_exactly_once(
+    flavor: Flavor, etcd: MemoryServer, old: OldWorker
+) -> None:
     items, rounds = [str(number) for number in range(40)], 10
     assert old.do(f"put app/jobs {' '.join(items)}") == "stored"
     received = []

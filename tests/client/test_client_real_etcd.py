@@ -69,7 +69,9 @@ async def test_basic_calls_work_against_etcd(members: list[Server], client_of: C
         await client.delete("calls/", prefix=True)
 
 
-async def test_a_watch_sees_new_writes_and_history(members: list[Server], client_of: Connect) -> None:
+async def test_a_watch_delivers_new_events_and_replays_events_from_a_past_revision(
+    members: list[Server], client_of: Connect
+) -> None:
     async with client_of(members) as client:
         async with client.watch("watch/", prefix=True, prev_kv=True) as watch:
             await client.put("watch/a", "1")

@@ -90,7 +90,7 @@ def audit_with_threads(endpoints: list[str]) -> list[bytes]:
 
 @pytest.mark.parametrize("compacts", [False, True], ids=["write", "write-and-compaction"])
 @pytest.mark.parametrize("audit", [audit_with_trio, audit_with_asyncio, audit_with_threads], ids=list(FLAVORS))
-def test_concurrent_reads_of_a_transaction_share_one_revision(
+def test_concurrent_reads_inside_an_stm_transaction_see_the_same_revision(
     etcd: MemoryServer, monkeypatch: pytest.MonkeyPatch, audit: Callable[[list[str]], list[bytes]], compacts: bool
 ) -> None:
     get = core.Client.get
@@ -121,7 +121,7 @@ def test_concurrent_reads_of_a_transaction_share_one_revision(
 
 @pytest.mark.parametrize("method", ["get", "work"])
 @for_each_client
-async def test_a_queue_delivers_only_its_own_items(flavor: Flavor, etcd: MemoryServer, method: str) -> None:
+async def test_a_queue_ignores_unrelated_keys_under_its_prefix(flavor: Flavor, etcd: MemoryServer, method: str) -> None:
     async def take(client: Any) -> bytes:
         if method == "get":
             return await client.queue("jobs").get()
@@ -193,7 +193,7 @@ async def test_a_worker_does_not_delete_a_queue_item_claimed_by_another_worker(
 @pytest.mark.parametrize("compacts", [False, True], ids=["deleted", "deleted-and-compacted"])
 @pytest.mark.parametrize("holder", HOLDERS)
 @for_each_client
-async def test_deleting_the_leased_key_of_a_recipe_interrupts_the_holder_with_lease_lost(
+async def test_deleting_a_leased_lock_election_or_queue_key_raises_a_lease_lost_error_in_the_holder(
     flavor: Flavor, etcd: MemoryServer, holder: str, compacts: bool
 ) -> None:
     async with flavor.connect(etcd.endpoints) as client:
@@ -237,7 +237,7 @@ async def test_an_invalid_lock_timeout_is_rejected(flavor: Flavor, etcd: MemoryS
                 pass
 
 
-async def test_acquiring_a_lock_during_an_outage_raises_unavailable_instead_of_lock_timeout(
+async def test_locking_during_an_outage_raises_an_unavailable_error_instead_of_a_lock_timeout(
     autojump_clock: MockClock,
 ) -> None:
     async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:

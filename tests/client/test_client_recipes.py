@@ -23,7 +23,7 @@ pytestmark = pytest.mark.usefixtures("transport")
 
 
 @pytest.mark.slow(unless={"transport": "grpc"})
-async def test_readers_share_a_lock_and_writers_are_exclusive(autojump_clock: MockClock) -> None:
+async def test_a_read_write_lock_is_shared_by_readers_and_exclusive_for_writers(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         log: list[str] = []
 
@@ -46,7 +46,7 @@ async def test_readers_share_a_lock_and_writers_are_exclusive(autojump_clock: Mo
         assert log[10:] == ["+w2", "-w2"]
 
 
-async def test_a_barrier_blocks_waiters(autojump_clock: MockClock) -> None:
+async def test_a_barrier_blocks_waiters_until_the_holder_releases_the_barrier(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         barrier = cluster.client.barrier("b")
         await barrier.wait()
@@ -235,7 +235,7 @@ async def test_a_service_registration_is_restored_after_a_nospace_alarm_is_clear
             assert await client.get_value("s") == b"here"
 
 
-async def test_transact_retries_on_conflict(autojump_clock: MockClock) -> None:
+async def test_an_stm_transaction_is_retried_on_conflict(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         client = cluster.client
         for number in range(3):
@@ -257,7 +257,7 @@ async def test_transact_retries_on_conflict(autojump_clock: MockClock) -> None:
                 nursery.start_soon(client.transact, partial(move, source, target))
         accounts = (await client.get("account/", prefix=True)).kvs
         assert sum(int(pair.value) for pair in accounts) == 300
-        assert runs > 30, "some transactions must have conflicted and been retried"
+        assert runs > 30, "expected at least one of the 30 transactions to conflict and be retried"
 
         async def clear(txn: etcd.Transaction) -> bytes | None:
             txn.delete("account/0")

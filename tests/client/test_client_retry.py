@@ -51,7 +51,7 @@ async def test_calls_and_watches_wait_for_a_cluster_that_restarts(autojump_clock
         assert sorted(done) == ["get", "put", "watch from 8"]
 
 
-async def test_caller_and_client_deadlines_both_stop_retries(autojump_clock: MockClock) -> None:
+async def test_retries_stop_at_the_cancel_scope_deadline_or_the_client_retry_timeout(autojump_clock: MockClock) -> None:
     async with cluster_of(answer, retry_seconds=10) as (client, cluster):
         cluster.down.update(ALL)
         with pytest.raises(trio.TooSlowError), trio.fail_after(2):
@@ -115,7 +115,9 @@ async def test_concurrent_calls_share_one_login(autojump_clock: MockClock) -> No
             guard.valid = b""
 
 
-async def test_another_caller_takes_over_a_cancelled_login(autojump_clock: MockClock) -> None:
+async def test_a_waiting_call_retries_the_shared_login_when_the_call_that_started_it_is_cancelled(
+    autojump_clock: MockClock,
+) -> None:
     guard, done = Guard(), []
 
     async def put(seconds: float) -> None:
