@@ -102,7 +102,7 @@ async def run_programs(servers: list[Server], relays: Relays, seed: int) -> None
         await in_thread(with_client, stress.finish, history)
         nursery.cancel_scope.deadline = trio.current_time() + WAIT_SECONDS_MAX
     assert not nursery.cancel_scope.cancelled_caught, (
-        "a watch, mirror or election observer never received the final write"
+        "timed out waiting for the watch, mirror and election observer clients to see the final write"
     )
     await in_thread(with_client, stress.check, history)
     print(f"{len(history.completed)} operations, {len(history.totals)} totals, {len(history.stored)} items")  # noqa: T201

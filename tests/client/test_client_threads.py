@@ -106,7 +106,7 @@ def thread() -> Iterator[TrioThread]:
     thread.stop()
 
 
-def test_a_result_that_arrives_at_the_deadline_is_returned(thread: TrioThread) -> None:
+def test_a_blocking_call_that_completes_at_its_deadline_returns_its_result(thread: TrioThread) -> None:
     assert blocking_runner.Runner(thread, 0.001).run(answer_when_cancelled) == "came"
 
 
@@ -140,7 +140,7 @@ def test_a_stream_item_received_during_a_keyboard_interrupt_is_not_lost(
     assert [*items] == ["came", "next"]
 
 
-def test_queue_get_returns_a_dequeued_item_and_defers_the_keyboard_interrupt(
+def test_an_interrupted_queue_get_returns_the_dequeued_item_and_defers_keyboard_interrupt(
     client: blocking.Client, interrupted: Callable[[], AbstractContextManager[None]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     queue = client.queue("q")
@@ -302,7 +302,7 @@ def test_a_cancelled_asyncio_task_releases_its_lock_and_lease(etcd: MemoryServer
     run(test, etcd)
 
 
-def test_losing_a_lease_cancels_the_async_with_block_under_asyncio(etcd: MemoryServer) -> None:
+def test_losing_a_lease_cancels_the_body_of_the_asyncio_lease_context_manager(etcd: MemoryServer) -> None:
     async def test(client: aio.Client) -> None:
         async def lose() -> None:
             async with client.lease(2) as lease:

@@ -95,7 +95,7 @@ async def test_a_progress_notification_advances_the_resume_revision(autojump_clo
     assert asked == [0, 41]
 
 
-async def test_repeated_events_are_delivered_once(autojump_clock: trio.testing.MockClock) -> None:
+async def test_events_resent_after_a_reconnect_are_delivered_only_once(autojump_clock: trio.testing.MockClock) -> None:
     responses = [[created(5), batch(6, 7)], [created(7), batch(7, 8)]]
     async with cluster_of(breaks_after(responses, [])) as (client, _), client.watch("k") as watch:  # type: ignore[arg-type] # a handler
         assert await revisions_of(watch, 3) == [6, 7, 8]
@@ -236,7 +236,7 @@ async def test_a_watch_resumes_after_a_clean_end_of_stream(autojump_clock: trio.
         assert await revisions_of(watch, 1) == [2]
 
 
-async def test_an_unknown_cancel_reason_is_raised_verbatim() -> None:
+async def test_a_watch_cancelled_for_an_unknown_reason_raises_an_error_with_the_reason_text() -> None:
     async def handle(call: Call) -> None:
         await call.begin()
         await call.tell(created(1))
@@ -249,7 +249,7 @@ async def test_an_unknown_cancel_reason_is_raised_verbatim() -> None:
         assert repr(refusal.value) == "EtcdError(CANCELED, 'the moon is full')"
 
 
-async def test_a_watch_raises_unavailable_if_every_connection_drops_before_it_is_created() -> None:
+async def test_creating_a_watch_raises_unavailable_if_every_connection_drops() -> None:
     async def handle(call: Call) -> None:
         await call.hang_up()
 

@@ -95,7 +95,7 @@ async def test_stream_items_are_passed_between_threads_in_batches(flavor, etcd, 
 
 
 @for_each_client
-async def test_readers_that_share_a_scan_get_each_key_once(flavor, etcd):
+async def test_concurrent_readers_of_one_scan_iterator_get_no_duplicate_or_missing_keys(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
         scan, found = client.scan("k/", prefix=True, page_size=7), []
 
@@ -110,7 +110,7 @@ async def test_readers_that_share_a_scan_get_each_key_once(flavor, etcd):
 
 
 @for_each_client
-async def test_a_lost_lease_interrupts_iteration_in_the_middle_of_a_batch(flavor, etcd):
+async def test_losing_a_lease_interrupts_a_scan_even_if_keys_are_already_buffered(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
         scan = client.scan("k/", prefix=True)
         await anext(scan)

@@ -113,8 +113,12 @@ def test_watches_survive_a_killed_leader_and_a_rolling_restart(tmp_path: Path) -
             member.spawn()
             member.wait_ready()
             load.wait_for_progress()
-            assert WATCH_FAILURE.findall(api.log_path.read_text()) == [], f"watches failed after {event}"
-            assert api.metric(CACHE_INITIALIZATIONS) == initializations, f"watch caches were rebuilt after {event}"
+            assert WATCH_FAILURE.findall(api.log_path.read_text()) == [], (
+                f"kube-apiserver logged watch failures after {event}"
+            )
+            assert api.metric(CACHE_INITIALIZATIONS) == initializations, (
+                f"kube-apiserver rebuilt its watch caches after {event}"
+            )
 
         # Every member takes a turn as leader, because the API server's watches may all be on one member.
         for member in members:

@@ -32,7 +32,7 @@ print([entry.data for entry in ready.entries], [one.index for one in messages if
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_an_old_release_leader_drops_stale_term_proposals_and_does_not_promise_proposal_order(tmp_path, release):
+def test_an_old_release_leader_drops_stale_term_proposals_and_advertises_no_fifo_guarantee(tmp_path, release):
     tree = extract_earlier_version(tmp_path, release)
     output = subprocess.run([sys.executable, "-c", LEADER], cwd=tree, check=True, stdout=subprocess.PIPE, text=True)
     assert output.stdout == "[b'', b'current'] [0]\n"

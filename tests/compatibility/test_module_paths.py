@@ -72,6 +72,6 @@ def test_an_import_path_from_an_earlier_release_works_in_a_fresh_interpreter(pro
     subprocess.run([sys.executable, "-W", "error", "-c", program], check=True)
 
 
-def test_an_unknown_module_is_not_found() -> None:
+def test_importing_an_unknown_client_submodule_raises_module_not_found_error() -> None:
     with pytest.raises(ModuleNotFoundError, match=r"trioetcd\.client\.unknown"):
         import_module("trioetcd.client.unknown")

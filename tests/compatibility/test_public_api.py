@@ -48,12 +48,12 @@ def test_the_public_api_is_backward_compatible_with_each_release(version: str) -
 
 
 @pytest.mark.parametrize("new", ["a", "b= a", "a b", "a c=", "a * b=", "a b= * c", "a c= b="])
-def test_an_incompatible_signature_is_detected(new: str) -> None:
+def test_the_compatibility_check_detects_a_breaking_signature_change(new: str) -> None:
     assert accepts_old_calls(["a", "b="], ["a=", "b=", "c="])
     assert not accepts_old_calls(["a", "b="], new.split())
 
 
-def test_an_unused_message_class_lists_its_fields_in_its_signature_and_help() -> None:
+def test_signature_and_help_list_the_fields_of_a_protobuf_message_class_before_first_use() -> None:
     @message("test.Unused")
     class Unused:
         """A message."""

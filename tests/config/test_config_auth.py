@@ -10,7 +10,7 @@ from trioetcd.config.auth import SIMPLE, JwtTokens, NoTokens, parse_auth_token
 
 def test_the_auth_token_flag_accepts_simple_and_the_empty_string() -> None:
     assert parse_auth_token("simple") == SIMPLE
-    assert parse_auth_token("simple,x=y") == SIMPLE, "options after `simple` must be ignored, as in etcd"
+    assert parse_auth_token("simple,x=y") == SIMPLE, "`--auth-token simple` must ignore extra options, as in etcd"
     assert parse_auth_token("") == NoTokens()
 
 

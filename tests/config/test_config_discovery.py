@@ -11,7 +11,7 @@ from trioetcd.config.sources import gather
 @pytest.mark.parametrize(
     ("user", "password", "expected"), [("a:b:c", "", ("a", "b:c")), ("a", "p", ("a", "p")), ("a:b", "p", ("a:b", "p"))]
 )
-def test_discovery_user_is_parsed_as_user_colon_password_unless_a_password_is_set(
+def test_discovery_user_is_split_into_user_and_password_unless_discovery_password_is_set(
     user: str, password: str, expected: tuple[str, str]
 ) -> None:
     flags = {"endpoints": "h:1", "token": "t", "user": user, "password": password}

@@ -218,7 +218,7 @@ def test_merge_keys_work_at_the_top_level_and_in_feature_gates() -> None:
     }
 
 
-def test_a_yaml_merge_key_overrides_an_earlier_explicit_key_with_a_warning() -> None:
+def test_a_yaml_merge_key_logs_a_warning_and_overrides_an_earlier_explicit_key() -> None:
     """This matches etcd. The YAML specification would keep the explicit key."""
     settings = read(b"pre-vote: true\n<<: {pre-vote: false}")
     assert settings.text("pre-vote") == "false"

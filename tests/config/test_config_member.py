@@ -24,13 +24,13 @@ def test_the_default_config_is_a_single_member_on_the_standard_etcd_ports() -> N
     assert config.watch_progress_notify_interval_seconds == 600
 
 
-def test_the_name_sets_the_default_data_directory_and_initial_cluster() -> None:
+def test_the_default_data_dir_and_initial_cluster_are_derived_from_the_member_name() -> None:
     config = build(name="m1", initial_advertise_peer_urls="http://10.0.0.1:2380")
     assert config.data_dir == Path("m1.trioetcd")
     assert config.initial_members == (InitialMember("m1", parse_urls("http://10.0.0.1:2380")),)
 
 
-def test_peers_may_listen_on_unix_sockets() -> None:
+def test_unix_sockets_are_accepted_as_peer_urls() -> None:
     urls = {"listen_peer_urls": "unix://localhost:1", "initial_advertise_peer_urls": "unix://localhost:1"}
     assert build(**urls, name="a", initial_cluster="a=unix://localhost:1,b=unix:///run/b").listen_peer_urls == (
         Url("unix", "localhost:1", 0),
@@ -104,7 +104,7 @@ def test_listen_client_urls_require_advertise_client_urls() -> None:
         build(listen_client_urls="http://0.0.0.0:1")
 
 
-def test_listen_addresses_must_be_distinct_ips() -> None:
+def test_listen_urls_must_use_ip_addresses_and_must_not_share_an_address() -> None:
     with pytest.raises(ConfigError, match="expected IP in URL for binding"):
         build(listen_peer_urls="http://example.com:1")
     with pytest.raises(ConfigError, match="have the same address"):
@@ -137,7 +137,7 @@ def test_a_name_repeated_in_initial_cluster_gives_one_member_several_urls() -> N
 
 
 @pytest.mark.parametrize("change", [{"listen_client_urls": ()}, {"listen_peer_urls": ()}])
-def test_a_config_built_in_code_is_validated_too(change: dict[str, Any]) -> None:
+def test_constructing_member_config_directly_rejects_empty_listen_urls(change: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match="is empty"):
         MemberConfig(**change)
 
@@ -172,7 +172,7 @@ def test_an_invalid_cors_origin_is_rejected(origins: str) -> None:
         member_config(gather({"cors": origins}, {}))
 
 
-def test_a_metrics_url_on_the_client_address_is_rejected() -> None:
+def test_a_metrics_url_with_the_same_address_as_a_client_url_is_rejected() -> None:
     with pytest.raises(ConfigError, match="have the same address"):
         member_config(gather({"listen-metrics-urls": "http://127.0.0.1:2379"}, {}))
 

@@ -41,7 +41,7 @@ def test_flags_override_environment_variables_with_a_warning() -> None:
     assert settings.warnings == ("TRIOETCD_NAME=b overrides ETCD_NAME=a", "--name=flag overrides TRIOETCD_NAME=b")
 
 
-def test_a_flag_and_a_variable_with_the_same_value_do_not_conflict() -> None:
+def test_a_flag_and_an_environment_variable_with_the_same_value_cause_no_warning() -> None:
     assert gather({"name": "a"}, {"ETCD_NAME": "a"}).warnings == ()
 
 
@@ -74,12 +74,12 @@ def test_an_unsupported_flag_is_rejected_with_a_reason(flag: Flag) -> None:
 
 
 @pytest.mark.parametrize("flag", [*REFUSED, *IGNORED], ids=lambda flag: flag.name)
-def test_an_unsupported_flag_may_be_set_to_its_default(flag: Flag) -> None:
+def test_an_unsupported_flag_is_accepted_when_set_to_its_default(flag: Flag) -> None:
     assert gather({flag.name: flag.default}, {}).warnings == ()
 
 
 @pytest.mark.parametrize("flag", IGNORED, ids=lambda flag: flag.name)
-def test_an_ignored_flag_logs_a_warning(flag: Flag) -> None:
+def test_setting_a_flag_that_has_no_effect_logs_a_warning(flag: Flag) -> None:
     (warning,) = gather({flag.names[-1]: asking(flag)}, {}).warnings
     assert warning == f"--{flag.names[-1]}={asking(flag)} has no effect. {flag.help}"
 
@@ -121,7 +121,7 @@ def test_kubernetes_service_variables_are_ignored() -> None:
     assert gather({}, dict.fromkeys(names, "x")).warnings == ()
 
 
-def test_feature_gates_map_to_flags() -> None:
+def test_a_feature_gate_sets_the_equivalent_experimental_flag() -> None:
     settings = gather({"feature-gates": "LeaseCheckpoint=true, InitialCorruptCheck=false,FastLeaseKeepAlive=true"}, {})
     assert settings.values["experimental-enable-lease-checkpoint"] == ("true", "LeaseCheckpoint of --feature-gates")
     assert settings.text("experimental-initial-corrupt-check") == "false"

@@ -56,7 +56,7 @@ peer-transport-security:
         assert config.client_tls.own is None
 
 
-def test_a_certificate_path_records_the_flag_or_environment_variable_that_set_it() -> None:
+def test_the_tls_config_records_which_flag_or_environment_variable_set_a_certificate_path() -> None:
     flags = configure(HTTPS | {"cert-file": "c", "key-file": "k"})
     assert flags.client_tls.own == KeyPair(NamedFile("--cert-file", Path("c")), NamedFile("--key-file", Path("k")))
     variables = configure(HTTPS, {"ETCD_CERT_FILE": "c", "ETCD_KEY_FILE": "k"})

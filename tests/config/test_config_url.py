@@ -55,7 +55,7 @@ def test_a_trailing_slash_and_scheme_case_are_ignored() -> None:
     assert parse_url("HTTP://h:1/") == Url("http", "h", 1)
 
 
-def test_duplicate_urls_are_merged() -> None:
+def test_duplicate_urls_are_removed_from_a_url_list() -> None:
     assert parse_urls("http://a:1,http://b:2,http://a:1/") == (Url("http", "a", 1), Url("http", "b", 2))
 
 

@@ -99,7 +99,7 @@ def check(keeper: PairKeeper, wire: Wire) -> Callable[..., None]:
     def check(case: Case, *, transport: Transport | None = None) -> None:
         __tracebackhide__ = True
         said = case if wire is JSON else over_grpc(case)
-        assert said is not None, "this case has no gRPC equivalent: mark it with wires('json')"
+        assert said is not None, "this case cannot be sent over gRPC: mark the test with @pytest.mark.wires('json')"
         if case.name not in wire.on_purpose or subject_kind() != "trioetcd":
             keeper.pair().check(said, transport=transport)
         elif keeper.pair().difference(said, transport=transport) is None and not subject_flags():

@@ -66,7 +66,7 @@ def decode(rpc: Rpc, data: bytes) -> bytes:
     """Convert a response from protobuf to JSON."""
     message = proto_codec.decode(rpc.response, data)
     assert proto_codec.encoded_size(message) == len(data), (
-        f"the {rpc.response.__name__} contains unknown or redundant protobuf bytes: {data[:200]!r}"
+        f"{rpc.response.__name__} changed size when re-encoded (unknown or non-canonical fields): {data[:200]!r}"
     )
     return json_codec.encode(message)
 

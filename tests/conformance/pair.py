@@ -74,7 +74,9 @@ class Pair:
                 if expected != got and isinstance(step, Lasting):
                     expected, got = step.later(sessions[0], expected), step.later(sessions[1], got)
                 if isinstance(step, Take) and expected == got:
-                    assert expected[-1] != "nothing", f"{case.name}, step {number}: neither server sent a response"
+                    assert expected[-1] != "nothing", (
+                        f"{case.name}, step {number}: expected a stream message, but neither server sent one"
+                    )
                 if expected != got:
                     self.parted = self._states_differ()
                     return Difference(case.name, number, step, expected, got)

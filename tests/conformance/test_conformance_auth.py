@@ -237,6 +237,8 @@ def test_disabling_and_reenabling_auth_matches_etcd(check: Callable[[Case], None
 
 @pytest.mark.parametrize("case", CLOSED, ids=lambda case: case.name)
 @pytest.mark.slow
-def test_requests_that_only_newer_etcd_releases_restrict_are_denied(check: Callable[[Case], None], case: Case) -> None:
+def test_auth_behavior_that_changed_after_etcd_3_5_1_follows_the_newer_releases(
+    check: Callable[[Case], None], case: Case
+) -> None:
     """Runs last, because etcd 3.5.1 executes these requests and its state diverges."""
     check(case)

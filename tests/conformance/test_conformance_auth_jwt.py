@@ -79,7 +79,7 @@ def test_jwt_authentication_matches_etcd(check: Callable[[Case], None], case: Ca
     check(case)
 
 
-def test_adding_a_role_revokes_key_access_for_previously_issued_jwts(check: Callable[[Case], None]) -> None:
+def test_jwts_issued_before_a_role_is_added_can_no_longer_read_keys(check: Callable[[Case], None]) -> None:
     """Runs last, because it advances the auth store's revision."""
     changed = (
         *root(auth("role/add", name="more"), auth("user/list"), auth("status")),

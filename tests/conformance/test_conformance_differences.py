@@ -30,5 +30,5 @@ def test_each_intentional_difference_from_etcd_returns_the_documented_response(s
     assert answer[0].startswith(str(row.status)), answer
     assert row.contains in answer[-1], answer
     assert observe(Call("/health", None, "GET"), Session(server))[0].startswith("200"), (
-        "/health must still return 200 after the requests"
+        "the server must stay healthy (/health returns 200) after the requests under test"
     )

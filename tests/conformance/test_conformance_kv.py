@@ -248,5 +248,5 @@ def test_range_stream_matches_etcd(check: Callable[[Case], None], case: Case) ->
     check(case)
 
 
-def test_the_put_helper_builds_the_expected_body() -> None:
+def test_the_put_body_helper_base64_encodes_the_key_and_value() -> None:
     assert put_body("a", "b", lease=1) == {"key": "YQ==", "value": "Yg==", "lease": 1}

@@ -21,7 +21,7 @@ def test_responses_to_a_random_request_sequence_match_etcd(keeper: PairKeeper, w
     assert difference is None, f"the responses differed from etcd (seed {seed}, 300 operations)\n{difference}"
 
 
-def test_the_comparison_finds_no_difference_between_two_etcd_servers(keeper: PairKeeper) -> None:
+def test_two_real_etcd_servers_give_matching_responses_to_a_random_request_sequence(keeper: PairKeeper) -> None:
     """This shows that normalization covers everything that varies between runs."""
     assert differs(Generator(1000).sequence(200), "etcd") is None
 
@@ -32,7 +32,7 @@ def test_the_server_comparison_detects_different_revisions(keeper: PairKeeper) -
     pair.reference, reference = pair.subject, pair.reference
     pair.subject = pair.reference
     assert pair.difference(case("the same server twice", put("k", "v"))) is not None, (
-        "different revisions must be reported as a difference"
+        "the server comparison failed to detect that two responses had different revisions"
     )
     pair.reference, pair.parted = reference, True
 
@@ -64,7 +64,9 @@ def test_a_random_request_sequence_depends_only_on_its_seed() -> None:
     assert Generator(5).sequence(50) != Generator(6).sequence(50)
 
 
-def test_shrinking_keeps_the_steps_that_cause_the_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shrinking_a_failing_request_sequence_keeps_only_the_requests_that_cause_the_failure(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     sequence = [get(f"k{number}") for number in range(20)]
     culprits = {sequence[3].body["key"], sequence[17].body["key"]}
     monkeypatch.setattr(

@@ -70,7 +70,7 @@ def test_a_disk_failure_is_raised_in_the_host_program(
 
 
 @pytest.mark.parametrize("flavor", ["asyncio", "blocking"])
-def test_a_call_broken_by_a_disk_failure_raises_disk_failure_instead_of_a_client_error(
+def test_a_client_call_that_fails_because_of_a_disk_error_raises_disk_failure(
     flavor: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object) -> None:
@@ -142,7 +142,7 @@ async def test_embedding_does_not_change_process_wide_state(
     assert "audited" in (tmp_path / "audit.log").read_text()
 
 
-async def test_embedded_members_form_a_cluster_and_a_removed_member_raises_member_removed(
+async def test_embedded_members_form_a_cluster_and_removing_a_member_raises_member_removed_in_its_host(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)

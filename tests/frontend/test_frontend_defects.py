@@ -46,7 +46,9 @@ async def ask(member: FakeMember, log: Path, *, isolates_errors: bool, ask_again
         nursery.cancel_scope.cancel()
 
 
-async def test_an_unexpected_exception_closes_only_one_connection(member: FakeMember, tmp_path: Path) -> None:
+async def test_an_unexpected_exception_in_a_request_closes_only_that_connection(
+    member: FakeMember, tmp_path: Path
+) -> None:
     async def fail() -> None:
         raise KeyError("of this request")
 
@@ -60,7 +62,9 @@ async def test_an_unexpected_exception_closes_only_one_connection(member: FakeMe
         await ask(member, log, isolates_errors=False)
 
 
-async def test_an_unexpected_handshake_exception_closes_only_one_connection(member: FakeMember, tmp_path: Path) -> None:
+async def test_an_unexpected_exception_in_a_tls_handshake_closes_only_that_connection(
+    member: FakeMember, tmp_path: Path
+) -> None:
     log = tmp_path / "log"
     below = (await trio.open_tcp_listeners(0, host="127.0.0.1"))[0]
     listener = ClientListener(
@@ -121,7 +125,9 @@ async def fail_second_step(protocol: str, error: Exception, *, waits: bool) -> N
 
 @pytest.mark.parametrize("waits", [False, True])
 @pytest.mark.parametrize("protocol", ["grpc", "json"])
-async def test_an_error_while_finishing_a_put_is_raised_in_the_connection_task(protocol: str, waits: bool) -> None:
+async def test_an_exception_while_building_a_put_response_is_raised_in_the_connection_task(
+    protocol: str, waits: bool
+) -> None:
     await fail_second_step(protocol, KeyError("a bug"), waits=waits)
     with pytest.RaisesGroup(EngineDamage, flatten_subgroups=True):
         await fail_second_step(protocol, EngineDamage(Path("db"), "checksum mismatch"), waits=waits)

@@ -277,7 +277,7 @@ NO_LEADER = ApiError.of(ErrorKind.NO_LEADER)
         (put(KEY, b"Connection: close"), "wake", False),
     ],
 )
-async def test_calls_served_inline_and_by_a_task_produce_the_same_responses_and_metrics(
+async def test_the_inline_fast_path_and_the_task_path_produce_the_same_responses_and_metrics(
     request_bytes: bytes, ending: str, *, begun: bool
 ) -> None:
     async with running(cors=Cors(("http://b",))) as server:
@@ -293,7 +293,7 @@ async def test_calls_served_inline_and_by_a_task_produce_the_same_responses_and_
         assert first[0] != b""
 
 
-async def test_an_inline_put_that_completes_synchronously_gets_the_normal_response() -> None:
+async def test_a_put_that_completes_synchronously_on_the_fast_path_gets_the_normal_response() -> None:
     async with running() as server:
         first = await answered(server, await server.client(), put(), server.kv.wake)
         server.kv.answers_within = True
@@ -303,7 +303,9 @@ async def test_an_inline_put_that_completes_synchronously_gets_the_normal_respon
 @pytest.mark.parametrize(
     ("body", "begun"), [(b'{"ID":"7"}', 1), (b'{"ID":"-1"}', 1), (b'{"ID":"8"}', 0), (b'{"ID":"7"}{"ID":"7"}', 0)]
 )
-async def test_a_lease_keep_alive_gets_the_same_response_inline_and_from_a_task(body: bytes, begun: int) -> None:
+async def test_a_lease_keep_alive_gets_the_same_response_on_the_fast_path_and_the_task_path(
+    body: bytes, begun: int
+) -> None:
     async with running() as server:
         lease = server.member.services.lease
         request = post(b"/v3/lease/keepalive", body)
@@ -314,7 +316,7 @@ async def test_a_lease_keep_alive_gets_the_same_response_inline_and_from_a_task(
         assert lease.begun == begun
 
 
-async def test_an_unexpected_exception_in_a_pending_inline_call_propagates_from_the_listener() -> None:
+async def test_an_unexpected_exception_in_a_pending_fast_path_call_propagates_from_the_listener() -> None:
     async def serve() -> None:
         async with running() as server:
             client = await server.client()
@@ -327,7 +329,7 @@ async def test_an_unexpected_exception_in_a_pending_inline_call_propagates_from_
         await serve()
 
 
-async def test_an_unexpected_exception_while_starting_an_inline_call_stops_the_listener() -> None:
+async def test_an_unexpected_exception_while_starting_a_fast_path_call_stops_the_listener() -> None:
     async def meet_it() -> None:
         async with running() as server:
             client = await server.client()
@@ -349,7 +351,7 @@ async def test_an_unexpected_exception_while_starting_an_inline_call_stops_the_l
         b"Grpc-Metadata-X-Bin: YQ==",
     ],
 )
-async def test_requests_with_grpc_timeout_or_metadata_headers_are_not_served_inline(field: bytes) -> None:
+async def test_requests_with_grpc_timeout_or_metadata_headers_bypass_the_inline_fast_path(field: bytes) -> None:
     async with running() as server:
         client = await server.client()
         for _ in range(3):
@@ -361,7 +363,7 @@ async def test_requests_with_grpc_timeout_or_metadata_headers_are_not_served_inl
 
 
 @pytest.mark.parametrize("name", [b"Authorization", b"Grpc-Metadata-Token", b"Grpc-Metadata-Authorization"])
-async def test_inline_calls_on_one_connection_each_use_their_own_auth_token(name: bytes) -> None:
+async def test_fast_path_calls_on_one_connection_each_use_their_own_auth_token(name: bytes) -> None:
     async with running() as server:
         client = await server.client()
         for fields in 3 * [[name + b": abc"], [], [name + b": xyz"]]:
@@ -370,7 +372,7 @@ async def test_inline_calls_on_one_connection_each_use_their_own_auth_token(name
         assert server.kv.begun == 6
 
 
-async def test_a_call_that_would_block_is_served_by_a_task_instead_of_inline() -> None:
+async def test_a_call_that_would_block_falls_back_from_the_inline_fast_path_to_a_task() -> None:
     async with running() as server:
         client = await server.client()
         await client.exchange(get())
@@ -382,7 +384,7 @@ async def test_a_call_that_would_block_is_served_by_a_task_instead_of_inline() -
         assert (counted.started, counted.handled, counted.received_bytes) == (1, {Code.OK: 1}, len(KEY))
 
 
-async def test_a_wrong_http_method_gets_405_and_is_not_served_inline() -> None:
+async def test_a_wrong_http_method_gets_405_and_bypasses_the_inline_fast_path() -> None:
     async with running() as server:
         client = await server.client()
         answers = [await client.exchange(post(b"/v3/kv/range", KEY, method=b"PUT")) for _ in range(3)]
@@ -392,7 +394,7 @@ async def test_a_wrong_http_method_gets_405_and_is_not_served_inline() -> None:
 
 
 @pytest.mark.parametrize(("host", "begun"), [("a", 1), ("b", 0)])
-async def test_the_host_whitelist_applies_to_inline_calls(host: str, begun: int) -> None:
+async def test_the_host_whitelist_is_enforced_on_the_inline_fast_path(host: str, begun: int) -> None:
     def only(table: Table) -> Table:
         return AllVersions(guard_hosts(table, [host]), table)
 
@@ -416,7 +418,7 @@ class AllVersions:
         return (self._table if request.target == "/version" else self._guarded).find(request)
 
 
-async def test_a_concurrency_limit_disables_inline_calls() -> None:
+async def test_setting_max_concurrent_streams_disables_the_inline_fast_path() -> None:
     """With a concurrency limit, a call may have to queue, which requires a task."""
     async with running(concurrent_streams=1) as server:
         client = await server.client()
@@ -428,7 +430,7 @@ async def test_a_concurrency_limit_disables_inline_calls() -> None:
 # -- closing connections
 
 
-async def test_a_disconnect_during_an_inline_call_counts_as_one_cancelled_call_in_metrics(
+async def test_a_disconnect_during_a_fast_path_call_counts_as_one_cancelled_call_in_metrics(
     autojump_clock: MockClock,
 ) -> None:
     async with running() as server:
@@ -447,7 +449,7 @@ async def test_a_disconnect_during_an_inline_call_counts_as_one_cancelled_call_i
         assert differences(before, server.counts())["Put"] == Counts(1, {Code.CANCELED: 1}, len(KEY), 0)
 
 
-async def test_shutdown_lets_an_inline_call_finish(autojump_clock: MockClock) -> None:
+async def test_shutdown_lets_a_pending_fast_path_call_finish(autojump_clock: MockClock) -> None:
     async with running() as server:
         idle, busy = await server.client(), await server.client()
         for client in (idle, busy):
@@ -464,7 +466,7 @@ async def test_shutdown_lets_an_inline_call_finish(autojump_clock: MockClock) ->
         assert server.listener.status().connections == 0
 
 
-async def test_shutdown_cancels_an_inline_call_after_the_grace_period(autojump_clock: MockClock) -> None:
+async def test_shutdown_cancels_a_pending_fast_path_call_after_the_grace_period(autojump_clock: MockClock) -> None:
     async with running() as server:
         client = await server.client()
         await answered(server, client, put(), server.kv.wake)

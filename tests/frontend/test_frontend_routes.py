@@ -62,7 +62,7 @@ async def test_requests_are_routed_by_path_and_method(
 
 
 @pytest.mark.parametrize("target", ["/v3beta/kv/put", "/v3/kv%2Fput", "/v3/kv/%70ut", "/v3/kv/put?pretty=true"])
-async def test_v3beta_percent_encoded_and_query_string_urls_reach_the_put_handler(
+async def test_put_is_routed_with_a_v3beta_prefix_percent_encoding_or_a_query_string(
     autojump_clock, serve, target: str
 ) -> None:
     async with serve() as server:
@@ -193,5 +193,5 @@ def test_health_version_and_metrics_routes_remain_when_the_grpc_gateway_is_disab
     assert not any(path.startswith("/v3") for path in paths)
 
 
-def test_a_redirect_escapes_raw_bytes_in_the_query() -> None:
+def test_a_redirect_percent_encodes_non_ascii_bytes_in_the_query_string() -> None:
     assert location("/v3/", "a=\xe4&b=%20") == "/v3/?a=%E4&b=%20"

@@ -203,7 +203,7 @@ async def test_a_server_stream_sends_many_responses_to_one_request(autojump_cloc
             ]
 
 
-async def test_the_error_for_an_unimplemented_stream_names_the_rpc(autojump_clock, serve) -> None:
+async def test_an_unimplemented_streaming_rpc_returns_501_with_the_method_name(autojump_clock, serve) -> None:
     async with serve() as server:
         response = await server.client().request("POST", "/v3/election/observe", body=b"{}")
     assert response.status == 501
@@ -230,7 +230,7 @@ async def test_a_timeout_before_the_first_stream_response_returns_http_504(
     assert (response.status, json.loads(response.body)["code"]) == (504, 4)
 
 
-async def test_watch_requests_are_not_read_while_the_watch_session_applies_backpressure(
+async def test_the_server_stops_reading_watch_requests_while_the_watch_service_applies_backpressure(
     autojump_clock, serve, member: FakeMember
 ) -> None:
     async with serve() as server, server.client().stream("POST", "/v3/watch") as exchange:

@@ -88,7 +88,7 @@ async def test_a_streaming_rpc_sends_responses_and_errors_over_a_fake_transport(
     assert calls.started_count == 3
 
 
-async def test_preparing_a_large_watch_response_encodes_every_event_in_advance() -> None:
+async def test_a_large_watch_response_can_be_pre_encoded_as_json_and_protobuf() -> None:
     events = tuple(SharedEvent(m.KeyValue(b"%d" % number, 0, 5), None) for number in range(2500))
     message = WatchMessage(m.ResponseHeader(revision=5), WatchDelivery(1, 5, events=events))
     assert is_large(message)

@@ -69,7 +69,7 @@ async def test_one_member_reports_the_status_of_all_members(autojump_clock: Mock
         assert set(errors.values()) == {None}
 
 
-async def test_a_peer_without_the_overview_endpoint_is_reported_as_up_without_details(
+async def test_a_peer_that_lacks_the_ui_overview_endpoint_is_shown_as_up_with_no_status_details(
     autojump_clock: MockClock, monkeypatch
 ) -> None:
     async with MemoryCluster(3, enable_ui=True) as cluster:
@@ -78,7 +78,7 @@ async def test_a_peer_without_the_overview_endpoint_is_reported_as_up_without_de
         assert [one.get("is_silent", False) for one in overview["members"]] == [False, True, True]
 
 
-async def test_the_overview_requires_a_user_when_auth_is_enabled(autojump_clock: MockClock) -> None:
+async def test_the_ui_overview_endpoint_requires_a_valid_token_when_auth_is_enabled(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, enable_ui=True, bcrypt_cost=4) as cluster:
         member = cluster.members[0]
         for request in (

@@ -63,7 +63,7 @@ async def test_invalid_json_is_rejected(autojump_clock, serve) -> None:
         ("/v3/lock/lock", "Lock", "v3lockpb.Lock"),
     ],
 )
-async def test_the_error_for_an_unimplemented_call_names_the_rpc(
+async def test_an_unimplemented_unary_rpc_returns_501_with_the_method_name(
     autojump_clock, serve, path: str, rpc: str, service: str
 ) -> None:
     async with serve() as server:
@@ -73,7 +73,9 @@ async def test_the_error_for_an_unimplemented_call_names_the_rpc(
     assert json.loads(response.body) == {"error": text, "code": 12, "message": text}
 
 
-async def test_token_and_require_leader_are_read_from_headers(autojump_clock, serve, member: FakeMember) -> None:
+async def test_the_auth_token_and_require_leader_flag_are_read_from_http_headers(
+    autojump_clock, serve, member: FakeMember
+) -> None:
     async with serve() as server:
         client = server.client()
         for fields in (
@@ -162,7 +164,9 @@ async def test_other_clients_are_served_while_a_large_body_is_decoded(
     assert answers[2:] == [("/v3/kv/put", 200)] * 5 + [(path, status)]
 
 
-async def test_oversized_bodies_are_rejected(autojump_clock, serve, member: FakeMember) -> None:
+async def test_a_request_over_the_message_size_limit_is_rejected_with_429(
+    autojump_clock, serve, member: FakeMember
+) -> None:
     limit = OVERSIZED_BODY_BYTES_MAX
     text = f"grpc: received message larger than max ({limit + 1} vs. 2097152)"
     async with serve() as server:

@@ -80,7 +80,7 @@ async def test_a_client_that_pings_too_often_is_disconnected(autojump_clock: obj
         assert client.goaways[0][1:] == (11, b"too_many_pings")
 
 
-async def test_a_silent_client_is_pinged_and_then_disconnected(autojump_clock: object) -> None:
+async def test_a_client_that_does_not_acknowledge_keepalive_pings_is_disconnected(autojump_clock: object) -> None:
     keepalive = Keepalive(interval_seconds=60, timeout_seconds=10)
     async with serving(FakeMember(), keepalive=keepalive) as server:
         client = await server.client()
@@ -120,7 +120,7 @@ async def test_calls_beyond_max_concurrent_streams_are_refused(tcp: bool) -> Non
         await client.until(lambda: all(client.answers[call].has_ended for call in calls[:2]))
 
 
-async def test_a_protocol_error_is_reported_and_ends_the_connection(tcp: bool) -> None:
+async def test_an_http2_protocol_error_closes_the_connection_with_goaway(tcp: bool) -> None:
     async with serving(FakeMember(), tcp=tcp) as server:
         client = await server.client()
         await client.call(PUT, m.PutRequest(key=b"k"))
@@ -171,7 +171,7 @@ async def test_new_requests_are_deferred_until_the_client_reads_earlier_response
         assert {client.answers[call].status for call in [*calls, late]} == {(0, "")}
 
 
-async def test_too_many_requests_with_unread_responses_fail_with_resource_exhausted(
+async def test_requests_fail_with_resource_exhausted_when_a_client_leaves_too_many_responses_unread(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("trioetcd.frontend.grpc.backpressure.UNREAD_BYTES_MAX", 50_000)
@@ -226,7 +226,9 @@ async def test_large_responses_are_not_encoded_until_the_send_buffer_has_space(
         await client.until(lambda: sum(len(client.answers[call].data) for call in calls) == 65_535)
         for _ in range(50):
             await trio.lowlevel.checkpoint()
-        assert kvs.encoded <= 4, "the server encoded more responses than fit the flow-control window and send buffer"
+        assert kvs.encoded <= 4, (
+            "the server must stop encoding responses once the flow-control window and send buffer are full"
+        )
         client.h2.increment_flow_control_window(10_000_000)
         await client.flush()
         await client.until(lambda: all(client.answers[call].has_ended for call in calls))
@@ -234,7 +236,9 @@ async def test_large_responses_are_not_encoded_until_the_send_buffer_has_space(
         assert kvs.encoded == 20
 
 
-async def test_a_stream_is_reset_if_a_snapshot_replaces_the_store_mid_response(tcp: bool, monkeypatch) -> None:
+async def test_a_range_call_is_reset_if_a_raft_snapshot_replaces_the_database_mid_response(
+    tcp: bool, monkeypatch
+) -> None:
     class ReplacedKvs(StoredKvs):
         def slices(self, encoding: object) -> Iterator[list[m.KeyValue]]:
             if self.encoded:
@@ -282,7 +286,7 @@ async def test_unread_responses_are_freed_on_disconnect(tcp: bool, monkeypatch: 
         assert not session.is_busy
 
 
-async def test_a_client_with_no_unread_responses_is_served_under_memory_pressure(
+async def test_a_client_that_reads_promptly_is_served_while_a_slow_client_exceeds_the_memory_limit(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object
 ) -> None:
     monkeypatch.setattr("trioetcd.frontend.grpc.server.ALL_UNREAD_BYTES_MAX", 100_000)

@@ -37,7 +37,7 @@ async def test_request_metrics_are_labelled_by_client_api_version(tcp: bool) -> 
     [started] = lines_of(member, "grpc_server_started_total", 'grpc_method="Put"')
     [handled] = lines_of(member, "grpc_server_handled_total", 'grpc_method="Put"', 'grpc_code="OK"')
     assert (started.split()[-1], handled.split()[-1]) == ("5", "5"), (
-        "the started and handled counters must include the Puts of all client API versions"
+        "grpc_server_started_total and grpc_server_handled_total must count all 5 Puts, from any client API version"
     )
 
 

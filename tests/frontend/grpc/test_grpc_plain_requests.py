@@ -45,7 +45,7 @@ def descriptors() -> int:
     return len(list(Path("/proc/self/fd").iterdir()))
 
 
-async def test_http2_requests_use_no_extra_file_descriptors() -> None:
+async def test_non_grpc_requests_over_http2_do_not_open_a_file_descriptor_per_stream() -> None:
     async with serving(FakeMember()) as server:
         client = await server.client()
         before = descriptors()

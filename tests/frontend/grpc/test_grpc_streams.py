@@ -63,7 +63,9 @@ async def test_a_service_error_ends_a_watch_with_the_matching_grpc_status() -> N
         answer = client.answers[await client.start(WATCHES, creation(b"a"))]
         await client.until(lambda: answer.has_ended)
         assert answer.status == (16, "etcdserver: invalid auth token")
-        assert not answer.trailers, "an error before any message must be a trailers-only response"
+        assert not answer.trailers, (
+            "a stream that fails before its first message must get a gRPC Trailers-Only response"
+        )
 
 
 async def test_flow_control_pauses_a_watcher_that_does_not_read(tcp: bool) -> None:
@@ -109,7 +111,7 @@ async def test_a_snapshot_is_streamed_in_chunks() -> None:
         assert answer.status == (0, "")
 
 
-async def test_an_invalid_request_ends_the_stream() -> None:
+async def test_a_malformed_protobuf_request_ends_the_stream_with_status_internal() -> None:
     async with serving(FakeMember()) as server:
         client = await server.client()
         answer = client.answers[await client.start(WATCHES, b"\x0a\x09x")]
@@ -134,7 +136,7 @@ async def test_health_check_and_health_watch_are_served() -> None:
         ]
 
 
-def test_messages_stay_compressed_until_they_are_read() -> None:
+def test_buffered_request_messages_are_not_decompressed_until_they_are_read() -> None:
     reader = MessageReader(message_bytes_max=1_000_000, encoding=b"gzip")
     packed = gzip.compress(bytes(1_000_000))
     messages = reader.feed((b"\1" + len(packed).to_bytes(4) + packed) * 100)

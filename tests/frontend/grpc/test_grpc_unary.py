@@ -18,7 +18,7 @@ PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"
 
 
-async def test_a_response_has_headers_message_and_trailers(tcp: bool) -> None:
+async def test_a_unary_response_consists_of_headers_one_message_and_trailers(tcp: bool) -> None:
     member = FakeMember()
     async with serving(member, tcp=tcp) as server:
         client = await server.client()
@@ -103,7 +103,7 @@ async def test_error_messages_match_etcd(name: str) -> None:
         )
 
 
-async def test_a_compressed_request_is_decompressed_with_a_size_limit() -> None:
+async def test_gzip_requests_are_decompressed_and_rejected_if_corrupt_or_over_the_size_limit() -> None:
     member = FakeMember()
     async with serving(member) as server:
         client = await server.client()
@@ -147,7 +147,9 @@ async def test_a_second_message_in_a_unary_call_is_rejected_immediately() -> Non
             assert client.answers[stream_id].status == (13, "a unary call requires exactly one request message, got 2")
 
 
-async def test_incomplete_requests_share_one_buffer_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_partially_received_requests_on_one_connection_share_a_buffer_size_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("trioetcd.frontend.grpc.message_method._PARTIAL_BYTES_MAX", 10_000)
     async with serving(FakeMember()) as server:
         client = await server.client()
@@ -255,7 +257,7 @@ async def test_other_clients_are_served_while_a_large_message_is_decoded() -> No
     assert member.services.kv.calls[-1][0] == m.RangeRequest(key=b"k")
 
 
-async def test_a_put_with_a_large_value_is_decoded_without_yielding() -> None:
+async def test_a_put_with_a_large_value_is_decoded_without_yielding_to_the_event_loop() -> None:
     data = proto_codec.encode(m.PutRequest(key=b"k", value=bytes(1 << 20), lease=7))
     with pytest.raises(StopIteration) as end:
         next(proto_codec.decode_in_slices(m.PutRequest, data))
@@ -275,7 +277,7 @@ async def test_a_put_with_an_expired_deadline_is_not_executed() -> None:
     assert not started
 
 
-async def test_oversized_headers_fail_only_their_stream() -> None:
+async def test_headers_over_the_size_limit_reset_the_stream_but_keep_the_connection_open() -> None:
     async with serving(FakeMember()) as server:
         client = await server.client()
         padding = {f"x-{number}": "x" * 1000 for number in range(80)}
@@ -284,7 +286,9 @@ async def test_oversized_headers_fail_only_their_stream() -> None:
             assert (await client.call(PUT, m.PutRequest(key=b"k"))).status == (0, "")
 
 
-async def test_interleaved_large_requests_are_throttled_not_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_interleaved_large_requests_are_throttled_by_flow_control_and_all_succeed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("trioetcd.frontend.grpc.message_method._PARTIAL_BYTES_MAX", 32 << 20)
     body = memoryview(framed(m.PutRequest(key=b"k", value=bytes(1 << 20))))
     async with serving(FakeMember()) as server:
