@@ -18,7 +18,7 @@ HANDSHAKE = b"GET %b HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Up
 CREATED = (b'{"result":{"header":%b,"created":true}}' % HEADER_JSON).decode()
 
 
-async def test_a_watch_accepts_text_and_binary_requests_and_ends_when_the_websocket_closes(
+async def test_a_watch_accepts_text_and_binary_frames_and_ends_when_the_websocket_closes(
     autojump_clock, serve, member: FakeMember
 ) -> None:
     async with serve() as server, trio.open_nursery() as nursery:
@@ -50,7 +50,9 @@ async def test_the_auth_token_is_read_from_a_subprotocol_or_cookie(
         await websocket.aclose()
 
 
-async def test_an_error_is_sent_as_the_last_frame(autojump_clock, serve, member: FakeMember) -> None:
+async def test_an_error_is_sent_as_the_last_message_before_the_websocket_closes(
+    autojump_clock, serve, member: FakeMember
+) -> None:
     async with serve() as server, trio.open_nursery() as nursery:
         websocket = await wrap_client_stream(nursery, server.stream(), "test", "/v3/watch")
         await websocket.send_message("{bad")
@@ -92,7 +94,7 @@ async def test_an_idle_websocket_stays_open(serve, member: FakeMember, autojump_
         await websocket.aclose()
 
 
-async def test_an_oversized_message_closes_the_socket(autojump_clock, serve) -> None:
+async def test_a_message_over_the_size_limit_closes_the_websocket_with_code_1009(autojump_clock, serve) -> None:
     async with serve() as server, trio.open_nursery() as nursery:
         websocket = await wrap_client_stream(nursery, server.stream(), "test", "/v3/watch")
         await websocket.send_message(" " * 5_000_000)

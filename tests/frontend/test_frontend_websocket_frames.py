@@ -45,7 +45,7 @@ async def test_text_and_binary_messages_are_received(size: int) -> None:
     assert await read(frame(0x81, text) + frame(0x82, binary)) == ([text + b"\n", binary + b"\n"], b"", False)
 
 
-async def test_a_ping_may_interrupt_a_fragmented_message() -> None:
+async def test_a_ping_between_message_fragments_gets_a_pong_and_the_message_is_reassembled() -> None:
     data = frame(0x01, b"ab") + frame(0x89, b"?") + frame(0x00, b"c") * 5000 + frame(0x80, b"e")
     assert await read(data) == ([b"ab" + b"c" * 5000 + b"e\n"], b"\x8a\x01?", False)
 

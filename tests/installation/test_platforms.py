@@ -22,7 +22,7 @@ def run_on(platform: str, folder: Path, *arguments: str | Path) -> subprocess.Co
 
 
 @pytest.mark.slow
-def test_the_server_runs_on_macos_and_flushes_the_drive_cache(tmp_path: Path) -> None:
+def test_the_server_runs_on_simulated_macos_and_uses_f_fullfsync(tmp_path: Path) -> None:
     done = run_on("darwin", tmp_path, HERE / "smoke.py", "server")
     assert done.returncode == 0, done.stderr
     for synced in (r"\.wal", r"\.log", "/wal"):  # the WAL, LevelDB's log, and a directory
@@ -30,7 +30,7 @@ def test_the_server_runs_on_macos_and_flushes_the_drive_cache(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_clients_and_test_clusters_run_on_windows(tmp_path: Path) -> None:
+def test_the_client_and_testing_clusters_run_on_simulated_windows(tmp_path: Path) -> None:
     done = run_on("win32", tmp_path, HERE / "smoke.py", "client")
     assert done.returncode == 0, done.stderr
 

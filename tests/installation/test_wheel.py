@@ -98,7 +98,7 @@ def test_type_checkers_accept_the_examples_and_report_deliberate_type_errors(
     assert errors.keys() == mistakes
 
 
-def test_the_documented_tests_and_the_examples_pass_in_a_new_project(python: Path, tmp_path: Path) -> None:
+def test_pytest_snippets_from_the_docs_and_the_examples_pass_in_a_new_project(python: Path, tmp_path: Path) -> None:
     pages = "\n".join((ROOT / page).read_text() for page in ("README.md", "docs/PYTEST.md"))
     for number, code in enumerate(re.findall(r"^```python testing\n(.*?)^```$", pages, re.MULTILINE | re.DOTALL)):
         (tmp_path / f"test_{number}.py").write_text(code)

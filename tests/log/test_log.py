@@ -98,7 +98,7 @@ def test_a_line_that_cannot_be_written_is_counted_as_lost(lines: Lines) -> None:
         os.close(reading)
 
 
-def test_an_output_that_cannot_be_opened_is_rejected(tmp_path: Path) -> None:
+def test_a_log_output_path_that_cannot_be_opened_is_a_config_error(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot be opened"):
         open_sink([str(tmp_path / "none" / "log")])
 
@@ -123,7 +123,7 @@ def test_a_throttle_allows_one_line_per_interval_and_counts_suppressed_lines() -
     assert throttle.admit("a") is None
 
 
-def test_throttle_memory_is_bounded() -> None:
+def test_the_log_throttle_tracks_a_bounded_number_of_keys() -> None:
     throttle = Throttle(interval_seconds=10, clock=lambda: 0.0, keys_max=2)
     assert [throttle.admit(key) for key in "abc"] == [0, 0, 0]
     assert throttle.admit("c") is None

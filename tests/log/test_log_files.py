@@ -64,7 +64,7 @@ def test_rotated_files_older_than_maxage_are_deleted(tmp_path: Path) -> None:
         ('{"compress": 1}', "compress is 1; expected true or false"),
     ],
 )
-def test_invalid_rotation_settings_are_named_in_the_error(text: str, reason: str) -> None:
+def test_invalid_rotation_settings_are_rejected_with_the_reason(text: str, reason: str) -> None:
     with pytest.raises(ConfigError, match=reason):
         parse_rotation(text)
     assert parse_rotation('{"maxsize": 0, "compress": true}').size_mb == 100

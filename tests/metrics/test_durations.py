@@ -22,7 +22,7 @@ def test_fine_grained_histogram_buckets_are_merged_into_etcd_buckets_on_export()
     assert samples == {"0.001": 3, "0.002": 5, "0.004": 7, "+Inf": 8}
 
 
-def test_a_histogram_with_a_milliseconds_suffix_is_exported_in_milliseconds() -> None:
+def test_a_histogram_whose_name_ends_in_milliseconds_is_exported_in_milliseconds() -> None:
     histogram = Histogram(first_bound_seconds=0.1, bounds=2)
     histogram.observe(0.15)
     samples = {one.labels.get("le"): one.value for one in exported("name_milliseconds", histogram)}

@@ -116,7 +116,7 @@ def use_labeled_families(server: Server) -> None:
 
 
 @pytest.mark.process
-def test_every_exported_family_has_the_same_type_in_a_real_etcd(tmp_path: Path) -> None:
+def test_real_etcd_exports_each_of_our_metric_families_with_the_same_type(tmp_path: Path) -> None:
     ours, old = (lone_member(kind, tmp_path / kind, extra=["--enable-v2"]) for kind in ("trioetcd", "etcd"))
     with running(ours, old):
         use_labeled_families(ours)
@@ -144,7 +144,7 @@ def test_every_exported_family_has_the_same_type_in_a_real_etcd(tmp_path: Path) 
     assert unverified == set()
 
 
-async def test_each_request_is_timed_once_by_type_and_outcome(autojump_clock: MockClock) -> None:
+async def test_duration_histograms_count_each_request_once_by_type_and_success(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, disk_seconds=0.05) as cluster:
         for key in "abc":
             await cluster.client.put(key, "1")

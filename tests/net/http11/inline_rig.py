@@ -145,7 +145,7 @@ class Rig:
         while len(data) < size:
             with suppress(BlockingIOError):
                 more = self.peer.recv(1 << 20)
-                assert more, f"the connection ended after {len(data)} of {size} bytes"
+                assert more, f"expected {size} bytes, got EOF after {len(data)}"
                 data += more
             await trio.lowlevel.checkpoint()
         return data

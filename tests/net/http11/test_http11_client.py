@@ -104,7 +104,7 @@ async def test_a_server_closing_mid_response_is_an_error(sent: bytes) -> None:
         await client.request("GET", "/")
 
 
-async def test_a_non_http_response_raises_bad_response() -> None:
+async def test_a_non_http_response_raises_a_bad_response_error() -> None:
     client, server = make_pair()
     await server.send_all(b"SSH-2.0-OpenSSH_9.2\r\n\r\n")
     with pytest.raises(BadResponse, match=r"not HTTP/1\.1"):

@@ -37,7 +37,7 @@ def reader() -> RequestReader:
         (CHUNKED[:-2] + b"Content-Length: 9\r\n\r\n1\r\nd\r\n0\r\n\r\n", "POST", "/", b"d"),
     ],
 )  # fmt: skip
-def test_requests_that_go_accepts_are_accepted(
+def test_requests_accepted_by_go_net_http_are_accepted(
     reader: RequestReader, data: bytes, method: str, target: str, body: bytes
 ) -> None:
     after = b"GET /after HTTP/1.1\r\nHost: a\r\n\r\n"
@@ -62,7 +62,9 @@ def test_pipelined_standard_and_nonstandard_requests_are_parsed_however_input_is
     assert not reader.in_head
 
 
-def test_falling_back_to_the_go_parser_does_not_repeat_the_previous_request(reader: RequestReader) -> None:
+def test_falling_back_to_the_go_compatible_parser_does_not_duplicate_the_previous_request(
+    reader: RequestReader,
+) -> None:
     good = b"PUT /good HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc"
     [first] = read(reader, good + b"FOO /o")
     assert (first.target, first.body) == ("/good", b"abc")
@@ -93,7 +95,7 @@ def test_falling_back_to_the_go_parser_does_not_repeat_the_previous_request(read
         (LINE + HOST + b"\r\nGET / HTTP/2.0\r\nHost: a\r\n\r\n", UNSUPPORTED),
     ],
 )  # fmt: skip
-def test_requests_that_go_rejects_are_rejected(reader: RequestReader, data: bytes, text: str) -> None:
+def test_requests_rejected_by_go_net_http_are_rejected(reader: RequestReader, data: bytes, text: str) -> None:
     with pytest.raises(BadRequest) as caught:
         read(reader, data)
     assert caught.value.text == text
@@ -127,7 +129,7 @@ def test_invalid_bodies_are_rejected(reader: RequestReader, body: bytes, text: s
     assert str(reader.error) == text
 
 
-def test_a_request_is_returned_with_a_body_error_if_an_invalid_chunk_arrives_with_the_headers(
+def test_an_invalid_chunk_received_with_the_headers_yields_the_request_and_a_body_error(
     reader: RequestReader,
 ) -> None:
     reader.feed(CHUNKED + b"1\r\na\r\nzz\r\n")

@@ -41,9 +41,7 @@ def test_headers_that_differ_only_in_content_length_are_parsed_once(monkeypatch)
 
 @pytest.mark.parametrize("other", ["Content-Length: 1", "CONTENT-LENGTH:1"])
 @pytest.mark.parametrize("is_first", [False, True])
-def test_conflicting_content_length_headers_are_rejected_after_matching_duplicates_were_accepted(
-    other, is_first
-) -> None:
+def test_conflicting_content_length_headers_are_rejected_even_after_a_similar_valid_request(other, is_first) -> None:
     def request(body):
         fields = [f"Content-Length: {len(body)}", other][:: -1 if is_first else 1]
         return "\r\n".join(["POST / HTTP/1.1", "Host: a", *fields, "", body]).encode()
@@ -67,7 +65,7 @@ def test_conflicting_content_length_headers_are_rejected_after_matching_duplicat
     ],
     ids=["close", "expect", "chunked", "HTTP/1.0", "long header", "upgrade"],
 )
-def test_headers_that_are_oversized_or_need_special_handling_are_not_cached(data: bytes) -> None:
+def test_long_headers_and_close_expect_chunked_upgrade_or_http_1_0_requests_are_not_cached(data: bytes) -> None:
     known = HeaderCache()
     assert len(read(make_reader(header_cache=known), data)) == 1
     assert make_reader(header_cache=known).take_known(data) is None
@@ -85,7 +83,9 @@ def test_the_header_cache_hits_only_if_the_input_is_exactly_one_complete_request
     assert taken is not None
     assert taken[1] == b"body"
     reader.feed(post(b"four")[:-1])
-    assert reader.take_known(post(b"four")) is None, "the cache must not match in the middle of another request"
+    assert reader.take_known(post(b"four")) is None, (
+        "the header cache must miss while an earlier request is only partly received"
+    )
 
 
 def test_a_body_that_looks_like_cached_headers_is_read_as_a_body() -> None:

@@ -55,7 +55,7 @@ async def rig(reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig]) 
 
 
 @pytest.mark.parametrize("is_late", [False, True])
-async def test_the_connection_task_serves_a_request_that_the_inline_handler_hands_off(
+async def test_the_connection_task_serves_a_request_handed_off_by_the_inline_fast_path(
     rig: Rig, *, is_late: bool
 ) -> None:
     for _ in range(2):
@@ -98,7 +98,7 @@ async def test_later_requests_wait_for_a_request_handed_off_to_the_connection_ta
 # -- the common case
 
 
-async def test_an_immediate_response_does_not_wake_the_connection_task(rig: Rig) -> None:
+async def test_an_immediate_response_on_the_inline_fast_path_does_not_wake_the_connection_task(rig: Rig) -> None:
     rig.handling = trio.Event()  # block the connection's task
     for _ in range(3):
         assert await rig.exchange(post(b"now")) == ok(b"now")
@@ -120,7 +120,7 @@ async def test_another_task_can_respond_to_a_pending_request(rig: Rig) -> None:
     assert call.abandoned == 0
 
 
-async def test_a_request_declined_by_the_inline_handler_is_served_normally_and_counted_once(rig: Rig) -> None:
+async def test_a_request_declined_by_the_inline_fast_path_is_served_normally_and_counted_once(rig: Rig) -> None:
     assert await rig.exchange(post(b"long")) == ok(b"long:long")
     assert rig.connection.requests_served == 2
     assert await rig.exchange(post(b"now")) == ok(b"now")
@@ -134,7 +134,7 @@ async def test_a_request_declined_by_the_inline_handler_is_served_normally_and_c
         (post(b"now", b"Connection: keep-alive", version=b"1.0"), b"Connection: keep-alive\r\n"),
     ],
 )
-async def test_http_1_0_and_connection_close_requests_are_not_served_inline(
+async def test_http_1_0_and_connection_close_requests_bypass_the_inline_fast_path(
     reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig], request_bytes: bytes, extra: bytes
 ) -> None:
     for _ in range(2):  # the second connection sends headers that were seen before
@@ -144,7 +144,7 @@ async def test_http_1_0_and_connection_close_requests_are_not_served_inline(
         assert await ends(rig) is (b"keep-alive" not in extra)
 
 
-async def test_no_request_is_served_inline_without_an_epoll_reader() -> None:
+async def test_the_inline_fast_path_requires_an_epoll_reader() -> None:
     theirs, ours = memory_stream_pair()
     connection = ServerConnection(theirs, date=DATE)
     for _ in range(2):
@@ -156,7 +156,7 @@ async def test_no_request_is_served_inline_without_an_epoll_reader() -> None:
         await connection.respond_prepared(HEAD, b"")
 
 
-async def test_an_inline_handler_exception_is_raised_in_the_connection_task(rig: Rig) -> None:
+async def test_an_exception_on_the_inline_fast_path_is_raised_in_the_connection_task(rig: Rig) -> None:
     """The exception propagates like one from a handler, and does not crash the reader shared by all connections."""
     rig.send(post(b"broken-"))
     assert await ends(rig)
@@ -249,7 +249,7 @@ async def test_a_request_that_fills_the_read_buffer_is_served(rig: Rig, autojump
 # -- batched responses
 
 
-async def test_responses_to_pending_requests_are_flushed_together(
+async def test_responses_on_several_connections_are_buffered_and_then_flushed_together(
     reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig]
 ) -> None:
     """Responses are sent even though the connections are blocked waiting for input."""
@@ -290,7 +290,9 @@ async def test_a_pending_request_still_gets_a_response_shortly_after_the_client_
     assert call.abandoned == 0
 
 
-async def test_a_pending_request_is_abandoned_after_client_eof(rig: Rig, autojump_clock: MockClock) -> None:
+async def test_a_request_still_pending_after_the_half_close_grace_period_is_abandoned(
+    rig: Rig, autojump_clock: MockClock
+) -> None:
     call = await rig.begin_one()
     rig.peer.shutdown(socket.SHUT_WR)
     await trio.sleep(0.3)
@@ -342,7 +344,7 @@ async def test_cancelling_the_connection_task_abandons_the_pending_request_exact
     assert call.abandoned == 1
 
 
-async def test_cancellation_abandons_the_pending_request_exactly_once_when_another_is_pipelined(rig: Rig) -> None:
+async def test_cancellation_abandons_the_pending_request_once_if_a_pipelined_request_is_queued(rig: Rig) -> None:
     call = await rig.begin_one()
     rig.send(post(b"now"))
     await wait_all_tasks_blocked()
@@ -452,7 +454,7 @@ async def test_the_connection_closes_if_the_client_never_reads_the_response(
 # -- deadlines
 
 
-async def test_the_idle_timeout_applies_after_an_inline_request(
+async def test_the_idle_timeout_applies_after_a_request_on_the_inline_fast_path(
     reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig], autojump_clock: MockClock
 ) -> None:
     rig = await start(reader, nursery, Limits(head_seconds=10, idle_seconds=60))
@@ -466,7 +468,7 @@ async def test_the_idle_timeout_applies_after_an_inline_request(
     assert await ends(rig)
 
 
-async def test_slow_headers_after_an_inline_request_time_out(
+async def test_the_header_read_timeout_applies_after_a_request_on_the_inline_fast_path(
     reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig], autojump_clock: MockClock
 ) -> None:
     rig = await start(reader, nursery, Limits(head_seconds=10, idle_seconds=60))
@@ -490,7 +492,7 @@ async def test_a_pending_request_prevents_the_idle_timeout(
     assert await rig.received() == ok(b"slow")
 
 
-async def test_inline_requests_reset_the_idle_timeout(
+async def test_requests_on_the_inline_fast_path_reset_the_idle_timeout(
     reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig], autojump_clock: MockClock
 ) -> None:
     rig = await start(reader, nursery, Limits(head_seconds=10, idle_seconds=60))
@@ -505,7 +507,7 @@ async def test_inline_requests_reset_the_idle_timeout(
     assert await ends(rig)
 
 
-async def test_graceful_shutdown_stops_inline_handling_of_requests_with_cached_headers(rig: Rig) -> None:
+async def test_graceful_shutdown_disables_the_inline_fast_path_even_for_cached_headers(rig: Rig) -> None:
     await rig.exchange(post(b"long.1"))
     assert await rig.exchange(post(b"now..1")) == ok(b"now..1")
     rig.connection.finish()
@@ -513,7 +515,7 @@ async def test_graceful_shutdown_stops_inline_handling_of_requests_with_cached_h
     assert rig.inline_bodies == [b"now..1"]
 
 
-async def test_a_handler_can_wait_for_a_disconnect_while_a_background_task_is_already_waiting(
+async def test_a_handler_and_a_background_task_can_both_wait_for_the_client_to_disconnect(
     rig: Rig, autojump_clock: MockClock
 ) -> None:
     """A watch waits for a disconnect late if it first waits for an election. Only one task may wait on a socket."""

@@ -22,7 +22,7 @@ def answers_in(received: bytes) -> tuple[list[bytes], bytes]:
     """Return the bodies of the complete responses, and the remaining bytes."""
     found = []
     while (end := received.find(b"\r\n\r\n") + 4) > 3:
-        assert received.startswith(b"HTTP/1.1 200 OK\r\n"), "a response must start where the previous one ended"
+        assert received.startswith(b"HTTP/1.1 200 OK\r\n"), "expected a 200 status line at the start of each response"
         size = int(received[:end].partition(b"Content-Length: ")[2])
         if len(received) < end + size:
             break

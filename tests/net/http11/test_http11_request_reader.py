@@ -65,7 +65,7 @@ def test_requests_are_parsed_identically_however_input_is_split(
 
 
 @given(pieces=fragments)
-def test_random_input_raises_only_http_error(pieces: list[bytes]) -> None:
+def test_random_input_raises_no_exception_other_than_http_error(pieces: list[bytes]) -> None:
     reader = make_reader()
     with suppress(HttpError):
         for piece in pieces:

@@ -226,7 +226,7 @@ async def test_100_continue_is_sent_when_the_handler_reads_the_body() -> None:
     assert await peer.received() == expected(b"")
 
 
-async def test_responding_before_100_continue_closes_the_connection() -> None:
+async def test_responding_without_sending_the_expected_100_continue_closes_the_connection() -> None:
     peer = Peer()
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n")
     assert await peer.connection.next_request() is not None
@@ -303,7 +303,7 @@ async def test_invalid_http_is_rejected(data: bytes, status: int) -> None:
 
 
 @pytest.mark.parametrize("data", [b"nonsense\r\n\r\n", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n"])
-async def test_non_http_input_raises_not_http(data: bytes) -> None:
+async def test_non_http_input_is_rejected_as_not_http(data: bytes) -> None:
     peer = Peer()
     await peer.send(data)
     with pytest.raises(NotHttp):
@@ -319,7 +319,7 @@ async def test_an_invalid_chunk_is_rejected_when_it_is_read() -> None:
         await peer.connection.read_body(100)
 
 
-async def test_eof_in_the_headers_ends_the_connection_and_eof_in_the_body_raises_bad_body() -> None:
+async def test_eof_in_the_headers_ends_the_connection_and_eof_in_the_body_raises_an_error() -> None:
     for sent in (b"", b"GET / HT"):
         peer = Peer()
         if sent:
@@ -433,7 +433,7 @@ async def test_slow_headers_and_idle_connections_time_out(autojump_clock: MockCl
 
 
 @pytest.mark.parametrize("waits", [False, True], ids=["idle", "request pending"])
-async def test_idle_connections_are_not_polled(
+async def test_the_idle_timeout_is_enforced_without_polling_connections(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock, *, waits: bool
 ) -> None:
     looks = 0
@@ -464,7 +464,7 @@ async def test_idle_connections_are_not_polled(
         assert ended.is_set()
 
 
-async def test_simultaneous_timeouts_are_handled_in_batches(autojump_clock: MockClock) -> None:
+async def test_connections_that_time_out_together_are_closed_in_bounded_batches(autojump_clock: MockClock) -> None:
     ended_in: Counter[int] = Counter()  # closes per event loop iteration
     turn = 0
 
@@ -540,7 +540,7 @@ class Unhurried(trio.abc.Stream):
         await self._stream.aclose()
 
 
-async def test_a_request_that_arrives_as_disconnect_detection_is_cancelled_is_not_lost() -> None:
+async def test_a_request_read_while_the_disconnect_watcher_is_being_cancelled_is_not_lost() -> None:
     """The task that watches for disconnects reads the request just as it is cancelled."""
     theirs, ours = memory_stream_pair()
     connection = ServerConnection(Unhurried(theirs), date=DATE)

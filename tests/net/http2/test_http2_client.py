@@ -89,7 +89,7 @@ def opened(*frames: bytes) -> tuple[ClientConnection, list[ClientStream]]:
     return client, client.receive(b"".join(frames))
 
 
-def test_goaway_identifies_unprocessed_requests() -> None:
+def test_goaway_and_refused_stream_mark_requests_as_unprocessed() -> None:
     client, news = opened(f.goaway(1, f.ErrorCode.NO_ERROR))
     assert [(stream.id, stream.is_untouched) for stream in news] == [(3, True)]
     assert not client.can_open
@@ -193,7 +193,7 @@ def test_an_empty_header_block_is_accepted() -> None:
     assert client.fault is None
 
 
-def test_header_blocks_are_not_cached_while_a_dynamic_table_is_in_use() -> None:
+def test_header_blocks_are_not_cached_while_the_hpack_dynamic_table_is_in_use() -> None:
     larger_table, added = b"\x20\x3f\xe1\x1f", b"\x40\x01a\x01%d"  # table size 0, then 4096; an indexed field
     newest = b"\xbe"
     client, _ = opened()
@@ -206,7 +206,7 @@ def test_header_blocks_are_not_cached_while_a_dynamic_table_is_in_use() -> None:
     assert told == [{b"a": b"0"}, {b"a": b"1"}]
 
 
-def test_an_empty_end_stream_frame_is_sent_despite_a_negative_window() -> None:
+def test_an_empty_end_stream_frame_is_sent_despite_a_negative_flow_control_window() -> None:
     client, _ = opened()
     stream = client.open(REQUEST, b"12345", ends=False, is_fully_read=True)
     client.receive(f.settings({f.Setting.INITIAL_WINDOW_SIZE: 0}))

@@ -30,14 +30,14 @@ def opened(streams_max: int = 2) -> ServerConnection:
         request(3, block(("content-length", "9"))),
     ],
 )
-def test_invalid_requests_get_a_reset_or_goaway(frames: bytes) -> None:
+def test_invalid_requests_get_rst_stream_or_goaway(frames: bytes) -> None:
     server = opened()
     server.receive(frames)
     kinds = {kind for kind, _, _, _ in split(server.take_output())}
     assert kinds in ({f.GOAWAY}, {f.RST_STREAM})
 
 
-def test_complete_requests_above_the_stream_limit_are_refused() -> None:
+def test_fully_received_requests_above_max_concurrent_streams_are_refused() -> None:
     server = opened()
     server.receive(request(3, block(), b"later") + request(5, block()))
     assert split(server.take_output()) == [(f.RST_STREAM, 0, 5, f.ErrorCode.REFUSED_STREAM.to_bytes(4))]

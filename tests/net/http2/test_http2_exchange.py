@@ -28,7 +28,7 @@ HEAD_FIELDS = [(":status", "200"), ("content-type", "text/x")]
 TRAILING_FIELDS = [("state", "0"), ("reason", "")]
 
 
-def test_a_complete_request_produces_one_event_and_gets_headers_body_and_trailers() -> None:
+def test_a_request_produces_one_event_and_its_response_has_headers_body_and_trailers() -> None:
     pair = Pair(echo)
     first, second = pair.request(b"hello"), pair.request(b"again")
     pair.exchange()
@@ -78,7 +78,7 @@ def test_repeated_response_headers_are_sent_as_hpack_table_indexes() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 100, 4096, 1 << 20])
-def test_a_client_may_resize_its_hpack_table(size: int) -> None:
+def test_response_headers_stay_decodable_after_the_client_resizes_its_hpack_table(size: int) -> None:
     pair = Pair(echo)
     for _ in range(2):
         for _ in range(2):
@@ -89,7 +89,7 @@ def test_a_client_may_resize_its_hpack_table(size: int) -> None:
     assert [event.headers for event in pair.events(h2.events.TrailersReceived)] == 4 * [TRAILING_FIELDS]
 
 
-def test_requests_sent_before_the_server_settings_arrive_may_use_the_default_hpack_table() -> None:
+def test_requests_using_the_default_hpack_table_before_the_settings_exchange_are_decoded() -> None:
     pair = Pair(echo)
     pair.request(b"a", token="secret")
     pair.request(b"b", token="secret")  # encoded as a table index
@@ -118,7 +118,7 @@ def test_consuming_chunks_of_a_large_body_replenishes_the_flow_control_window() 
     left = 3_000_000
     while left:
         size = min(left, pair.client.local_flow_control_window(stream_id), 16_384)
-        assert size, "the client's flow control window was not replenished"
+        assert size, "the server did not replenish the flow control window"
         left -= size
         pair.client.send_data(stream_id, b"d" * size, end_stream=not left)
         pair.exchange()
@@ -133,7 +133,7 @@ def test_responding_to_a_multi_frame_request_replenishes_the_flow_control_window
         pair.client.send_headers(stream_id, REQUEST)
         for rest in (2, 1, 0):
             assert pair.client.local_flow_control_window(stream_id) >= 16_384, (
-                "the client's flow control window was not replenished"
+                "the server did not replenish the flow control window"
             )
             pair.client.send_data(stream_id, bytes(16_384), end_stream=not rest)
         pair.exchange()
@@ -266,7 +266,9 @@ def test_ping_acks_are_delayed_unless_a_response_is_blocked_by_flow_control() ->
     pair.client.ping(b"the 4th.")
     pair.client.ping(b"the 5th.")
     pair.exchange()
-    assert len(pair.events(h2.events.PingAckReceived)) == 5, "at most one PING ack may be delayed"
+    assert len(pair.events(h2.events.PingAckReceived)) == 5, (
+        "a second PING must cause both PING acks to be sent immediately"
+    )
 
 
 def test_grpc_go_bdp_ping_acks_are_delayed_unless_a_response_is_blocked_by_flow_control() -> None:
@@ -289,7 +291,7 @@ def test_grpc_go_bdp_ping_acks_are_delayed_unless_a_response_is_blocked_by_flow_
     assert len(pair.events(h2.events.PingAckReceived)) == 2
 
 
-def test_consecutive_pings_without_response_frames_are_counted_as_excess_pings() -> None:
+def test_pings_beyond_one_per_response_frame_are_counted_for_keepalive_enforcement() -> None:
     pair = Pair(echo)
     pair.exchange()
     for number in range(3):
@@ -300,7 +302,7 @@ def test_consecutive_pings_without_response_frames_are_counted_as_excess_pings()
     pair.client.ping(bytes(8))
     pair.exchange()
     assert pair.server_events[-1] == Pinged(3), (
-        "a response sent after a PING arrived must not reset the excess ping count"
+        "a PING that arrives before the response is sent must still count toward a ping flood"
     )
     for _ in range(3):  # the response has three frames
         pair.client.ping(bytes(8))
@@ -309,14 +311,14 @@ def test_consecutive_pings_without_response_frames_are_counted_as_excess_pings()
     pair.client.ping(bytes(8))
     pair.exchange()
     assert pair.server_events[-1] == Pinged(1), (
-        "the excess ping count must restart at 1 after the server sends response frames"
+        "the ping flood counter must restart at 1 after the server sends response frames"
     )
     pair.server.ping(b"from us.")
     pair.exchange()
     assert pair.server_events[-1] == PingAcked(b"from us.")
 
 
-def test_a_client_may_ping_after_each_frame_of_a_long_response() -> None:
+def test_one_ping_per_response_frame_is_not_counted_as_a_ping_flood() -> None:
     pair = Pair()
     stream_id = pair.request(b"x")
     pair.exchange()

@@ -76,7 +76,7 @@ CONNECTION_FAULTS = {
 
 
 @pytest.mark.parametrize("name", CONNECTION_FAULTS)
-def test_a_connection_error_closes_the_connection(name: str) -> None:
+def test_a_connection_error_sends_goaway_and_later_frames_are_ignored(name: str) -> None:
     frames, code = CONNECTION_FAULTS[name]
     server, _ = opened(frames)
     assert server.fault is not None
@@ -114,7 +114,7 @@ STREAM_FAULTS = {
 
 
 @pytest.mark.parametrize("name", STREAM_FAULTS)
-def test_a_stream_error_ends_only_its_stream(name: str) -> None:
+def test_a_stream_error_resets_the_stream_and_keeps_the_connection_open(name: str) -> None:
     frames, code = STREAM_FAULTS[name]
     server, events = opened(frames)
     assert server.fault is None
@@ -122,7 +122,7 @@ def test_a_stream_error_ends_only_its_stream(name: str) -> None:
     assert server.streams == {}
     opens = sum(isinstance(event, Stream) for event in events)
     assert opens == sum(isinstance(event, StreamReset) for event in events), (
-        "every stream that produced a Stream event must also produce a StreamReset event"
+        "every stream reported as opened must also be reported as reset"
     )
     [stream] = server.receive(headers(3, data=block()))
     assert isinstance(stream, Stream)
@@ -231,7 +231,7 @@ def test_the_header_cache_is_bounded() -> None:
     assert len(heads) == 4096
 
 
-def test_the_header_cache_ignores_a_deadline_header_embedded_in_another_header_value() -> None:
+def test_the_header_cache_does_not_mistake_bytes_in_a_header_value_for_the_deadline_header() -> None:
     heads = HeaderBlockCache(varying=b"deadline")
     mark = b"\x40\x08deadline\x02"  # the encoded prefix of the field
     inside = block() + b"\x00\x01a" + bytes((len(mark) + 2,)) + mark + b"1S"

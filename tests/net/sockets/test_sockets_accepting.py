@@ -17,7 +17,7 @@ async def make_listener() -> tuple[BurstListener, tuple[str, int]]:
     return BurstListener(listener), address
 
 
-async def test_pending_connections_are_accepted_without_a_checkpoint_after_the_first() -> None:
+async def test_only_the_first_accept_of_a_connection_backlog_is_a_trio_checkpoint() -> None:
     listener, (host, port) = await make_listener()
     async with listener:
         clients = [await trio.open_tcp_stream(host, port) for _ in range(5)]

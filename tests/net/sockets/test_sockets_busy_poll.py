@@ -60,7 +60,7 @@ def test_cpu_contention_pauses_polling(machine: Machine, poll: BusyPoll) -> None
     for _ in range(LATE_YIELDS_MAX - 1):
         before = machine.now
         assert machine.looks(poll) == 0
-        assert machine.now > before, "polling was paused before the limit of slow sched_yield() calls was reached"
+        assert machine.now > before, "polling must continue until LATE_YIELDS_MAX sched_yield() calls were slow"
     given_away = machine.now
     machine.now += 0.9 * REVIEW_SECONDS
     assert machine.looks(poll) == 0
@@ -77,7 +77,7 @@ def test_the_polling_pause_grows_exponentially_under_sustained_cpu_contention(ma
         for _ in range(LATE_YIELDS_MAX):
             start = machine.now
             machine.looks(poll)
-            assert machine.now > start, "polling was paused before the limit of slow sched_yield() calls was reached"
+            assert machine.now > start, "polling must continue until LATE_YIELDS_MAX sched_yield() calls were slow"
         pause = 0.0
         while not poll._is_free(machine.now):  # private, because polling would end the pause
             machine.now += 0.25
@@ -86,7 +86,7 @@ def test_the_polling_pause_grows_exponentially_under_sustained_cpu_contention(ma
     assert pauses == [1, 2, 4, 8, 16, 32, 32]
 
 
-def test_a_cpu_quota_suspends_polling(machine: Machine, poll: BusyPoll) -> None:
+def test_busy_polling_is_suspended_while_a_cpu_quota_applies(machine: Machine, poll: BusyPoll) -> None:
     machine.is_scarce = True
     for _ in range(5):
         assert machine.looks(poll) == 0

@@ -41,13 +41,13 @@ async def test_each_dial_step_gets_the_full_timeout(autojump_clock) -> None:
     assert trio.current_time() == 13.5
 
 
-async def test_the_timeout_error_names_the_dns_lookup_if_dns_hangs(autojump_clock) -> None:
+async def test_a_hanging_dns_lookup_is_reported_as_a_dns_timeout(autojump_clock) -> None:
     NameServer({}, seconds=math.inf)
     with pytest.raises(TimeoutError, match="DNS lookup of peer did not finish within 15 s"), step_timeout(2, "dialing"):
         await TcpDialer().dial("http://peer:1")
 
 
-async def test_the_timeout_error_names_the_tls_handshake_if_tls_hangs_after_a_slow_dns_lookup(
+async def test_a_hanging_tls_handshake_after_a_slow_dns_lookup_is_reported_as_a_handshake_timeout(
     autojump_clock, port: int
 ) -> None:
     autojump_clock.autojump_threshold = 0.2  # virtual time must not skip ahead of the TCP handshake

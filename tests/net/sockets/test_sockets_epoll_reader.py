@@ -64,7 +64,7 @@ async def test_data_wakes_the_reader(stream: LeanSocketStream, peer: socket.sock
     assert received == [b"hello"]
 
 
-async def test_data_received_while_idle_is_kept_for_the_next_read(
+async def test_data_that_arrives_between_reads_is_returned_by_the_next_read(
     stream: LeanSocketStream, peer: socket.socket
 ) -> None:
     with trio.fail_after(5):
@@ -389,7 +389,7 @@ async def test_sending_to_a_disconnected_client_does_not_raise(reader: EpollRead
 
 
 @pytest.mark.usefixtures("gathering")
-async def test_closing_a_connection_with_a_full_buffer_can_be_cancelled(reader: EpollReader) -> None:
+async def test_closing_a_connection_with_a_full_send_buffer_can_be_cancelled(reader: EpollReader) -> None:
     ((stream, theirs),) = pairs(reader, 1)
     while stream.send_nowait(b"f" * 4096):
         pass
@@ -471,7 +471,7 @@ async def test_the_unsent_part_of_a_large_response_is_not_recopied_on_each_send(
     theirs.close()
 
 
-async def test_sends_to_a_full_socket_stay_in_order(reader: EpollReader) -> None:
+async def test_data_stays_in_order_when_the_socket_send_buffer_is_full(reader: EpollReader) -> None:
     ((stream, theirs),) = pairs(reader, 1)
     filled = 0
     while sent := stream.send_nowait(b"f" * 4096):
@@ -552,7 +552,7 @@ async def test_busy_polling_is_skipped_while_a_request_is_pending(reader: EpollR
     assert brisk.served_between_turns_max <= 2  # see above
 
 
-async def test_two_busy_clients_both_have_all_their_requests_served(reader: EpollReader) -> None:
+async def test_busy_polling_for_one_client_does_not_starve_a_second_client(reader: EpollReader) -> None:
     """The second client is not delayed while the reader busy-polls for the first."""
     brisk, other = Brisk(reader, requests=100), Brisk(reader, requests=100)
     async with trio.open_nursery() as nursery:

@@ -33,7 +33,7 @@ async def test_a_full_batch_of_responses_is_flushed_before_the_next_loop_iterati
         for sender in answered:
             outbox.add_to_group(sender)
         assert [sender.flushes for sender in answered] == [1] * 32 + [0] * 8
-        assert not watcher.flushes, "a stream queued with add() must not be flushed before the next loop iteration"
+        assert not watcher.flushes, "flushing a full batch must not flush a stream outside that batch"
         await trio.testing.wait_all_tasks_blocked()
         assert [sender.flushes for sender in answered] == [1, 1, 1, 2] + [1] * 36
         assert watcher.flushes == 1
@@ -41,7 +41,7 @@ async def test_a_full_batch_of_responses_is_flushed_before_the_next_loop_iterati
         nursery.cancel_scope.cancel()
 
 
-async def test_responses_queued_while_the_outbox_is_on_hold_are_sent_by_an_explicit_flush() -> None:
+async def test_responses_queued_while_flushing_is_paused_are_sent_by_an_explicit_flush() -> None:
     outbox = Outbox()
     async with trio.open_nursery() as nursery:
         await nursery.start(outbox.run)

@@ -18,7 +18,7 @@ async def open_pair() -> tuple[LeanSocketStream, trio.SocketStream]:
     return LeanSocketStream.take_over(trio.SocketStream(ours)), trio.SocketStream(theirs)
 
 
-async def test_the_stream_passes_trio_check_one_way_stream_if_a_checkpoint_is_added_to_send_all(
+async def test_the_stream_passes_the_trio_conformance_check_if_a_checkpoint_is_added_to_send_all(
     autojump_clock: object,
 ) -> None:
     class Yielding(LeanSocketStream):
@@ -46,7 +46,7 @@ async def test_data_and_eof_are_delivered_in_both_directions() -> None:
         assert await lean.receive_some() == b""
 
 
-async def test_a_full_socket_makes_send_all_wait() -> None:
+async def test_send_all_blocks_while_the_send_buffer_is_full() -> None:
     lean, plain = await open_pair()
     data = bytes(range(256)) * 20_000
     received = bytearray()
@@ -67,7 +67,7 @@ async def test_a_full_socket_makes_send_all_wait() -> None:
     assert received == data
 
 
-async def test_a_remote_close_raises_broken_resource_error_and_a_local_close_closed_resource_error() -> None:
+async def test_a_remote_close_raises_broken_resource_and_a_local_close_raises_closed_resource() -> None:
     lean, plain = await open_pair()
     await plain.aclose()
     with pytest.raises(trio.BrokenResourceError):

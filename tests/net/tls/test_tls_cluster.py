@@ -189,7 +189,7 @@ async def test_a_plaintext_request_does_not_reuse_a_handler_cached_for_tls(autho
         nursery.cancel_scope.cancel()
 
 
-async def test_client_errors_name_the_cause_of_a_tls_misconfiguration(
+async def test_the_client_reports_the_cause_of_a_tls_misconfiguration(
     network: SecureNetwork, authority: Authority
 ) -> None:
     async with MemoryCluster(1):
@@ -298,7 +298,9 @@ async def test_unix_and_unixs_socket_urls_can_be_listened_on_and_dialed(
             assert await client.receive_some() == b"there and back"
 
 
-async def test_unusable_tls_files_are_reported_immediately(tmp_path: Path, authority: Authority) -> None:
+async def test_connect_immediately_rejects_unreadable_or_invalid_tls_files(
+    tmp_path: Path, authority: Authority
+) -> None:
     for tls, message in (
         (Tls(ca=tmp_path / "none.pem"), "ca=.*none.pem cannot be read"),
         (Tls(cert=authority.file.path), "key=.*contains CERTIFICATE but no private key"),

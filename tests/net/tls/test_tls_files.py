@@ -55,7 +55,7 @@ def test_key_and_certificates_can_share_a_file_in_any_order(pair: KeyPair, autho
         load(KeyPair(pair.certificate, NamedFile("--key-file", pair.certificate.path)))
 
 
-def test_the_error_for_an_unusable_certificate_or_key_names_the_file_and_the_problem(
+def test_an_unusable_certificate_or_key_is_rejected_with_its_path_and_the_reason(
     pair: KeyPair, authority: Authority
 ) -> None:
     certificate, key = pair

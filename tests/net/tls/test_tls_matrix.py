@@ -121,7 +121,7 @@ async def test_clients_accept_and_reject_the_expected_certificates(
     check("server", [(case, await dial(case, tmp_path, version)) for case in cases + host_cases()])
 
 
-async def test_every_certificate_that_is_valid_for_all_roles_works_for_mutual_peer_tls(tmp_path: Path) -> None:
+async def test_mutual_peer_tls_accepts_every_certificate_valid_for_client_server_and_peer_use(tmp_path: Path) -> None:
     async def serve(server: TlsServer, stream: trio.SocketStream) -> None:
         await (await server.secure(stream)).aclose()
 
@@ -148,7 +148,7 @@ async def test_every_certificate_that_is_valid_for_all_roles_works_for_mutual_pe
         ("same subject: version 1", ["'same subject ", "different subject"]),
     ],
 )
-async def test_a_rejection_names_the_certificate_the_problem_and_the_fix(
+async def test_a_certificate_is_rejected_with_its_name_the_reason_and_the_fix(
     authority: Authority, tmp_path: Path, name: str, parts: list[str]
 ) -> None:
     (case,) = (case for case in chain_cases() if case.name == name)
@@ -156,7 +156,7 @@ async def test_a_rejection_names_the_certificate_the_problem_and_the_fix(
     assert all(part in reason for part in parts), reason
 
 
-async def test_a_client_certificate_from_an_untrusted_ca_with_a_trusted_ca_name_gets_a_tls_alert(
+async def test_a_client_certificate_from_a_ca_impersonating_a_trusted_ca_gets_a_tls_alert(
     authority: Authority, tmp_path: Path
 ) -> None:
     (case,) = (case for case in chain_cases() if case.name == "renewal: CA with a new key")
@@ -174,7 +174,9 @@ async def test_a_client_certificate_from_an_untrusted_ca_with_a_trusted_ca_name_
 
 
 @pytest.mark.parametrize("index", range(3))
-def test_partial_tls_reads_succeed_when_several_trusted_cas_share_a_subject(tmp_path: Path, index: int) -> None:
+def test_a_byte_by_byte_tls_handshake_succeeds_when_several_trusted_cas_share_a_subject(
+    tmp_path: Path, index: int
+) -> None:
     roots = [issue("ca", None, IS_CA, key=rsa_key(bits)) for bits in (2048, 2056, 2064)]
     pair, ca = Case("", [issue("leaf", roots[index], LOCALHOST)], roots, ALL).write(tmp_path)
     context = server_context(TlsConfig(own=pair, trusted_ca=ca), protocols=(), read=Path.read_bytes)
@@ -187,7 +189,7 @@ def test_partial_tls_reads_succeed_when_several_trusted_cas_share_a_subject(tmp_
     assert b"".join(server.decrypt(bytes([byte])) for byte in client.encrypt(b"data")) == b"data"
 
 
-async def test_system_cas_are_trusted_only_without_a_ca_file(
+async def test_system_cas_are_trusted_only_if_no_ca_file_is_configured(
     authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pair, ca = chain_cases()[0].write(tmp_path)
@@ -219,7 +221,7 @@ async def test_a_weak_private_key_is_rejected_at_startup(tmp_path: Path) -> None
 
 @pytest.mark.conformance
 @pytest.mark.slow
-def test_the_expected_certificate_verdicts_match_a_real_etcd_server(authority: Authority, tmp_path: Path) -> None:
+def test_a_real_etcd_server_accepts_and_rejects_the_expected_certificates(authority: Authority, tmp_path: Path) -> None:
     own, bundle = authority.issue("localhost", "127.0.0.1"), tmp_path / "bundle.pem"
     bundle.write_text("".join(one.pem for case in chain_cases() for one in case.trusted))
     etcd = lone_member("newest-etcd", tmp_path)
@@ -249,7 +251,7 @@ def test_the_expected_certificate_verdicts_match_a_real_etcd_server(authority: A
 
 @pytest.mark.conformance
 @pytest.mark.slow
-def test_the_expected_certificate_verdicts_match_etcdctl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_etcdctl_accepts_and_rejects_the_expected_certificates(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """etcdctl takes the host name from the file name of a Unix socket, so no name needs to resolve."""
     etcdctl = program("etcdctl")
     monkeypatch.chdir(tmp_path)

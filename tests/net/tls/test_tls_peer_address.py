@@ -17,7 +17,7 @@ async def admits(remote: str, *hosts: str) -> bool:
 
 
 @pytest.mark.parametrize(("start", "newline"), [("", "\n"), ("\ufeff", "\r\n")])
-async def test_a_wildcard_san_can_match_any_hosts_file_name_of_the_peer_address(
+async def test_a_wildcard_san_is_matched_against_every_name_for_the_peer_ip_in_etc_hosts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, start: str, newline: str
 ) -> None:
     lines = ["10.0.0.1 pod.first pod.alias # pod.comment", "", "10.0.0.2 pod.other", "::ffff:10.0.0.1\tPOD.Second."]

@@ -141,7 +141,7 @@ async def test_allowed_common_names_and_hostnames_are_enforced(authority: Author
 
 
 @pytest.mark.parametrize("rule", ["allowed_names", "allowed_hostnames", "revoked"])
-async def test_an_allowlist_or_crl_without_client_certificate_verification_logs_a_warning(
+async def test_a_warning_is_logged_if_an_allowlist_or_crl_is_set_but_client_cert_auth_is_off(
     authority: Authority, tmp_path: Path, rule: str
 ) -> None:
     own, crl = authority.issue("localhost"), NamedFile("--peer-crl-file", tmp_path / "crl")
@@ -311,7 +311,7 @@ async def test_a_failed_certificate_reload_keeps_the_old_certificate_and_is_retr
     assert value.current() == b"third"
 
 
-async def test_plaintext_http_to_a_tls_port_gets_a_400_response_that_names_the_mistake(authority: Authority) -> None:
+async def test_plaintext_http_to_a_tls_port_gets_a_400_response_with_an_explanation(authority: Authority) -> None:
     server, lines = serving(TlsConfig(own=authority.issue("localhost")))
     client, accepted = await connected()
     await client.send_all(b"GET /version HTTP/1.1\r\n\r\n")
@@ -342,7 +342,7 @@ async def test_a_stalled_handshake_times_out_after_ten_seconds(
     await client.aclose()
 
 
-async def test_a_shared_http_and_https_port_times_out_waiting_for_the_first_byte(
+async def test_a_port_serving_both_http_and_https_times_out_if_the_client_sends_nothing(
     authority: Authority, autojump_clock: trio.testing.MockClock
 ) -> None:
     server, _ = serving(TlsConfig(own=authority.issue("localhost")))

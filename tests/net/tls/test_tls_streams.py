@@ -54,7 +54,9 @@ async def receive_exactly(stream: trio.abc.Stream, size: int) -> bytes:
 
 
 @pytest.mark.parametrize("size", [1, 2, 16_384, 65_536, 65_537, 3_000_000])
-async def test_data_arrives_despite_a_full_socket(authority: Authority, size: int, connector: SecureConnector) -> None:
+async def test_data_arrives_intact_through_a_small_socket_send_buffer(
+    authority: Authority, size: int, connector: SecureConnector
+) -> None:
     client, server = await secure_pair(authority, connector)
     data = random.Random(size).randbytes(size)
     for sender, receiver in ((client, server), (server, client)):
@@ -68,7 +70,7 @@ async def test_data_arrives_despite_a_full_socket(authority: Authority, size: in
     await server.aclose()
 
 
-async def test_send_nowait_stops_when_the_socket_is_full_and_resumes_without_losing_data(
+async def test_send_nowait_stops_when_the_send_buffer_is_full_and_resumes_without_losing_data(
     authority: Authority, connector: SecureConnector
 ) -> None:
     client, server = await secure_pair(authority, connector)

@@ -105,7 +105,7 @@ def test_a_token_round_trips_with_every_signing_method(method: str, key: str) ->
     header, claims = (urlsafe_b64decode(part + "==") for part in made.split(".")[:2])
     assert header == b'{"alg":"%s","typ":"JWT"}' % method.encode()
     assert claims == b'{"exp":1800000300,"revision":7,"username":"alice"}', (
-        "the claims must be encoded as etcd encodes them"
+        "the JWT claims must match etcd's encoding byte for byte"
     )
 
 

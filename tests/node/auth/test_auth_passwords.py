@@ -32,7 +32,7 @@ async def test_a_password_matches_its_hash(password: str) -> None:
 
 
 @pytest.mark.parametrize("password", ["x" * 73, "x" * 71 + "ß"])
-async def test_a_password_above_72_bytes_is_refused(password: str) -> None:
+async def test_hashing_a_password_longer_than_72_bytes_is_refused(password: str) -> None:
     """bcrypt would ignore the extra bytes, so a different password would also be accepted."""
     with pytest.raises(ApiError, match="bcrypt: password length exceeds 72 bytes"):
         await passwords().hash(password)
@@ -59,7 +59,7 @@ async def test_an_invalid_hash_never_matches(hashed: bytes) -> None:
     assert not await passwords().matches("", hashed)
 
 
-async def test_concurrent_hashing_is_limited(autojump_clock: MockClock) -> None:
+async def test_the_number_of_concurrent_bcrypt_hashes_is_limited(autojump_clock: MockClock) -> None:
     running = peak = 0
 
     async def slow(work: Callable[[], None]) -> None:

@@ -106,7 +106,7 @@ async def test_installing_a_snapshot_updates_users_and_revokes_stale_tokens(auto
         assert await outcomes(cluster, bob) == [[None, DENIED, None, DENIED]] * 3
 
 
-async def test_auth_changes_apply_to_existing_tokens(autojump_clock: MockClock) -> None:
+async def test_role_changes_and_user_deletion_apply_to_existing_tokens(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, bcrypt_cost=4) as cluster:
         first, second, third = cluster.members
         await set_up(first)
