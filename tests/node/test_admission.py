@@ -105,7 +105,7 @@ def admission_of(member: MemoryMember) -> Admission:
     )
 
 
-def test_every_rpc_is_served() -> None:
+def test_every_rpc_has_a_handler() -> None:
     assert set(methods_of(Mock())) == {rpc.grpc_path for rpc in RPCS}
 
 

@@ -55,7 +55,9 @@ class Observer:
             self.error = error.message
 
 
-async def test_candidates_are_elected_in_order_while_raft_leaders_fail(autojump_clock: MockClock) -> None:
+async def test_election_api_candidates_win_in_campaign_order_across_a_raft_leader_failure(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(5) as cluster, trio.open_nursery() as nursery:
         raft_leader = await cluster.wait_leader()
         member, other, *_ = cluster.others(raft_leader)
@@ -86,7 +88,7 @@ async def test_candidates_are_elected_in_order_while_raft_leaders_fail(autojump_
         nursery.cancel_scope.cancel()
 
 
-async def test_an_observer_sees_even_short_lived_leaders(autojump_clock: MockClock) -> None:
+async def test_an_observe_stream_reports_even_short_lived_election_leaders(autojump_clock: MockClock) -> None:
     """The deletions are one batch: all have been applied before the observer's task runs again."""
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         (member,) = cluster.members
@@ -111,7 +113,7 @@ async def test_an_observer_sees_even_short_lived_leaders(autojump_clock: MockClo
         nursery.cancel_scope.cancel()
 
 
-async def test_an_observer_that_keeps_up_is_unaffected_by_compactions(autojump_clock: MockClock) -> None:
+async def test_an_up_to_date_observe_stream_is_unaffected_by_compactions(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         (member,) = cluster.members
         observer = Observer(member)
@@ -128,7 +130,9 @@ async def test_an_observer_that_keeps_up_is_unaffected_by_compactions(autojump_c
         nursery.cancel_scope.cancel()
 
 
-async def test_a_lagging_observer_skips_to_the_current_leader_after_a_compaction(autojump_clock: MockClock) -> None:
+async def test_a_lagging_observe_stream_skips_to_the_current_election_leader_after_a_compaction(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(1) as cluster:
         (member,) = cluster.members
         await grant(member, 1)

@@ -97,7 +97,7 @@ async def test_a_write_transaction_that_returns_too_many_keys_is_rejected(
     assert (await client.delete("k", prefix=True, prev_kv=True)).deleted == 30
 
 
-async def test_a_lease_with_many_keys_can_be_listed_up_to_a_limit_and_revoked(
+async def test_a_lease_with_too_many_keys_to_list_can_still_be_revoked(
     autojump_clock: MockClock, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lease = await client.lease_grant(60)

@@ -139,7 +139,9 @@ async def test_a_keep_alive_clears_the_checkpointed_ttl(autojump_clock: MockCloc
         assert trio.current_time() - kept_at >= 30
 
 
-async def test_a_stalled_leader_does_not_expire_a_lease_renewed_elsewhere(autojump_clock: MockClock) -> None:
+async def test_a_leader_with_a_stalled_disk_does_not_expire_a_lease_renewed_by_its_successor(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(3, disk_seconds=0.02) as cluster:
         old = await cluster.wait_leader()
         await grant(old, 7, 5)
@@ -208,7 +210,7 @@ async def test_a_keep_alive_waits_for_the_next_leader(autojump_clock: MockClock)
         assert await keep_alive(asked, 7) == 60  # the old leader does not respond, but the next one does
 
 
-async def test_no_lease_expires_without_a_quorum(autojump_clock: MockClock) -> None:
+async def test_lease_expiry_is_suspended_while_the_cluster_has_no_quorum(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         await grant(leader, 7, 5)
@@ -238,7 +240,7 @@ async def test_an_expired_lease_cannot_be_renewed(autojump_clock: MockClock) -> 
         assert 7 not in leader.parts.machine.leases
 
 
-async def test_mass_expiry_is_rate_limited_and_puts_continue(autojump_clock: MockClock) -> None:
+async def test_mass_lease_expiry_is_rate_limited_and_does_not_block_puts(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         (leader,) = cluster.members
         async with trio.open_nursery() as nursery:

@@ -164,7 +164,7 @@ async def run_tenants(seed: int, checkpoint_interval_seconds: float | None) -> N
             nursery.cancel_scope.cancel()
         assert world.wrong == []
         leader = await cluster.wait_leader()
-        assert not leader.parts.machine.leases, "every lease must eventually expire"
+        assert not leader.parts.machine.leases, "every lease must expire after the clients stop sending keep-alives"
         held = {lease_id for tenant in tenants for lease_id in tenant.leases}
         assert len(held) > TENANTS
         check_ends(await true_history(leader))

@@ -75,7 +75,7 @@ class Turns:
             self.told.append(lease)
 
 
-async def test_locks_stay_fifo_while_leaders_fail(autojump_clock: MockClock) -> None:
+async def test_a_lock_is_granted_in_fifo_order_across_raft_leader_failures(autojump_clock: MockClock) -> None:
     async with MemoryCluster(5) as cluster, trio.open_nursery() as nursery:
         first = await cluster.wait_leader()
         stays, *others = cluster.others(first)

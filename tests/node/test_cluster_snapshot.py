@@ -85,7 +85,9 @@ async def test_overwritten_log_entries_do_not_reappear_after_a_snapshot_and_a_re
         await cluster.wait_converged()
 
 
-async def test_a_snapshot_that_is_due_at_startup_is_taken_without_a_quorum(autojump_clock: MockClock) -> None:
+async def test_a_member_past_its_snapshot_count_takes_a_snapshot_at_startup_even_without_a_quorum(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(3) as cluster:
         await put_many(cluster, 20)
         await cluster.wait_converged()
@@ -167,7 +169,9 @@ async def test_the_log_in_memory_stays_within_the_memory_budget(autojump_clock: 
         assert behind.parts.machine.store.index.live_count == 150
 
 
-async def test_entries_after_an_in_flight_snapshot_are_retained_up_to_a_limit(autojump_clock: MockClock) -> None:
+async def test_log_compaction_is_deferred_up_to_a_size_limit_while_a_snapshot_is_being_sent(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(1, memory_budget_bytes=1_200_000) as cluster:
         leader = await cluster.wait_leader()
 

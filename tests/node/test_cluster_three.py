@@ -69,7 +69,7 @@ async def test_the_cluster_recovers_when_all_members_crash_together(autojump_clo
         await cluster.wait_converged()
 
 
-async def test_a_stalled_disk_blocks_only_its_member(autojump_clock: MockClock) -> None:
+async def test_a_follower_with_a_stalled_disk_does_not_block_writes(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, disk_seconds=0.02) as cluster:
         leader = await cluster.wait_leader()
         follower = cluster.others(leader)[0]
@@ -82,7 +82,7 @@ async def test_a_stalled_disk_blocks_only_its_member(autojump_clock: MockClock) 
         assert cluster.leader() is leader
 
 
-async def test_a_failed_sync_stops_the_member_and_loses_no_write(autojump_clock: MockClock) -> None:
+async def test_a_failed_fsync_stops_the_member_and_loses_no_acknowledged_write(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         await leader.client.put("before", "1")
@@ -101,7 +101,7 @@ async def test_a_failed_sync_stops_the_member_and_loses_no_write(autojump_clock:
         assert keys >= {b"before", b"after"}
 
 
-async def test_a_member_that_lost_synced_data_exits(autojump_clock: MockClock) -> None:
+async def test_a_member_exits_if_its_disk_lost_fsynced_log_entries(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         victim = cluster.others(leader)[0]

@@ -125,7 +125,9 @@ async def test_the_v2_api_is_disabled_without_its_flag(autojump_clock: MockClock
             assert (response.status, response.body) == (404, b"404 page not found\n")
 
 
-async def test_the_first_v2_write_is_rejected_until_every_member_has_been_reachable(autojump_clock: MockClock) -> None:
+async def test_v2_writes_are_rejected_until_every_member_has_been_reached_at_least_once(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(3, enable_v2=True, start=False) as cluster:
         first, second, third = cluster.members
         async with trio.open_nursery() as nursery:
@@ -172,7 +174,7 @@ async def test_a_client_certificate_identifies_a_v2_user(autojump_clock: MockClo
         assert [await auth.may_access(one, b"/x", **access) for one in (ann, root, nobody)] == [False, True, False]
         assert [await auth.is_root(one) for one in (ann, root, nobody)] == [False, True, False]
         assert not await auth.is_root(Caller(b"Basic x", certificate_user="root")), (
-            "the Authorization header must override the certificate"
+            "an invalid Authorization header must deny root access even with a client certificate for root"
         )
 
 

@@ -34,7 +34,7 @@ async def test_no_watcher_misses_an_event_across_a_leader_change(autojump_clock:
 
 
 @pytest.mark.slow
-async def test_a_watch_survives_restarts(autojump_clock: MockClock) -> None:
+async def test_a_client_watch_receives_every_event_across_member_restarts(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         told: list[bytes] = []
         total = 40

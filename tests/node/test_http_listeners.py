@@ -13,7 +13,9 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
 
 
-async def test_the_json_gateway_is_served_only_on_listen_client_http_urls_when_set(autojump_clock: MockClock) -> None:
+async def test_setting_listen_client_http_urls_restricts_the_json_gateway_to_those_urls(
+    autojump_clock: MockClock,
+) -> None:
     url = "http://10.0.0.1:2400"
     async with (
         MemoryCluster(1, listen_client_http_urls=(parse_url(url),)) as cluster,

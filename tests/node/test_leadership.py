@@ -62,7 +62,7 @@ def peer(member_id: int, active_since: float | None) -> PeerStatus:
         (NO_NODE, None, [peer(2, None), peer(3, None)], 20.0, ErrorKind.TIMEOUT),
     ],
 )
-def test_a_timeout_error_names_its_likely_cause(
+def test_a_timeout_is_attributed_to_leader_failure_or_connection_loss_when_either_is_likely(
     leader: int, elected_at: float | None, peers: list[PeerStatus], submitted_at: float, expected: ErrorKind
 ) -> None:
     leadership = Leadership(member_id=1, clock=lambda: elected_at or 0.0)

@@ -96,7 +96,7 @@ def test_an_expired_lease_is_reported_repeatedly_until_it_is_revoked(world: Worl
     assert world.expired() == []
 
 
-def test_a_keep_alive_extends_expiry(world: World) -> None:
+def test_a_keep_alive_postpones_lease_expiry(world: World) -> None:
     world.grant(1, 10)
     for _ in range(5):
         world.now += 9
@@ -108,7 +108,7 @@ def test_a_keep_alive_extends_expiry(world: World) -> None:
     assert world.expired() == [1]
 
 
-def test_expirations_per_poll_are_limited(world: World) -> None:
+def test_each_poll_returns_a_limited_number_of_expired_leases(world: World) -> None:
     for number in range(1, 6):
         world.grant(number, 10)
     world.now += 10
@@ -177,7 +177,7 @@ def test_the_leader_lists_leases_in_order_of_expiry(world: World) -> None:
     assert world.lessor.lease_ids() == [1, 2, -7, 4]
 
 
-async def test_a_wait_for_a_lease_to_end_returns_on_revocation_or_loss_of_leadership(
+async def test_wait_gone_returns_when_the_lease_is_revoked_or_leadership_is_lost(
     world: World, autojump_clock: MockClock
 ) -> None:
     world.grant(1, 10)

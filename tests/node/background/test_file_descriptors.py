@@ -36,12 +36,12 @@ def test_open_descriptors_are_counted(pipe: tuple[int, int]) -> None:
     assert before.limit == descriptor_limit()
 
 
-def test_a_descriptor_shortage_is_reported_at_80_percent() -> None:
+def test_a_descriptor_shortage_is_reported_at_80_percent_of_the_limit() -> None:
     assert not DescriptorStatus(used=799, limit=1000).is_short
     assert DescriptorStatus(used=800, limit=1000).is_short
 
 
-def test_the_client_connection_limit_excludes_reserved_descriptors() -> None:
+def test_the_client_connection_limit_is_the_descriptor_limit_minus_a_reserve() -> None:
     assert client_connections_max(1024) == 874
     assert client_connections_max(150) < 1
 

@@ -24,7 +24,7 @@ from trioetcd.testing.member import MemoryMember, open_client
 ELECTION_SECONDS = 1.0
 
 
-async def test_streams_end_after_three_election_timeouts_without_a_leader(
+async def test_streams_are_closed_after_three_election_timeouts_without_a_leader(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     leadership = Leadership(member_id=1, clock=trio.current_time)

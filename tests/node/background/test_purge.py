@@ -36,7 +36,7 @@ class Segments(Files):
         self.removed += names
 
 
-async def test_old_files_are_purged_every_30_seconds(autojump_clock: MockClock) -> None:
+async def test_old_wal_and_snapshot_files_are_purged_every_30_seconds(autojump_clock: MockClock) -> None:
     wal, snapshots = Segments("1", "2", "3"), Files("a", "b", "c", "d")
     purge = Purge(wal=wal, snapshots=snapshots, max_wals=2, max_snapshots=1, run_blocking=inline, log=null_logger())
     async with trio.open_nursery() as nursery:

@@ -21,7 +21,9 @@ class Asked:
         self.versions: list[str] = []
 
     async def submit(self, request: Any, *, bounded: bool = True) -> None:
-        assert not bounded, "the version update must bypass the queue limit, or busy clients could block it"
+        assert not bounded, (
+            "the cluster version update must bypass the proposal queue limit, so that client load cannot block it"
+        )
         self.versions.append(request.op.version)
 
 

@@ -85,7 +85,9 @@ async def test_an_apply_batch_is_bounded_by_bytes(nursery: trio.Nursery) -> None
     assert await runs_of(nursery, entries(3, 4 * SLICE_BYTES_MAX)) == [1, 1, 1]
 
 
-async def test_small_entries_that_are_expensive_to_apply_end_a_batch_early(nursery: trio.Nursery, monkeypatch) -> None:
+async def test_an_apply_batch_is_bounded_by_the_cost_of_applying_its_entries(
+    nursery: trio.Nursery, monkeypatch
+) -> None:
     monkeypatch.setattr(Machine, "cost", lambda *_: 0.4)
     assert await runs_of(nursery, entries(7, 10)) == [3, 3, 1]
 

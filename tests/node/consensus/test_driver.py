@@ -72,11 +72,11 @@ async def test_writes_that_arrive_during_an_fsync_share_the_next_fsync(autojump_
             await waiter.wait()
         assert sum(one.startswith("sync ") and "/wal/" in one for one in operations) == 2
         assert trio.current_time() - started == pytest.approx(0.1), (
-            "the writes must take only two fsync durations, with members syncing in parallel"
+            "the 20 writes must finish in the time of two fsyncs, because the members fsync in parallel"
         )
 
 
-async def test_committed_entries_that_do_not_fit_in_one_ready_are_applied_without_delay(autojump_clock):
+async def test_committed_entries_that_span_several_raft_ready_batches_are_applied_without_delay(autojump_clock):
     async with MemoryCluster(1) as cluster:
         (member,) = cluster.members
         with trio.fail_after(0.001):
@@ -87,7 +87,7 @@ async def test_committed_entries_that_do_not_fit_in_one_ready_are_applied_withou
 
 
 @pytest.mark.parametrize("failing", ["write", "sync"])
-async def test_a_failed_wal_write_is_never_visible_and_stops_the_member(autojump_clock, failing):
+async def test_a_wal_write_failure_stops_the_member_and_the_put_is_never_applied(autojump_clock, failing):
     async with MemoryCluster(1) as cluster:
         (member,) = cluster.members
         member.may_fail = True
@@ -122,7 +122,7 @@ async def test_a_write_waits_for_the_first_election(autojump_clock):
         await waiter.wait()
 
 
-async def test_writes_wait_for_a_leadership_transfer(autojump_clock):
+async def test_writes_submitted_during_a_leadership_transfer_all_succeed(autojump_clock):
     async with MemoryCluster(3, disk_seconds=0.005) as cluster:
         leader = await cluster.wait_leader()
         await trio.sleep(5)
@@ -155,7 +155,7 @@ async def test_no_election_is_won_before_the_votes_are_durable(autojump_clock, s
         assert (has_won_early, candidate.is_leader) == (False, True)
 
 
-async def test_writes_are_rejected_while_apply_is_far_behind(autojump_clock, monkeypatch):
+async def test_writes_are_rejected_while_too_many_committed_entries_are_unapplied(autojump_clock, monkeypatch):
     monkeypatch.setattr(proposals, "UNAPPLIED_ENTRIES_MAX", 2)
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()

@@ -36,7 +36,7 @@ async def test_a_call_that_requires_a_leader_waits_out_a_short_election(autojump
         assert follower.parts.leadership.has_leader
 
 
-async def test_require_leader_calls_fail_immediately_once_a_member_has_long_been_leaderless(autojump_clock):
+async def test_calls_that_require_a_leader_fail_immediately_after_a_long_time_without_a_leader(autojump_clock):
     async with MemoryCluster(3) as cluster:
         follower = cluster.others(await cluster.wait_leader())[0]
         cluster.isolate(follower)

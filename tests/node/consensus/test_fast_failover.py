@@ -64,11 +64,13 @@ async def case(nursery: trio.Nursery) -> Case:
     return case
 
 
-async def test_a_dead_leader_triggers_a_campaign_within_a_heartbeat(autojump_clock: MockClock, case: Case) -> None:
+async def test_a_follower_campaigns_within_a_heartbeat_interval_of_detecting_a_dead_leader(
+    autojump_clock: MockClock, case: Case
+) -> None:
     case.gone.note(LEADER)
     assert not case.leadership.has_leader
     assert not case.core.campaigns, (
-        "the campaign must be delayed, so that the other followers can notice the dead leader"
+        "the follower must delay its campaign, so that the other followers can detect the dead leader first"
     )
     await trio.sleep(HEARTBEAT_SECONDS)
     assert len(case.core.campaigns) == 1
@@ -159,7 +161,7 @@ async def test_a_follower_that_wrongly_presumes_the_leader_dead_does_not_depose_
         assert leader.parts.leadership.term == follower.parts.leadership.term == term
 
 
-async def test_a_live_leader_that_refuses_connections_is_presumed_dead_at_most_once_per_term(
+async def test_refused_connections_make_a_follower_presume_a_live_leader_dead_at_most_once_per_term(
     autojump_clock: MockClock,
 ) -> None:
     """One follower's connections to the leader are refused. The leader stays in office and reaches it by POST."""
@@ -245,7 +247,7 @@ async def test_a_learner_does_not_campaign_when_the_leader_dies(autojump_clock: 
         assert learner.parts.leadership.state is StateType.FOLLOWER
 
 
-async def test_repeated_leader_failures_all_fail_over_quickly(
+async def test_failover_stays_fast_across_repeated_leader_failures(
     autojump_clock: MockClock,
 ) -> None:
     async with MemoryCluster(3) as cluster:
@@ -274,7 +276,7 @@ async def test_a_quick_leader_restart_does_not_delay_the_election(
         assert trio.current_time() - begin < 2.5 * ELECTION_SECONDS
 
 
-async def test_a_lease_keeps_its_ttl_across_a_fast_election(autojump_clock: MockClock) -> None:
+async def test_a_lease_does_not_expire_early_after_a_fast_failover(autojump_clock: MockClock) -> None:
     """Lease safety must not depend on an election timeout passing between two leaders."""
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()

@@ -118,7 +118,9 @@ async def test_queued_requests_share_an_entry_and_get_their_own_results(
     assert proposals.proposal_of(batch.data).id == NOBODY
 
 
-async def test_a_batch_is_bounded_in_bytes_and_in_requests(submissions: Callable[[Proposals], Submissions]) -> None:
+async def test_a_batch_is_bounded_by_bytes_and_by_request_count(
+    submissions: Callable[[Proposals], Submissions],
+) -> None:
     proposals = make_proposals()
     half = b"v" * (BATCH_BYTES_MAX * 2 // 5)
     await submissions(proposals).start(*(put(bytes([i]), half) for i in range(5)))
@@ -151,7 +153,7 @@ async def test_the_result_of_a_cancelled_request_is_dropped() -> None:
     assert proposals.status() == (0, 0, 1)
 
 
-async def test_an_old_entry_with_a_reused_id_does_not_complete_a_new_request(
+async def test_an_entry_from_before_a_restart_does_not_complete_a_new_request_with_the_same_id(
     submissions: Callable[[Proposals], Submissions],
 ) -> None:
     proposals = make_proposals()
@@ -190,7 +192,7 @@ async def test_committed_entries_are_matched_to_their_requests_even_after_a_lost
     assert under_way.results == {b"copied": copied.id, b"whole": whole.id}
 
 
-async def test_all_requests_fail_in_a_batch_that_raft_drops(
+async def test_when_raft_drops_a_batch_all_of_its_requests_fail(
     submissions: Callable[[Proposals], Submissions],
 ) -> None:
     proposals = make_proposals()
@@ -222,7 +224,7 @@ async def test_a_request_that_is_never_proposed_times_out(
     assert under_way.results == {b"a": ApiError.of(ErrorKind.PROPOSAL_DEADLINE)}
 
 
-async def test_uncommitted_requests_time_out_individually_with_a_cause(
+async def test_each_request_in_an_uncommitted_batch_times_out_at_its_own_deadline(
     submissions: Callable[[Proposals], Submissions], mock_clock: MockClock
 ) -> None:
     """Requests wait for a leader, which may then lose its quorum before committing them."""
@@ -285,7 +287,7 @@ NESTED_COPY = m.TxnRequest(failure=[m.RequestOp(request_txn=m.TxnRequest(success
 
 
 @pytest.mark.parametrize("op", [COPY, NESTED_COPY, V2Request(method="PUT", path=b"/k", refresh=True)])
-async def test_an_entry_holds_at_most_16_requests_that_reuse_a_stored_value(op: object) -> None:
+async def test_an_entry_holds_at_most_16_ignore_value_puts_or_v2_refreshes(op: object) -> None:
     proposals = make_proposals()
     for _ in range(40):
         proposals.enqueue(RaftRequest(op), Held())
@@ -293,7 +295,9 @@ async def test_an_entry_holds_at_most_16_requests_that_reuse_a_stored_value(op: 
 
 
 @pytest.mark.parametrize(("ordered_term", "is_repeated"), [(TERM, True), (TERM - 1, False), (0, False)])
-async def test_a_skipped_batch_is_reproposed_only_if_the_leader_enforces_proposal_order(ordered_term, is_repeated):
+async def test_a_batch_overtaken_by_a_later_batch_is_reproposed_only_if_the_leader_enforces_order(
+    ordered_term, is_repeated
+):
     proposals = make_proposals()
     proposals.tick(term=TERM, ordered_term=ordered_term)
     proposals.enqueue(put(b"overtaken"), Parked())
@@ -317,7 +321,7 @@ async def test_a_reproposed_request_keeps_its_deadline(mock_clock):
     assert (old.is_waiting, new.is_waiting) == (False, True)
 
 
-async def test_probing_for_a_lost_proposal_stops_when_the_request_times_out(mock_clock):
+async def test_empty_entries_are_proposed_to_detect_a_lost_proposal_until_its_request_times_out(mock_clock):
     proposals, probes = make_proposals(), []
     proposals.enqueue(put(b"lost"), Parked())
     proposals.take_batch(TERM)

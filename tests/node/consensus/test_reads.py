@@ -93,7 +93,7 @@ class Rig:
         await wait_all_tasks_blocked()
 
 
-async def test_reads_that_arrive_during_a_read_index_round_share_the_next_round(
+async def test_reads_that_arrive_while_a_read_index_request_is_pending_share_the_next_request(
     nursery: trio.Nursery,
 ) -> None:
     rig = Rig(nursery)
@@ -109,7 +109,7 @@ async def test_reads_that_arrive_during_a_read_index_round_share_the_next_round(
     assert rig.reads.status().rounds == 2
 
 
-async def test_a_burst_of_reads_shares_one_read_index_round(nursery: trio.Nursery) -> None:
+async def test_a_burst_of_reads_shares_one_read_index_request(nursery: trio.Nursery) -> None:
     rig = Rig(nursery)
     await rig.start()
     for _ in range(5):
@@ -119,10 +119,10 @@ async def test_a_burst_of_reads_shares_one_read_index_round(nursery: trio.Nurser
     await wait_all_tasks_blocked()
     await rig.answer(0)
     assert rig.outcomes == ["may read"] * 20
-    assert rig.reads.status().rounds == 1, "the burst of reads must use exactly one ReadIndex round"
+    assert rig.reads.status().rounds == 1, "the burst of reads must share exactly one ReadIndex request"
 
 
-async def test_a_read_waits_until_its_index_is_applied(nursery: trio.Nursery) -> None:
+async def test_a_read_waits_until_the_applied_index_reaches_its_read_index(nursery: trio.Nursery) -> None:
     rig = Rig(nursery)
     await rig.start()
     await rig.read()
@@ -135,7 +135,7 @@ async def test_a_read_waits_until_its_index_is_applied(nursery: trio.Nursery) ->
     assert rig.outcomes == ["may read"]
 
 
-async def test_a_late_read_index_response_confirms_its_own_round_but_not_the_next_round(
+async def test_a_late_read_index_response_confirms_only_reads_that_began_before_its_request(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     rig = Rig(nursery)
@@ -246,7 +246,7 @@ async def test_slow_reads_yield_to_other_tasks(nursery: trio.Nursery, mock_clock
 
 
 @pytest.mark.parametrize("read_index", [0, 5], ids=["already applied", "applied later"])
-async def test_confirmed_reads_are_served_by_the_read_task_in_the_next_event_loop_iteration(
+async def test_the_read_task_serves_reads_one_loop_iteration_after_their_read_index_is_applied(
     nursery: trio.Nursery, read_index: int
 ) -> None:
     rig = Rig(nursery)

@@ -106,7 +106,7 @@ async def test_a_deposed_leader_forwards_the_writes_that_it_could_not_commit(aut
 
 
 @pytest.mark.parametrize("has_later_write", [False, True])
-async def test_a_lost_forwarded_proposal_is_resent_and_its_late_copy_is_dropped(
+async def test_a_delayed_forwarded_proposal_is_resent_and_applied_only_once(
     autojump_clock, monkeypatch, has_later_write
 ):
     async with settled_cluster() as (_, leader, follower):

@@ -21,7 +21,7 @@ async def get(member, **options):
 
 async def renew(member, lease):
     response = await member.services.lease.lease_keep_alive(m.LeaseKeepAliveRequest(ID=lease.ID), ANYONE)
-    assert response.TTL == lease.TTL, "the keep-alive must return the full TTL; the lease has probably expired"
+    assert response.TTL == lease.TTL, "the keep-alive did not return the granted TTL, so the lease probably expired"
 
 
 async def grant(member, ttl):

@@ -24,7 +24,7 @@ async def start_learner_and_stall_database(cluster, monkeypatch):
     return voter, learner
 
 
-async def test_a_voter_that_has_not_applied_a_promotion_still_reads_writes_made_via_the_new_voter(
+async def test_a_sole_voter_serves_no_stale_read_while_it_lags_in_applying_a_learner_promotion(
     autojump_clock, monkeypatch
 ):
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:

@@ -16,7 +16,7 @@ def test_entries_from_a_later_term_replace_conflicting_entries_in_a_wal_batch(in
     assert batch.entries == [*(Entry(1, one) for one in kept), Entry(2, index)]
 
 
-def test_a_wal_batch_keeps_only_the_highest_append_ack_and_latest_rejection_per_term():
+def test_a_wal_batch_coalesces_append_responses_to_one_ack_and_one_rejection_per_term():
     batch = WalBatch()
     for term, reject in ((1, False), (1, True), (2, False)):
         batch.hold(Message(APP_RESP, to=1, term=term, index=index, reject=reject) for index in (5, 9, 7))

@@ -72,7 +72,7 @@ async def test_all_blocking_storage_calls_run_in_threads(
 
 
 @pytest.mark.parametrize("during_large_deletion", [False, True])
-async def test_a_full_write_buffer_pauses_apply_while_serializable_reads_continue(
+async def test_a_full_write_buffer_pauses_the_applier_while_serializable_reads_continue(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, during_large_deletion: bool
 ) -> None:
     monkeypatch.setattr(write_behind, "HELD_BYTES_MAX" if during_large_deletion else "BUFFER_BYTES_MAX", 95_000)
@@ -109,7 +109,9 @@ async def test_reads_are_served_at_every_step_of_installing_a_snapshot(autojump_
         assert set(counts) == {3, 10}
 
 
-async def test_many_entries_share_one_engine_write_and_shutdown_flushes_the_rest(autojump_clock: MockClock) -> None:
+async def test_applied_entries_are_flushed_to_the_storage_engine_periodically_and_at_shutdown(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(1) as cluster:
         [member] = cluster.members
         await trio.sleep(1)

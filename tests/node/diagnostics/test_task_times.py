@@ -31,7 +31,9 @@ class Living(trio.abc.Instrument):
         self.most_freed, self._before = max(self.most_freed, self._before - count), count
 
 
-async def test_finished_tasks_are_freed_in_batches(monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> None:
+async def test_the_task_scanner_frees_a_bounded_number_of_finished_tasks_per_loop_iteration(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
     monkeypatch.setattr(task_tree, "TASKS_PER_SLICE", A_TURN)
     async with trio.open_nursery() as nursery:
         await nursery.start(task_tree.TaskTimes().run)

@@ -34,7 +34,9 @@ async def test_removing_a_member_disarms_its_quota_alarm_but_not_a_manually_rais
         first, _, leaving = cluster.members
         await (raise_as_operator(first, leaving.id) if is_manual else exceed_quota(leaving))
         await leaving.kill()
-        assert await remaining_alarms(first) == [leaving.id], "the alarm must stay while its member is down"
+        assert await remaining_alarms(first) == [leaving.id], (
+            "the NOSPACE alarm of a member must stay active while that member is down"
+        )
         await cluster.remove_member(leaving, through=first.client)
         assert await remaining_alarms(first) == ([leaving.id] if is_manual else [])
 

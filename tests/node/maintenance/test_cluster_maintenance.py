@@ -100,7 +100,7 @@ async def test_the_next_put_raises_the_nospace_alarm_again_if_no_space_was_freed
         assert (await cluster.client.call(m.AlarmRequest())).alarms
 
 
-async def test_unknown_alarms_are_rejected(autojump_clock: MockClock) -> None:
+async def test_an_unknown_alarm_action_or_alarm_type_is_rejected(autojump_clock: MockClock) -> None:
     """etcd 3.5.1 crashes on both requests."""
     async with MemoryCluster(1) as cluster:
         for request in (m.AlarmRequest(action=7), m.AlarmRequest(action=ACTIVATE, alarm=7)):
@@ -263,7 +263,7 @@ async def test_writes_continue_during_defragmentation(autojump_clock: MockClock)
         await cluster.wait_converged()
 
 
-async def test_hashes_are_equal_on_all_members(autojump_clock: MockClock) -> None:
+async def test_the_hash_rpc_returns_the_same_hash_on_all_members(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         await fill(cluster)
         hashes = [(await member.client.call(m.HashRequest())).hash for member in cluster.members]
@@ -283,7 +283,7 @@ async def test_a_downgrade_is_replicated_and_survives_a_restart(autojump_clock: 
     async with MemoryCluster(3) as cluster:
         one, other = await followers_of(cluster)
         assert (await one.client.call(m.DowngradeRequest(action=cancel))).version == "3.7", (
-            "cancelling a downgrade must return the cluster version even if none is in progress"
+            "a downgrade cancel request must return the cluster version even if no downgrade is in progress"
         )
         assert (await one.client.call(m.DowngradeRequest(action=enable, version="3.6"))).version == "3.7"
         for version, kind in (

@@ -99,7 +99,7 @@ async def test_a_disabled_quota_admits_every_request(machine: Machine) -> None:
     assert machine.raised == []
 
 
-async def test_the_quota_counts_as_nearly_full_while_the_largest_request_might_not_fit(machine: Machine) -> None:
+async def test_the_quota_is_nearly_full_when_one_maximum_size_request_could_exhaust_it(machine: Machine) -> None:
     quota = make(machine, MEGABYTE)
     for free_bytes, is_nearly_full in ((1001, False), (1000, True), (5000, False)):
         machine.used_bytes = MEGABYTE - free_bytes
@@ -107,7 +107,7 @@ async def test_the_quota_counts_as_nearly_full_while_the_largest_request_might_n
         assert quota.is_nearly_full == is_nearly_full
 
 
-async def test_a_write_over_quota_is_rejected_and_raises_the_alarm(machine: Machine) -> None:
+async def test_a_write_over_quota_is_rejected_and_raises_the_nospace_alarm(machine: Machine) -> None:
     machine.used_bytes = 500
     quota = make(machine, 1000)
     assert quota.is_nearly_full
@@ -211,7 +211,7 @@ async def test_overwriting_keys_and_compacting_never_raises_the_alarm_even_acros
         assert 70_000 < status.dbSizeInUse < 71_000
 
 
-async def test_a_put_is_admitted_while_compacted_history_is_still_being_counted_after_a_restart(
+async def test_the_quota_is_not_enforced_while_space_usage_is_being_recomputed_after_a_restart(
     machine: Machine,
 ) -> None:
     machine.used_bytes, machine.is_recovering = 1500, True
@@ -219,7 +219,7 @@ async def test_a_put_is_admitted_while_compacted_history_is_still_being_counted_
     assert machine.raised == []
 
 
-async def test_an_oversized_database_from_an_earlier_release_may_still_grow_by_half_the_quota(
+async def test_an_over_quota_database_from_an_earlier_release_is_allowed_to_grow_by_half_the_quota(
     autojump_clock: object,
 ) -> None:
     async with MemoryCluster(1) as cluster:

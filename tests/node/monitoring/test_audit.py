@@ -66,7 +66,7 @@ def nested(txn: m.TxnRequest, *, depth: int, width: int = 1) -> m.TxnRequest:
 
 
 @pytest.mark.parametrize("change", [m.AuthDisableRequest(), m.AuthUserChangePasswordRequest(name="root", password="x")])
-async def test_a_call_that_revokes_its_own_token_is_recorded_with_its_user(
+async def test_the_user_is_recorded_even_if_the_call_invalidates_the_auth_token_it_used(
     autojump_clock: MockClock, change: object
 ) -> None:
     async with audited() as server:
@@ -151,7 +151,7 @@ async def test_a_deeply_nested_transaction_is_recorded(autojump_clock: MockClock
         (m.DowngradeRequest(version="1.0"), {"version": "1.0"}),
     ],
 )
-async def test_a_record_names_the_role_election_or_version_that_the_request_targets(
+async def test_audit_records_include_the_target_of_role_election_and_downgrade_requests(
     autojump_clock: MockClock, message: object, subject: object
 ) -> None:
     async with audited() as server:
@@ -175,7 +175,9 @@ async def test_audit_records_of_unauthenticated_requests_are_limited_in_length(
         assert len(str(await server.call(message, (b"Grpc-Timeout", b"0n")))) < 10_000
 
 
-async def test_the_audit_log_names_a_v2_user_only_after_verifying_the_password(autojump_clock: MockClock) -> None:
+async def test_a_v2_user_is_recorded_as_claimed_user_unless_the_password_was_verified(
+    autojump_clock: MockClock,
+) -> None:
     def basic(credentials: bytes) -> list[tuple[bytes, bytes]]:
         return [(b"Authorization", b"Basic " + b64encode(credentials))]
 

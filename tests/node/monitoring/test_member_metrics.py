@@ -67,7 +67,7 @@ NOT_FILLED_HERE = {
 """Families that stay at zero in this run, each with the reason or the test that covers it."""
 
 
-async def test_a_mixed_workload_makes_every_metric_family_nonzero_except_those_listed(
+async def test_a_mixed_workload_makes_every_metric_family_nonzero_apart_from_known_exceptions(
     autojump_clock: MockClock,
 ) -> None:
     async with MemoryCluster(

@@ -140,7 +140,7 @@ async def test_the_audit_log_records_v2_requests(autojump_clock: MockClock) -> N
     assert "hidden" not in json.dumps(lines)
 
 
-def test_the_call_monitor_observes_no_rpc_when_logging_and_tracing_are_off() -> None:
+def test_rpcs_are_not_instrumented_when_logging_and_tracing_are_off() -> None:
     work = SlowWork(clock=lambda: 0.0, log=None, apply_seconds=0.1)  # type: ignore[arg-type] # nothing is logged
     monitor = CallMonitor(clock=lambda: 0.0, log=None, slow_seconds=0.3, work=work, user_of=lambda _: "")  # type: ignore[arg-type]
     assert not any(map(monitor.observes, RPCS))

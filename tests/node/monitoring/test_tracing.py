@@ -74,7 +74,7 @@ async def over_websocket(stream: trio.abc.Stream) -> None:
 
 
 @pytest.mark.parametrize("keep_alive", [over_grpc, over_json, over_json_once, over_websocket])
-async def test_a_stream_joins_the_trace_of_its_client(
+async def test_the_span_of_a_streaming_call_is_a_child_of_the_client_span(
     autojump_clock: MockClock, batches: list[list[Span]], keep_alive
 ) -> None:
     async with MemoryCluster(1, tracing=TracingConfig("127.0.0.1:1", "etcd", "", samples_per_million=0)) as cluster:

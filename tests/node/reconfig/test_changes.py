@@ -91,7 +91,9 @@ async def test_a_lost_membership_change_is_reproposed_as_is(nursery: trio.Nurser
     assert world.take() == (1, 5)
 
 
-async def test_a_membership_change_is_reproposed_on_top_of_a_concurrent_change(nursery: trio.Nursery) -> None:
+async def test_a_membership_change_is_reproposed_after_a_concurrent_change_is_applied_first(
+    nursery: trio.Nursery,
+) -> None:
     world = World(nursery)
     await world.ask(A)
     assert world.take() == (1, 5)
@@ -164,7 +166,7 @@ async def test_a_cancelled_membership_change_is_garbage_collected(nursery: trio.
 
 
 @pytest.mark.parametrize("is_proposed", [True, False])
-async def test_installing_a_snapshot_fails_an_already_proposed_membership_change_with_a_timeout(
+async def test_an_in_flight_membership_change_fails_with_a_timeout_when_a_snapshot_is_installed(
     nursery: trio.Nursery, *, is_proposed: bool
 ) -> None:
     world = World(nursery)

@@ -385,7 +385,9 @@ async def test_a_member_that_lost_its_disk_cannot_rejoin_with_its_old_id(autojum
             await member.start()
 
 
-async def test_a_member_replaced_at_the_same_address_needs_no_new_flags(autojump_clock: MockClock) -> None:
+async def test_a_wiped_member_rejoins_with_unchanged_flags_after_being_removed_and_added_again(
+    autojump_clock: MockClock,
+) -> None:
     """This is how a pod that lost its volume restarts."""
     async with MemoryCluster(3) as cluster:
         await cluster.client.put("key", "value")

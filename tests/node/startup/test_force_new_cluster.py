@@ -17,7 +17,7 @@ def forced(member: MemoryMember, *, is_forced: bool = True) -> None:
     member.config = replace(member.config, force_new_cluster=is_forced)
 
 
-async def test_a_sole_survivor_forms_a_new_cluster_and_accepts_members(autojump_clock: MockClock) -> None:
+async def test_a_sole_surviving_member_forms_a_new_cluster_that_accepts_new_members(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         for number in range(30):
             await cluster.client.put(f"{number}", "before")
@@ -84,7 +84,9 @@ async def test_a_surviving_learner_becomes_the_voter(autojump_clock: MockClock) 
         assert (alone.ID, alone.isLearner) == (learner.id, False)
 
 
-async def test_an_acknowledged_write_survives_on_at_least_one_follower(autojump_clock: MockClock) -> None:
+async def test_an_acknowledged_write_survives_force_new_cluster_on_at_least_one_follower(
+    autojump_clock: MockClock,
+) -> None:
     """This holds even if neither member has learned that the write is committed."""
     found = []
     for which in (0, 1):

@@ -63,7 +63,7 @@ async def test_a_peer_url_with_a_hostname_matches_the_url_with_its_ip_address() 
     await check("m1=http://10.0.0.1:1", "http://m1.example:1")
 
 
-async def test_name_resolution_is_retried(autojump_clock: MockClock) -> None:
+async def test_dns_resolution_of_a_peer_url_is_retried_until_it_succeeds(autojump_clock: MockClock) -> None:
     """The name of a newly started container takes a moment to resolve."""
     began = trio.current_time()
     await check("m1=http://m1.example:1", "http://10.0.0.1:1", resolve=Names(began + 20))
@@ -85,7 +85,9 @@ async def test_name_resolution_is_retried(autojump_clock: MockClock) -> None:
         ("m1=http://gone:1", "http://m1.example:1", r"make them the same \(gone cannot be resolved\)"),
     ],
 )
-async def test_mismatched_urls_are_rejected(autojump_clock: MockClock, cluster: str, own: str, says: str) -> None:
+async def test_an_initial_cluster_that_does_not_match_the_member_name_or_peer_urls_is_rejected(
+    autojump_clock: MockClock, cluster: str, own: str, says: str
+) -> None:
     with pytest.raises(ConfigError, match=says):
         await check(cluster, own)
 
@@ -112,7 +114,7 @@ async def test_the_initial_cluster_flags_are_ignored_after_the_first_start(autoj
             assert not member.parts.membership.knows(compute_member_id(["http://10.0.9.9:2380"], "etcd-cluster"))
 
 
-async def test_an_interrupted_first_start_must_be_retried_with_the_same_cluster(autojump_clock: MockClock) -> None:
+async def test_a_changed_cluster_token_is_rejected_after_an_interrupted_first_start(autojump_clock: MockClock) -> None:
     """Cut the power at each disk operation. Until the WAL has its first entry, the cluster has no members."""
     refusals: list[str] = []
     for operations in range(1, 40):

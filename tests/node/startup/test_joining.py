@@ -35,7 +35,7 @@ def match(config: MemberConfig, *members: Member) -> Joining:
     return match_cluster(config, cluster_id=9, members=members)
 
 
-def test_a_joining_member_gets_its_ids_from_the_cluster_regardless_of_names_and_url_order() -> None:
+def test_a_joining_member_finds_its_member_and_cluster_id_by_its_peer_urls_in_any_order() -> None:
     config = make_config(other="http://localhost:1", new="http://b:2 http://b:1")
     assert peer_urls_to_query(config) == ["http://localhost:1"]
     assert match(config, OLD, NEW) == Joining(cluster_id=9, own=NEW, members=(OLD, NEW))
@@ -50,7 +50,7 @@ def test_peer_urls_match_when_their_hosts_resolve_to_a_common_address() -> None:
     assert match_cluster(config, cluster_id=9, members=(OLD, NEW), addresses=addresses).own == NEW
 
 
-def test_a_cluster_is_recognized_by_the_peer_urls_of_its_members() -> None:
+def test_a_running_cluster_is_matched_to_the_configured_cluster_by_peer_urls() -> None:
     third = OLD._replace(id=99, peer_urls=("http://c:1",))
     configured = (OLD, NEW, third)
     assert has_same_addresses(NEW, configured, (OLD, NEW._replace(id=1)))

@@ -41,7 +41,7 @@ def test_a_data_directory_of_another_program_is_rejected(tmp_path: Path, path: s
     assert str(tmp_path) in str(refusal.value)
 
 
-def test_a_volume_root_with_stray_files_is_accepted(tmp_path: Path) -> None:
+def test_a_data_directory_with_lost_and_found_or_unrelated_files_is_accepted(tmp_path: Path) -> None:
     """The root of a new file system has a lost+found, and operators leave notes."""
     (tmp_path / "lost+found").mkdir()
     (tmp_path / "member" / "lost+found").mkdir(parents=True)

@@ -142,7 +142,7 @@ async def test_an_etcd_data_directory_is_rejected(autojump_clock: MockClock) -> 
         assert "/data is the data directory of etcd" in await refusal(member)
 
 
-async def test_a_directory_in_use_is_rejected(autojump_clock: MockClock) -> None:
+async def test_a_locked_data_directory_is_rejected(autojump_clock: MockClock) -> None:
     async with stopped_member() as member:
         with member.filesystem.lock(DATA):
             assert "data directory /data is in use" in await refusal(member)
