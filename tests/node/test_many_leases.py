@@ -84,7 +84,7 @@ class Iterations(trio.abc.Instrument):
 
 
 @pytest.mark.parametrize("route", ROUTES)
-async def test_many_lease_renewals_are_handled_per_event_loop_iteration(autojump_clock: MockClock, route):
+async def test_a_large_batch_of_lease_renewals_takes_few_event_loop_iterations(autojump_clock: MockClock, route):
     """On a busy member an iteration takes milliseconds, so even 16 renewals per iteration would be too few."""
     async with distant_cluster(3, RTT_SECONDS) as cluster, connected(cluster, route) as client:
         counts = []
@@ -115,7 +115,7 @@ async def test_renewing_many_leases_clears_their_checkpoints_in_few_round_trips(
 
 
 @pytest.mark.parametrize("route", ROUTES)
-async def test_expired_leases_are_revoked_together(autojump_clock: MockClock, route):
+async def test_many_expired_leases_are_revoked_in_few_round_trips(autojump_clock: MockClock, route):
     async with distant_cluster(3, RTT_SECONDS) as cluster, connected(cluster, route) as client:
         await ask(cluster.members[0], m.LeaseGrantRequest(ID=9999, TTL=60))
         leases = await grant(cluster, 900, ttl=2)
@@ -128,7 +128,7 @@ async def test_expired_leases_are_revoked_together(autojump_clock: MockClock, ro
 
 
 @pytest.mark.parametrize("route", ROUTES)
-async def test_permission_denied_closes_a_keep_alive_stream_after_the_earlier_responses(
+async def test_a_keep_alive_stream_delivers_earlier_responses_before_failing_with_permission_denied(
     autojump_clock: MockClock, route
 ):
     async with distant_cluster(3, RTT_SECONDS, bcrypt_cost=4) as cluster, connected(cluster, route) as client:

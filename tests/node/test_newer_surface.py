@@ -42,7 +42,7 @@ async def parts_of(member: MemoryMember, request: m.RangeRequest) -> list[m.Rang
         {"sort_target": m.SortTarget.VALUE},
     ],
 )
-async def test_the_parts_of_a_range_stream_add_up_to_the_full_range(
+async def test_merged_range_stream_messages_equal_the_unary_range_response(
     autojump_clock: MockClock, options: dict[str, Any]
 ) -> None:
     async with MemoryCluster(1, slice_size=SliceSize(keys=4, records=3)) as cluster:

@@ -36,7 +36,7 @@ async def test_a_wildcard_address_accepts_ipv4_and_ipv6_connections(wildcard: st
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "[::1]", "0.0.0.0"])
-async def test_port_sharing_is_opt_in(host: str) -> None:
+async def test_two_listeners_can_share_a_port_only_if_port_sharing_is_enabled(host: str) -> None:
     network = TcpNetwork(shares_ports=True)
     (first,) = await network.listen(parse_urls(f"http://{host}:0"))
     assert isinstance(first, trio.SocketListener)
@@ -58,7 +58,7 @@ async def test_a_duplicate_address_is_bound_once() -> None:
     (listener,) = await network.listen((once, once, parse_url(f"http://[::]:{port}")))
     await listener.aclose()
     listeners = await network.listen((parse_url("http://127.0.0.1:0"),) * 2)
-    assert len(listeners) == 2, "each use of port 0 must bind a different port"
+    assert len(listeners) == 2, "two URLs with port 0 must get separate listeners on ephemeral ports"
     for listener in listeners:
         await listener.aclose()
 
@@ -89,7 +89,7 @@ async def test_a_regular_file_at_the_socket_path_is_not_removed(tmp_path: Path) 
     assert path.read_text() == "precious"
 
 
-async def test_a_port_in_use_is_reported_and_no_socket_stays_open() -> None:
+async def test_a_port_in_use_is_reported_and_previously_bound_sockets_are_closed() -> None:
     network = TcpNetwork()
     (taken,) = await network.listen(parse_urls("http://127.0.0.1:0"))
     assert isinstance(taken, trio.SocketListener)

@@ -7,7 +7,7 @@ from trio.testing import wait_all_tasks_blocked
 from trioetcd.parking import Parked, Signal
 
 
-async def test_waiting_on_a_set_signal_returns_immediately() -> None:
+async def test_wait_returns_immediately_if_the_signal_is_already_set() -> None:
     signal = Signal()
     signal.set()
     signal.set()
@@ -76,7 +76,7 @@ async def test_a_parked_task_raises_the_error_passed_to_fail(nursery: trio.Nurse
     parked.fail(ValueError("too late"))
 
 
-async def test_a_wake_after_cancellation_is_ignored() -> None:
+async def test_waking_a_parked_task_after_its_wait_was_cancelled_is_ignored() -> None:
     parked = Parked()
     with trio.move_on_after(0):
         await parked.wait()
@@ -84,7 +84,7 @@ async def test_a_wake_after_cancellation_is_ignored() -> None:
     parked.wake("value")
 
 
-async def test_wait_returns_the_value_of_an_earlier_wake() -> None:
+async def test_wait_returns_the_value_if_wake_was_called_before_wait() -> None:
     parked = Parked()
     parked.wake("value")
     assert not parked.is_waiting

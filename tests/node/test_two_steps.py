@@ -124,7 +124,7 @@ async def ask_in_two_steps(member: MemoryMember, request: object, token: str | N
     return steps_of(member, request).finish(request, CallContext(token), value)
 
 
-async def test_only_the_most_common_rpcs_have_a_two_step_handler(autojump_clock: MockClock) -> None:
+async def test_only_common_rpcs_have_a_handler_split_into_begin_and_finish_steps(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         services = cluster.members[0].services
         assert [rpc.name for rpc in RPCS if services.two_steps(rpc) is not None] == [
@@ -138,7 +138,7 @@ async def test_only_the_most_common_rpcs_have_a_two_step_handler(autojump_clock:
 
 
 @pytest.mark.parametrize(("size", "who"), [(1, "leader"), (3, "leader"), (3, "follower")])
-async def test_two_step_and_async_calls_return_the_same_responses(
+async def test_begin_finish_handlers_return_the_same_responses_as_async_handlers(
     autojump_clock: MockClock, size: int, who: str
 ) -> None:
     found = []
@@ -159,7 +159,7 @@ async def test_two_step_and_async_calls_return_the_same_responses(
     assert not refused[0]
 
 
-async def test_only_writes_and_quorum_reads_wait_between_the_two_steps(autojump_clock: MockClock) -> None:
+async def test_only_writes_and_quorum_reads_wait_between_the_begin_and_finish_steps(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         waits = [begin(cluster.members[0], request, Heard()) for request in (RANGE, LOCAL_RANGE, READ_TXN)]
         assert waits == [False, False, False]
@@ -186,7 +186,9 @@ async def test_an_invalid_write_is_rejected_before_it_is_proposed(autojump_clock
 
 
 @pytest.mark.parametrize("who", ["root", "alice", "nobody", "forged"])
-async def test_two_step_and_async_calls_are_authorized_identically(autojump_clock: MockClock, who: str) -> None:
+async def test_begin_finish_handlers_enforce_the_same_permissions_as_async_handlers(
+    autojump_clock: MockClock, who: str
+) -> None:
     found = []
     for way in (ask, ask_in_two_steps):
         async with MemoryCluster(1, bcrypt_cost=4) as cluster:
@@ -207,7 +209,9 @@ async def test_two_step_and_async_calls_are_authorized_identically(autojump_cloc
     assert [isinstance(answer, str) for answer in found[0][-3:]] == 3 * [who != "root"]
 
 
-async def test_an_auth_token_ahead_of_the_applied_index_raises_would_block(autojump_clock: MockClock) -> None:
+async def test_the_begin_step_raises_a_would_block_error_for_an_auth_token_ahead_of_the_applied_index(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster:
         (member,) = cluster.members
         await set_up(member)
@@ -217,7 +221,9 @@ async def test_an_auth_token_ahead_of_the_applied_index_raises_would_block(autoj
         assert member.parts.proposals.status().waiting == 0
 
 
-async def test_a_read_is_denied_if_auth_is_enabled_before_its_second_step(autojump_clock: MockClock) -> None:
+async def test_a_read_is_denied_if_auth_is_enabled_between_its_begin_and_finish_steps(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(3, bcrypt_cost=4) as cluster:
         member = await cluster.wait_leader()
         for request in (RANGE, READ_TXN):
@@ -245,7 +251,9 @@ async def test_a_write_is_denied_if_auth_is_enabled_before_it_is_applied(
         assert heard.errors == [ApiError.of(ErrorKind.USER_EMPTY)]
 
 
-async def test_two_step_puts_and_txns_raise_would_block_near_the_storage_quota(autojump_clock: MockClock) -> None:
+async def test_beginning_a_put_or_txn_raises_a_would_block_error_near_the_storage_quota(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(1, quota_backend_bytes=10_000_000) as cluster:
         (member,) = cluster.members
         member.parts.quota.is_nearly_full = True

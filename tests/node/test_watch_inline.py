@@ -16,7 +16,7 @@ from trioetcd.testing.cluster import MemoryCluster
 
 
 @pytest.mark.parametrize("seed", range(3))
-async def test_watch_events_stay_in_order_whether_sent_inline_or_by_the_stream_task(
+async def test_events_stay_in_order_when_the_nonblocking_fast_path_and_the_stream_task_both_send(
     autojump_clock: MockClock, seed: int
 ) -> None:
     random = Random(f"{seed} inline watch")

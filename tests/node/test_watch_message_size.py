@@ -11,7 +11,7 @@ from trioetcd.testing.cluster import MemoryCluster
 
 
 @pytest.mark.parametrize("from_history", [False, True], ids=["paused", "from history"])
-async def test_a_watch_response_exceeds_4_mib_only_for_a_single_revision(
+async def test_a_watch_response_is_at_most_4_mib_unless_a_single_revision_is_larger(
     autojump_clock: object, from_history: bool
 ) -> None:
     create = m.WatchRequest(m.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=2, prev_kv=True))

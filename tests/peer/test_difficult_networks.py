@@ -57,14 +57,14 @@ class DropsUpgrades:
         return stream
 
 
-async def test_both_members_report_a_proxy_that_drops_websocket_upgrades(autojump_clock, cluster) -> None:
+async def test_both_members_log_a_warning_when_a_proxy_drops_websocket_upgrades(autojump_clock, cluster) -> None:
     await cluster.add(1, peers=[1, 2], dialer=DropsUpgrades(cluster.network.host("m1")))
     await trio.sleep(5)  # the first failure is a refused connection
     await cluster.add(2, peers=[1, 2])
     await trio.sleep(150)
     warnings = [e for e in cluster.capture.entries if "proxy between the members" in str(e)]
     dialing = [e["reason"] for e in warnings if e["member"] == 1]
-    assert len(dialing) == 3, "expected one warning per minute"
+    assert len(dialing) == 3, "the dialing member must log one proxy warning per minute"
     assert "status 426" in dialing[0]
     assert {(e["peer_id"], e["status"]) for e in warnings if e["member"] == 2} == {("1", 426)}
 

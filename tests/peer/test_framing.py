@@ -60,7 +60,7 @@ def test_a_corrupt_frame_is_rejected_or_decodes_to_valid_messages(batch: list[Me
 
 @relaxed
 @given(st.binary(max_size=200))
-def test_decoding_arbitrary_bytes_raises_no_unexpected_exception(data: bytes) -> None:
+def test_decoding_arbitrary_bytes_either_succeeds_or_raises_a_frame_error(data: bytes) -> None:
     with contextlib.suppress(DamagedFrame):
         decode_frame(data)
 
@@ -105,12 +105,12 @@ def fields(**changes: object) -> tuple[object, ...]:
         (b"\x92\x01" + b"\xdd\x00\x00\x00\x05" * 2000, "msgpack"),
     ],
 )
-def test_frame_errors_name_the_problem(frame: bytes, reason: str) -> None:
+def test_a_malformed_frame_is_rejected_with_a_specific_reason(frame: bytes, reason: str) -> None:
     with pytest.raises(DamagedFrame, match=reason):
         decode_frame(frame)
 
 
-def test_an_oversized_frame_is_rejected_without_decoding(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_frame_over_the_size_limit_is_rejected_before_decoding(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(framing, "FRAME_BYTES_MAX", 10)
     with pytest.raises(DamagedFrame, match="exceeds the limit of 10"):
         decode_frame(encode_frame([Message(MessageType.APP, entries=(Entry(1, 1, data=b"x" * 50),))]))

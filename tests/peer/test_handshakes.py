@@ -63,13 +63,13 @@ async def talk(answer) -> tuple[list[bytes], Exception | None]:
     return got, ends[0]
 
 
-async def test_frames_are_received_wherever_the_upgrade_response_is_split() -> None:
+async def test_frames_are_received_intact_when_the_upgrade_response_is_split_at_any_byte() -> None:
     sent = b"".join(map(on_the_wire, FRAMES))
     for cut in range(1, 180):
         got, _ = await talk(
             lambda request, cut=cut: [(upgraded(request) + sent)[:cut], (upgraded(request) + sent)[cut:]]
         )
-        assert got == FRAMES, f"frames differ when the input is split at byte {cut}"
+        assert got == FRAMES, f"received the wrong frames when the response was split at byte {cut}"
     got, _ = await talk(lambda request: [bytes([one]) for one in upgraded(request) + sent])
     assert got == FRAMES
 
@@ -89,13 +89,13 @@ async def test_a_response_with_bare_line_feeds_is_rejected() -> None:
     assert "do not end with CR LF CR LF" in str(failure)
 
 
-async def test_an_informational_response_fails_the_handshake() -> None:
+async def test_an_http_100_continue_response_fails_the_handshake() -> None:
     got, failure = await talk(lambda request: [b"HTTP/1.1 100 Continue\r\n\r\n" + upgraded(request)])
     assert got == []
     assert isinstance(failure, PeerRefused)
 
 
-async def test_an_oversized_error_response_fails_the_handshake_at_the_size_limit() -> None:
+async def test_the_handshake_stops_reading_an_error_response_at_the_64_kib_limit() -> None:
     """The input uses bounded memory and time, however fast it arrives."""
     sent = [0]
 

@@ -194,7 +194,7 @@ async def test_frames_of_any_size_survive_fragmentation(size, piece_bytes) -> No
             await reader.receive()
 
 
-async def test_an_oversized_frame_is_rejected_before_it_is_fully_received(monkeypatch) -> None:
+async def test_a_frame_over_the_size_limit_is_rejected_before_it_is_fully_received(monkeypatch) -> None:
     monkeypatch.setattr("trioetcd.peer.websocket.FRAME_BYTES_MAX", 100_000)
     ours, theirs = trio.testing.memory_stream_pair()
     stream = GuardedStream(ours, receive_seconds=5, send_seconds=5)
@@ -238,7 +238,9 @@ async def test_frames_that_arrive_with_the_handshake_are_not_lost(autojump_clock
     nursery.start_soon(serve, listener, behave)
     one = await cluster.add(1, peers=[1, 2])
     received = await one.handler.wait_received(2 * (len(good) + 50))
-    assert all(received.count(message) == 2 for message in good), "each message must arrive once per stream"
+    assert all(received.count(message) == 2 for message in good), (
+        "each message must arrive twice, once on each of the two peer streams"
+    )
 
 
 async def test_a_peer_that_writes_to_a_receive_only_stream_is_disconnected(autojump_clock, cluster) -> None:

@@ -51,7 +51,7 @@ async def test_concurrent_keep_alives_are_batched(pair, autojump_clock):
     assert len(two.handler.asked_together) <= 2
 
 
-async def test_a_large_batch_is_split_to_fit_the_size_limit(pair, autojump_clock):
+async def test_a_large_keep_alive_batch_is_split_to_fit_the_request_size_limit(pair, autojump_clock):
     forwarder, two = pair
     longest = range(-(2**63), -(2**63) + 7000)
     assert await forwarder.keep_alive(2, [*longest, -7, 7]) == dict.fromkeys(longest, 0) | two.handler.leases
@@ -71,7 +71,7 @@ async def test_a_keep_alive_batch_that_is_not_an_array_of_integers_is_rejected(p
     assert (await post(cluster, "/leases/batch", body)).status == 400
 
 
-async def test_time_to_live_reaches_the_leader(pair, autojump_clock):
+async def test_a_time_to_live_request_is_forwarded_to_the_leader(pair, autojump_clock):
     forwarder, _ = pair
     assert await forwarder.time_to_live(2, m.LeaseTimeToLiveRequest(ID=7)) == m.LeaseTimeToLiveResponse(
         ID=7, TTL=0, grantedTTL=60

@@ -111,7 +111,7 @@ async def test_message_and_snapshot_posts_with_invalid_headers_are_rejected_with
     assert one.handler.sinks == []
 
 
-async def test_every_rejection_is_counted_and_logging_is_rate_limited(autojump_clock, cluster, one) -> None:
+async def test_every_rejected_request_is_counted_but_logging_is_rate_limited(autojump_clock, cluster, one) -> None:
     for _ in range(50):
         await ask_stream(cluster, {"X-Etcd-Cluster-ID": "c2"})
     assert one.listener.refused_requests == 50
@@ -179,7 +179,7 @@ async def test_the_sender_receives_the_error_when_a_large_snapshot_is_rejected_m
     assert entry["reason"].startswith("refused with status 412: cluster ID mismatch; ")
 
 
-async def test_the_peer_port_serves_version_members_and_probing_but_no_client_paths(
+async def test_the_peer_port_serves_the_version_members_and_probing_endpoints_but_not_the_client_api(
     autojump_clock, cluster, one
 ) -> None:
     assert (await ask(cluster, "GET", "/")).body == b"404 page not found\n"
@@ -245,7 +245,9 @@ async def test_members_of_different_clusters_reject_each_other(autojump_clock, c
     assert "`trioetcd join`" in refused
 
 
-async def test_streams_and_the_pipeline_notify_a_member_of_its_removal(autojump_clock, cluster, one, make) -> None:
+async def test_a_removed_member_learns_of_its_removal_when_it_opens_a_stream_or_posts_a_message(
+    autojump_clock, cluster, one, make
+) -> None:
     nine = await cluster.add(9, peers=[1, 9])
     await trio.sleep(0.05)
     assert nine.handler.told_removed_by == [1, 1]
@@ -288,7 +290,7 @@ async def test_a_transient_accept_error_does_not_stop_the_listener(autojump_cloc
     assert not listener.coming
 
 
-async def test_an_unexpected_exception_closes_only_one_peer_connection(autojump_clock, nursery, one) -> None:
+async def test_an_unexpected_exception_closes_only_the_affected_peer_connection(autojump_clock, nursery, one) -> None:
     def fail() -> None:
         raise KeyError("of this request")
 
@@ -302,7 +304,7 @@ async def test_an_unexpected_exception_closes_only_one_peer_connection(autojump_
     assert [entry["event"] for entry in lines.entries] == ["closed a peer connection after an unexpected error"]
 
 
-async def test_an_unexpected_handshake_exception_closes_only_one_peer_connection(nursery, one) -> None:
+async def test_an_unexpected_tls_handshake_exception_closes_only_the_affected_peer_connection(nursery, one) -> None:
     lines = LogCapture()
     client, server = await connected()
     listener = TlsListener(Listener(server), DefectiveTls())

@@ -80,7 +80,7 @@ async def test_error_responses_match_etcd(pair, cluster, autojump_clock, rest, s
     assert (response.status, response.body) == (status, body)
 
 
-async def test_invalid_requests_are_rejected(pair, cluster, autojump_clock):
+async def test_a_promotion_request_with_the_wrong_path_method_or_cluster_id_is_rejected(pair, cluster, autojump_clock):
     assert (await post(cluster, "")).status == 404
     assert (await post(cluster, "7", method="GET")).status == 405
     assert (await post(cluster, "7", fields=[(b"X-Etcd-Cluster-ID", b"dead")])).status == 412

@@ -56,7 +56,7 @@ async def test_clock_drift_and_recovery_are_each_logged_once(autojump_clock, clu
 
 
 @pytest.mark.parametrize("body", [b"", b"[]", b"{}", b'{"Now":5}', b'{"Now":"2023-11-14T22:13:20"}', b"[" * 4000])
-async def test_an_invalid_probe_response_raises_peer_failure(body: bytes) -> None:
+async def test_an_invalid_probe_response_raises_a_peer_failure_error(body: bytes) -> None:
     class Connection:
         async def request(self, *_: object, **__: object) -> SimpleNamespace:
             return SimpleNamespace(status=200, body=body)

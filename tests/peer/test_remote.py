@@ -52,7 +52,7 @@ async def test_fetch_cluster_returns_the_cluster_id_members_and_version(autojump
     assert asked == (0xC1, MEMBERS, "3.5.1")
 
 
-def test_the_members_json_matches_etcd() -> None:
+def test_the_member_list_json_format_matches_etcd() -> None:
     assert encode_members(MEMBERS) == (
         b'[{"id":7,"peerURLs":["http://m7:2380"],"name":"m7","clientURLs":["http://m7:2379"]},'
         b'{"id":18446744073709551615,"peerURLs":["http://m8:2380","http://m8:2381"],"name":"","clientURLs":[],'

@@ -56,7 +56,9 @@ async def test_messages_queue_in_order_after_a_partial_write(autojump_clock, clu
     assert one.handler.unreachable == []
     one.transport.send([make.app(6)])
     await trio.testing.wait_all_tasks_blocked()
-    assert two.handler.received[len(sent) :] == [make.app(6)], "the stream must keep delivering messages"
+    assert two.handler.received[len(sent) :] == [make.app(6)], (
+        "the stream must deliver new messages after its backlog has drained"
+    )
 
 
 async def test_a_message_queued_behind_a_partially_written_heartbeat_is_delivered(
@@ -78,7 +80,7 @@ async def test_a_message_queued_behind_a_partially_written_heartbeat_is_delivere
     assert one.is_active(2)
 
 
-async def test_a_broken_stream_reports_the_peer_unreachable_once_after_send_returns(
+async def test_a_broken_stream_reports_the_peer_unreachable_asynchronously_and_only_once(
     autojump_clock, cluster, make
 ) -> None:
     one, _ = await cluster.pair()
@@ -137,7 +139,9 @@ async def test_queued_messages_are_sent_after_the_websocket_upgrade(autojump_clo
     assert reader.frames == 1
 
 
-async def test_a_blocking_stream_keeps_message_order(autojump_clock, link, nursery, make) -> None:
+async def test_message_order_is_preserved_on_a_stream_that_supports_only_blocking_sends(
+    autojump_clock, link, nursery, make
+) -> None:
     """As with TLS, nothing is sent in the event loop iteration that produced it."""
     writer, reader = StreamWriter(link=link), Reader()
     ours, theirs = trio.testing.lockstep_stream_pair()  # each send waits for the receiver

@@ -15,7 +15,7 @@ from trioetcd.peer.transport import DELAY_SECONDS
 from trioetcd.raft.types import Entry, Message, MessageType
 
 
-async def test_messages_arrive_in_order_and_a_burst_is_one_frame(autojump_clock, cluster, make) -> None:
+async def test_messages_arrive_in_order_and_a_burst_is_batched_into_one_frame(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     burst = [make.app(index) for index in range(100)]
     one.transport.send(burst)
@@ -118,7 +118,7 @@ async def test_an_unreachable_peer_is_logged_once_with_the_reason(autojump_clock
     assert cluster.network.dials > 1000
 
 
-async def test_a_full_queue_reports_the_peer_unreachable(autojump_clock, cluster, make) -> None:
+async def test_a_peer_is_reported_unreachable_when_its_send_queue_overflows(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     one.transport.send([make.app(index) for index in range(STREAM_QUEUE_CAPACITY + 10)])
     assert one.handler.unreachable == [2]
@@ -168,7 +168,9 @@ async def test_peers_can_be_added_removed_and_given_new_urls_at_runtime(autojump
     assert one.is_active(3)  # the second of its URLs
 
 
-async def test_a_partitioned_member_stops_immediately_and_its_peer_keeps_running(autojump_clock, cluster, make) -> None:
+async def test_a_partitioned_member_shuts_down_without_delay_and_is_marked_inactive_by_its_peer(
+    autojump_clock, cluster, make
+) -> None:
     one, two = await cluster.pair()
     cluster.network.partition("m1", "m2")
     one.transport.send([make.app(1)])
@@ -251,7 +253,9 @@ async def test_a_partitioned_peer_is_not_reported_down(autojump_clock, cluster) 
     assert not one.handler.gone
 
 
-async def test_a_peer_is_not_reported_down_if_only_one_address_refuses(autojump_clock, cluster) -> None:
+async def test_a_peer_is_not_reported_down_if_only_one_of_its_addresses_refuses_connections(
+    autojump_clock, cluster
+) -> None:
     one, two = await cluster.pair()
     one.handler.gone.clear()  # reported before it started listening
     one.transport.reconcile([PeerInfo(2, (two.url, "http://m2:9999"))], ())
@@ -415,7 +419,7 @@ async def test_a_peer_is_down_only_if_the_latest_dial_to_each_address_was_refuse
         return None
 
     assert await connect("refused") is PeerFailure, (
-        "the peer must not be reported down until both addresses have refused"
+        "the peer must not be reported down until both of its addresses have refused a connection"
     )
     assert await connect("refused") is PeerGone
     await connect(between)

@@ -174,9 +174,9 @@ def alarms_of(server: Server) -> list[dict[str, str]] | None:
 def check_hashes(servers: list[Server]) -> None:
     revision = min(map(revision_of, servers))
     hashes = [call(server, "/v3/maintenance/hashkv", {"revision": revision})["hash"] for server in servers]
-    assert revision > 1, "no write succeeded"
-    assert len(set(hashes)) == 1, f"the members' hashes differ at revision {revision}: {hashes}"
-    assert not alarms_of(servers[0]), f"an alarm was raised: {alarms_of(servers[0])}"
+    assert revision > 1, "expected at least one committed write, but a member is still at revision 1"
+    assert len(set(hashes)) == 1, f"the members' KV hashes differ at revision {revision}: {hashes}"
+    assert not alarms_of(servers[0]), f"expected no etcd alarms, got {alarms_of(servers[0])}"
     print(f"Hashes are equal at revision {revision}")
 
 

@@ -105,7 +105,7 @@ def contents_of_backup(messages: bytes, path: Path) -> Contents:
 def expect_same(what: str, found: Contents, expected: Contents) -> None:
     wrong = [] if found == expected else [key for key in found | expected if found.get(key) != expected.get(key)]
     assert not wrong, (
-        f"{what} has {len(wrong)} wrong keys; for {wrong[0]}, "
+        f"{len(wrong)} keys in {what} differ from the reference model; for key {wrong[0]}, "
         f"expected {expected.get(wrong[0])}, got {found.get(wrong[0])}"
     )
 
@@ -236,7 +236,9 @@ class Soak:
     def _check_member(self, server: Server) -> None:
         expect_same(server.name, contents_of(request(server, "/v3/kv/range", ALL_KEYS)), self._contents)
         leases = [int(lease["ID"]) for lease in request(server, "/v3/lease/leases", {}).get("leases", [])]
-        assert leases == [self._lease] * (self._lease % 2), f"{server.name} has the wrong leases: {leases}"
+        assert leases == [self._lease] * (self._lease % 2), (
+            f"the lease IDs on {server.name} differ from the reference model: got {leases}"
+        )
 
     def check(self) -> None:
         self._write([])  # the hash at the compact revision differs on a member that has restarted since

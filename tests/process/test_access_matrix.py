@@ -178,7 +178,9 @@ def expected(listener: Listener, route: Route, credential: Credential) -> Outcom
     return Outcome.SERVED if USERS.get(user, ANYONE) >= route.level else Outcome.DENIED
 
 
-async def test_the_access_table_covers_every_route(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_table_of_expected_access_rules_covers_every_served_route(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
     served = set(pprof_rows(sample=None, command_line=(), cors=Cors()))  # simulated members have no profiler
     for table in (Routes, Methods):
 

@@ -160,9 +160,11 @@ def check_everything_is_there(servers: list[Server], writers: list[Writer], watc
     for watcher in watchers[1:]:
         assert watcher.events == history, first_difference(watcher.events, history)
     revisions = [event.revision for event in history]
-    assert revisions == list(range(2, revision + 1)), "each write must have exactly one revision, without gaps"
+    assert revisions == list(range(2, revision + 1)), (
+        "watch event revisions must be consecutive, from 2 to the current revision"
+    )
     last_values = {event.key: (event.value, event.revision) for event in history}
-    assert kvs == last_values, "the stored keys must match the watch events"
+    assert kvs == last_values, "each key's stored value and revision must match its last watch event"
     missing = {event for writer in writers for event in writer.acknowledged} - set(history)
     assert not missing, f"acknowledged writes are missing from the watch events: {sorted(missing)[:5]}"
     values = Counter(event.value for event in history)
@@ -179,7 +181,7 @@ def first_difference(got: list[Event], expected: list[Event]) -> str:
 
 @pytest.mark.slow
 @pytest.mark.timeout(400)
-def test_rolling_kills_lose_no_acknowledged_write(tmp_path: Path) -> None:
+def test_acknowledged_writes_survive_killing_each_member_in_turn(tmp_path: Path) -> None:
     servers = cluster_of("trioetcd", tmp_path, count=3, extra=SNAPSHOT_FLAGS)
     with running(*servers), load(servers) as (writers, watchers):
         progress(writers, 20)
@@ -202,4 +204,6 @@ def test_rolling_kills_lose_no_acknowledged_write(tmp_path: Path) -> None:
     with running(*servers):
         check_everything_is_there(servers, writers, watchers)
     assert "applied snapshot" in servers[2].log_path.read_text(), "the third member must have caught up from a snapshot"
-    assert all(watcher.resumed > 0 for watcher in watchers), "every watcher must have resumed at least once"
+    assert all(watcher.resumed > 0 for watcher in watchers), (
+        "every watcher must have reconnected and resumed its watch at least once"
+    )

@@ -41,11 +41,11 @@ def test_a_documented_program_runs(server: Server, program: str, capsys: pytest.
         exec(
             compile(here, "<example>", "exec"), {"__name__": "__main__"}
         )  # starting one process per example would dominate the run time
-        assert capsys.readouterr().out, "the example printed nothing"
+        assert capsys.readouterr().out, "the documented example program must print to stdout"
 
 
 @pytest.mark.slow
-def test_documented_programs_are_well_typed(tmp_path: Path) -> None:
+def test_documented_programs_pass_mypy_strict(tmp_path: Path) -> None:
     api = pytest.importorskip("mypy.api", reason="no mypy: `pip install --group lint` brings it")
     files = []
     for param in PROGRAMS:

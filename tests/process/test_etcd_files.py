@@ -157,7 +157,7 @@ def test_snapshots_round_trip_through_etcd(etcd: Server, tmp_path: Path) -> None
     ours = json.loads(utl("snapshot", "status", tmp_path / "saved", "--write-out=json"))
     if etcd.kind == "etcd":
         del theirs["totalKey"], ours["totalKey"]  # 3.5 counts every record in the database
-        assert ours.pop("version") == "3.6.0", "trioetcd's snapshot status must report version 3.6.0"
+        assert ours.pop("version") == "3.6.0", "trioetcd's `snapshot status` command must report storage version 3.6.0"
     assert theirs | ours == theirs
     subprocess.run([etcdutl, "snapshot", "restore", tmp_path / "saved", *new_member(restored)], check=True)
     with running(restored):

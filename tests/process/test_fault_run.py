@@ -18,7 +18,7 @@ pytestmark = pytest.mark.process
 
 
 @pytest.mark.slow
-def test_a_history_across_a_power_loss_is_linearizable(tmp_path, capfd, monkeypatch):
+def test_the_client_history_is_linearizable_across_a_simulated_power_loss(tmp_path, capfd, monkeypatch):
     monkeypatch.setattr(fault_run, "KINDS", ("lose_page_cache",))
     fault_run.run(tmp_path, seconds=1, seed=1)
     output = capfd.readouterr().out
@@ -43,7 +43,7 @@ def test_a_leader_with_only_outbound_traffic_blocked_learns_of_the_new_leader(tm
         )
 
 
-def test_the_disk_full_fault_makes_writes_fail_until_it_is_lifted(tmp_path):
+def test_writes_fail_only_while_the_disk_full_fault_is_injected(tmp_path):
     with small_disk(tmp_path / "disk") as disk:
         with filled(disk), pytest.raises(OSError, match="No space left"):
             (disk / "file").write_bytes(b"data")

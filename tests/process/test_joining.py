@@ -61,7 +61,7 @@ def test_a_member_that_cannot_start_is_not_added_to_the_cluster(tmp_path: Path) 
         assert members(first) == {"m1": True}
 
 
-def test_an_added_voter_restores_quorum_by_joining(tmp_path: Path) -> None:
+def test_the_join_command_restores_quorum_after_a_second_voter_is_added(tmp_path: Path) -> None:
     first = lone_member("trioetcd", tmp_path, extra=[AT_ONCE])
     second = joiner(tmp_path, "m2", first)
     with running(first):

@@ -21,7 +21,9 @@ pytestmark = pytest.mark.process
 
 
 @pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGHUP])
-def test_a_cluster_runs_until_interrupted(tmp_path: Path, stop: signal.Signals) -> None:
+def test_the_cluster_command_serves_requests_and_stops_its_members_on_sigint_or_sighup(
+    tmp_path: Path, stop: signal.Signals
+) -> None:
     folder = tmp_path / "a cluster"
     command = [
         "env",

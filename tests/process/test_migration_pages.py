@@ -116,7 +116,7 @@ def test_a_cluster_migrates_and_rolls_back_without_losing_a_write(page: Page) ->
 
 
 @pytest.mark.timeout(600)
-def test_a_running_kube_apiserver_loses_no_write_and_no_event(page: Page) -> None:
+def test_kube_apiserver_loses_no_writes_or_watch_events_during_migration_and_rollback(page: Page) -> None:
     deployment = Deployment(page)
     members = deployment.members
     api = KubeApiServer(members, deployment.certificates, page.folder)

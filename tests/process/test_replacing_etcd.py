@@ -82,7 +82,7 @@ def test_etcd_fails_to_start_on_a_trioetcd_data_dir_and_leaves_it_unchanged(kind
 
 
 @pytest.mark.slow
-def test_the_command_in_the_startup_error_recovers_a_wal_truncated_by_etcd(tmp_path: Path) -> None:
+def test_a_wal_truncated_by_etcd_is_recovered_by_the_command_that_the_startup_error_suggests(tmp_path: Path) -> None:
     member = lone_member("trioetcd", tmp_path / "with space")
     with running(member):
         put(member, "a", "1")
@@ -124,7 +124,7 @@ def test_import_keeps_a_key_whose_lease_was_granted_without_an_auth_token(tmp_pa
 
 
 @pytest.mark.slow
-def test_import_rejects_wal_entries_that_etcd_patch_releases_apply_differently(tmp_path: Path) -> None:
+def test_import_rejects_wal_entries_whose_effect_depends_on_the_etcd_patch_version(tmp_path: Path) -> None:
     etcd, member = lone_member("etcd", tmp_path / "etcd", extra=WAL_ONLY), lone_member("trioetcd", tmp_path)
     with running(etcd):
         enable_auth(etcd)
@@ -141,7 +141,7 @@ def test_import_rejects_wal_entries_that_etcd_patch_releases_apply_differently(t
 
 
 @pytest.mark.slow
-def test_import_and_export_use_the_most_recent_of_several_directories(tmp_path: Path) -> None:
+def test_import_and_export_use_the_most_up_to_date_of_several_data_dirs(tmp_path: Path) -> None:
     old, new = cluster_of("etcd", tmp_path / "old", count=3), lone_member("trioetcd", tmp_path)
     with running(*old):
         old[0].stop()
@@ -369,7 +369,7 @@ def test_a_data_dir_is_converted_again_after_its_member_subdirectory_is_replaced
     assert files(tmp_path / "etcd-original") == files(tmp_path / "etcd-original.1") == files(killed_etcd)
 
 
-def test_import_reports_a_zero_length_etcd_wal_segment(killed_etcd: Path, tmp_path: Path) -> None:
+def test_import_reports_an_error_for_an_empty_etcd_wal_segment(killed_etcd: Path, tmp_path: Path) -> None:
     (segment,) = shutil.copytree(killed_etcd, tmp_path / "etcd").glob("member/wal/*.wal")
     segment.write_bytes(b"")
     assert "is empty" in run("utl", "import", tmp_path / "etcd", "--data-dir", tmp_path / "new").output

@@ -35,7 +35,7 @@ def assert_refused(server: Server, *words: str) -> None:
     assert code == 1, lines
     assert len(lines) == 1, "\n".join(lines)
     for word in words:
-        assert word in lines[0], f"expected {word!r} in: {lines[0]}"
+        assert word in lines[0], f"expected {word!r} in the startup error, got: {lines[0]}"
 
 
 @pytest.fixture
@@ -64,7 +64,7 @@ def started(server: Server) -> Iterator[Server]:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_stops_the_member_gracefully(server: Server, number: signal.Signals) -> None:
+def test_sigterm_or_sigint_stops_the_member_gracefully(server: Server, number: signal.Signals) -> None:
     with started(server):
         put(server, "a", "1")
         assert server.process is not None
@@ -75,14 +75,14 @@ def test_a_signal_stops_the_member_gracefully(server: Server, number: signal.Sig
     assert "Traceback" not in log
 
 
-def test_a_signal_stops_the_member_while_clients_are_connected(server: Server) -> None:
+def test_sigterm_stops_the_member_while_clients_are_connected(server: Server) -> None:
     with started(server), contextlib.closing(open_watch(server, 1)):
         assert server.process is not None
         server.process.send_signal(signal.SIGTERM)
         assert server.process.wait(EXIT_SECONDS_MAX) == 0
 
 
-def test_a_second_signal_exits_immediately(server: Server) -> None:
+def test_a_second_sigterm_aborts_the_graceful_shutdown(server: Server) -> None:
     """A graceful shutdown gives requests in flight five seconds. Here, one is waiting for a lock."""
     with started(server):
         lease = call(server, "/v3/lease/grant", {"TTL": 60})["ID"]
@@ -103,7 +103,9 @@ def test_a_second_signal_exits_immediately(server: Server) -> None:
 def wait_for(condition: Callable[[], bool], seconds_max: float = 60.0) -> None:
     deadline = time.monotonic() + seconds_max
     while not condition():
-        assert time.monotonic() < deadline, "timed out waiting for the condition"
+        assert time.monotonic() < deadline, (
+            f"the predicate on line {condition.__code__.co_firstlineno} did not become true within {seconds_max} s"
+        )
         time.sleep(0.02)
 
 
@@ -131,7 +133,7 @@ def test_initial_cluster_flags_are_ignored_after_the_first_start(filled: Server)
         assert len(everything(filled)[1]) == FILL
 
 
-def test_data_survives_a_kill(server: Server) -> None:
+def test_data_survives_sigkill(server: Server) -> None:
     with started(server):
         for number in range(FILL):
             put(server, f"key{number}", "v")
@@ -232,7 +234,7 @@ def test_database_corruption_never_causes_silent_data_loss(filled: Server) -> No
 
 @pytest.mark.parametrize("name", ["CURRENT", "MANIFEST"])
 @pytest.mark.slow
-def test_a_database_with_a_missing_file_is_recovered_or_rejected(filled: Server, name: str) -> None:
+def test_a_member_with_a_missing_database_file_recovers_all_data_or_refuses_to_start(filled: Server, name: str) -> None:
     member = filled.data_dir / "member"
     for path in [path for path in member.rglob(f"{name}*") if path.is_file()]:
         path.unlink()
@@ -255,10 +257,10 @@ def check_not_as_if_empty(server: Server) -> None:
         server.stop()
 
 
-def test_the_startup_log_contains_the_same_key_fields_and_ready_message_as_etcd(server: Server) -> None:
+def test_the_startup_log_identifies_the_member_and_contains_the_same_ready_message_as_etcd(server: Server) -> None:
     """etcd's operators look for these lines in the startup log."""
     with started(server), contextlib.suppress(Refused):
         call(server, "/v3/maintenance/status", {})
     log = server.log_path.read_text()
     for words in ("etcd-version", "member-id", "cluster-id", str(server.data_dir), "ready to serve client requests"):
-        assert words in log, f"{words} is not in the log"
+        assert words in log, f"expected {words!r} in the startup log"

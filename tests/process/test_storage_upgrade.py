@@ -82,7 +82,9 @@ def defragment(server: Server) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.3.0", "current"])
-def test_deleted_keys_compacted_during_a_backup_do_not_reappear_after_an_upgrade(tmp_path: Path, release: str) -> None:
+def test_an_upgrade_does_not_resurrect_deleted_keys_that_were_compacted_during_a_backup(
+    tmp_path: Path, release: str
+) -> None:
     """With these sizes, most tables that 0.3.0 writes end between a deletion marker and its old value."""
     server = lone_member("trioetcd", tmp_path)
     if release in RELEASES:

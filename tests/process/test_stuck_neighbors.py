@@ -55,7 +55,7 @@ def test_idle_connections_are_evicted_to_admit_new_connections(
     assert {one["listener"] for one in warnings} == {listener}
 
 
-def test_a_full_log_pipe_does_not_stop_writes(tmp_path: Path) -> None:
+def test_a_full_log_pipe_does_not_block_client_writes(tmp_path: Path) -> None:
     member = lone_member("trioetcd", tmp_path, extra=["--log-level=info"])
     os.mkfifo(member.log_path)
     with os.fdopen(os.open(member.log_path, os.O_RDWR), "r+b", buffering=0) as pipe:

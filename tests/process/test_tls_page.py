@@ -44,7 +44,7 @@ def is_served(client: Client) -> bool:
     return True
 
 
-def test_certificates_are_renewed_while_clients_are_served(page: Page) -> None:
+def test_the_documented_certificate_renewal_does_not_interrupt_client_writes(page: Page) -> None:
     page.run(page.blocks("Creating certificates")[0])
     serving = commands(page)
     tls = Tls(ca=page.folder / "ca.pem")

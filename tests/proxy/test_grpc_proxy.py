@@ -86,7 +86,9 @@ async def test_identical_watches_are_coalesced(autojump_clock: MockClock) -> Non
             assert await values(one, 2) == [b"1", b"1"]
             assert await values(other, 1) == [b"1"]
             await trio.sleep(1)
-            assert watchers(cluster) == 1, "the lagging watch must be coalesced with the others"
+            assert watchers(cluster) == 1, (
+                "after catching up, the lagging watch must share one upstream watch with the other watches"
+            )
             assert services.watches.watchers_coalesced == 2
             assert services.watches.responses_coalesced > 0
             await ask(services, "DeleteRange", m.DeleteRangeRequest(key=b"a"))
@@ -215,7 +217,7 @@ class LaggingCluster:
 
 
 @pytest.mark.parametrize(("is_ordered", "revision", "asked"), [(False, 5, [True]), (True, 9, [True, False])])
-async def test_the_ordering_option_prevents_stale_serializable_reads(
+async def test_the_serializable_ordering_flag_prevents_reads_from_returning_an_older_revision(
     is_ordered: bool, revision: int, asked: list[bool]
 ) -> None:
     cluster: Any = LaggingCluster()
@@ -278,7 +280,7 @@ async def test_proxy_registration_is_retried_after_a_failure(autojump_clock: Moc
         nursery.cancel_scope.cancel()
 
 
-async def test_a_namespace_prefixes_keys(autojump_clock: MockClock) -> None:
+async def test_the_namespace_option_confines_clients_to_a_key_prefix(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxy(cluster, namespace=b"ns/") as services:
         async with services.watches.open(ANYONE) as session:
             session.handle(create(b"\0", range_end=b"\0"))
@@ -307,7 +309,7 @@ async def test_cluster_errors_are_relayed(autojump_clock: MockClock) -> None:
         "--listen-addr=https://127.0.0.1:0",
     ],
 )
-def test_flags_that_need_tls_do_not_fall_back_to_plaintext(flag: str) -> None:
+def test_flags_that_need_tls_are_rejected_if_no_cert_file_is_given(flag: str) -> None:
     (unused,) = free_ports(1)
     result = CliRunner().invoke(
         grpc_proxy, ["start", "--listen-addr=127.0.0.1:0", f"--endpoints=127.0.0.1:{unused}", flag]

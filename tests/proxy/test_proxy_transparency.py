@@ -69,7 +69,9 @@ async def test_an_auth_change_clears_the_read_cache(autojump_clock: MockClock) -
             await proxy.call(read, alice)
 
 
-async def test_new_watches_miss_nothing_after_a_restore_to_an_older_revision(autojump_clock: MockClock) -> None:
+async def test_new_watches_get_all_events_after_the_cluster_is_restored_to_an_older_revision(
+    autojump_clock: MockClock,
+) -> None:
     async with MemoryCluster(1) as cluster, proxied(cluster) as proxy, proxy.stream(create()) as old:
         [member] = cluster.members
         await old.receive()
@@ -110,7 +112,7 @@ async def test_one_stream_can_have_thousands_of_watches_on_one_key(autojump_cloc
         assert sorted(response.watch_id for response in await drain(stream)) == list(range(3000))
 
 
-async def test_a_slow_client_catches_up_without_delaying_others(autojump_clock: MockClock) -> None:
+async def test_a_slow_watch_client_catches_up_without_delaying_other_clients(autojump_clock: MockClock) -> None:
     async with (
         MemoryCluster(1) as cluster,
         proxied(cluster) as proxy,
@@ -259,14 +261,16 @@ async def test_a_new_watch_fails_when_no_member_is_reachable(autojump_clock: Moc
         assert values(await drain(old, 3)) == [b"1"]
 
 
-async def test_an_oversized_auth_token_is_rejected_as_invalid(autojump_clock: MockClock) -> None:
+async def test_a_60_kb_auth_token_is_rejected_as_invalid(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster, proxied(cluster):
         await set_up(cluster.members[0])
         response = await http(cluster, "POST", "/v3/kv/put", [(b"Authorization", b"\xff" * 60_000)], b'{"key":"YQ=="}')
         assert b"invalid auth token" in response.body
 
 
-async def test_an_oversized_watch_request_fails_without_affecting_other_streams(autojump_clock: MockClock) -> None:
+async def test_a_watch_request_over_the_size_limit_fails_without_affecting_other_streams(
+    autojump_clock: MockClock,
+) -> None:
     async with (
         MemoryCluster(1, max_request_bytes=1000) as cluster,
         proxied(cluster) as proxy,

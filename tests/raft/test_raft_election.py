@@ -178,7 +178,7 @@ def test_leader_lease_blocks_votes_until_the_election_timeout() -> None:
     assert not answer.reject
 
 
-def test_leader_lease_does_not_block_a_transfer() -> None:
+def test_leader_lease_does_not_block_a_leadership_transfer() -> None:
     member = TestMember(1, THREE, check_quorum=True)
     member.step(Message(MessageType.HEARTBEAT, to=1, from_=3, term=1))
     request = vote(frm=2, term=2)
@@ -215,7 +215,7 @@ def test_check_quorum_needs_a_majority_of_voters_and_ignores_learners() -> None:
     assert leader.core.state is StateType.FOLLOWER
 
 
-def test_non_voter_or_member_with_a_pending_snapshot_does_not_campaign() -> None:
+def test_learners_and_members_with_a_pending_snapshot_do_not_campaign() -> None:
     member = TestMember(1, THREE)
     snapshot = Snapshot(SnapshotMetadata(THREE, 5, 1))
     member.node.step(Message(MessageType.SNAP, to=1, from_=2, term=1, snapshot=snapshot))
@@ -249,7 +249,7 @@ def test_calling_campaign_on_the_leader_has_no_effect() -> None:
     assert (leader.core.term, leader.core.state) == (1, StateType.LEADER)
 
 
-def test_invalid_role_transitions_raise_an_error_naming_the_member_and_term() -> None:
+def test_invalid_role_transitions_are_rejected_and_the_error_includes_the_member_and_term() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     with pytest.raises(RaftInvariantError, match="member 1 in term 1: invalid transition from LEADER to CANDIDATE"):

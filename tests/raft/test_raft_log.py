@@ -43,7 +43,7 @@ def test_storage_is_initialized_from_a_recovered_snapshot_hard_state_and_entries
     assert [storage.term(index) for index in (10, 11, 13)] == [2, 3, 3]
 
 
-def test_storage_reports_compacted_and_unavailable_entries() -> None:
+def test_reading_compacted_or_unavailable_entries_from_storage_raises_an_error() -> None:
     storage = stored(1, 2, 3)
     assert (storage.first_index(), storage.last_index()) == (3, 5)
     assert [storage.term(index) for index in (2, 3, 4, 5)] == [1, 1, 2, 3]
@@ -148,7 +148,9 @@ def test_append_is_accepted_if_the_preceding_entry_matches() -> None:
         (entries(3, first=6), 6),
     ],
 )
-def test_the_first_conflicting_entry_is_found(given: list[Entry], conflict: int) -> None:
+def test_find_conflict_returns_the_index_of_the_first_mismatched_or_new_entry(
+    given: list[Entry], conflict: int
+) -> None:
     assert RaftLog(storage=stored(1, 2, 3)).find_conflict(given) == conflict
 
 
@@ -156,7 +158,9 @@ def test_the_first_conflicting_entry_is_found(given: list[Entry], conflict: int)
     ("index", "term", "found"),
     [(6, 5, (6, 4)), (6, 3, (5, 2)), (6, 1, (3, 1)), (6, 0, (1, 0)), (9, 9, (9, 0)), (0, 9, (0, 0))],
 )
-def test_conflict_search_skips_backwards_by_term(index: int, term: int, found: tuple[int, int]) -> None:
+def test_find_conflict_by_term_skips_back_over_entries_with_a_higher_term(
+    index: int, term: int, found: tuple[int, int]
+) -> None:
     assert RaftLog(storage=stored(1, 2, 2, 4)).find_conflict_by_term(index, term) == found
 
 
@@ -242,7 +246,7 @@ def test_size_limited_read_leaves_no_gap_between_stable_and_unstable_entries() -
 # -- Unstable -----------------------------------------------------------------------------------------------------
 
 
-def test_unstable_entries_are_returned_for_saving_only_once_unless_overwritten() -> None:
+def test_unstable_entries_are_returned_for_persisting_once_and_again_only_if_overwritten() -> None:
     unstable = Unstable(offset=5)
     unstable.truncate_and_append(entries(1, 1, first=5))
     assert unstable.has_next
@@ -282,7 +286,7 @@ def test_marking_a_snapshot_stable_needs_a_matching_index() -> None:
     assert unstable.snapshot is None
 
 
-def test_gaps_and_out_of_range_slices_are_detected() -> None:
+def test_unstable_log_rejects_appends_that_leave_a_gap_and_out_of_range_reads() -> None:
     unstable = Unstable(offset=5)
     with pytest.raises(RaftInvariantError, match="entry 7 leaves a gap after 4"):
         unstable.truncate_and_append(entries(1, first=7))

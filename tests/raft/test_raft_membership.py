@@ -70,7 +70,7 @@ def test_conf_change_is_replaced_by_an_empty_entry_while_another_is_pending() ->
     assert leader.applied[-1] == Entry(1, 4)
 
 
-def test_new_leader_accepts_no_conf_change_until_its_log_is_applied() -> None:
+def test_new_leader_drops_conf_changes_until_its_existing_entries_are_applied() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     group.lost = lambda message: message.type is MessageType.APP_RESP
@@ -142,7 +142,7 @@ def test_joint_configuration_auto_leave_waits_for_a_pending_leadership_transfer(
     assert not leader.node.status().config.is_joint
 
 
-def test_removed_leader_keeps_leading_unless_configured_to_step_down() -> None:
+def test_removed_leader_remains_leader_unless_step_down_on_removal_is_set() -> None:
     for step_down, state in ((False, StateType.LEADER), (True, StateType.FOLLOWER)):
         group = TestGroup((1, 2, 3), step_down_on_removal=step_down)
         leader = group.elect(1)
@@ -157,7 +157,7 @@ def test_removed_leader_keeps_leading_unless_configured_to_step_down() -> None:
                 leader.node.propose(b"x")
 
 
-def test_removing_a_member_can_commit_pending_entries() -> None:
+def test_removing_a_voter_commits_pending_entries_that_meet_the_smaller_quorum() -> None:
     group = TestGroup((1, 2, 3, 4))
     leader = group.elect(1)
     group.cut_off(3, 4)
@@ -219,7 +219,7 @@ def test_joint_configuration_is_restored_from_conf_state() -> None:
     assert {p.next for p in progress.values()} == {7}
 
 
-def test_invalid_stored_configuration_is_detected() -> None:
+def test_restoring_a_conf_state_with_a_member_as_both_voter_and_learner_fails() -> None:
     with pytest.raises(RaftInvariantError, match="was restored as"):
         restore(tracker=tracker(), conf_state=ConfState(voters=(1, 2), learners=(2,)), last_index=1)
 
@@ -227,7 +227,7 @@ def test_invalid_stored_configuration_is_detected() -> None:
 # -- the changer's own guards ---------------------------------------------------------------------------------------
 
 
-def test_configuration_prints_as_in_etcd() -> None:
+def test_configuration_string_format_matches_etcd() -> None:
     configuration = Configuration(
         incoming=frozenset({3, 1}),
         outgoing=frozenset({2}),
@@ -248,7 +248,7 @@ def test_configuration_prints_as_in_etcd() -> None:
         (Configuration(incoming=frozenset({1}), auto_leave=True), {1}, set(), "only a joint configuration"),
     ],
 )
-def test_invalid_configurations_are_detected(
+def test_check_invariants_rejects_invalid_configurations(
     configuration: Configuration, members: set[int], marked: set[int], reason: str
 ) -> None:
     window = Inflights(messages_max=1, bytes_max=0)
@@ -257,7 +257,7 @@ def test_invalid_configurations_are_detected(
         check_invariants(configuration, progress)
 
 
-def test_update_node_and_member_id_zero_leave_the_configuration_unchanged() -> None:
+def test_conf_change_of_type_update_node_or_with_member_id_zero_is_a_no_op() -> None:
     t = tracker()
     t.switch(*Changer.of(t, 1).simple([ConfChangeSingle(ADD, 1)]))
     same = v2((ADD, 0))
