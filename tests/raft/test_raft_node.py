@@ -54,7 +54,7 @@ def progress(**settings: Any) -> Progress:
         ({"read_only_option": ReadOnlyOption.LEASE_BASED}, "need check_quorum"),
     ],
 )
-def test_contradictory_settings_are_rejected(settings: dict[str, Any], reason: str) -> None:
+def test_invalid_config_settings_are_rejected(settings: dict[str, Any], reason: str) -> None:
     sound: dict[str, Any] = {"id": 1, "election_tick": 10, "heartbeat_tick": 1}
     with pytest.raises(ConfigInvalid, match=reason):
         Config(storage=MemoryStorage(), random=Zero(), **{**sound, **settings})
@@ -102,7 +102,7 @@ def test_calls_to_ready_and_advance_must_alternate() -> None:
         member.node.advance(ready)
 
 
-def test_leader_sends_while_persisting_and_followers_persist_first() -> None:
+def test_leader_sends_before_persisting_but_followers_and_candidates_send_after_persisting() -> None:
     group = TestGroup((1, 2, 3))
     group[1].node.campaign()
     ready = group[1].ready()
@@ -126,7 +126,7 @@ def test_follower_persists_a_new_term_before_responding_to_the_leader() -> None:
     assert (list(ready.messages_now), kinds(ready.messages_after_save)) == ([], [MessageType.HEARTBEAT_RESP])
 
 
-def test_snapshot_appears_in_one_ready_and_is_marked_applied_by_advance() -> None:
+def test_snapshot_is_returned_by_ready_once_and_advance_marks_it_applied() -> None:
     member = TestMember(2, THREE)
     snapshot = Snapshot(SnapshotMetadata(THREE, 9, 1), b"state")
     member.node.step(Message(MessageType.SNAP, to=2, from_=1, term=1, snapshot=snapshot))
@@ -176,7 +176,9 @@ def test_status_is_immutable_and_includes_progress_only_on_the_leader() -> None:
         (Message(MessageType.HEARTBEAT, to=1), "HEARTBEAT is addressed to its sender 1"),
     ],
 )
-def test_invalid_messages_are_not_sent(message: Message, reason: str) -> None:
+def test_sending_a_message_with_a_bad_term_or_recipient_raises_an_invariant_error(
+    message: Message, reason: str
+) -> None:
     with pytest.raises(RaftInvariantError, match=reason):
         TestMember(1, THREE).core.send(message)
 
@@ -235,7 +237,7 @@ def test_advance_is_rejected_with_asynchronous_storage() -> None:
 # -- progress and window --------------------------------------------------------------------------------------------
 
 
-def test_inflight_window_is_limited_by_messages_and_bytes() -> None:
+def test_inflight_window_is_limited_by_message_count_and_total_bytes() -> None:
     window = Inflights(messages_max=2, bytes_max=10)
     window.add(1, 3)
     assert not window.full

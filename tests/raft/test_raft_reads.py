@@ -24,7 +24,7 @@ def test_read_index_waits_for_a_quorum_of_heartbeat_responses() -> None:
     assert len(leader.reads) == 1
 
 
-def test_read_heartbeats_may_be_delayed_for_followers_outside_the_last_read_quorum() -> None:
+def test_read_index_heartbeats_are_marked_delayable_for_followers_outside_the_last_quorum() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
 
@@ -84,7 +84,7 @@ def test_learner_cannot_confirm_a_read() -> None:
     assert 4 in leader.core.tracker.progress
 
 
-def test_read_waits_for_the_first_commit_of_the_term() -> None:
+def test_read_index_waits_until_the_leader_commits_an_entry_in_its_term() -> None:
     group = TestGroup((1, 2, 3))
     group.elect(2)
     group.lost = lambda message: message.type is MessageType.APP
@@ -124,7 +124,7 @@ def test_sole_voter_does_not_serve_a_stale_commit_index_after_a_crash() -> None:
     assert again.reads[0].index >= committed
 
 
-def test_lease_read_needs_no_heartbeat_round() -> None:
+def test_lease_based_read_is_served_without_sending_heartbeats() -> None:
     group = TestGroup((1, 2, 3), check_quorum=True, read_only_option=ReadOnlyOption.LEASE_BASED)
     leader = group.elect(1)
     leader.node.read_index(b"r")
@@ -169,7 +169,7 @@ def test_deposed_leader_drops_pending_reads() -> None:
     assert not leader.reads
 
 
-def test_queue_keeps_the_first_of_two_requests_with_the_same_context() -> None:
+def test_read_queue_ignores_a_second_request_with_the_same_context() -> None:
     queue = ReadQueue()
     assert queue.last_context() == b""
     queue.add(3, read_request(b"a", from_=2))
@@ -188,7 +188,9 @@ def test_queue_keeps_the_first_of_two_requests_with_the_same_context() -> None:
         ((1, 3, 4), (2,), MessageType.HEARTBEAT),
     ],
 )
-def test_a_follower_that_forwards_a_read_counts_toward_the_quorum_of_that_read_only(voters, learners, expected) -> None:
+def test_forwarding_a_read_counts_as_the_follower_acknowledging_that_read_but_no_earlier_read(
+    voters, learners, expected
+) -> None:
     leader = TestGroup(voters, learners=learners).elect(1)
     leader.node.read_index(b"earlier")
     leader.work()
@@ -205,7 +207,7 @@ def test_a_follower_ignores_a_read_index_response_from_an_earlier_term() -> None
     assert not follower.reads
 
 
-def test_read_heartbeat_responses_trigger_only_one_append_per_heartbeat_interval() -> None:
+def test_responses_to_read_index_heartbeats_trigger_at_most_one_append_per_heartbeat_interval() -> None:
     leader = TestGroup((1, 2, 3)).elect(1)
     leader.node.propose(b"lost")
     leader.node.tick()

@@ -110,7 +110,7 @@ def test_diverging_logs_are_reconciled_one_term_at_a_time() -> None:
     assert sum(message.reject for message in sent) <= 2
 
 
-def test_stale_appends_get_the_commit_index_in_response() -> None:
+def test_follower_responds_to_a_stale_append_with_its_commit_index() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     leader.node.propose(b"x")
@@ -131,7 +131,7 @@ def test_stale_rejections_and_acknowledgements_are_ignored() -> None:
     assert (progress.match, progress.next) == (2, 3)
 
 
-def test_inflight_window_bounds_messages_and_bytes() -> None:
+def test_leader_stops_sending_appends_at_the_inflight_message_or_byte_limit() -> None:
     for settings in ({"max_inflight_msgs": 3}, {"max_inflight_bytes": 30, "max_size_per_msg": 10}):
         group = TestGroup((1, 2), **settings)
         leader = group.elect(1)
@@ -160,7 +160,7 @@ def test_appends_are_limited_by_size_but_carry_at_least_one_entry() -> None:
     assert [[len(data) for data in datas] for datas in appended(sent, 2) if datas] == [[10, 10], [10], [100]]
 
 
-def test_uncommitted_entries_are_bounded_and_freed_when_applied() -> None:
+def test_proposals_over_the_uncommitted_size_limit_are_dropped_until_entries_are_applied() -> None:
     group = TestGroup((1, 2, 3), max_uncommitted_entries_size=25)
     leader = group.elect(1)
     group.cut_off(1)
@@ -329,7 +329,7 @@ def test_log_compacted_without_a_snapshot_raises_an_invariant_error(monkeypatch:
         leader.node.step(HEARTBEAT_ANSWER)
 
 
-def test_stale_response_keeps_a_follower_in_snapshot_state() -> None:
+def test_follower_progress_stays_in_snapshot_state_after_a_stale_append_response() -> None:
     leader = lagging()
     leader.step(HEARTBEAT_ANSWER)
     leader.step(Message(MessageType.APP_RESP, to=1, from_=3, term=1, index=4))
@@ -350,7 +350,7 @@ def test_snapshot_is_ignored_if_stale_or_if_its_membership_excludes_the_receiver
     assert member.core.log.unstable.snapshot is None
 
 
-def test_snapshot_that_matches_existing_entries_only_commits_them() -> None:
+def test_snapshot_that_matches_the_follower_log_only_advances_the_commit_index() -> None:
     member = TestMember(2, THREE)
     entries = (Entry(1, 2), Entry(1, 3))
     member.step(Message(MessageType.APP, to=2, from_=1, term=1, index=1, log_term=1, entries=entries))
@@ -411,7 +411,7 @@ def test_restart_resumes_from_saved_state() -> None:
     assert again.ready().committed_entries == [Entry(1, 3, data=b"x")]
 
 
-def test_lost_entries_are_detected_at_startup() -> None:
+def test_startup_fails_if_the_commit_index_exceeds_the_last_log_index() -> None:
     storage = MemoryStorage()
     storage.set_hard_state(storage.initial_state()[0]._replace(term=1, commit=5))
     with pytest.raises(RaftInvariantError, match="commit index 5 exceeds the last index 0"):
@@ -461,7 +461,7 @@ def test_commit_index_updates_are_delayed_except_to_the_proposing_follower() -> 
     assert group[3].data() == [b"a"]
 
 
-def test_commit_index_update_blocked_by_a_full_window_is_sent_after_the_next_response() -> None:
+def test_commit_index_update_blocked_by_a_full_inflight_window_is_sent_after_the_next_response() -> None:
     group = TestGroup((1, 2, 3), delay_commit_notices=True, max_inflight_msgs=1)
     leader = group.elect(1)
     late: list[Message] = []

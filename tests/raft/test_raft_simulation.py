@@ -106,7 +106,7 @@ def _simulate(*arguments: str, status: int = 0, hash_seed: str = "0") -> str:
     return run.stdout
 
 
-def test_a_majority_is_more_than_half() -> None:
+def test_is_majority_requires_more_than_half_of_the_voters() -> None:
     assert is_majority({1, 2}, {1, 2, 3})
     assert not is_majority({1, 2}, {1, 2, 3, 4})
     assert not is_majority({4, 5, 6}, {1, 2, 3})

@@ -19,7 +19,7 @@ def test_raft_output_matches_the_recorded_transcript(path: Path) -> None:
 
 
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: str(path.relative_to(FOLDER)))
-def test_rewriting_a_passing_transcript_changes_nothing(path: Path, tmp_path: Path) -> None:
+def test_regenerating_a_passing_transcript_leaves_the_file_unchanged(path: Path, tmp_path: Path) -> None:
     copy = tmp_path / path.name
     copy.write_text(path.read_text())
     rewrite(copy)

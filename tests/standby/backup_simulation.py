@@ -138,7 +138,7 @@ class BackupSimulation(Simulation):
                 f"the backup claimed to be up to date, but lacked revision {revision + 1}"
             )
         assert until <= self._promoted_at, (
-            "the backup of the old source claimed to be up to date after the standby was promoted"
+            "the backup of the old source cluster wrongly reported being up to date after the standby was promoted"
         )
 
     def _check_files(self) -> None:

@@ -86,7 +86,9 @@ class History:
         own.fences = {alarm.memberID for alarm in machine.alarms.get(m.AlarmType.CORRUPT)}
         if isinstance(op, (*WRITES, m.LeaseGrantRequest, LeaseExpired)):
             own.model.apply(RaftRequest(op), machine.applied.term)
-            assert machine.store.revision == own.model.revision, f"the revision differs from the model's after {op}"
+            assert machine.store.revision == own.model.revision, (
+                f"the store's revision differs from the reference model's after {op}"
+            )
         elif isinstance(op, StandbyUpdated | StandbyReset):
             self.reached[Action(op.request.action).name] += 1
             if op.request.action == Action.OPEN:
@@ -109,11 +111,11 @@ class History:
         if status.synced_ms and revision < model.revision:
             committed_ms = 1000 * (START_OF_TIME + model.committed_at[revision + 1])
             assert status.synced_ms <= committed_ms + 1, (
-                f"the standby under-reported its lag: it claimed to be in sync without revision {revision + 1}"
+                f"the standby reported being in sync with the source, but lacked revision {revision + 1}"
             )
         if status.synced_ms and self.reached["APPLY"] % 8 == 0:
             assert keys_of(machine) == model.states[revision], (
-                f"the standby differs from the model at revision {revision}"
+                f"the standby's keys differ from the reference model at revision {revision}"
             )
 
     def _on_open(self, machine: StateMachine, own: Cluster, other: Cluster, request: StandbyRequest) -> None:
@@ -121,12 +123,14 @@ class History:
         if not bump:
             other.is_written_off = False
             assert revision == source.revision, (
-                f"a fenced promotion lost revisions: expected {source.revision}, got {revision}"
+                f"expected the promoted standby to be at the fenced source's revision {source.revision}, got {revision}"
             )
             assert set(machine.leases.all) == set(source.leases), (
                 "the promoted standby's leases differ from those of the fenced source"
             )
-        assert keys_of(machine) == source.states[revision], f"the standby differs from the model at revision {revision}"
+        assert keys_of(machine) == source.states[revision], (
+            f"the standby's keys differ from the reference model at revision {revision}"
+        )
         own.model, own.is_written_off = Model(), False
         own.promoted_revision, own.was_forced = revision, bool(bump)
         own.model.states = source.states[: revision + 1] + bump * [source.states[revision]]

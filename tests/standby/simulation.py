@@ -158,7 +158,9 @@ class Simulation:
             if record.was_forced and cluster is pair.source and revision > record.promoted_revision:
                 del self._acknowledged[key]
             else:
-                assert getattr(promoted.store.get(key), "mod_revision", None) == revision, f"a write was lost: {key!r}"
+                assert getattr(promoted.store.get(key), "mod_revision", None) == revision, (
+                    f"the promoted standby lost the acknowledged write to key {key!r}"
+                )
 
     # -- clients
 
@@ -265,12 +267,16 @@ class Simulation:
         try:
             await self._disturbed(pair).rejoin()
         except Diverged:
-            assert own.revision > promoted, "rejoin required confirmation although it would discard no writes"
+            assert own.revision > promoted, (
+                "rejoining as a standby asked for confirmation to discard writes, but all writes were replicated"
+            )
             self.history.reached["discarded writes"] += 1
             await self._disturbed(pair).rejoin(may_discard=True)
         else:
             is_confirmed = self.history.reached["discarded writes"]
-            assert own.revision == promoted or is_confirmed, "rejoin discarded writes without confirmation"
+            assert own.revision == promoted or is_confirmed, (
+                "rejoining as a standby discarded unreplicated writes without confirmation"
+            )
 
     async def _operate(self, pair: Pair, is_joined: trio.Event, is_forced: bool) -> None:
         """Start promotions, interrupt some of them, and lift fences without regard for the other operator."""

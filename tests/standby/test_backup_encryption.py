@@ -42,7 +42,9 @@ async def test_an_encrypted_backup_is_readable_only_with_the_matching_private_ke
         assert "is encrypted: pass the private key with --identity" in output
 
 
-async def test_the_upload_interval_bounds_data_loss(autojump_clock: MockClock, archive: Backups) -> None:
+async def test_the_backup_lags_the_source_by_at_most_about_one_upload_interval(
+    autojump_clock: MockClock, archive: Backups
+) -> None:
     async with archive.recording(upload_seconds=2):
         for _ in range(6):
             await archive.write(10)
@@ -52,7 +54,9 @@ async def test_the_upload_interval_bounds_data_loss(autojump_clock: MockClock, a
 
 
 @pytest.mark.parametrize("name", ["000001.changes.age", "000002.changes.age", "snapshot.db.age"])
-async def test_the_error_names_a_truncated_file(autojump_clock: MockClock, archive: Backups, name: str) -> None:
+async def test_verify_and_restore_fail_on_a_truncated_file_and_report_its_path(
+    autojump_clock: MockClock, archive: Backups, name: str
+) -> None:
     async with archive.recording(upload_seconds=10):
         await archive.write(1)
     path = archive.first / name
@@ -74,7 +78,7 @@ async def test_an_encrypted_backup_starts_a_new_generation_on_restart_and_never_
         await archive.job().run()
 
 
-async def test_a_source_rolled_back_while_the_backup_job_was_stopped_is_detected(
+async def test_restore_requires_the_generation_flag_if_the_source_was_rolled_back_between_backup_runs(
     autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
     for count in (3, 0):
@@ -85,7 +89,7 @@ async def test_a_source_rolled_back_while_the_backup_job_was_stopped_is_detected
     assert "choose one with --generation" in archive.restore(code=1)
 
 
-async def test_retention_needs_no_private_key_and_keeps_the_last_intact_snapshot(
+async def test_pruning_works_without_the_private_key_and_keeps_the_last_intact_snapshot(
     autojump_clock: MockClock, archive: Backups
 ) -> None:
     async with archive.recording(upload_seconds=10, snapshot_seconds=1):
@@ -96,7 +100,7 @@ async def test_retention_needs_no_private_key_and_keeps_the_last_intact_snapshot
     assert archive.numbers() == [2, 3, 4]
 
 
-def test_a_key_file_may_have_a_bom_and_crlf(tmp_path: Path) -> None:
+def test_a_key_file_with_a_bom_and_crlf_line_endings_is_accepted(tmp_path: Path) -> None:
     path, encrypted, decrypted = tmp_path / "key", BytesIO(), BytesIO()
     encrypt_to([new_key(tmp_path / "other"), new_key(path)])(BytesIO(b"data"), encrypted)
     path.write_text(path.read_text(), encoding="utf-8-sig", newline="\r\n")
@@ -105,7 +109,7 @@ def test_a_key_file_may_have_a_bom_and_crlf(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("size_bytes", [10, 1 << 20])
-def test_the_error_names_a_full_disk_as_the_cause(tmp_path: Path, size_bytes: int) -> None:
+def test_encryption_and_decryption_report_a_full_disk_as_no_space_left(tmp_path: Path, size_bytes: int) -> None:
     class Full(BytesIO):
         def write(self, _: object) -> int:
             raise OSError(errno.ENOSPC, "No space left on device")
@@ -117,7 +121,7 @@ def test_the_error_names_a_full_disk_as_the_cause(tmp_path: Path, size_bytes: in
             convert(BytesIO(encrypted.getvalue()), Full())
 
 
-def test_bad_keys_and_urls_are_rejected_without_printing_a_key(tmp_path: Path) -> None:
+def test_invalid_encryption_keys_and_urls_are_rejected_without_printing_the_private_key(tmp_path: Path) -> None:
     public, private = new_key(tmp_path / "key"), (tmp_path / "key").read_text().split()[-1]
     (tmp_path / "public").write_text(public)
     (tmp_path / "empty").touch()
@@ -134,7 +138,7 @@ def test_bad_keys_and_urls_are_rejected_without_printing_a_key(tmp_path: Path) -
         assert (result.exit_code != 0, message in result.output, private in result.output) == (True, True, False)
 
 
-def test_the_error_for_missing_pyrage_names_the_extra_to_install(
+def test_the_cli_suggests_installing_the_backup_extra_if_pyrage_is_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "pyrage", None)

@@ -45,7 +45,9 @@ async def test_restore_by_time_picks_the_right_revision_despite_a_brief_clock_ju
 
 
 @pytest.mark.slow
-async def test_restoring_to_an_ambiguous_time_is_refused(autojump_clock: MockClock, archive: Backups) -> None:
+async def test_restore_by_time_is_refused_if_a_backward_clock_jump_makes_the_time_ambiguous(
+    autojump_clock: MockClock, archive: Backups
+) -> None:
     async with archive.recording():
         await archive.write(3)
         moment = archive.now()
@@ -56,7 +58,7 @@ async def test_restoring_to_an_ambiguous_time_is_refused(autojump_clock: MockClo
 
 
 @pytest.mark.parametrize("writes", [0, 9])
-async def test_a_restore_does_not_default_to_the_empty_state_of_a_wiped_source(
+async def test_restore_requires_the_generation_flag_after_the_source_cluster_was_wiped(
     autojump_clock: MockClock, archive: Backups, pair: Pair, writes: int
 ) -> None:
     async with archive.recording():
@@ -92,7 +94,7 @@ async def test_the_backup_is_not_reported_as_current_while_the_source_is_fenced(
     assert "does not contain" in archive.restore(f"--time={archive.now(-10)}", code=1)
 
 
-async def test_the_backup_continues_when_the_fence_is_lifted(
+async def test_the_backup_resumes_when_the_source_cluster_is_unfenced(
     autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
     await pair.source_client.call(m.AlarmRequest(m.AlarmAction.ACTIVATE, 7, m.AlarmType.CORRUPT))
@@ -107,7 +109,7 @@ async def test_the_backup_continues_when_the_fence_is_lifted(
 
 @pytest.mark.parametrize("reverse", [False, True])
 @pytest.mark.parametrize("seconds", [1000, 3])
-async def test_a_backup_directory_copied_slowly_while_being_written_is_restorable(
+async def test_a_slow_copy_of_a_backup_directory_is_restorable_despite_concurrent_backup_writes(
     autojump_clock: MockClock, archive: Backups, pair: Pair, tmp_path: Path, reverse: bool, seconds: int
 ) -> None:
     """Like rsync, list the files first, and skip those that have vanished by the time they are copied."""
@@ -150,7 +152,7 @@ async def test_verify_ignores_a_generation_that_retention_deletes_during_verific
     assert not after.exists()
 
 
-async def test_changes_are_still_recorded_when_there_is_no_space_for_a_snapshot(
+async def test_incremental_backup_continues_when_there_is_no_disk_space_for_a_snapshot(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fill_the_disk(_: Source, file: BufferedIOBase) -> None:

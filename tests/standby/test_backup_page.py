@@ -102,7 +102,7 @@ def test_documented_commands_restore_a_cluster_from_s3_after_losing_every_host(p
             anonymous.get("early")
 
 
-def test_a_backup_from_before_all_keys_were_deleted_can_be_restored_into_etcd(page: Page) -> None:
+def test_a_revision_from_before_all_keys_were_deleted_can_be_restored_into_etcd(page: Page) -> None:
     source = cluster_of("newest-etcd", page.folder / "source", count=1)
     (page.folder / ".venv/bin/etcdutl").symlink_to(program("etcdutl"))
     page.environment["SOURCE"] = urls(source)

@@ -69,7 +69,7 @@ async def wait_stored(archive: Backups) -> None:
     await until(lambda: (status := archive.status()).revision >= revision and not status.problem)
 
 
-def test_a_listing_continues_across_pages(url: str, relay: Relay) -> None:
+def test_listing_a_bucket_follows_s3_continuation_tokens(url: str, relay: Relay) -> None:
     store, names = Bucket(url), [f"{number:06}" for number in range(1010)]
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(lambda name: store.create(f"many/{name}", b""), names))
@@ -102,7 +102,9 @@ def test_a_slow_but_progressing_upload_does_not_hit_the_stall_timeout(
     assert len(relay.requests) == 1
 
 
-def test_s3_errors_name_the_bucket_url_and_the_cause(url: str, relay: Relay, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_s3_errors_include_the_bucket_url_and_the_cause(
+    url: str, relay: Relay, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
     with pytest.raises(OSError, match="SignatureDoesNotMatch") as caught:
         Bucket(url).list()
@@ -132,7 +134,9 @@ async def test_no_revision_is_lost_or_duplicated_during_an_s3_outage(
     assert archive.restored_hash() == machine_of(pair.source).store.hash_kv().hash
 
 
-async def test_the_source_may_compact_during_a_slow_snapshot_upload(archive: Backups, pair: Pair, relay: Relay) -> None:
+async def test_compacting_the_source_during_a_slow_snapshot_upload_leaves_no_gap_in_the_backup(
+    archive: Backups, pair: Pair, relay: Relay
+) -> None:
     for number in range(7):  # more than one part of a multipart upload
         await pair.source_client.put(f"large/{number}", Random(number).randbytes(1 << 20))
     async with archive.recording(upload_seconds=0.2):

@@ -82,7 +82,7 @@ def truncate(path: Path) -> None:
 
 @pytest.mark.parametrize("damage", [Path.unlink, flip_a_bit, truncate])
 @pytest.mark.parametrize("index", [1, -1])
-async def test_verify_and_restore_errors_name_the_corrupt_segment(
+async def test_verify_and_restore_fail_on_a_corrupt_segment_and_report_its_path(
     autojump_clock: MockClock, archive: Backups, index: int, damage: Callable[[Path], None]
 ) -> None:
     async with archive.recording():
@@ -173,7 +173,7 @@ async def test_restore_uses_the_previous_generation_if_the_newest_has_not_caught
     assert "revision 5 from generation-000001" in archive.restore(f"--time={format_time(now_ms)}")
 
 
-async def test_verify_fails_for_a_stale_backup(
+async def test_verify_fails_if_the_backup_is_older_than_max_age(
     autojump_clock: MockClock, archive: Backups, pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("trioetcd.cli.replication.backup.real_runtime", lambda: pair.runtime)

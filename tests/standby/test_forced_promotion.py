@@ -28,7 +28,7 @@ async def test_forced_promotion_is_refused_while_the_source_is_writable(autojump
     assert await writable(pair) == ["source"]
 
 
-async def test_forced_promotion_cancels_watches_and_needs_only_a_quorum_of_the_standby(
+async def test_forced_promotion_needs_only_a_quorum_of_standby_members_and_cancels_watches(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:
     async with open_pair(tmp_path, 3) as pair:
@@ -95,7 +95,7 @@ async def test_forced_promotion_is_refused_if_the_source_returns_an_error(
     assert await writable(pair) == ["source"]
 
 
-async def test_forced_promotion_succeeds_if_a_majority_of_the_source_is_down(
+async def test_forced_promotion_succeeds_if_a_majority_of_source_members_are_down(
     autojump_clock: MockClock, large_pair: Pair
 ) -> None:
     for member in large_pair.source.members[1:]:
@@ -114,7 +114,9 @@ async def test_a_standby_over_its_quota_is_not_promoted(autojump_clock: MockCloc
         assert machine_of(pair.standby).standby.active
 
 
-async def test_an_unstarted_member_does_not_block_a_forced_promotion(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_an_added_but_unstarted_standby_member_does_not_block_a_forced_promotion(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     """This is the state while `member replace` waits for the new host."""
     await pair.standby.call_member_add(is_learner=True)
     async with pair.following():

@@ -40,7 +40,7 @@ def test_members_created_from_different_snapshots_get_different_cluster_ids(tmp_
 
 
 @pytest.mark.parametrize("name", ["missing", "empty"])
-def test_the_error_names_a_file_that_is_not_a_snapshot(tmp_path: Path, name: str) -> None:
+def test_standby_init_rejects_a_file_that_is_not_a_snapshot_and_reports_its_path(tmp_path: Path, name: str) -> None:
     (tmp_path / "empty").touch()
     result = run("standby", "init", tmp_path / name, f"--data-dir={tmp_path / 'new'}")
     assert (result.exit_code, str(tmp_path / name) in result.output) == (1, True)

@@ -21,7 +21,7 @@ from trioetcd.storage.changes import Changes, Put, Revision
 
 
 @pytest.mark.parametrize("hash_seconds", [10, -1], ids=["hash before opening", "hash after opening"])
-async def test_all_changes_before_the_fence_reach_the_standby(
+async def test_all_changes_committed_before_the_source_is_fenced_reach_the_standby(
     autojump_clock: MockClock, pair: Pair, hash_seconds: float
 ) -> None:
     client = pair.source_client
@@ -69,7 +69,9 @@ async def test_cancelling_a_promotion_unfences_the_source(autojump_clock: MockCl
     assert await writable(pair) == ["source"]
 
 
-async def test_diverged_data_is_detected_before_fencing(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_promotion_fails_before_fencing_the_source_if_the_standby_data_has_diverged(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     await pair.source_client.put("a", "right")
     await pair.source_client.put("b", "v")
     wrong = [Revision(3, [Put(b"a", b"wrong", 0, 3, 1)]), Revision(4, [Put(b"b", b"v", 0, 4, 1)])]
@@ -79,7 +81,7 @@ async def test_diverged_data_is_detected_before_fencing(autojump_clock: MockCloc
     assert await writable(pair) == ["source"]
 
 
-async def test_a_delayed_request_to_enable_standby_writes_is_rejected_after_a_rollback(
+async def test_a_delayed_request_to_make_the_standby_writable_is_rejected_after_a_promotion_rollback(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
     delayed: list[StandbyRequest] = []
@@ -119,7 +121,7 @@ async def test_the_source_stays_fenced_if_the_promotion_outcome_is_unknown(
 
 
 @pytest.mark.parametrize("winner", ["source", "standby"])
-async def test_unfence_or_promote_during_a_promotion_leaves_exactly_one_cluster_writable(
+async def test_exactly_one_cluster_is_writable_after_a_promotion_races_with_unfence_or_promote(
     autojump_clock: MockClock, pair: Pair, winner: str
 ) -> None:
     with pytest.raises(PromotionFailed):
@@ -170,12 +172,14 @@ async def test_promotion_fails_if_the_fence_alarm_is_disarmed_while_the_switch_s
     assert await writable(pair) == ["source"]
 
 
-async def test_the_switch_script_may_stop_the_source_cluster(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_promotion_succeeds_if_the_switch_script_stops_the_source_cluster(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     assert (await pair.promote(switch=pair.source.members[0].kill)).pause_seconds < 1
     await pair.standby_client.put("k", "v")
 
 
-async def test_a_gateway_switched_to_the_standby_is_not_mistaken_for_the_source(
+async def test_unfencing_is_reported_as_failed_if_the_source_endpoint_now_routes_to_the_standby(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
     gateway = Intercepted(pair.source_client, m.AlarmAction.DEACTIVATE, pair.standby_client.call)
@@ -192,7 +196,7 @@ async def test_rollback_unfences_the_source_even_if_the_fence_request_was_delaye
     assert await writable(pair) == ["source"]
 
 
-async def test_a_fence_that_arrives_after_the_rollback_is_lifted_by_the_replicator(
+async def test_the_replicator_unfences_the_source_if_a_fence_request_arrives_after_promotion_rollback(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
     async with pair.following():
@@ -216,7 +220,7 @@ def delaying_fence(pair: Pair, nursery: trio.Nursery, seconds: float) -> Interce
     return Intercepted(pair.source_client, m.AlarmAction.ACTIVATE, delay)
 
 
-async def test_a_failed_promotion_retry_reports_that_an_earlier_attempt_still_fences_the_source(
+async def test_a_failed_retry_reports_that_the_source_is_still_fenced_by_an_earlier_promotion_attempt(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
     with pytest.raises(PromotionFailed, match="stays fenced"):
@@ -256,7 +260,7 @@ async def test_promotion_is_refused_if_fencing_would_disable_permission_checks_o
     assert await writable(pair) == ["source" if is_refused else "standby"]
 
 
-async def test_auth_changes_after_fencing_are_not_copied_with_allow_unsafe_fence(
+async def test_promotion_with_allow_unsafe_fence_does_not_copy_auth_changes_made_after_fencing(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
     async def fence_then_add_user(request: object) -> object:

@@ -176,7 +176,7 @@ async def test_a_member_added_to_a_standby_cluster_is_also_in_standby_mode(
     assert pair.standby.members[1].parts.machine.standby.active
 
 
-async def test_chunks_resent_after_a_standby_restart_are_applied_only_once(
+async def test_replication_requests_resent_after_a_standby_restart_are_applied_only_once(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
     client, data = pair.standby_client, encode_changes(NEXT)
@@ -217,7 +217,7 @@ async def test_an_invalid_batch_of_changes_is_rejected_entirely(autojump_clock: 
     assert machine_of(pair.standby).store.get(b"next") is None
 
 
-async def test_a_spare_replicator_waits_and_then_takes_over(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_a_second_replicator_takes_over_only_after_the_first_stops(autojump_clock: MockClock, pair: Pair) -> None:
     async with trio.open_nursery() as nursery:
         async with pair.following():
             await trio.sleep(1)
@@ -254,7 +254,9 @@ async def test_the_standby_catches_up_on_a_large_revision_over_a_slow_link(
         )
 
 
-async def test_a_rejected_password_is_reported_and_can_be_corrected(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_the_replicator_reports_a_rejected_password_and_resumes_with_the_correct_password(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     async with pair.following():
         await enable_auth(pair.source_client)
     await pair.source_client.call(m.AuthUserChangePasswordRequest(name="root", password="new"))

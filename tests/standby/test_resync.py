@@ -125,7 +125,9 @@ async def test_a_standby_promoted_during_a_resync_keeps_its_previous_data(
     assert staged_chunks(pair) == 0
 
 
-async def test_an_invalid_snapshot_changes_nothing(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_resync_with_an_invalid_snapshot_fails_and_keeps_the_standby_data(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     session = await StandbySession.claim(pair.standby_client)
     await session.load(b"not a snapshot")
     with pytest.raises(Diverged, match="snapshot of the source was invalid"):
@@ -212,7 +214,9 @@ async def test_rejoin_needs_confirmation_if_a_user_was_added_after_fencing(
         await pair.reversed().rejoin(may_discard=True)
 
 
-async def test_a_write_during_rejoin_is_not_discarded(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_rejoin_fails_rather_than_discard_a_concurrent_write_to_the_old_source(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     async def write_first(request: object) -> object:
         await pair.source_client.put("late", "v")
         return await pair.source_client.call(request)

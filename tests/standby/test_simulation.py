@@ -5,6 +5,6 @@ from tests.standby.simulation import run_seed
 
 @pytest.mark.parametrize("seed", [0, 1, 2])
 @pytest.mark.slow
-def test_failover_and_failback_under_faults_lose_nothing(seed: int) -> None:
+def test_replication_invariants_hold_through_failover_and_failback_under_faults(seed: int) -> None:
     reached = run_seed(seed)  # raises if an invariant is violated
     assert reached["fenced promotion"] + reached["forced promotion"] == 2

@@ -282,7 +282,7 @@ def test_a_standby_upgraded_from_release_0_3_0_keeps_replicating_and_can_resync(
             assert promoted.lease_time_to_live(9, keys=True).keys == [b"leased"]
 
 
-async def test_the_dashboard_shows_the_lag_and_keys_of_a_standby(page: Page) -> None:
+async def test_the_dashboard_of_a_standby_shows_its_replication_lag_and_its_keys(page: Page) -> None:
     executable = chromium()
     source = cluster_of("etcd", page.folder / "source", count=1)
     standby = cluster_of("trioetcd", page.folder / "standby", count=1, extra=["--enable-ui"])

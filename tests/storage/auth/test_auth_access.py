@@ -97,7 +97,7 @@ KEY_OPS: list[tuple[object, list[str]]] = [
 
 @pytest.mark.parametrize("depth", [None, 0, 1, 7])
 @pytest.mark.parametrize(("op", "who"), KEY_OPS)
-def test_key_permissions_apply_to_plain_requests_and_nested_transactions(
+def test_key_permissions_are_checked_both_outside_transactions_and_in_nested_transactions(
     machine: StateMachine, op: object, who: list[str], depth: int | None
 ) -> None:
     assert allowed(machine, op if depth is None else nested(op, depth)) == who
@@ -154,7 +154,7 @@ def test_lease_calls_need_permission_on_attached_keys(machine: StateMachine) -> 
         assert allowed(machine, op) == who, op
 
 
-def test_access_to_a_lease_with_many_keys_is_checked_by_its_first_and_last_key(
+def test_lease_permission_check_skips_per_key_checks_if_one_permission_spans_all_attached_keys(
     machine: StateMachine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(50):
@@ -223,7 +223,7 @@ def test_the_root_role_allows_everything(machine: StateMachine) -> None:
     assert verdict(machine, "reader", m.AuthUserListRequest()) == "PERMISSION_DENIED"
 
 
-def test_an_old_auth_revision_is_rejected_for_key_access(machine: StateMachine) -> None:
+def test_key_requests_with_a_stale_auth_revision_are_rejected(machine: StateMachine) -> None:
     old = machine.auth.revision
     do(machine, m.AuthRoleAddRequest(name="new"), "root")
     for op in (put(b"k"), delete(b"k"), txn(get(b"k")), m.LeaseRevokeRequest(ID=1)):
@@ -282,7 +282,7 @@ def test_alarm_errors_take_precedence_over_permission_errors(machine: StateMachi
     assert refused(do(machine, put(b"secret"))) == "NO_SPACE"
 
 
-def test_an_alarm_does_not_bypass_auth(machine: StateMachine) -> None:
+def test_permissions_are_still_checked_while_an_alarm_is_active(machine: StateMachine) -> None:
     """While an alarm is active, etcd 3.5.1 skips permission checks for the requests that the alarm allows."""
     do(machine, m.AlarmRequest(action=m.AlarmAction.ACTIVATE, alarm=m.AlarmType.NOSPACE), "root")
     for op in (delete(b"secret"), m.AuthRoleAddRequest(name="mine")):

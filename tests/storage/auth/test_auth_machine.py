@@ -125,7 +125,7 @@ def test_listeners_are_notified_of_token_invalidation() -> None:
         assert heard.take() == expected, request
 
 
-def test_a_simple_token_ends_with_the_raft_index_at_which_it_was_granted() -> None:
+def test_a_simple_token_has_the_raft_index_of_its_grant_as_a_suffix() -> None:
     machine = new_machine()
     asked = TokenGranted(name="u", simple_token="abc")
     assert refused(do(machine, asked)) == "AUTH_NOT_ENABLED"
@@ -141,7 +141,7 @@ def test_a_simple_token_ends_with_the_raft_index_at_which_it_was_granted() -> No
     assert heard.take() == []
 
 
-def test_installing_a_snapshot_revokes_tokens_of_changed_users_and_keeps_listeners() -> None:
+def test_snapshot_install_notifies_existing_listeners_to_revoke_the_tokens_of_changed_users() -> None:
     behind, ahead = set_up(), set_up()
     heard = Heard(behind.auth)
     do(ahead, change_password("u"), "root")
@@ -179,7 +179,7 @@ def test_lease_permission_checks_ignore_keys_still_being_deleted_in_the_backgrou
         index = machine.applied.index + 1
         deletion = Proposal(index, (RaftRequest(delete(b"a", b"b"), "root", machine.auth.revision),))
         assert not [*machine.apply_in_slices(Committed(index, 1, deletion))], (
-            "apply_in_slices must apply the deletion without yielding"
+            "the range deletion must be applied in a single step, without yielding"
         )
         for work in islice(machine.write_behind(), steps_before):
             if work is not None:

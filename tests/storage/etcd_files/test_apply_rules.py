@@ -50,7 +50,7 @@ def txn(**put: object) -> m.TxnRequest:
         (OUTDATED_ROOT, m.PutRequest(key=b"own"), False),
     ],
 )
-def test_wal_replay_permits_or_denies_a_request_if_all_etcd_releases_agree(
+def test_wal_replay_uses_the_permission_decision_on_which_all_etcd_releases_agree(
     caller: AuthInfo, op: object, permitted: bool
 ) -> None:
     assert was_permitted(state(), caller, op) is permitted
@@ -67,7 +67,7 @@ def test_wal_replay_permits_or_denies_a_request_if_all_etcd_releases_agree(
         (NOBODY, m.DeleteRangeRequest(key=b"other"), (NOSPACE,)),
     ],
 )
-def test_wal_replay_raises_unknown_outcome_if_etcd_releases_disagree_on_a_request(
+def test_wal_replay_raises_an_error_if_etcd_releases_disagree_on_whether_a_request_is_permitted(
     caller: AuthInfo, op: object, alarms: tuple[object, ...]
 ) -> None:
     with pytest.raises(UnknownOutcome):

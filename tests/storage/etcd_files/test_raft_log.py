@@ -74,7 +74,7 @@ def test_entries_from_a_later_term_overwrite_conflicting_entries(log: Log) -> No
     assert indexes(log.folder, 3) == [(4, 2)]
 
 
-def test_entries_overwritten_before_the_start_index_do_not_reappear(log: Log) -> None:
+def test_entries_truncated_by_a_conflict_before_the_start_index_are_not_returned(log: Log) -> None:
     log.entries((2, 2), (3, 2))
     assert indexes(log.folder, 1) == [(2, 2), (3, 2)]
     assert indexes(log.folder, 3) == []
@@ -82,7 +82,7 @@ def test_entries_overwritten_before_the_start_index_do_not_reappear(log: Log) ->
     assert indexes(log.folder, 3) == [(4, 2)]
 
 
-def test_overwritten_entries_are_kept_if_a_later_entry_continues_from_them(log: Log) -> None:
+def test_entries_truncated_by_a_conflict_are_recovered_if_a_later_entry_continues_from_them(log: Log) -> None:
     """etcd writes such a log after restarting from a snapshot at entry 3."""
     log.entries((2, 2), (3, 2), (6, 3))
     assert indexes(log.folder, 3) == [(4, 1), (5, 1), (6, 3)]

@@ -81,7 +81,9 @@ def test_an_empty_state_is_written_as_a_valid_database(tmp_path: Path) -> None:
     assert summarize_database(tmp_path / "db")[1:3] == (0, 0)
 
 
-def test_the_summary_counts_live_keys(engine: MemoryEngine, tmp_path: Path) -> None:
+def test_the_database_summary_reports_revision_live_key_count_size_and_version(
+    engine: MemoryEngine, tmp_path: Path
+) -> None:
     write(engine, tmp_path / "db")
     summary = summarize_database(tmp_path / "db")
     store = StateMachine.open(engine=engine).store

@@ -435,7 +435,7 @@ class EngineScenario(Scenario):
         pairs = between(self.contents, start, end or None)
         size_bytes = self.engine.range_bytes(start, end or b"\xff\xff")
         assert size_bytes <= 1.1 * size_of(pairs) + 20 * len(pairs) + 100_000, (
-            "the range is too large on disk after compaction"
+            "after compaction, the key range uses more disk space than its live data plus the allowed overhead"
         )
         assert size_bytes >= 0.2 * size_of(pairs) - 100_000, (
             "range_bytes reported far less than the size of the data in the range"
@@ -485,7 +485,7 @@ class EngineScenario(Scenario):
                     self.open_view()
         if is_idle and is_overdue:
             assert self.bookkeeping_size() < 7 * self.bookkeeping_bytes, (
-                "LevelDB's LOG and MANIFEST files were not trimmed"
+                "LevelDB's LOG and MANIFEST files still exceed their size limit after engine.tidy()"
             )
         if release := self.engine.release_removed():
             release()

@@ -132,7 +132,7 @@ class MachineScenario(Scenario):
         """Recover, take steps until a crash, and return its moment."""
         machine = self.machine
         assert machine.applied.index >= self.durable, (
-            f"recovered to entry {machine.applied.index}, but entry {self.durable} was durable"
+            f"recovery lost durable entries: expected applied index >= {self.durable}, got {machine.applied.index}"
         )
         self.readers: list[Callable[[], None]] = []
         async with trio.open_nursery() as self.nursery:
@@ -304,7 +304,9 @@ class MachineScenario(Scenario):
         expect_same("the records after defragmenting", records_in(self.machine.engine), expected)
         used_bytes = sum(HEAD_BYTES + len(key) + len(value or b"") for key, _, value in expected)
         used_bytes = max(EMPTY_BYTES, used_bytes + LEASE_BYTES * len(self.model.leases))
-        assert self.machine.used_bytes == used_bytes, f"{self.machine.used_bytes} bytes in use, expected {used_bytes}"
+        assert self.machine.used_bytes == used_bytes, (
+            f"expected {used_bytes} database bytes in use after defragmentation, got {self.machine.used_bytes}"
+        )
         if not self.is_finished:
             self.maybe_crash()
 

@@ -189,4 +189,4 @@ class Scenario:
 
     def expect_only_the_active_engine(self) -> None:
         names = {path.name for path in self.directory.iterdir()} - {"db.snap-reopen"}
-        assert names == {"db"}, f"expected only the active 'db' directory, found {names}"
+        assert names == {"db"}, f"expected the data directory to contain only 'db', found {names}"

@@ -41,7 +41,7 @@ def test_eviction_keeps_recently_used_records() -> None:
     assert not cache.has(2)
 
 
-def test_cached_records_and_encodings_share_one_size_limit() -> None:
+def test_cached_records_and_their_protobuf_encodings_share_one_size_limit() -> None:
     cache = CountingCache()
     for rev in range(1_000):
         cache.load(rev)
@@ -51,7 +51,7 @@ def test_cached_records_and_encodings_share_one_size_limit() -> None:
     assert not any(map(cache.has, range(1_000)))
 
 
-def test_only_the_most_recent_record_larger_than_the_cache_limit_is_kept() -> None:
+def test_a_record_larger_than_the_cache_limit_stays_cached_until_the_next_record_is_loaded() -> None:
     cache = CountingCache(bytes_max=10)
     for rev in (1, 2):
         cache.load(rev)

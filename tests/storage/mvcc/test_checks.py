@@ -65,7 +65,7 @@ def test_an_unknown_sort_option_is_rejected(sort: dict[str, int]) -> None:
     assert caught.value == ApiError(Code.INVALID_ARGUMENT, "etcdserver: invalid sort option")
 
 
-def test_put_rejects_a_value_with_ignore_value_and_a_lease_with_ignore_lease() -> None:
+def test_put_rejects_a_value_if_ignore_value_is_set_and_a_lease_if_ignore_lease_is_set() -> None:
     assert refusal(txn(put(value=b"v", ignore_value=True))) == ApiError.of(ErrorKind.VALUE_PROVIDED)
     assert refusal(txn(put(lease=1, ignore_lease=True))) == ApiError.of(ErrorKind.LEASE_PROVIDED)
     assert refusal(txn(put(ignore_value=True, ignore_lease=True))) is None
@@ -102,7 +102,9 @@ def test_nested_transactions_share_the_op_limit() -> None:
         (txn(delete(b"a", b"\0"), put(b"b")), False),  # as in etcd, an open-ended range never counts as overlapping
     ],
 )
-def test_a_transaction_branch_may_modify_a_key_only_once(request_: m.TxnRequest, is_duplicate: bool) -> None:
+def test_a_put_that_overlaps_another_write_in_the_same_transaction_branch_is_rejected(
+    request_: m.TxnRequest, is_duplicate: bool
+) -> None:
     assert refusal(request_) == (ApiError.of(ErrorKind.DUPLICATE_KEY) if is_duplicate else None)
 
 
