@@ -37,7 +37,7 @@ def test_seeded(seed): pass
 
 
 @pytest.mark.slow
-def test_each_test_belongs_to_exactly_one_tier(tmp_path: Path) -> None:
+def test_each_test_runs_in_either_the_quick_or_the_remaining_tier(tmp_path: Path) -> None:
     shutil.copy(REPOSITORY / "tests/conftest.py", tmp_path)
     (tmp_path / "test_sample.py").write_text(SAMPLE)
     (tmp_path / "pytest.ini").touch()
@@ -61,7 +61,7 @@ def importers(folder: str, module_pattern: str) -> list[Path]:
 
 
 @pytest.mark.parametrize("folder", ["bench", "tests/harness"])
-def test_benchmarks_and_the_harness_import_no_test_modules_outside_the_harness(folder: str) -> None:
+def test_benchmarks_and_the_harness_import_only_the_harness_from_the_tests_package(folder: str) -> None:
     assert importers(folder, r"tests\b(?!\.harness)") == []
 
 

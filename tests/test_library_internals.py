@@ -50,7 +50,9 @@ def test_trio_scheduling_order_is_reproducible_from_a_seed() -> None:
 
     first, again, other = (simulate(task_order, seed=seed) for seed in (1, 1, 2))
     assert first == again != other
-    assert sorted(first) not in (first, first[::-1]), "Trio ignored the request for deterministic scheduling"
+    assert sorted(first) not in (first, first[::-1]), (
+        "expected Trio to shuffle the tasks using the seed, but they ran in spawn order or its reverse"
+    )
 
 
 def test_hpack_exposes_its_integer_codec() -> None:

@@ -134,10 +134,12 @@ async def test_an_exception_in_a_task_stops_the_member_and_propagates(autojump_c
         assert rest is None
         await member.start()
         await cluster.wait_leader()
-        assert (await member.client.get("key")).kvs[0].value == b"value", "the write must be recovered from the WAL"
+        assert (await member.client.get("key")).kvs[0].value == b"value", (
+            "the put that crashed the member during apply must be replayed from the WAL after a restart"
+        )
 
 
-async def test_a_member_starts_again_after_a_cancellation(autojump_clock: MockClock) -> None:
+async def test_a_member_can_be_restarted_after_its_task_is_cancelled(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         (member,) = cluster.members
         for number in range(3):

@@ -121,7 +121,7 @@ def garbled(random: Random, body: bytes) -> bytes:
     return body[:place] + other + body[place + random.choice([len(other), len(other), 0]) :]
 
 
-async def test_requests_get_the_same_responses_whether_served_inline_or_in_a_task(network: AnyPort) -> None:
+async def test_the_inline_fast_path_returns_the_same_responses_as_serving_requests_in_a_task(network: AnyPort) -> None:
     random = Random(0)
     requests = []
     for path, body in (
@@ -187,7 +187,9 @@ async def test_a_put_does_not_get_the_late_result_of_the_previous_put(
         await connection.aclose()
 
 
-async def test_concurrent_puts_share_one_fsync_and_a_smaller_batch_is_still_synced(network: AnyPort) -> None:
+async def test_concurrent_puts_share_one_fsync_and_a_later_burst_of_fewer_puts_is_also_fsynced(
+    network: AnyPort,
+) -> None:
     request = b'POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Length: 29\r\n\r\n{"key":"aw==","value":"bmV3"}'
     async with MemoryCluster(1) as cluster:
         streams = [
@@ -240,7 +242,7 @@ async def test_closed_connections_are_freed_without_garbage_collection(network: 
             while answer not in received:
                 received += await stream.receive_some()
             assert live_connection_types(), (
-                "expected an open connection to have live objects of the classes in OF_A_CONNECTION"
+                "test setup failed: found no live connection or session objects while a connection was open"
             )
             await stream.aclose()
         with trio.fail_after(10):

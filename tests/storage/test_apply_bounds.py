@@ -80,7 +80,7 @@ def test_apply_uses_bounded_memory_on_the_member_that_builds_the_response(machin
         machine.apply([committed], lambda *_: None)
 
 
-def test_a_negative_limit_in_a_writing_transaction_means_no_limit() -> None:
+def test_a_negative_range_limit_in_a_write_transaction_means_no_limit() -> None:
     machine = StateMachine.open(engine=MemoryEngine())
     do(machine, *(m.PutRequest(b"k%03d" % number) for number in range(300)))
     (response,) = do(machine, txn(PUT, m.RangeRequest(b"k", b"l", limit=-1)))
@@ -160,7 +160,7 @@ def test_the_estimated_apply_cost_includes_deleted_keys_and_copied_values(machin
     assert [machine.cost(entry(machine, *ops).proposal) for ops in entries] == [0, 0.1, 0.5]
 
 
-def test_large_values_of_unwatched_keys_do_not_split_a_watch_replay(machine: StateMachine) -> None:
+def test_large_values_of_unwatched_keys_do_not_split_past_events_across_watch_responses(machine: StateMachine) -> None:
     start = machine.store.revision + 1
     do(machine, PUT, *(m.PutRequest(key, bytes(20_000)) for key in KEYS), PUT)
     stream = WatchStream(machine.watch_hub, lambda: None)

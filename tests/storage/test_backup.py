@@ -91,7 +91,7 @@ def test_forming_a_new_cluster_replaces_the_members_and_keeps_the_keys(engine: M
     members = [Member(id=9, name="b", peer_urls=("http://b:1",)), Member(id=5, name="a", peer_urls=("http://a:1",))]
     position = machine.regroup(members)
     assert position == AppliedPosition(3, 1, ConfState(voters=(5, 9))), (
-        "the applied index must be higher than the bootstrap entries (one per member)"
+        "the new cluster must have the new voters and an applied index above its two bootstrap entries"
     )
     assert machine.regroup(members[:1]) == position._replace(conf_state=ConfState(voters=(9,)))
     machine.regroup(members)

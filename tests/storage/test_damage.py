@@ -41,13 +41,17 @@ def test_a_truncated_manifest_does_not_silently_hide_keys(directory: Directory, 
         assert fault_of(directory, damage, tmp_path / "copy") is None, length
 
 
-def test_any_missing_or_stale_file_is_tolerated_or_detected(directory: Directory, tmp_path: Path) -> None:
+def test_a_member_with_a_missing_or_stale_file_serves_all_data_or_reports_corruption(
+    directory: Directory, tmp_path: Path
+) -> None:
     for damage in all_damages(directory, stride=1 << 20):
         if damage.what.startswith(("missing", "as in")):
             assert fault_of(directory, damage, tmp_path / "copy") is None, damage
 
 
-def test_bit_flips_and_truncations_are_tolerated_or_detected(directory: Directory, tmp_path: Path) -> None:
+def test_a_member_with_a_bit_flip_or_a_truncated_file_serves_all_data_or_reports_corruption(
+    directory: Directory, tmp_path: Path
+) -> None:
     damages = [one for one in all_damages(directory, stride=10) if one.path.name != "LOG"]
     for damage in Random(SAMPLES).sample(damages, SAMPLES):
         assert fault_of(directory, damage, tmp_path / "copy") is None, damage

@@ -41,7 +41,7 @@ async def test_a_data_dir_from_an_earlier_release_opens_intact(written: Path, au
     told = json.loads((written / "told.json").read_text())
     assert len(list((written / "data/member/snap").iterdir())) > 1
     assert not (written / "data/member/wal/0000000000000000-0000000000000000.wal").exists(), (
-        "the fixture's first WAL segment must have been purged"
+        "invalid test data: the data directory still contains its first WAL segment, which should be purged"
     )
     async with member_on(written / "data") as member:
         for _ in range(2):  # both before and after this version has written to it

@@ -84,7 +84,7 @@ def test_a_large_batch_is_atomic(engine: Engine) -> None:
     engine.close()
 
 
-def test_a_barrier_makes_earlier_writes_durable(tmp_path: Path) -> None:
+def test_a_durability_barrier_marks_only_earlier_writes_as_fsynced(tmp_path: Path) -> None:
     engine = LevelEngine.open(tmp_path / "db", create=True)
     engine.write([(b"a", bytes(100))])
     make_durable = engine.barrier()
@@ -139,7 +139,7 @@ def test_the_engine_rejects_writes_after_a_failed_write(tmp_path: Path, monkeypa
     engine.close()
 
 
-def test_a_failed_large_batch_disables_the_engine_and_reports_the_cause(tmp_path: Path) -> None:
+def test_after_a_large_batch_fails_later_writes_raise_the_same_error(tmp_path: Path) -> None:
     engine = LevelEngine.open(tmp_path / "db", create=True)
     batch = engine.large_batch()
     batch.add([(b"a", bytes(1 << 20))])
@@ -169,7 +169,7 @@ def only_file(path: Path, pattern: str) -> Path:
     return file
 
 
-def test_reopening_finds_all_data_and_truncates_nothing(tmp_path: Path) -> None:
+def test_reopening_after_a_clean_close_finds_all_data_and_truncates_no_log(tmp_path: Path) -> None:
     filled(tmp_path / "db")
     engine = LevelEngine.open(tmp_path / "db", create=False)
     assert not engine.cuts
@@ -201,7 +201,7 @@ def test_create_replaces_a_half_created_database_but_keeps_a_complete_database(t
     engine.close()
 
 
-def test_reading_a_table_with_a_flipped_bit_raises_a_checksum_error(tmp_path: Path) -> None:
+def test_reading_an_sstable_with_a_flipped_bit_raises_a_checksum_error(tmp_path: Path) -> None:
     filled(tmp_path / "db")
     engine = LevelEngine.open(tmp_path / "db", create=False)
     engine.compact()
@@ -224,7 +224,9 @@ def answer(reader: Reader, key: bytes) -> bytes | str | None:
 
 
 @pytest.mark.parametrize("pattern", ["MANIFEST-*", "CURRENT"])
-def test_a_flipped_bit_in_metadata_prevents_opening(tmp_path: Path, pattern: str) -> None:
+def test_a_flipped_bit_in_the_manifest_or_current_file_prevents_opening_the_database(
+    tmp_path: Path, pattern: str
+) -> None:
     filled(tmp_path / "db")
     flip(only_file(tmp_path / "db", pattern), 10)
     with pytest.raises(EngineDamage, match="database"):
@@ -239,7 +241,9 @@ def test_database_files_and_directory_have_owner_only_permissions(tmp_path: Path
 
 
 @pytest.mark.parametrize("bounds", [(), (None, b"050"), (b"050", None), (b"040", b"060")])
-def test_compaction_reclaims_space_of_unflushed_data(tmp_path: Path, bounds: tuple[bytes | None, ...]) -> None:
+def test_compaction_reclaims_the_disk_space_of_deleted_keys_still_in_the_memtable(
+    tmp_path: Path, bounds: tuple[bytes | None, ...]
+) -> None:
     """LevelDB's compaction does not rewrite the last level, which receives flushes when there is no other level."""
     random = Random(1)
     with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
@@ -251,7 +255,7 @@ def test_compaction_reclaims_space_of_unflushed_data(tmp_path: Path, bounds: tup
         assert [key for key, _ in engine.range(b"", None)] == [b"%03d" % number for number in range(95, 100)]
 
 
-def test_the_missing_table_check_ignores_files_removed_by_a_running_compaction(tmp_path: Path) -> None:
+def test_the_check_for_missing_sstables_ignores_files_removed_by_a_running_compaction(tmp_path: Path) -> None:
     random = Random(1)
     with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
         for _ in range(10):

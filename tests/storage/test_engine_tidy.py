@@ -62,7 +62,7 @@ def test_the_oldest_snapshot_views_expire_when_they_pin_too_much_disk_space(
         assert list(view.range(b"", None)) == PAIRS
 
 
-def test_a_single_snapshot_view_stays_readable_after_all_keys_are_deleted(
+def test_the_only_open_snapshot_view_does_not_expire_even_if_it_pins_deleted_data(
     engine: LevelEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leveldb_reader, "PINNED_SLACK_BYTES", 0)
@@ -108,7 +108,7 @@ def test_reads_continue_while_the_database_is_reopened(engine: LevelEngine, tmp_
     assert engine.get(b"000") == b"later"
 
 
-def test_a_snapshot_view_delays_reopening_leveldb_until_its_metadata_is_too_large(
+def test_an_open_snapshot_view_delays_reopening_until_leveldb_metadata_files_grow_too_large(
     engine: LevelEngine, tmp_path: Path, grow
 ) -> None:
     with engine.view() as view:

@@ -104,7 +104,7 @@ def test_a_lost_duplicated_or_reordered_chunk_is_detected() -> None:
             read_engine(wrong, MemoryEngine())
 
 
-def test_an_oversized_length_field_is_rejected_before_the_payload_arrives() -> None:
+def test_a_length_field_over_the_maximum_is_rejected_before_the_payload_arrives() -> None:
     stream = b"".join(write_engine(filled(1)))
     with pytest.raises(TransferDamage, match="invalid slice header"):
         read_engine([stream[:8] + b"\xff\xff\xff\xff" + stream[12:17]], MemoryEngine())

@@ -72,7 +72,7 @@ def test_writes_to_a_preallocated_file_are_read_back(fs: FileSystem, tmp_path: P
     assert fs.open(tmp_path / "x").read(0, 300_000) == content
 
 
-def test_a_failed_sync_raises() -> None:
+def test_a_failed_fsync_raises_an_os_error() -> None:
     reader, writer = os.pipe()  # this cannot be synced
     os.close(reader)
     file = OsFile(writer)
@@ -89,7 +89,7 @@ def test_files_and_directories_have_owner_only_permissions(tmp_path: Path) -> No
     assert modes == [0o700, 0o700, 0o600]
 
 
-def test_a_directory_lock_is_exclusive_and_names_its_holder(tmp_path: Path) -> None:
+def test_locking_a_locked_directory_fails_and_reports_the_pid_of_the_holder(tmp_path: Path) -> None:
     holder = f"in use by process {os.getpid()}"
     with lock_directory(tmp_path), pytest.raises(DirectoryInUse, match=holder), OsFileSystem().lock(tmp_path):
         pass
@@ -126,7 +126,7 @@ def test_a_disk_failure_message_suggests_a_fix() -> None:
     assert "check the disk" in str(DiskFailure(Path("/wal"), "syncing", OSError(errno.EIO, "Input/output error")))
 
 
-def test_disabling_fsync_skips_all_syncs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_disabling_fsync_skips_both_file_and_directory_fsyncs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     synced: list[int] = []
     for name in ("fsync", "fdatasync"):
         monkeypatch.setattr(os, name, synced.append)

@@ -88,7 +88,9 @@ def test_deleted_keys_do_not_reappear_in_a_database_from_an_earlier_release(
 
 
 @pytest.mark.parametrize("place", ["log", "table"])
-def test_repairing_a_key_split_across_tables_keeps_a_newer_value(tmp_path: Path, place: str) -> None:
+def test_the_repair_for_reappearing_deleted_keys_keeps_a_value_written_after_the_deletion(
+    tmp_path: Path, place: str
+) -> None:
     key, *_ = write_with_snapshot(tmp_path / "db", None)
     with open_unprotected(tmp_path / "db") as database:
         database.put(key, bytes(32_000))  # the repeated deletions will span two blocks of the log
@@ -99,7 +101,7 @@ def test_repairing_a_key_split_across_tables_keeps_a_newer_value(tmp_path: Path,
         assert [(found, len(value)) for found, value in engine.range(b"", None)] == [(key, 32_000)]
 
 
-def test_writes_between_the_key_ranges_of_a_running_compaction_lose_no_keys(tmp_path: Path) -> None:
+def test_no_keys_are_lost_when_writes_fall_between_the_sstables_being_compacted(tmp_path: Path) -> None:
     """The compaction joins "a" keys and "z" keys in one table, while "m" keys fill many memtables."""
     keys = [prefix + b"%06d" % n for prefix, size in ((b"a", 3000), (b"z", 100)) for n in range(size)]
     with closing(LevelEngine.open(tmp_path / "db", create=True, write_buffer_bytes=64 << 10)) as engine:
@@ -124,7 +126,7 @@ def test_database_creation_starts_over_if_the_first_manifest_is_empty(tmp_path: 
         assert list(engine.range(b"", None)) == []
 
 
-def test_a_corrupt_last_block_raises_instead_of_ending_a_scan(tmp_path: Path) -> None:
+def test_a_scan_raises_on_a_corrupt_last_sstable_block_instead_of_ending_silently(tmp_path: Path) -> None:
     with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
         engine.write([(b"%d" % n, bytes(5000)) for n in range(10)])
         engine.flush()

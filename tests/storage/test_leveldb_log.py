@@ -104,7 +104,7 @@ def test_log_truncation_is_reported_once_and_later_writes_survive_reopening(tmp_
     engine.close()
 
 
-def test_synced_data_is_never_truncated(tmp_path: Path) -> None:
+def test_fsynced_data_is_never_truncated(tmp_path: Path) -> None:
     log = filled(tmp_path / "db", synced=30)
     before = log.read_bytes()
     for harm in (lambda: flip(log, 60_000), lambda: log.write_bytes(before[:60_000]), log.unlink):
@@ -170,7 +170,7 @@ def test_a_newer_log_is_discarded_if_the_older_log_is_truncated(tmp_path: Path) 
     assert not new.exists()
 
 
-def test_the_manifest_names_the_oldest_live_log(tmp_path: Path) -> None:
+def test_the_manifest_holds_the_number_of_the_oldest_log_file_in_use(tmp_path: Path) -> None:
     filled(tmp_path / "db")
     first = manifest_of(tmp_path / "db").log_number
     LevelEngine.open(tmp_path / "db", create=False).close()

@@ -94,7 +94,7 @@ def test_the_leveldb_directory_is_rescanned_once_enough_bytes_are_written(
     files.close()
 
 
-def test_a_concurrently_removed_table_is_skipped(
+def test_the_directory_scan_skips_an_sstable_that_is_removed_concurrently(
     tmp_path: Path, begun: list[tuple[str, int, int]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(live_files.os, "listdir", lambda _: ["000007.ldb"])
@@ -134,7 +134,7 @@ def test_a_file_created_in_the_same_mtime_tick_is_found(tmp_path: Path) -> None:
     files.close()
 
 
-def test_shutdown_closes_deleted_files_that_are_still_waiting_to_be_closed(tmp_path: Path) -> None:
+def test_shutdown_closes_the_remaining_file_descriptors_of_deleted_files(tmp_path: Path) -> None:
     make(tmp_path / "000003.log")
     files = LiveFiles(tmp_path)
     files.note_written(CHECK_INTERVAL_BYTES)
@@ -166,7 +166,7 @@ def test_writes_succeed_when_the_directory_scan_runs_out_of_file_descriptors(
         assert level.get(b"k") == b"w" * CHECK_INTERVAL_BYTES
 
 
-def test_tables_created_by_compaction_are_held_open_even_if_no_write_follows(tmp_path: Path) -> None:
+def test_sstables_created_by_compaction_are_held_open_even_if_no_write_follows(tmp_path: Path) -> None:
     with closing(LevelEngine.open(tmp_path / "db", create=True)) as level:
         level.write([(b"k", b"v" * 1_000)])
         level.compact()
@@ -176,7 +176,7 @@ def test_tables_created_by_compaction_are_held_open_even_if_no_write_follows(tmp
         assert names <= set(held(tmp_path / "db"))
 
 
-def test_old_tables_are_held_open_while_leveldb_deletes_them(tmp_path: Path) -> None:
+def test_obsolete_sstables_are_held_open_while_leveldb_deletes_them(tmp_path: Path) -> None:
     """Otherwise LevelDB frees their blocks while it holds the mutex that every read needs."""
     directory = tmp_path / "db"
     with closing(LevelEngine.open(directory, create=True)) as level:
@@ -222,7 +222,7 @@ def test_no_files_stay_open_after_their_directory_is_removed(tmp_path: Path) -> 
     assert held(directory) == []
 
 
-def test_writeback_starts_for_tables_under_load(
+def test_sustained_writes_start_kernel_writeback_for_sstables_only(
     tmp_path: Path, begun: list[tuple[str, int, int]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leveldb, "WRITE_BUFFER_BYTES", 1 << 20)

@@ -57,7 +57,9 @@ def of(kind: ErrorKind) -> ApiError:
     return ApiError.of(kind)
 
 
-def test_a_batch_of_entries_is_one_engine_write(machine: StateMachine, engine: CountingEngine) -> None:
+def test_a_batch_of_entries_is_applied_with_one_storage_engine_write(
+    machine: StateMachine, engine: CountingEngine
+) -> None:
     proposals = [Proposal(10, (RaftRequest(put(b"a")), RaftRequest(put(b"a")))), None, Proposal(12, ())]
     batch = [Committed(index, 1, proposal) for index, proposal in enumerate(proposals, 1)]
     told: dict[int, list[object]] = {}
@@ -148,7 +150,7 @@ def test_ignore_value_fails_for_a_key_deleted_in_the_same_txn(machine: StateMach
     assert revisions(do(machine, m.TxnRequest(success=ops[::-1]))) == [3]
 
 
-def test_nested_compares_do_not_see_writes_of_the_outer_branch(machine: StateMachine) -> None:
+def test_compares_in_a_nested_transaction_do_not_see_writes_of_the_outer_transaction(machine: StateMachine) -> None:
     inner = m.TxnRequest(
         compare=[m.Compare(key=b"k", target=m.CompareTarget.VERSION, version=0)],
         success=[m.RequestOp(request_range=m.RangeRequest(key=b"k"))],
@@ -237,7 +239,7 @@ def raised(result: object) -> list[tuple[int, int]]:
     return [(one.memberID, one.alarm) for one in result.alarms]
 
 
-def test_alarms_are_raised_listed_and_disarmed(machine: StateMachine, engine: CountingEngine) -> None:
+def test_alarms_can_be_activated_listed_and_deactivated(machine: StateMachine, engine: CountingEngine) -> None:
     steps = [
         (alarm(ACTIVATE, NOSPACE), [(0, NOSPACE)]),
         (alarm(ACTIVATE, CORRUPT, 77), [(77, CORRUPT)]),
@@ -297,7 +299,9 @@ def test_member_attributes_and_cluster_version_requests_are_applied(machine: Sta
     assert machine.members.cluster_version == "3.5.0"
 
 
-def test_the_durability_barrier_is_a_synced_write(machine: StateMachine, engine: CountingEngine) -> None:
+def test_the_durability_barrier_writes_to_the_storage_engine_with_fsync(
+    machine: StateMachine, engine: CountingEngine
+) -> None:
     do(machine, put(b"k"))
     machine.durable_barrier()
     assert engine.writes[-1] == (1, True)
@@ -398,4 +402,6 @@ def test_repeated_range_reads_are_served_from_the_cache(machine: StateMachine, e
     assert engine.gets == asked
     do(machine, put(b"b", b"new"))
     keys_and_values(machine)
-    assert engine.gets == asked, "a put must update the cache, so that the next range needs no engine read"
+    assert engine.gets == asked, (
+        "a range request after a put read from the storage engine; the put must update the cache"
+    )

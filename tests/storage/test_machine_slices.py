@@ -153,7 +153,7 @@ def test_incremental_apply_gives_the_same_results_as_applying_in_one_step(
             next(behind)
             position = machine.view()[0].index
             assert position == index if machine.is_written else position < index, (
-                "a snapshot's applied index must include an entry only once the entry is fully written to the engine"
+                "a snapshot's applied index must reach the last applied entry exactly when that entry is fully written"
             )
             if random.random() < 0.3:
                 read_both(plain.machine, machine, random)
@@ -178,7 +178,7 @@ def test_prev_kvs_of_a_large_deletion_are_read_in_steps() -> None:
     member.machine.apply([Committed(1, 1, Proposal(1, puts))])
     deletion = Proposal(2, (RaftRequest(m.DeleteRangeRequest(key=b"\0", range_end=b"\0", prev_kv=True)),))
     assert not [*member.machine.apply_in_slices(Committed(2, 1, deletion), on_results=member.on_results)], (
-        "the deletion must be applied in one step"
+        "applying the large deletion must finish without yielding"
     )
     member.machine.apply([Committed(3, 1, Proposal(3, (RaftRequest(m.PutRequest(key=b"0007")),)))])
     steps = write_behind(member.machine)
@@ -187,7 +187,7 @@ def test_prev_kvs_of_a_large_deletion_are_read_in_steps() -> None:
         next(steps)
         result, taken = first_slice(result.slices), taken + 1
     assert taken >= 300 // SMALL.keys - 4, (
-        "apply must read at most four batches of prev_kvs and leave the rest for later steps"
+        "reading the prev_kvs took too few steps after apply; apply itself must read at most four batches"
     )
     assert [kv.key for kv in result.prev_kvs] == [b"%04d" % number for number in range(300)]
 
@@ -201,7 +201,7 @@ def test_a_large_deletion_is_visible_immediately(request_: Any) -> None:
     member.machine.apply([Committed(1, 1, Proposal(1, requests))])
     deletion = Proposal(2, (RaftRequest(request_),))
     assert not [*member.machine.apply_in_slices(Committed(2, 1, deletion), on_results=member.on_results)], (
-        "the deletion must be applied in one step"
+        "applying the large deletion must finish without yielding"
     )
     assert len(member.results[2]) == 1
     put = Proposal(3, (RaftRequest(m.PutRequest(key=b"2000", prev_kv=True)),))
@@ -237,7 +237,9 @@ def test_many_small_deletions_are_split_into_steps() -> None:
     assert machine.is_large(transaction)
     for _ in machine.apply_in_slices(Committed(3, 1, transaction)):
         continue
-    assert len(machine.store.pending_deletions) == 9, "deletions that do not fit in one step must stay pending"
+    assert len(machine.store.pending_deletions) == 9, (
+        "expected 9 of the transaction's 10 range deletions to still await their write to the storage engine"
+    )
     assert machine.store.index.live_count == 10
     write_all(machine)
     assert StateMachine.open(engine=machine.engine).digest() == machine.digest()
@@ -267,7 +269,9 @@ def test_watchers_get_the_events_of_a_large_deletion_despite_a_compaction() -> N
     assert not any(one.canceled for one in told)
 
 
-def test_watchers_with_deferred_events_survive_a_compaction(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_compaction_does_not_drop_events_whose_delivery_to_watchers_was_deferred(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(watch_hub, "_NOTIFIED_INLINE_MAX", 1)
     machine = machine_of(*PUTS)
     streams = [WatchStream(machine.watch_hub, lambda: None) for _ in range(3)]
@@ -320,7 +324,7 @@ def test_a_historical_watch_is_served_while_a_large_deletion_is_written() -> Non
     stream = WatchStream(machine.watch_hub, lambda: None)
     stream.create(m.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=2))
     assert not run_to_completion(machine.watch_hub.catch_up_slices()), (
-        "watcher catch-up must report no further work while the deletion is still being written"
+        "watcher catch-up must not ask to run again while the deletion is still being written to storage"
     )
     assert keys_told(stream) == KEYS
     write_all(machine)
@@ -328,7 +332,9 @@ def test_a_historical_watch_is_served_while_a_large_deletion_is_written() -> Non
     assert keys_told(stream) == KEYS
 
 
-def test_an_unsynced_watcher_gets_a_deletion_applied_while_it_catches_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unsynced_watcher_gets_the_events_of_a_deletion_applied_during_catch_up(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(watch_hub, "_WATCHERS_PER_SLICE", 1)
     machine = machine_of(*PUTS)
     machine.apply([Committed(2, 1, Proposal(2, (RaftRequest(m.CompactionRequest(revision=40)),)))])
@@ -350,7 +356,7 @@ def keys_told(stream: WatchStream) -> list[bytes]:
     return [event.kv.key for one in told for event in one.response(m.ResponseHeader()).events]
 
 
-def test_a_large_deletion_rejected_by_a_corrupt_alarm_returns_the_error() -> None:
+def test_a_large_deletion_returns_the_corrupt_error_while_a_corrupt_alarm_is_active() -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SMALL)
     do(machine, *(m.PutRequest(key=key) for key in KEYS))
     do(machine, m.AlarmRequest(action=m.AlarmAction.ACTIVATE, memberID=1, alarm=m.AlarmType.CORRUPT))
@@ -360,7 +366,7 @@ def test_a_large_deletion_rejected_by_a_corrupt_alarm_returns_the_error() -> Non
     assert results == [ApiError.of(ErrorKind.CORRUPT)]
 
 
-def test_a_large_deletion_returns_prev_kvs_if_flushed_before_the_rest_of_its_entry() -> None:
+def test_a_large_deletion_flushed_before_its_raft_entry_is_fully_applied_returns_prev_kvs() -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SMALL)
     do(machine, *(m.PutRequest(key=key) for key in KEYS))
     results = []

@@ -113,7 +113,7 @@ def test_injected_bit_flips_and_truncations_persist_across_a_crash() -> None:
     assert fs.content(FILE) == b"a`"
 
 
-def test_a_cloned_disk_is_independent_and_before_operation_runs_for_each_operation() -> None:
+def test_a_cloned_disk_is_independent_and_the_before_operation_hook_sees_each_operation() -> None:
     seen: list[str] = []
     fs = MemoryFileSystem(before_operation=seen.append)
     fs.make_directory(FILE.parent)

@@ -71,7 +71,7 @@ def test_proposals_round_trip(proposal: Proposal) -> None:
 
 @settings(deadline=None)
 @given(proposals, st.data())
-def test_decoding_a_corrupt_proposal_raises_no_error_other_than_malformed_proposal(
+def test_a_corrupt_proposal_either_decodes_or_raises_a_malformed_proposal_error(
     proposal: Proposal, data: st.DataObject
 ) -> None:
     raw = bytearray(encode_proposal(proposal))
@@ -105,7 +105,7 @@ def test_proposal_decoding_errors_say_what_is_malformed(fields: object, says: st
         decode_proposal(msgpack.packb(fields))
 
 
-def test_proposal_size_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_decoding_rejects_a_proposal_over_the_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(requests, "PROPOSAL_BYTES_MAX", 100)
     proposal = Proposal(1, (RaftRequest(m.PutRequest(key=b"k", value=b"x" * 100)),))
     with pytest.raises(MalformedProposal, match="exceeds the limit of"):

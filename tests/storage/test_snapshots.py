@@ -36,7 +36,7 @@ def name(index: int) -> str:
     return f"{1:016x}-{index:016x}.snap"
 
 
-def test_the_newest_snapshot_with_a_wal_marker_is_loaded() -> None:
+def test_the_newest_snapshot_recorded_in_the_wal_is_loaded() -> None:
     files = saved(MemoryFileSystem(), 10, 20, 30)
     assert files.load_newest(marked(10, 20, 30)) == metadata(30)
     assert files.load_newest(marked(10, 20)) == metadata(20)
@@ -90,7 +90,7 @@ def test_a_crash_at_any_operation_leaves_the_old_or_the_new_snapshot() -> None:
                 again.save(metadata(20) if found == metadata(10) else metadata(30))
 
 
-def test_old_snapshots_are_purged_and_partial_ones_removed_at_startup() -> None:
+def test_purge_removes_old_snapshots_and_startup_removes_partial_snapshot_files() -> None:
     fs = MemoryFileSystem()
     files = saved(fs, 10, 20, 30)
     fs.create(SNAP / (name(40) + ".tmp"))
@@ -103,7 +103,7 @@ def test_old_snapshots_are_purged_and_partial_ones_removed_at_startup() -> None:
     assert files.load_newest(marked(10, 20, 30)) == metadata(30)
 
 
-def test_purge_keeps_the_newest_snapshot_with_a_durable_wal_marker() -> None:
+def test_purge_keeps_the_newest_snapshot_durably_recorded_in_the_wal() -> None:
     files = saved(MemoryFileSystem(), 10, 20, 30)
     assert files.purge(1, newest=marked(20)[0]) == [name(10)]
     assert files.load_newest(marked(20)) == metadata(20)
@@ -121,7 +121,7 @@ def test_writes_are_refused_after_a_failed_write() -> None:
     assert SnapshotFiles(fs=fs, directory=SNAP).load_newest(marked(10, 20)) == metadata(10)
 
 
-def test_a_newer_snapshot_without_a_wal_marker_does_not_get_the_valid_snapshot_purged() -> None:
+def test_purge_keeps_the_loaded_snapshot_if_a_newer_snapshot_is_not_recorded_in_the_wal() -> None:
     fs = MemoryFileSystem()
     files = saved(fs, 1, 5)
     assert files.load_newest(marked(1)) == metadata(1)

@@ -47,7 +47,7 @@ def compare(random, keys, model):
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_sorted_keys_and_their_shared_slices_match_a_list_model(seed, monkeypatch):
+def test_sorted_keys_and_their_copy_on_write_subranges_behave_like_sorted_lists(seed, monkeypatch):
     monkeypatch.setattr(SortedKeys, "PART_KEYS", 4)
     random, sets = Random(seed), [(SortedKeys(), [])]
     for _ in range(200):

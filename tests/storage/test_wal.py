@@ -75,7 +75,7 @@ def test_entries_are_read_back_across_several_segments_and_restarts() -> None:
     assert contents.hard_state == HardState(1, 1, 198)
 
 
-def test_an_append_zero_fills_unwritten_blocks() -> None:
+def test_an_append_zero_fills_the_segment_up_to_the_next_64_kib_boundary() -> None:
     slice_bytes, segment_bytes = 64 << 10, 160_000
     written: list[tuple[int, int]] = []
 
@@ -92,8 +92,10 @@ def test_an_append_zero_fills_unwritten_blocks() -> None:
     records = written[1:]  # the first write was the segment header
     assert [start for start, _ in records[1:]] == ends[:-1]
     assert records[0][1] == slice_bytes
-    assert records[1][1] == ends[1], "blocks that are already zero-filled must not be filled again"
-    assert records[2][1] == ends[2], "a large record must not be followed by zero fill"
+    assert records[1][1] == ends[1], "an append must not zero-fill blocks that an earlier append already zero-filled"
+    assert records[2][1] == ends[2], (
+        "appending a record larger than 64 KiB must not zero-fill the space after the record"
+    )
     assert records[3][1] == 2 * slice_bytes
     assert records[4][1] == ends[4]
     assert records[5][1] == ends[5]
@@ -145,7 +147,7 @@ def test_overwritten_entries_do_not_reappear_after_a_snapshot() -> None:
     assert contents.entries == [*entries(1, 5), *entries(6, 12, term=3)]
 
 
-def test_a_legacy_log_with_entries_appended_after_overwritten_entries_is_fully_read() -> None:
+def test_open_reads_all_entries_that_an_earlier_release_appended_after_overwritten_entries() -> None:
     """Earlier versions wrote such logs after restarting from a snapshot that followed overwritten entries."""
     fs, log = overwritten()
     log.append(HardState(4, 1, 20), [])
@@ -159,7 +161,7 @@ def test_a_legacy_log_with_entries_appended_after_overwritten_entries_is_fully_r
     assert contents.entries == [*entries(16, 20, term=2), *entries(21, 22, term=4)]
 
 
-def test_opening_the_log_from_before_an_installed_snapshot_fails() -> None:
+def test_open_fails_if_it_starts_at_an_index_before_an_installed_snapshot() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(HardState(1, 1, 3), entries(1, 20))
@@ -169,7 +171,7 @@ def test_opening_the_log_from_before_an_installed_snapshot_fails() -> None:
         WriteAheadLog.open(fs=fs, directory=WAL, start=START)
 
 
-def test_an_oversized_batch_is_split_and_an_oversized_entry_is_rejected() -> None:
+def test_a_batch_over_the_record_size_limit_is_split_and_an_entry_over_the_limit_is_rejected() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(HardState(1, 1, 5), entries(1, 60, size=100))
@@ -286,7 +288,7 @@ def test_a_snapshot_from_the_leader_replaces_the_existing_log() -> None:
     assert contents.entries == entries(11, 12, term=5)
 
 
-def test_a_snapshot_from_the_leader_and_its_hard_state_are_one_record() -> None:
+def test_a_snapshot_from_the_leader_is_saved_together_with_the_hard_state() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(HardState(1, 1, 3), entries(1, 5))
@@ -431,7 +433,7 @@ def test_open_fails_on_a_zeroed_sector_and_reports_the_file_and_offset() -> None
         assert 900 < damage.offset <= 1024
 
 
-def test_the_log_is_unusable_after_a_failed_sync() -> None:
+def test_the_log_is_unusable_after_a_failed_fsync() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     fs.fail_sync()
@@ -446,7 +448,7 @@ def test_the_log_is_unusable_after_a_failed_sync() -> None:
 
 
 @pytest.mark.parametrize(("after", "action", "segment"), [(1, "syncing", 0), (2, "creating", 1)])
-def test_a_failure_to_create_a_segment_names_the_file(after: int, action: str, segment: int) -> None:
+def test_a_failure_to_create_a_segment_is_reported_with_the_file_name(after: int, action: str, segment: int) -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(None, [entry(1, size=1900)])
@@ -458,7 +460,7 @@ def test_a_failure_to_create_a_segment_names_the_file(after: int, action: str, s
         log.sync()
 
 
-def test_data_from_a_failed_sync_is_rewritten_at_the_next_start() -> None:
+def test_data_from_a_failed_fsync_is_rewritten_at_the_next_start() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(None, entries(1, 3))
@@ -475,7 +477,7 @@ def test_data_from_a_failed_sync_is_rewritten_at_the_next_start() -> None:
 
 
 @pytest.mark.parametrize("after", range(1, 8))  # every sync in the creation of the first two segments
-def test_entries_written_after_a_failed_sync_and_a_restart_are_durable(after: int) -> None:
+def test_entries_written_after_a_failed_fsync_and_a_restart_are_durable(after: int) -> None:
     fs = MemoryFileSystem()
     fs.fail_sync(after=after)
 
@@ -497,7 +499,7 @@ def test_entries_written_after_a_failed_sync_and_a_restart_are_durable(after: in
     assert WriteAheadLog.open(fs=fs, directory=WAL, start=START)[1].entries == [*contents.entries, last]
 
 
-def test_io_errors_in_create_open_and_purge_raise_disk_failure() -> None:
+def test_io_errors_in_create_open_and_purge_raise_a_disk_failure_error() -> None:
     with pytest.raises(DiskFailure, match="creating"):
         created(MemoryFileSystem(capacity_bytes=SEGMENT - 1))
     fs = filled()

@@ -264,7 +264,7 @@ def test_a_record_torn_at_any_byte_is_truncated() -> None:
             assert expected == (contents.torn.offset if contents.torn else None)
 
 
-def test_every_bit_flip_is_detected_or_falls_in_the_truncated_tail() -> None:
+def test_every_bit_flip_is_reported_as_corruption_unless_it_is_past_the_last_record() -> None:
     fs, path, states, ends = small_log()
     last = as_read(states[-1], 0)
     cut = 0

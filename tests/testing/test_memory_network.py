@@ -31,7 +31,7 @@ async def test_bytes_and_eof_arrive_in_order(autojump_clock) -> None:
         await server.receive_some()
 
 
-async def test_a_full_buffer_blocks_the_sender(autojump_clock) -> None:
+async def test_send_all_blocks_while_the_send_buffer_is_full(autojump_clock) -> None:
     client, server, _ = await connect(MemoryNetwork())
     with trio.move_on_after(1) as scope:
         await client.send_all(bytes(10_000_000))
@@ -67,7 +67,7 @@ async def test_a_partition_delays_data_until_it_heals(autojump_clock, nursery) -
     assert await server.receive_some() == b"held"
 
 
-async def test_dropped_connections_are_broken_at_both_ends(autojump_clock) -> None:
+async def test_dropping_a_connection_makes_both_ends_raise_a_broken_resource_error(autojump_clock) -> None:
     network = MemoryNetwork()
     client, server, _ = await connect(network)
     await client.send_all(b"lost")

@@ -98,7 +98,7 @@ def test_mutual_tls_works_with_etcd3gw_and_grpcio() -> None:
     assert not Path(tls.key).exists()
 
 
-def test_slow_disk_delays_each_write_by_the_configured_time() -> None:
+def test_the_slow_disk_fault_delays_each_put_by_the_configured_time() -> None:
     async def main() -> None:
         async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
             for seconds in (0.3, 0.005, 0):

@@ -24,7 +24,7 @@ def machine() -> StateMachine:
     return machine
 
 
-def test_concurrent_writes_do_not_change_an_incremental_hash(machine: StateMachine) -> None:
+def test_writes_between_hashing_steps_do_not_change_the_resulting_hash(machine: StateMachine) -> None:
     expected = machine.store.hash_kv()
     steps = hash_in_slices(machine.store)
     for _ in range(10):
@@ -55,7 +55,7 @@ def test_a_concurrent_compaction_does_not_change_the_hash(machine: StateMachine,
     assert run_to_completion(steps) == expected
 
 
-def test_a_hash_fails_once_it_has_delayed_a_compaction_for_too_long(machine: StateMachine) -> None:
+def test_hashing_fails_as_compacted_if_it_delays_a_compaction_for_too_long(machine: StateMachine) -> None:
     steps = hash_in_slices(machine.store, 15)
     next(steps)
     do(machine, m.CompactionRequest(revision=16))
@@ -88,7 +88,7 @@ def test_a_compaction_does_not_change_the_hash_at_its_revision(machine: StateMac
     assert run_to_completion(hashes.for_revision(15)) == before
     assert run_to_completion(hashes.for_revision(18)).compact_revision == 15
     assert store.hash_kv(18).compact_revision == 18, (
-        "hash_kv must report the current compact revision, not the one saved with a compaction hash"
+        "hash_kv must report the latest compact revision (18), not the previous compact revision (15)"
     )
     restarted = StateMachine.open(engine=machine.engine).store
     assert run_to_completion(restarted.compaction_hashes.for_revision(18)) == restarted.hash_kv(18) == store.hash_kv(18)
@@ -116,7 +116,7 @@ def test_computing_a_compaction_hash_does_not_block_reclaiming_disk_space(tmp_pa
         assert run_to_completion(store.compaction_hashes.for_revision(201)) == expected
 
 
-def test_the_hashes_of_the_last_compactions_are_kept(machine: StateMachine) -> None:
+def test_the_hashes_of_the_last_ten_compactions_are_kept(machine: StateMachine) -> None:
     hashes = machine.store.compaction_hashes
     for _ in range(12):
         do(machine, m.PutRequest(key=b"k0"))

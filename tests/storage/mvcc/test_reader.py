@@ -146,7 +146,7 @@ def test_compaction_resumes_after_an_abandoned_read() -> None:
     assert machine.store.compaction.finished_revision == machine.store.revision
 
 
-def test_a_range_read_over_the_per_step_limit_needs_further_steps() -> None:
+def test_a_range_read_over_the_record_or_byte_limit_of_one_step_is_returned_unfinished() -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=40, records=20, size_bytes=1000))
     everything = m.RangeRequest(key=b"\0", range_end=b"\0")
     do(machine, *(m.PutRequest(key=b"%02d" % number) for number in range(20)))
@@ -169,7 +169,7 @@ def test_compacted_and_future_revisions_cannot_be_read() -> None:
 
 
 @pytest.mark.parametrize("keys", [100, 2000])
-def test_a_paginated_read_at_an_old_revision_takes_one_step_for_any_range_size(keys: int) -> None:
+def test_reading_a_page_at_an_old_revision_takes_one_step_regardless_of_the_range_size(keys: int) -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=40))
     do(machine, *(m.PutRequest(b"k%04d" % number) for number in range(keys)))
     request = m.RangeRequest(b"k", b"l", limit=10, revision=machine.store.revision)

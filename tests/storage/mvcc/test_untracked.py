@@ -82,4 +82,4 @@ def test_shared_sublists_of_sorted_keys_are_copied_on_write(monkeypatch: pytest.
             removals += 1  # each replaces the part in which it ends
     assert list(deletion) == left
     assert list(index) == sorted(found)
-    assert len(copies) < 60 + removals, "a shared sublist must be copied once, not on every change"
+    assert len(copies) < 60 + removals, "copy-on-write must copy each sublist of keys only once, not on every change"

@@ -201,7 +201,7 @@ def test_a_compacted_start_revision_cancels_the_watch_with_the_compact_revision(
     assert stream.watcher_count == 1
 
 
-def test_a_compacted_watch_keeps_its_id_until_canceled() -> None:
+def test_the_id_of_a_compacted_watch_stays_in_use_until_the_client_cancels_the_watch() -> None:
     world = World()
     for _ in range(4):
         world.do(put(b"a"))
@@ -284,7 +284,7 @@ def test_a_slow_reader_has_a_bounded_queue_and_misses_no_event() -> None:
     assert woken
 
 
-def test_an_unsynced_watcher_gets_one_response_that_is_built_incrementally() -> None:
+def test_an_unsynced_watcher_gets_its_missed_events_in_one_response_built_incrementally() -> None:
     """etcd sends up to 1000 revisions in one response."""
     for count, value in ((10, b"x" * (1 << 20)), (1000, b"v")):
         world = World()

@@ -124,7 +124,7 @@ def test_deleting_a_large_directory_hides_it_immediately_and_removes_records_lat
     assert machine.v2.index == event.index
 
 
-def test_a_listing_does_not_see_later_writes(machine: StateMachine) -> None:
+def test_a_directory_listing_in_progress_does_not_see_later_writes(machine: StateMachine) -> None:
     for start in range(0, 1_500, 500):
         do(machine, *(put(f"/{number % 7}/{number}") for number in range(start, start + 500)))
     before = whole(machine.v2)
