@@ -100,7 +100,7 @@ def test_all_errors_are_reported_together() -> None:
 
 
 @pytest.mark.parametrize("typed", ['"m1"', "'m1'", " m1 ", '" m1 "', "“m1”"])
-def test_surrounding_quotes_and_spaces_are_stripped(typed: str) -> None:
+def test_quotes_and_spaces_around_a_configuration_value_are_stripped(typed: str) -> None:
     assert gather({}, {"ETCD_NAME": typed}).text("name") == "m1"
     assert gather({"name": typed}, {}).text("name") == "m1"
 

@@ -322,7 +322,7 @@ async def test_traffic_to_other_peers_does_not_flush_a_delayed_commit_index_upda
     assert not two.handler.received
 
 
-async def test_non_urgent_heartbeats_are_coalesced(autojump_clock, cluster, make) -> None:
+async def test_heartbeats_that_may_be_delayed_are_coalesced(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     beats = [replace(make.beat(index), context=b"%d" % index, may_wait=True) for index in (1, 2, 3)]
     for beat in beats:

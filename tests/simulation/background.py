@@ -13,6 +13,7 @@ from tests.simulation.operations import MEMBERS_MAX
 from tests.simulation.system import Processor, ThreadedMember
 from tests.simulation.world import World
 from trioetcd.node.consensus import write_behind
+from trioetcd.raft.progress import ProgressState
 from trioetcd.storage.mvcc.watch_hub import WatchHub
 from trioetcd.storage.mvcc.watcher import Watcher
 from trioetcd.testing.cluster import MemoryCluster
@@ -45,12 +46,15 @@ class BackgroundChecks:
                     continue  # it has failed or stopped, and only waits for canceled lock calls to clean up
                 self._check_membership(member)
                 self._check_stored_access(member)
+                _check_proposal_timeouts(member)
                 for name, seconds, is_done in self._pending_jobs(member):
                     key = member.parts.machine.store, name
                     if key not in previous or previous[key][1]():
                         previous[key] = trio.current_time() + seconds, is_done
                     deadline, _ = self._deadlines[key] = previous[key]
-                    assert trio.current_time() <= deadline, f"{name} missed its deadline: {member.name} at {deadline}"
+                    assert trio.current_time() <= deadline, (
+                        f"{name} missed its deadline: it was due on {member.name} at {deadline} s"
+                    )
 
     def _check_membership(self, member: ThreadedMember) -> None:
         machine, peers = member.parts.machine, member.parts.driver._transport._peers
@@ -83,6 +87,8 @@ class BackgroundChecks:
                 _STEP_DOWN_SECONDS,
                 lambda: (member.parts.leadership.term, member.late_messages) > before,
             )
+        if member.is_leader and _awaits_finished_transfer(member):
+            yield "resuming replication after a snapshot transfer", _POLL_SECONDS / 2, lambda: False
         if not (member.is_slower_than(self._world.disk_seconds) or self._processor.slow_slices):
             yield from self._storage_jobs(member)
             yield from self._watch_jobs(member)
@@ -116,6 +122,20 @@ class BackgroundChecks:
         hub = member.parts.machine.watch_hub
         if positions := _ready_positions(hub):
             yield "a lagging watcher", _POLL_SECONDS / 2, lambda: _ready_positions(hub) != positions
+
+
+def _awaits_finished_transfer(leader: ThreadedMember) -> bool:
+    """Return whether replication to a follower is paused for a snapshot that is not being sent."""
+    sending = {to for to, transfer in leader.parts.snapshotter._transfers.items() if not transfer.is_closed}
+    followers = leader.parts.raw_node._core.tracker.progress
+    return any(one.state is ProgressState.SNAPSHOT and to not in sending for to, one in followers.items())
+
+
+def _check_proposal_timeouts(member: ThreadedMember) -> None:
+    """Clients time out first, so they would not notice proposals that pile up."""
+    overdue = trio.current_time() - member.config.request_timeout_seconds - 2 * member.config.tick_seconds
+    late = [batch.id for batch in member.parts.proposals._in_flight if batch.proposed_at < overdue]
+    assert member.is_exiting or not late, f"proposals were kept past the request timeout: {member.name}: {late}"
 
 
 def _ready_positions(hub: WatchHub) -> dict[Watcher, int]:

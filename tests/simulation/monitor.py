@@ -25,6 +25,7 @@ from trioetcd.node.background.lease_expiry import LeaseExpiry
 from trioetcd.node.consensus.applier import Applier
 from trioetcd.node.consensus.driver import RaftDriver
 from trioetcd.node.consensus.proposals import Proposals
+from trioetcd.node.consensus.snapshotting import Snapshotter
 from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.maintenance.space_monitor import DISARM_PERCENT, SpaceMonitor
 from trioetcd.node.reconfig.promotion import Promotion
@@ -42,6 +43,7 @@ from trioetcd.storage.requests import RaftRequest, decode_proposal, encode_reque
 from trioetcd.storage.wal import WalSnapshot, WriteAheadLog
 
 _COUNTED = {
+    "snapshot arriving": (Snapshotter, "open_incoming"),
     "large deletion": (StateMachine, "apply_in_slices"),
     "snapshot installed": (StateMachine, "reload"),
     "read in slices": (KvService, "_continue_read"),

@@ -99,7 +99,7 @@ class Operations(Faults):
                 await self.isolate(member, seconds)
             await self.drop(member)
             sequels = self.slow_engine, self.stall, self.kill_during_io, self._kill_leader, self._kill_on_install
-            await self._random.choice([*sequels, self.kill_during_swap])(member, seconds)
+            await self._random.choice([*sequels, self.kill_during_swap, self._break_transfer])(member, seconds)
 
     async def _kill_leader(self, member: MemoryMember, seconds: float) -> None:
         """Kill the leader, and fire the lagging member's election timer before the others'."""
@@ -115,6 +115,11 @@ class Operations(Faults):
             await self._monitor.wait_for("snapshot received")
         await trio.sleep(self._random.uniform(0, 6) * member.disk_seconds)
         await (self.kill if member.disk_seconds else self.kill_during_io)(member, seconds)
+
+    async def _break_transfer(self, member: MemoryMember, _: float) -> None:
+        with trio.move_on_after(2):
+            await self._monitor.wait_for("snapshot arriving")
+        await self.drop(member)
 
     async def freeze(self, member: MemoryMember, seconds: float) -> None:
         """Partition a member and stop its Raft clock, so that a leader does not notice that it was deposed."""

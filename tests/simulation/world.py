@@ -94,6 +94,7 @@ class _Opening(NamedTuple):
     sizes: tuple[int, ...] = (1, 2, 3, 3, 3, 4)
     learner_share: float = 0.1
     limits: tuple[tuple[str, int], ...] = ()
+    snapshot_counts: tuple[int, ...] = (3, 10, 30, 1000)
 
 
 _CROWDED = tuple(
@@ -109,7 +110,8 @@ _OPENINGS = [
     _Opening(("fail_over",), 4.0, (3, 3, 3, 4)),
     _Opening(("stall_watchers",), 1.0),
     _Opening(("slow_link",), 5.0, (2, 3, 3)),
-    _Opening(("diverge",), 9.0, (5,), 0),  # only five members allow a minority with a follower in it
+    # Only five members allow a minority with a follower in it. A snapshot would hide how its log was overwritten.
+    _Opening(("diverge",), 9.0, (5,), 0, snapshot_counts=(1000,)),
     _Opening(("crowd",), 3.0, (1, 1, 3), limits=_CROWDED),
     _Opening(("lose_forwards",), 4.0, (2, 3, 3)),
     _Opening(("freeze", "diverge"), 3.0, (2, 3, 3), 1),
@@ -150,7 +152,7 @@ def draw_world(seed: int) -> World:
         watch_queue=choice([1, 4, 4096]),
         settings={
             "wal_segment_bytes": choice([8000, 30_000]),
-            "snapshot_count": choice([3, 10, 30, 1000]),
+            "snapshot_count": choice(opening.snapshot_counts),
             "snapshot_catchup_entries": choice([1, 5]),
             "slice_size": choice([SLICE_SIZE, SliceSize(1, 1, 1, 1), SliceSize(3, 2, 2, 1)]),
             "pre_vote": random.random() < 0.8,

@@ -268,7 +268,7 @@ class Simulation:
             await self._disturbed(pair).rejoin()
         except Diverged:
             assert own.revision > promoted, (
-                "rejoining as a standby asked for confirmation to discard writes, but all writes were replicated"
+                "`standby rejoin` required confirmation although the former source had no unreplicated writes"
             )
             self.history.reached["discarded writes"] += 1
             await self._disturbed(pair).rejoin(may_discard=True)

@@ -196,7 +196,7 @@ async def test_rollback_unfences_the_source_even_if_the_fence_request_was_delaye
     assert await writable(pair) == ["source"]
 
 
-async def test_the_replicator_unfences_the_source_if_a_fence_request_arrives_after_promotion_rollback(
+async def test_a_delayed_fence_request_is_undone_if_the_promotion_was_rolled_back(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
     async with pair.following():

@@ -85,9 +85,7 @@ async def test_an_apply_batch_is_bounded_by_bytes(nursery: trio.Nursery) -> None
     assert await runs_of(nursery, entries(3, 4 * SLICE_BYTES_MAX)) == [1, 1, 1]
 
 
-async def test_an_apply_batch_is_bounded_by_the_cost_of_applying_its_entries(
-    nursery: trio.Nursery, monkeypatch
-) -> None:
+async def test_expensive_entries_are_applied_in_smaller_batches(nursery: trio.Nursery, monkeypatch) -> None:
     monkeypatch.setattr(Machine, "cost", lambda *_: 0.4)
     assert await runs_of(nursery, entries(7, 10)) == [3, 3, 1]
 

@@ -258,7 +258,7 @@ async def test_writes_continue_during_defragmentation(autojump_clock: MockClock)
             await cluster.wait_for(leader.parts.engine_lock.locked, "the defragmentation to start")
             await leader.client.put("k", "v")
             assert (await leader.client.get("k")).kvs
-            assert not finished.is_set(), "the write waited for the defragmentation"
+            assert not finished.is_set(), "the write must complete while defragmentation is still running"
         assert finished.is_set()
         await cluster.wait_converged()
 

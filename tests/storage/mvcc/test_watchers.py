@@ -499,7 +499,7 @@ def test_a_put_notifies_1000_watchers_immediately_and_the_rest_catch_up_later() 
         assert [event for events in first + later for event in events] == [(2, b"k"), (3, b"k")]
 
 
-def test_progress_notifications_and_compaction_cancellations_are_sent_in_batches() -> None:
+def test_progress_notifications_and_cancellations_of_compacted_watchers_are_batched() -> None:
     world = World()
     streams = [world.stream() for _ in range(1_300)]
     for stream in streams:
