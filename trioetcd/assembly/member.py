@@ -151,6 +151,11 @@ class Assembly:
             isolates_errors=self._environment.contains_defects,
         )
 
+    async def _wait_current(self) -> None:
+        """Wait until all that is committed now is applied, and its compactions have finished."""
+        await self.components.reads.wait_linearizable()
+        await self.components.compactor.wait_compacted(self.components.machine.store.compact_revision)
+
     def make_background_tasks(self) -> list[Run]:
         """Return the background tasks in startup order. Add a new monitor here."""
         config, environment, recovered, components = self._config, self._environment, self._recovered, self.components
@@ -163,7 +168,7 @@ class Assembly:
             components.compactor.run,
             components.defragmenter.run,
             components.leaderless.run,
-            components.quota.run,
+            partial(components.quota.run, self._wait_current),
             WatchResync(machine=machine).run,
             ProgressNotifier(
                 machine=machine,

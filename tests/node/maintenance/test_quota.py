@@ -126,7 +126,7 @@ async def test_applying_a_put_while_over_quota_raises_the_nospace_alarm(
     machine: Machine, nursery: trio.Nursery
 ) -> None:
     quota = make(machine, 1000)
-    nursery.start_soon(quota.run)
+    nursery.start_soon(quota.run, trio.lowlevel.checkpoint)
     machine.used_bytes = 1000
     quota.note_applied(applied(m.DeleteRangeRequest(key=b"k")))
     await wait_all_tasks_blocked()
@@ -141,7 +141,7 @@ async def test_a_failed_attempt_to_raise_the_alarm_is_retried(
     machine: Machine, nursery: trio.Nursery, autojump_clock: object
 ) -> None:
     quota = make(machine, 1000)
-    nursery.start_soon(quota.run)
+    nursery.start_soon(quota.run, trio.lowlevel.checkpoint)
     machine.used_bytes, machine.fails = 1000, True
     quota.note_applied(applied(put()))
     await trio.sleep(1.5)
@@ -153,7 +153,7 @@ async def test_raising_the_alarm_is_not_retried_once_space_is_available(
 ) -> None:
     """Without a quorum, attempts can fail for a long time, during which an operator may compact."""
     quota = make(machine, 1000)
-    nursery.start_soon(quota.run)
+    nursery.start_soon(quota.run, trio.lowlevel.checkpoint)
     machine.used_bytes, machine.fails = 1000, True
     quota.note_applied(applied(put()))
     await wait_all_tasks_blocked()
@@ -209,6 +209,25 @@ async def test_overwriting_keys_and_compacting_never_raises_the_alarm_even_acros
         status = await member.client.status()
         assert status.errors == []
         assert 70_000 < status.dbSizeInUse < 71_000
+
+
+@pytest.mark.parametrize("cause", ["it was down", "its database lost unsynced writes"])
+async def test_replaying_writes_that_were_compacted_later_does_not_raise_the_alarm(
+    autojump_clock: object, cause: str
+) -> None:
+    async with MemoryCluster(3, quota_backend_bytes=100_000, quota_alarm_auto_disarm=False) as cluster:
+        leader = await cluster.wait_leader()
+        follower = cluster.others(leader)[0]
+        if cause == "it was down":
+            await follower.stop()
+        for _ in range(30):
+            response = await leader.client.put("key", bytes(10_000))
+            await leader.client.compact(response.header.revision, physical=True)
+        if follower.is_running:
+            await follower.kill()
+        await follower.start()
+        await trio.sleep(3)
+        assert (await leader.client.call(m.AlarmRequest())).alarms == []
 
 
 async def test_the_quota_is_not_enforced_while_space_usage_is_being_recomputed_after_a_restart(

@@ -13,7 +13,7 @@ snapshots, and is dropped once the data is loaded and fits into half of the quot
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 import msgpack
@@ -137,13 +137,31 @@ class Quota:
             return False
         return True
 
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Activate the alarm whenever applied entries exceed the quota, until cancelled."""
+    async def run(
+        self,
+        wait_current: Callable[[], Awaitable[None]],
+        *,
+        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+    ) -> None:
+        """Activate the alarm whenever applied entries exceed the quota, until cancelled.
+
+        A member that replays its log or catches up can exceed the quota with history that is compacted by now. So
+        usage counts only after `wait_current`, which waits for the committed entries and their compactions, or raises
+        `ApiError`.
+        """
         task_status.started()
         while True:
             await self._exceeded.wait()
-            while self._is_full() and not await self._raise_alarm():  # noqa: ASYNC110 # a retry loop
+            while self._is_full() and not await self._confirm_and_raise(wait_current):  # noqa: ASYNC110 # a retry loop
                 await trio.sleep(RETRY_SECONDS)
+
+    async def _confirm_and_raise(self, wait_current: Callable[[], Awaitable[None]]) -> bool:
+        try:
+            await wait_current()
+        except ApiError as error:
+            self._log.warning("failed to confirm that the database exceeds its quota", error=error.message)
+            return False
+        return not self._is_full() or await self._raise_alarm()
 
 
 def _grows(entry: Committed) -> bool:
