@@ -12,7 +12,7 @@ import trio
 from tests.simulation.model import Model
 from tests.simulation.monitor import Monitor
 from tests.simulation.system import SLOW_LINK_SECONDS
-from tests.simulation.world import COMPACTION_SLICE, HARMLESS, OUTAGES, World
+from tests.simulation.world import COMPACTION_SLICE, HARMLESS, OUTAGES, REPLAY_BYTES, World
 from trioetcd.node.background.compaction import PAUSE_SECONDS
 from trioetcd.testing.cluster import MemoryCluster
 
@@ -28,7 +28,8 @@ def compaction_seconds(world: World, model: Model) -> float:
     """Return the time allowed for a compaction. It pauses after each slice, and waits for watchers that keep up."""
     is_sliced = world.settings["slice_size"].keys < 10 or COMPACTION_SLICE in world.limits
     slices = 10 + (8 * len(model.events) if is_sliced else 0)
-    return slices * PAUSE_SECONDS + 40 * world.catch_up_seconds
+    replays = 40 + (len(model.events) if REPLAY_BYTES in world.limits else 0)
+    return slices * PAUSE_SECONDS + replays * world.catch_up_seconds
 
 
 @dataclass

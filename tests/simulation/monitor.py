@@ -26,6 +26,7 @@ from trioetcd.node.consensus.applier import Applier
 from trioetcd.node.consensus.driver import RaftDriver
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.snapshotting import Snapshotter
+from trioetcd.node.lessor import Lessor
 from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.maintenance.space_monitor import DISARM_PERCENT, SpaceMonitor
 from trioetcd.node.reconfig.promotion import Promotion
@@ -133,6 +134,7 @@ class Monitor:
                 (AutoCompactor, "_compact", self._on_auto_compaction),
                 (Promotion, "_require_ready", self._on_promotion),
                 (KvService, "begin_put", self._on_put),
+                (Lessor, "_promote", self._on_lessor_promoted),
                 (LeaseExpiry, "_revoke", self._on_expiry),
             ):
                 stack.enter_context(self._observed(owner, name, observer))
@@ -204,6 +206,13 @@ class Monitor:
 
     def _on_expiry(self, _: object, expiry: LeaseExpiry, *__: object) -> None:
         self.note("lease expiring", expiry._leadership.member_id)
+
+    def _on_lessor_promoted(self, _: None, lessor: Lessor, __: int) -> None:
+        """Checkpoints keep repeated elections from extending a lease forever."""
+        for lease in lessor._machine.leases.all.values():
+            left_seconds = lease.expires_at - trio.current_time() - lessor._extension_seconds
+            allowed_seconds = lease.remaining_ttl_seconds or lease.ttl_seconds
+            assert left_seconds <= allowed_seconds + 1e-6, f"a new leader extended a lease too far: {lease.id:x}"
 
     def _on_append(self, _: None, wal: WriteAheadLog, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
         log = self._logs[_owner(wal)]

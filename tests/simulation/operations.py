@@ -80,8 +80,9 @@ class Operations(Faults):
         """Make a member miss enough writes to need a snapshot, and disturb it while it catches up."""
         if member.is_running:
             with closing(watchers.Crowd(member.parts.machine, self._rig.model)) as crowd:
-                await self._fall_behind(member, seconds)
-                await trio.sleep(0.7)  # the member reconnects and catches up
+                async with self._workload.revoking_token(member):
+                    await self._fall_behind(member, seconds)
+                    await trio.sleep(0.7)  # the member reconnects and catches up
                 crowd.receive()
 
     async def _fall_behind(self, member: MemoryMember, seconds: float) -> None:
@@ -268,6 +269,8 @@ class Operations(Faults):
 
     async def slow_link(self, member: MemoryMember, seconds: float) -> None:
         """Delay a member's messages, and keep reading there while the others write."""
+        if member.is_leader and self._random.random() < 0.6:  # a slow follower does not slow down the writes
+            member = self._clients.voter(self._cluster.others(member))
         links = Counter(frozenset((member.name, other.name)) for other in self._cluster.others(member))
         self._cluster.network.transit.slow_links += links
         async with trio.open_nursery() as nursery:

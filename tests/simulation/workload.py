@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from itertools import count
 from random import Random
 from typing import Any
@@ -13,6 +15,7 @@ from tests.simulation.model import GUEST, TARGETS, Keys, Model
 from tests.simulation.world import World
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
+from trioetcd.testing.member import MemoryMember
 
 KEYS = [b"k/%c" % letter for letter in b"abcdef"]
 ALL_KEYS = {"key": b"k/", "range_end": b"k0"}
@@ -36,7 +39,7 @@ class Workload:
         self._model = model
         self._random = Random(f"{world.seed} workload")
         self._numbers = count(1)
-        self._has_bulk = world.has_bulk
+        self._has_bulk, self._has_auth = world.has_bulk, world.has_auth
         self._weights = {self._request: 20, self.write_then_read: 4, self._lease: 1, self._lock: 0.5, self.compact: 1}
         self._weights |= {self._invalid_request: 0.5, self.bulk: 1.5 * world.has_bulk}
         if world.has_auth:
@@ -272,6 +275,25 @@ class Workload:
                     await clients.expect_refusal(read, ErrorKind.INVALID_AUTH_TOKEN, token=login.token)
             case 4:
                 await self._reuse_user_name()
+
+    @asynccontextmanager
+    async def revoking_token(self, member: MemoryMember) -> AsyncIterator[None]:
+        """Change a password as the block starts. Afterward `member` must reject the old token, however it caught up."""
+        call, route = self._clients.call, self._clients.route(member)
+        login = self._has_auth and await call(m.AuthenticateRequest(name=GUEST, password=PASSWORD), route)
+        changed = trio.Event()
+
+        async def change() -> None:
+            await trio.sleep(0.01)
+            if login and await call(m.AuthUserChangePasswordRequest(name=GUEST, password=PASSWORD)):
+                changed.set()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(change)
+            yield
+        if changed.is_set() and self._clients.is_voter(member):
+            read = m.RangeRequest(key=KEYS[0])
+            await self._clients.expect_refusal(read, ErrorKind.INVALID_AUTH_TOKEN, route, token=login.token)
 
     async def _reuse_user_name(self) -> None:
         """A deleted user's token must not work for a new user with the same name."""

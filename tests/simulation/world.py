@@ -57,6 +57,7 @@ class World:
 
 
 COMPACTION_SLICE = "trioetcd.storage.mvcc.compaction.Compaction.run_slice.__defaults__"
+REPLAY_BYTES = "trioetcd.storage.mvcc.watch_hub._BYTES_PER_REPLAY"
 # Module constants, with the values that a seed may give them.
 LIMITS = {
     "trioetcd.node.consensus.proposals.BATCH_REQUESTS_MAX": [1, 3],
@@ -79,7 +80,7 @@ LIMITS = {
     "trioetcd.storage.mvcc.sort_runs.FOLLOWED_MAX": [2],
     "trioetcd.storage.mvcc.sort_runs._MERGED_PER_SLICE": [2],
     "trioetcd.storage.mvcc.watch_delivery.MESSAGE_BYTES_MAX": [600],
-    "trioetcd.storage.mvcc.watch_hub._BYTES_PER_REPLAY": [500],
+    REPLAY_BYTES: [500],
     "trioetcd.storage.mvcc.watch_hub._CHANGES_PER_SLICE": [2],
     "trioetcd.storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": [1],
     "trioetcd.storage.mvcc.watch_hub._WATCHERS_PER_SLICE": [1, 2],
