@@ -45,6 +45,8 @@ class _Start(NamedTuple):
     visible_revision: int  # the highest that any member has applied, and so could return to a serializable read
     compacted: int  # the highest that any member has applied
     outcomes: int
+    leases: frozenset[int]
+    grants: int
     access_changes: int  # acknowledged so far
 
 
@@ -140,6 +142,8 @@ class Clients:
             compacted=max([0, *(store.compact_revision for store in stores)]),
             outcomes=len(self._model.outcomes),
             access_changes=self._access_changes,
+            leases=frozenset(self._model.leases),
+            grants=self._model.grants,
         )
 
     async def expect_refusal(
@@ -185,12 +189,22 @@ class Clients:
             assert model.leases.get(response.ID, response.TTL) == response.TTL, (
                 f"a lease response has the wrong TTL: {response}"
             )
+            existed = response.ID in start.leases or model.grant_numbers[response.ID] > start.grants
+            assert existed or not isinstance(request, m.LeaseKeepAliveRequest), (
+                f"a revoked lease was renewed: {response}"
+            )
             model.promise(response.ID, start.time + response.TTL)
         else:
             assert request.ID not in model.leases, f"a live lease was reported as gone: {request}"
 
     def _check_latency(self, request: object, route: Route, start: _Start, error: Exception | None) -> None:
         deadline = self._health.deadline(route.url, start.time)
+        if (
+            isinstance(error, EtcdError)
+            and error.message == ErrorKind.TIMEOUT.message
+            and self._health.has_received_snapshot(route.url, start.time)
+        ):
+            return  # a snapshot hides whether a write was applied
         if deadline is not None and isinstance(request, _TIMED):
             self.counts["with a latency bound"] += 1
             if isinstance(request, m.LeaseKeepAliveRequest):

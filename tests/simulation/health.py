@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 import trio
 
+from tests.proxy.rig import PROXY_URL
 from tests.simulation.model import Model
 from tests.simulation.monitor import Monitor
 from tests.simulation.system import SLOW_LINK_SECONDS
@@ -92,9 +93,12 @@ class Health:
             case _:
                 return None
         # A snapshot hides whether a write was applied, so the member must report an error.
-        member_ids = [member.id for member in self._cluster.running if member.client_url == url]
-        is_certain = all(self._monitor.snapshot_received_at[one] < started - self.bound_seconds for one in member_ids)
-        return deadline if is_certain and self._is_in_quorum(url, failed) else None
+        return deadline if self._is_in_quorum(url, failed) and not self.has_received_snapshot(url, started) else None
+
+    def has_received_snapshot(self, url: str, started: float) -> bool:
+        """Return whether a member that may have served a request to `url` was installing a snapshot meanwhile."""
+        members = [one for one in self._cluster.running if url in (one.client_url, PROXY_URL)]
+        return any(self._monitor.snapshot_received_at[one.id] >= started - self.bound_seconds for one in members)
 
     def _steady_deadline(self, url: str, started: float, recent: list[_Span]) -> float | None:
         deadline = started + self._calls * self.bound_seconds

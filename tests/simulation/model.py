@@ -76,6 +76,8 @@ class Model:
         self.outcomes: list[Outcome] = []
         self.compacted = 0
         self.leases: dict[int, int] = {}  # the TTL, by ID
+        self.grants = 0
+        self.grant_numbers: dict[int, int] = {}  # the value of `grants` after each lease ID was last granted
         self.auth_revision = 0  # 0 while auth is off
         self.guest_access = [Access(True, {})]  # after each change
         self.alarms: dict[tuple[int, int], bool] = {}  # whether an operator raised it, by type and member ID
@@ -105,6 +107,7 @@ class Model:
             self._change_alarms(op)
         elif isinstance(op, m.LeaseGrantRequest) and op.ID not in self.leases:
             self.leases[op.ID] = op.TTL
+            self.grants = self.grant_numbers[op.ID] = self.grants + 1
             self._expired_at.pop(op.ID, None)
             self._promised_until.pop(op.ID, None)
         elif isinstance(op, LeaseExpired) and op.term == term and op.lease_id in self.leases:

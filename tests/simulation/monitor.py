@@ -36,15 +36,18 @@ from trioetcd.peer.transport import Transport
 from trioetcd.raft import Ready, decode_conf_change_entry
 from trioetcd.raft.types import NORMAL, ConfChangeType, Entry, HardState, Message, MessageType
 from trioetcd.storage.internal_ops import AlarmEnded, AlarmRaised
+from trioetcd.storage.leases import Lease
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.obsolete import ObsoleteRecords
 from trioetcd.storage.mvcc.watch_hub import WatchHub
 from trioetcd.storage.mvcc.watch_stream import WatchStream
 from trioetcd.storage.requests import RaftRequest, decode_proposal, encode_request
 from trioetcd.storage.wal import WalSnapshot, WriteAheadLog
+from trioetcd.testing.engines import StoreReceiver
 
 _COUNTED = {
     "snapshot arriving": (Snapshotter, "open_incoming"),
+    "snapshot stored": (StoreReceiver, "finish"),
     "large deletion": (StateMachine, "apply_in_slices"),
     "snapshot installed": (StateMachine, "reload"),
     "read in slices": (KvService, "_continue_read"),
@@ -134,6 +137,7 @@ class Monitor:
                 (AutoCompactor, "_compact", self._on_auto_compaction),
                 (Promotion, "_require_ready", self._on_promotion),
                 (KvService, "begin_put", self._on_put),
+                (Lessor, "renew", self._on_renewed),
                 (Lessor, "_promote", self._on_lessor_promoted),
                 (LeaseExpiry, "_revoke", self._on_expiry),
             ):
@@ -214,17 +218,24 @@ class Monitor:
             allowed_seconds = lease.remaining_ttl_seconds or lease.ttl_seconds
             assert left_seconds <= allowed_seconds + 1e-6, f"a new leader extended a lease too far: {lease.id:x}"
 
+    def _on_renewed(self, _: int, __: Lessor, lease: Lease) -> None:
+        assert not lease.remaining_ttl_seconds, f"the next leader would shorten a renewed lease: {lease.id:x}"
+
     def _on_append(self, _: None, wal: WriteAheadLog, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
         log = self._logs[_owner(wal)]
         log.unsynced.append(partial(log.append, hard_state, entries))
         if entries and entries[0].index in log.terms:
             self.note("log truncated")
 
-    def _on_marker(self, _: None, wal: WriteAheadLog, snapshot: WalSnapshot, hard_state: object = None) -> None:
+    def _on_marker(
+        self, _: None, wal: WriteAheadLog, snapshot: WalSnapshot, hard_state: HardState | None = None
+    ) -> None:
         log = self._logs[_owner(wal)]
         log.unsynced.append(partial(log.mark, snapshot))
         if hard_state is None:
             self.note("snapshot taken", _owner(wal))
+        else:  # a crash may keep this record and lose the next
+            assert hard_state.commit <= snapshot.index, f"a snapshot record commits later entries: {hard_state}"
 
     def _on_sync(self, _: None, wal: WriteAheadLog) -> None:
         log = self._logs[_owner(wal)]

@@ -100,7 +100,9 @@ class Operations(Faults):
                 await self.isolate(member, seconds)
             await self.drop(member)
             sequels = self.slow_engine, self.stall, self.kill_during_io, self._kill_leader, self._kill_on_install
-            await self._random.choice([*sequels, self.kill_during_swap, self._break_transfer])(member, seconds)
+            await self._random.choice([*sequels, self.kill_during_swap, self._break_transfer, self._stall_on_install])(
+                member, seconds
+            )
 
     async def _kill_leader(self, member: MemoryMember, seconds: float) -> None:
         """Kill the leader, and fire the lagging member's election timer before the others'."""
@@ -117,6 +119,18 @@ class Operations(Faults):
         await trio.sleep(self._random.uniform(0, 6) * member.disk_seconds)
         await (self.kill if member.disk_seconds else self.kill_during_io)(member, seconds)
 
+    async def _stall_on_install(self, member: MemoryMember, seconds: float) -> None:
+        """Let the entries that follow a snapshot join it in one WAL write."""
+        with trio.move_on_after(2):
+            await self._monitor.wait_for("snapshot stored")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.stall, member, 0.8)
+            nursery.start_soon(self._write_steadily, self._clients.voter(self._cluster.others(member)), 3, 0.2)
+            if member.is_running:
+                with trio.move_on_after(0.8):
+                    await member.parts.wal_writer.wait_durable()  # occupies the WAL thread before the snapshot can
+        await self.kill_during_io(member, seconds)
+
     async def _break_transfer(self, member: MemoryMember, _: float) -> None:
         with trio.move_on_after(2):
             await self._monitor.wait_for("snapshot arriving")
@@ -124,6 +138,7 @@ class Operations(Faults):
 
     async def freeze(self, member: MemoryMember, seconds: float) -> None:
         """Partition a member and stop its Raft clock, so that a leader does not notice that it was deposed."""
+        lease = await self._call(member, m.LeaseGrantRequest(TTL=TTL_SECONDS_MAX))
         if not member.is_running:
             return
         node = member.parts.raw_node
@@ -134,6 +149,8 @@ class Operations(Faults):
             nursery.start_soon(self._separate, side, 3)
             nursery.start_soon(self._write_steadily, member, 25, 0.08)
             await trio.sleep(2.5)
+            if lease:
+                nursery.start_soon(self._revoke_then_renew, lease.ID, member)
             for reader in (member, *self._cluster.members):
                 nursery.start_soon(self._workload.write_then_read, self._clients.route(reader))
             await trio.sleep(0.5)
@@ -141,6 +158,12 @@ class Operations(Faults):
             with trio.move_on_after(1):
                 await self._monitor.wait_for("log truncated")
             await self.kill(member, seconds / 10)  # the overwritten entries are still in the WAL file
+
+    async def _revoke_then_renew(self, lease_id: int, member: MemoryMember) -> None:
+        await self._call(self._clients.voter(self._cluster.others(member)), m.LeaseRevokeRequest(ID=lease_id))
+        async with trio.open_nursery() as nursery:
+            for _ in range(3):  # the route is random
+                nursery.start_soon(self._call, member, m.LeaseKeepAliveRequest(ID=lease_id))
 
     async def diverge(self, member: MemoryMember, _: float) -> None:
         """Keep writing to a leader that has lost its quorum, while the disk of its last follower lags behind.
@@ -164,6 +187,8 @@ class Operations(Faults):
         """Take a member away while the others have writes, reads and renewals in flight."""
         others = [self._clients.voter(self._cluster.others(member)) for _ in range(2)]
         lease = await self._call(others[0], m.LeaseGrantRequest(TTL=TTL_SECONDS_MAX))
+        if member.config.lease_checkpoint_interval_seconds:
+            await trio.sleep(1.6)  # the next leader starts from a checkpoint
         pause_seconds = 0.001 + member.disk_seconds / 2
         async with trio.open_nursery() as nursery:
             for other in others:

@@ -370,4 +370,110 @@ BUGS = [
         "        if request.role in user.roles:\n"
         "            state.users[user.name] = _without_role(user, request.role)\n",
     ),
+    Bug(
+        "large-batch-written-in-parts",
+        "leveldb",
+        "            combined.append(self._parts.popleft())\n        self._write(combined)\n",
+        "            combined.append(self._parts.popleft())\n"
+        "            self._write(combined)\n            combined.clear()\n",
+        "storage",
+    ),
+    Bug(
+        "writer-not-woken-after-merge",
+        "leveldb",
+        "            self._is_merging = is_merging\n            self._turn.notify_all()\n",
+        "            self._is_merging = is_merging\n",
+        "storage",
+    ),
+    Bug(
+        "read-index-reply-commits-unmatched-tail",
+        "reads",
+        "core.log.maybe_commit(message.index, message.term)",
+        "core.log.commit_to(min(message.index, core.log.last_index()))",
+    ),
+    Bug(
+        "batches-repeated-by-current-term",
+        "applier",
+        "self._proposals.note_applied_term(self.applied_term)",
+        "self._proposals.note_applied_term(self._raw_node.term)",
+    ),
+    Bug(
+        "wal-reopen-syncs-only-torn-tail",
+        "log",
+        "        file.write(reader.durable, reader.data[reader.durable : reader.end] + bytes(torn_bytes))\n"
+        "        file.sync()\n",
+        "        if torn_bytes:\n"
+        "            file.write(reader.durable, reader.data[reader.durable : reader.end] + bytes(torn_bytes))\n            file.sync()\n",
+    ),
+    Bug("restart-reattaches-key-to-former-lease", "scan", "        elif has_leases:\n", "        elif lease_id:\n"),
+    Bug(
+        "tokens-survive-password-change-in-snapshot",
+        "store",
+        "            if not self._has_password_of(user):\n",
+        "            if user.name not in self._state.users:\n",
+    ),
+    Bug(
+        "new-leader-forgets-lease-checkpoints",
+        "lessor",
+        "        self._checkpointed = {lease.id for lease in leases.all.values() if lease.remaining_ttl_seconds > 0}\n",
+        "",
+    ),
+    Bug(
+        "log-parser-skips-header-sized-block-tail",
+        "leveldb_format",
+        "        if left < _HEADER.size:\n            offset += left\n",
+        "        if left <= _HEADER.size:\n            offset += left\n",
+        "storage",
+    ),
+    Bug(
+        "repeated-transfer-replaces-received-engine",
+        "folder",
+        "        if self._path.exists():\n            remove_engine(self._part)\n            return\n",
+        "        remove_engine(self._path)\n",
+        "storage",
+    ),
+    Bug(
+        "tear-at-synced-offset-is-damage",
+        "leveldb_log",
+        "        if LogPosition(number, end) < synced:\n",
+        "        if LogPosition(number, end) <= synced:\n",
+        "storage",
+    ),
+    Bug(
+        "snapshot-skipped-for-long-conflicting-log",
+        "follower",
+        "    if core.log.match_term(metadata.index, metadata.term):\n",
+        "    if metadata.index <= core.log.last_index():\n",
+    ),
+    Bug(
+        "snapshot-marker-commits-unwritten-entries",
+        "wal_writer",
+        "self._write_marker(metadata, hard_state._replace(commit=metadata.index))",
+        "self._write_marker(metadata, hard_state)",
+    ),
+    Bug(
+        "pending-deletion-detaches-recreated-key",
+        "versions",
+        "self._leases.detach_all(left)",
+        "self._leases.detach_all(keys)",
+    ),
+    Bug(
+        "shared-replay-rewinds-watcher",
+        "watch_hub",
+        "watcher.next_revision = max(watcher.next_revision, reached)",
+        "watcher.next_revision = reached",
+    ),
+    Bug("lease-listener-lost-with-snapshot", "machine", "        self.leases.take_over(leases)\n", ""),
+    Bug(
+        "open-ended-range-fits-bounded-grant",
+        "key_ranges",
+        "(key < end and range_end != FROM_KEY and range_end <= end)",
+        "(key < end and range_end <= end)",
+    ),
+    Bug(
+        "inline-renewal-without-confirmed-leadership",
+        "lease_primary",
+        "if self._lessor.term is None or not self._reads.may_read_now():",
+        "if self._lessor.term is None:",
+    ),
 ]

@@ -119,6 +119,7 @@ _OPENINGS = [
     _Opening(("stall",), 8.0, (3,)),
     _Opening(("garble", "slow_slices"), 2.0),
 ]
+_SCENARIOS = ("slow_link", "freeze", "fail_over", "fall_behind", "fall_behind")
 _CORRUPTION_CHECKS = [
     {"corrupt_check_interval_seconds": 2.5},
     {},
@@ -163,7 +164,7 @@ def draw_world(seed: int) -> World:
             **_CORRUPTION_CHECKS[seed % len(_CORRUPTION_CHECKS)],
         },
         limits=_draw_limits(seed) | dict(opening.limits),
-        schedule=dict(enumerate(_draw_schedule(random, opening, has_learner, quota_bytes))),
+        schedule=dict(enumerate(_draw_schedule(random, opening, size, has_learner, quota_bytes))),
     )
 
 
@@ -173,14 +174,17 @@ def _draw_limits(seed: int) -> dict[str, Any]:
     return {name: random.choice(LIMITS[name]) for name, random in randoms.items() if random.random() < 0.4}
 
 
-def _draw_schedule(random: Random, opening: _Opening, has_learner: bool, quota_bytes: int) -> list[Fault]:
+def _draw_schedule(random: Random, opening: _Opening, size: int, has_learner: bool, quota_bytes: int) -> list[Fault]:
     """Draw from a subset of the kinds, because rare combinations are more likely when few kinds compete."""
     kinds = [*random.sample(OUTAGES, 2), *random.sample(DISRUPTIONS, 5), *random.sample(HARMLESS, 2), "fall_behind"]
     if has_learner:
         kinds += ["stall_engine", random.choice(["freeze", "diverge", "promote_learner"])]
     at = opening.seconds
     schedule = [Fault(0.0, random.choice(opening.kinds), random.choice(["leader", "leader", 0]), at)]
-    for _ in range(random.randint(6, 12)):
+    if size >= 3:  # overlapping faults often spoil these scenarios, so one more runs alone
+        schedule.append(Fault(at, random.choice(_SCENARIOS), random.choice(["leader", 1]), 1.5))
+        at += 3.0
+    for _ in range(random.randint(5, 11)):
         at += random.choice([0.01, 0.1, 1, 3]) * random.random()
         target = random.choice(["leader", random.randrange(5), random.choice(TRIGGERS)])
         schedule.append(Fault(round(at, 3), random.choice(kinds), target, random.choice([0.05, 0.5, 1.5, 3.5])))

@@ -36,6 +36,7 @@ WEIGHTS = {
     "barrier": 4,
     "barrier_over_two_logs": 5,
     "write_synced": 2,
+    "write_at_block_edge": 4,
     "install": 3,
     "restart": 2,
     "crash": 3,
@@ -44,6 +45,8 @@ WEIGHTS = {
 }
 LARGE_WEIGHTS = {"write_many": 6, "run_earlier_release": 3, "reclaim_under_a_view": 3}
 KEYS_MAX = 25_000
+LOG_BLOCK_BYTES = 32 << 10
+RECORD_OVERHEAD_BYTES = 7 + 12 + 5  # the record's and the batch's headers, and a put of a one-byte key
 SPLIT_KEYS = 6000  # with long keys and their deletion markers, enough for three tables
 Contents = dict[bytes, bytes]
 Batch = list[tuple[bytes, bytes | None]]
@@ -187,6 +190,21 @@ class EngineScenario(Scenario):
         self.compact_in_pieces()
 
     # -- writes
+
+    def write_at_block_edge(self) -> None:
+        """End a record within a few bytes of the end of a block of LevelDB's log, and continue after it."""
+        for _ in range(2):  # the first may span blocks, and then misses by a header
+            self.flush()
+            size = max((self.directory / "db").glob("*.log")).stat().st_size
+            left = -size % LOG_BLOCK_BYTES - self.random.choice([0, 1, 6, 7, 7, 8]) - RECORD_OVERHEAD_BYTES
+            self.write(
+                [(b"a", self.random.randbytes(left if 128 <= left < 1 << 14 else (left - 5000) % LOG_BLOCK_BYTES))]
+            )
+            self.flush()
+            if 128 <= left < 1 << 14:
+                break
+        self.write()
+        self.random.choice([self.barrier, self.restart])()
 
     def random_key(self) -> bytes:
         random = self.random
