@@ -43,11 +43,9 @@ from trioetcd.storage.mvcc.watch_hub import WatchHub
 from trioetcd.storage.mvcc.watch_stream import WatchStream
 from trioetcd.storage.requests import RaftRequest, decode_proposal, encode_request
 from trioetcd.storage.wal import WalSnapshot, WriteAheadLog
-from trioetcd.testing.engines import StoreReceiver
 
 _COUNTED = {
     "snapshot arriving": (Snapshotter, "open_incoming"),
-    "snapshot stored": (StoreReceiver, "finish"),
     "large deletion": (StateMachine, "apply_in_slices"),
     "snapshot installed": (StateMachine, "reload"),
     "read in slices": (KvService, "_continue_read"),

@@ -100,9 +100,7 @@ class Operations(Faults):
                 await self.isolate(member, seconds)
             await self.drop(member)
             sequels = self.slow_engine, self.stall, self.kill_during_io, self._kill_leader, self._kill_on_install
-            await self._random.choice([*sequels, self.kill_during_swap, self._break_transfer, self._stall_on_install])(
-                member, seconds
-            )
+            await self._random.choice([*sequels, self.kill_during_swap, self._break_transfer])(member, seconds)
 
     async def _kill_leader(self, member: MemoryMember, seconds: float) -> None:
         """Kill the leader, and fire the lagging member's election timer before the others'."""
@@ -118,18 +116,6 @@ class Operations(Faults):
             await self._monitor.wait_for("snapshot received")
         await trio.sleep(self._random.uniform(0, 6) * member.disk_seconds)
         await (self.kill if member.disk_seconds else self.kill_during_io)(member, seconds)
-
-    async def _stall_on_install(self, member: MemoryMember, seconds: float) -> None:
-        """Let the entries that follow a snapshot join it in one WAL write."""
-        with trio.move_on_after(2):
-            await self._monitor.wait_for("snapshot stored")
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.stall, member, 0.8)
-            nursery.start_soon(self._write_steadily, self._clients.voter(self._cluster.others(member)), 3, 0.2)
-            if member.is_running:
-                with trio.move_on_after(0.8):
-                    await member.parts.wal_writer.wait_durable()  # occupies the WAL thread before the snapshot can
-        await self.kill_during_io(member, seconds)
 
     async def _break_transfer(self, member: MemoryMember, _: float) -> None:
         with trio.move_on_after(2):

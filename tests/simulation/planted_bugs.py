@@ -403,7 +403,8 @@ BUGS = [
         "        file.write(reader.durable, reader.data[reader.durable : reader.end] + bytes(torn_bytes))\n"
         "        file.sync()\n",
         "        if torn_bytes:\n"
-        "            file.write(reader.durable, reader.data[reader.durable : reader.end] + bytes(torn_bytes))\n            file.sync()\n",
+        "            file.write(reader.durable, reader.data[reader.durable : reader.end] + bytes(torn_bytes))\n"
+        "            file.sync()\n",
     ),
     Bug("restart-reattaches-key-to-former-lease", "scan", "        elif has_leases:\n", "        elif lease_id:\n"),
     Bug(
@@ -444,12 +445,6 @@ BUGS = [
         "follower",
         "    if core.log.match_term(metadata.index, metadata.term):\n",
         "    if metadata.index <= core.log.last_index():\n",
-    ),
-    Bug(
-        "snapshot-marker-commits-unwritten-entries",
-        "wal_writer",
-        "self._write_marker(metadata, hard_state._replace(commit=metadata.index))",
-        "self._write_marker(metadata, hard_state)",
     ),
     Bug(
         "pending-deletion-detaches-recreated-key",

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-import pytest
+from unittest.mock import Mock
 
-from trioetcd.node.consensus.wal_writer import WalBatch
-from trioetcd.raft.types import APP_RESP, Entry, Message
+import pytest
+import trio
+
+from trioetcd.node.consensus.wal_writer import WalBatch, WalWriter
+from trioetcd.parking import Signal
+from trioetcd.raft.types import APP_RESP, ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata
 
 
 @pytest.mark.parametrize(("index", "kept"), [(3, []), (5, []), (6, [5]), (8, [5, 6, 7])])
@@ -22,3 +26,23 @@ def test_a_wal_batch_coalesces_append_responses_to_one_ack_and_one_rejection_per
         batch.hold(Message(APP_RESP, to=1, term=term, index=index, reject=reject) for index in (5, 9, 7))
     held = [(message.term, message.reject, message.index) for message in batch.messages.values()]
     assert held == [(1, False, 9), (1, True, 7), (2, False, 9)]
+
+
+async def test_a_received_snapshot_record_does_not_commit_the_entries_that_follow_it_in_its_batch():
+    """A crash can keep the record and lose the entries, and a commit index past the log would prevent a restart."""
+    wal, hard_state = Mock(), HardState(term=2, commit=11)
+    writer = WalWriter(
+        wal=wal,
+        snapshot_files=Mock(),
+        raft_log=Mock(),
+        hard_state=hard_state,
+        work=Signal(),
+        stopwatch=lambda: 0.0,
+        observe_write=Mock(),
+        observe_sync=Mock(),
+    )
+    snapshot = Snapshot(SnapshotMetadata(ConfState((1, 2)), 10, 2))
+    writer.add(Message(MessageType.STORAGE_APPEND, snapshot=snapshot, entries=(Entry(2, 11),)))
+    await writer.persist(trio.to_thread.run_sync)
+    assert wal.append_marker.call_args.kwargs["hard_state"] == HardState(term=2, commit=10)
+    wal.append.assert_called_once_with(hard_state, [Entry(2, 11)])
