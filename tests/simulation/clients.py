@@ -201,10 +201,10 @@ class Clients:
         deadline = self._health.deadline(route.url, start.time)
         if (
             isinstance(error, EtcdError)
-            and error.message == ErrorKind.TIMEOUT.message
+            and ErrorKind.TIMEOUT.message in error.message
             and self._health.has_received_snapshot(route.url, start.time)
         ):
-            return  # a snapshot hides whether a write was applied
+            return  # a snapshot hides whether a write, or the login before a request, was applied
         if deadline is not None and isinstance(request, _TIMED):
             self.counts["with a latency bound"] += 1
             if isinstance(request, m.LeaseKeepAliveRequest):

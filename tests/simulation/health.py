@@ -29,7 +29,8 @@ def compaction_seconds(world: World, model: Model) -> float:
     """Return the time allowed for a compaction. It pauses after each slice, and waits for watchers that keep up."""
     is_sliced = world.settings["slice_size"].keys < 10 or COMPACTION_SLICE in world.limits
     slices = 10 + (8 * len(model.events) if is_sliced else 0)
-    replays = 40 + (len(model.events) if REPLAY_BYTES in world.limits else 0)
+    is_replayed_singly = REPLAY_BYTES in world.limits or world.watch_queue == 1
+    replays = 40 + (len(model.events) if is_replayed_singly else 0)
     return slices * PAUSE_SECONDS + replays * world.catch_up_seconds
 
 
