@@ -210,11 +210,13 @@ class Monitor:
         self.note("lease expiring", expiry._leadership.member_id)
 
     def _on_lessor_promoted(self, _: None, lessor: Lessor, __: int) -> None:
-        """Checkpoints keep repeated elections from extending a lease forever."""
+        """Another leader may have renewed a lease. Only checkpoints keep elections from extending it forever."""
         for lease in lessor._machine.leases.all.values():
-            left_seconds = lease.expires_at - trio.current_time() - lessor._extension_seconds
-            allowed_seconds = lease.remaining_ttl_seconds or lease.ttl_seconds
-            assert left_seconds <= allowed_seconds + 1e-6, f"a new leader extended a lease too far: {lease.id:x}"
+            actual = lease.expires_at - trio.current_time() - lessor._extension_seconds
+            expected = lease.remaining_ttl_seconds or lease.ttl_seconds
+            assert math.isclose(actual, expected), (
+                f"a new leader gave a lease the wrong time: {actual} s, not {expected}"
+            )
 
     def _on_renewed(self, _: int, __: Lessor, lease: Lease) -> None:
         assert not lease.remaining_ttl_seconds, f"the next leader would shorten a renewed lease: {lease.id:x}"

@@ -471,4 +471,67 @@ BUGS = [
         "if self._lessor.term is None or not self._reads.may_read_now():",
         "if self._lessor.term is None:",
     ),
+    Bug(
+        "barrier-reads-log-end-after-sync",
+        "leveldb",
+        "        end = end_of_logs(self._path)\n"
+        "\n"
+        "        def make_durable() -> None:\n"
+        "            try:\n"
+        "                sync_logs(self._path)\n"
+        "                note_synced(self._path, end)\n",
+        "\n"
+        "        def make_durable() -> None:\n"
+        "            try:\n"
+        "                sync_logs(self._path)\n"
+        "                note_synced(self._path, end_of_logs(self._path))\n",
+        "storage",
+    ),
+    Bug(
+        "half-done-swap-cannot-resume",
+        "folder",
+        "        if self._current.exists():\n"
+        "            shutil.rmtree(self._old, ignore_errors=True)\n"
+        "            self._filesystem.rename(self._current, self._old)\n",
+        "        shutil.rmtree(self._old, ignore_errors=True)\n"
+        "        self._filesystem.rename(self._current, self._old)\n",
+        "storage",
+    ),
+    Bug(
+        "late-pre-vote-counts-as-vote",
+        "election",
+        "    if message.type != _OWN_RESPONSE[core.state]:\n",
+        "    if core.state is StateType.PRE_CANDIDATE and message.type != _OWN_RESPONSE[core.state]:\n",
+    ),
+    Bug(
+        "segment-named-after-previous-entry",
+        "log",
+        "SegmentName(self._names[-1].sequence + 1, self._last_index + 1)",
+        "SegmentName(self._names[-1].sequence + 1, self._last_index)",
+    ),
+    Bug(
+        "large-deletion-overtakes-buffered-writes",
+        "machine",
+        "            yield from self._engine.flush(_FLUSH_SLICE_KEYS)  # the large batch must not overtake earlier entries\n",
+        "",
+    ),
+    Bug(
+        "catch-up-advances-past-full-queue",
+        "watch_hub",
+        "            reached = replay.stops.get(watcher.stream, last + 1)\n"
+        "            watcher.next_revision = max(watcher.next_revision, reached)\n",
+        "            watcher.next_revision = max(watcher.next_revision, last + 1)\n",
+    ),
+    Bug(
+        "reelected-leader-keeps-old-deadlines",
+        "lessor",
+        "            lease.expires_at = begin + _left_seconds(lease)\n",
+        "            if not lease.expires_at:\n                lease.expires_at = begin + _left_seconds(lease)\n",
+    ),
+    Bug(
+        "auth-enable-not-stored",
+        "state",
+        "        self.enabled = enabled\n        self._store_config()\n",
+        "        self.enabled = enabled\n",
+    ),
 ]

@@ -46,3 +46,10 @@ async def test_a_received_snapshot_record_does_not_commit_the_entries_that_follo
     await writer.persist(trio.to_thread.run_sync)
     assert wal.append_marker.call_args.kwargs["hard_state"] == HardState(term=2, commit=10)
     wal.append.assert_called_once_with(hard_state, [Entry(2, 11)])
+
+
+def test_a_wal_batch_keeps_its_snapshot_report_when_an_append_follows():
+    batch, snapshot = WalBatch(), Snapshot(SnapshotMetadata(ConfState((1, 2)), 10, 2))
+    reports = [Message(MessageType.STORAGE_APPEND_RESP, to=1, term=2, snapshot=one) for one in (snapshot, None)]
+    batch.hold(reports)
+    assert list(batch.messages.values()) == reports

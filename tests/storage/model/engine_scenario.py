@@ -9,9 +9,10 @@ from contextlib import closing, suppress
 from itertools import islice, pairwise
 from types import SimpleNamespace
 from typing import NamedTuple
+from unittest.mock import patch
 
 from tests.storage.model.scenario import Crash, Scenario, expect_same
-from trioetcd.storage.engine import EngineDamage, LevelEngine, Reader, TidyingFailed, View
+from trioetcd.storage.engine import EngineDamage, LevelEngine, Reader, TidyingFailed, View, leveldb
 from trioetcd.storage.engine.binding import plyvel
 from trioetcd.storage.engine.buffered import BufferedEngine
 from trioetcd.storage.engine.transfer import write_pairs
@@ -310,12 +311,24 @@ class EngineScenario(Scenario):
         if self.random.random() < 0.5:
             self.write()
             self.flush()
-        make_durable()
+        with patch.object(leveldb, "sync_logs", self._sync_then_write(leveldb.sync_logs)):
+            make_durable()
         self.promise(position)
         if self.random.random() < 0.5:
             self.write()
             self.flush()
         self.maybe_crash()
+
+    def _sync_then_write(self, sync_logs):
+        """A member keeps writing while its barrier runs in a thread, so a write can just miss the fsync."""
+
+        def wrapper(path) -> None:
+            sync_logs(path)
+            if self.random.random() < 0.5:
+                self.write()
+                self.flush()
+
+        return wrapper
 
     def barrier_over_two_logs(self) -> None:
         """Fill a memtable while LevelDB's thread is stalled, so that the previous log is still needed."""
