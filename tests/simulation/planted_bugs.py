@@ -512,8 +512,8 @@ BUGS = [
     Bug(
         "large-deletion-overtakes-buffered-writes",
         "machine",
-        "            yield from self._engine.flush(_FLUSH_SLICE_KEYS)  # the large batch must not overtake earlier entries\n",
-        "",
+        "yield from self._engine.flush(_FLUSH_SLICE_KEYS)  # the large batch must not overtake earlier entries",
+        "pass",
     ),
     Bug(
         "catch-up-advances-past-full-queue",
