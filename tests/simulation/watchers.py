@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from contextlib import suppress
 from random import Random
 
 import trio
 
+from tests.proxy.rig import PROXY_URL
 from tests.simulation.clients import PASSWORD, Clients, Route
 from tests.simulation.model import GUEST, Model
 from tests.simulation.workload import ALL_KEYS, BULK_KEYS, KEYS
@@ -132,10 +134,23 @@ class Watcher:
             expected = self._clients.permissions(request, access_changes) if user == GUEST else [True]
             assert is_permitted in expected, f"a watch was wrongly allowed or denied: {request}: {response}"
             if is_permitted:
-                await self._receive(stream, response, records, can_send=route.transport == "grpc" and user != GUEST)
+
+                def may_be_denied() -> bool:
+                    """The proxy creates a watch again when it reconnects, and permissions may have changed."""
+                    is_proxied = user == GUEST and route.url == PROXY_URL
+                    return is_proxied and False in self._clients.permissions(request, access_changes)
+
+                can_send = route.transport == "grpc" and user != GUEST
+                await self._receive(stream, response, records, may_be_denied, can_send=can_send)
 
     async def _receive(
-        self, stream: Messages, response: m.WatchResponse | None, records: dict[int, WatchRecord], *, can_send: bool
+        self,
+        stream: Messages,
+        response: m.WatchResponse | None,
+        records: dict[int, WatchRecord],
+        may_be_denied: Callable[[], bool],
+        *,
+        can_send: bool,
     ) -> None:
         """Record responses until the first watch ends, while other watches on the stream come and go."""
         active = self._active
@@ -153,6 +168,8 @@ class Watcher:
                 continue
             if response.canceled:
                 if any(message in response.cancel_reason for message in STALE_TOKEN):
+                    return
+                if ErrorKind.PERMISSION_DENIED.message in response.cancel_reason and may_be_denied():
                     return
                 is_compacted = records[watch_id].first_revision < response.compact_revision <= self._model.compacted
                 assert is_compacted or watch_id in canceling, f"a watch was wrongly canceled: {response}"
