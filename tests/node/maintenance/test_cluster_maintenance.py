@@ -298,3 +298,11 @@ async def test_a_downgrade_is_replicated_and_survives_a_restart(autojump_clock: 
         assert other.parts.machine.downgrade.target == "3.6.0"
         assert (await other.client.call(m.DowngradeRequest(action=cancel))).version == "3.7"
         assert (await one.client.call(m.DowngradeRequest(version="3.6.0"))).version == "3.7"
+
+
+async def test_hash_kv_covers_the_latest_revision_after_a_compaction_at_zero(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as cluster:
+        await cluster.client.call(m.CompactionRequest(revision=0, physical=True))
+        revision = (await cluster.client.put("k", "v")).header.revision
+        latest, named = [await cluster.client.call(m.HashKVRequest(revision=one)) for one in (0, revision)]
+        assert (latest.hash, latest.hash_revision) == (named.hash, revision)

@@ -87,7 +87,7 @@ class CompactionHashes:
             _require_written(self._store, revision)
             self.run_slice()
             yield
-        if revision in self._hashes:
+        if revision > 0 and revision in self._hashes:  # a compaction at revision 0 is valid, and has a hash too
             return self._hashes[revision]
         return (yield from _hash_retained(self._store, revision, counts_last_deletion=False))
 
