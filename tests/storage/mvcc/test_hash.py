@@ -127,3 +127,17 @@ def test_the_hashes_of_the_last_ten_compactions_are_kept(machine: StateMachine) 
     assert run_to_completion(hashes.for_revision(newest - 9)).revision == newest - 9
     with pytest.raises(ApiError):
         run_to_completion(hashes.for_revision(newest - 10))
+
+
+def test_a_hash_fails_if_a_compaction_overtakes_it_before_it_reads_any_record(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trioetcd.storage.mvcc.compaction.HELD_SLICES_MAX", 0)
+    machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=5))
+    do(machine, m.PutRequest(key=b"z"), m.CompactionRequest(revision=2), m.PutRequest(key=b"z"))
+    do(machine, *(m.PutRequest(key=b"a%d" % number) for number in range(5)))
+    steps = hash_in_slices(machine.store, 3)
+    next(steps)  # the first slice of the index holds only keys that are newer than revision 3
+    do(machine, m.PutRequest(key=b"z"), m.CompactionRequest(revision=9))
+    machine.store.compaction.finish()
+    with pytest.raises(ApiError) as caught:
+        run_to_completion(steps)
+    assert caught.value == ApiError.of(ErrorKind.COMPACTED)

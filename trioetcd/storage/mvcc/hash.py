@@ -127,6 +127,8 @@ def _hash(
 ) -> Slices[HashKv]:
     """Compute the hash at `revision`, given the compact revision `compacted`."""
     any_kept = compacted < 0 or (yield from _any_lived(store, revision))
+    if store.compaction.kept_revision > compacted and not is_compacting:  # the hold expired before the scan began
+        raise ApiError.of(ErrorKind.COMPACTED)
     if is_compacting and not any_kept:  # a compaction keeps the deletions at its revision
         any_kept = any(revision_of_record(record) & TOMBSTONE for record, _ in store.records(revision, revision))
     size = store.slice_size
