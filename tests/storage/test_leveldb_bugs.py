@@ -101,6 +101,23 @@ def test_the_repair_for_reappearing_deleted_keys_keeps_a_value_written_after_the
         assert [(found, len(value)) for found, value in engine.range(b"", None)] == [(key, 32_000)]
 
 
+def test_compaction_reclaims_the_old_values_that_a_snapshot_kept_in_the_last_level(tmp_path: Path) -> None:
+    with closing(plyvel.DB(str(tmp_path / "db"), create_if_missing=True, compression=None)) as database:
+        for key in (b"", b"z"):
+            database.put(key, b"")
+        database.compact_range(start=b"", stop=b"\xff")  # the first table goes to level 2
+        for size in (10_000, 1):
+            snapshot = database.snapshot()
+            for number in range(700):
+                database.put(b"%03d" % number, bytes(size))
+        database.compact_range(start=b"", stop=b"\xff")
+    snapshot.close()
+    with closing(LevelEngine.open(tmp_path / "db", create=False)) as engine:
+        assert engine.size_bytes() > 7_000_000
+        engine.compact()
+        assert engine.size_bytes() < 100_000
+
+
 def test_no_keys_are_lost_when_writes_fall_between_the_sstables_being_compacted(tmp_path: Path) -> None:
     """The compaction joins "a" keys and "z" keys in one table, while "m" keys fill many memtables."""
     keys = [prefix + b"%06d" % n for prefix, size in ((b"a", 3000), (b"z", 100)) for n in range(size)]

@@ -182,14 +182,15 @@ class LevelEngine:
         """Compact a key range. May run in a thread, concurrently with reads and writes.
 
         LevelDB merges each level into the next but does not rewrite the last nonempty level, which may hold garbage. To
-        force that rewrite, this deletes two nonexistent keys at the ends of the range. Their tombstones form a table
-        that overlaps the last level, and are dropped in the merge.
+        force that rewrite, this deletes nonexistent keys at the ends of the range and at the start of each table in it.
+        The ends are not enough, because a merge drops a tombstone as soon as no deeper table's range contains it.
         """
         try:
             # Ensure that the log is not empty before flushing, because recovery treats an empty older log as lost.
             self._delete_unused(start or b"")
             self._flush()
-            stop = self._delete_unused(start or b"", end or _LAST)
+            first, last = start or b"", end or _LAST
+            stop = self._delete_unused(first, *(key for key in self._main.table_starts() if first < key < last), last)
             self._set_merging(is_merging=True)
             self._database.compact_range(start=start, stop=stop)  # plyvel treats stop=None as b""
         except plyvel.Error as error:

@@ -31,6 +31,8 @@ PINNED_SLACK_BYTES: Final = 256 << 20
 """Views may pin this much beyond the size of the largest one. It covers views that differ only in the upper levels."""
 
 _LIVE_TABLE: Final = re.compile(rb"^ (\d+):(\d+)\[", re.MULTILINE)  # a line of LevelDB's property "sstables"
+_TABLE_START: Final = re.compile(rb"^ \d+:\d+\['(.*?)' @ ", re.MULTILINE)
+_ESCAPED_BYTE: Final = re.compile(rb"\\x([0-9a-f]{2})")
 
 Tables = dict[int, int]
 """The sizes of tables in bytes, by file number."""
@@ -75,6 +77,13 @@ class LevelReader:
     def live_tables(self) -> Tables:
         described: bytes = self.database.get_property(b"leveldb.sstables")
         return {int(number): int(size_bytes) for number, size_bytes in _LIVE_TABLE.findall(described)}
+
+    def table_starts(self) -> list[bytes]:
+        """Return each table's first key. It is only a hint, because LevelDB's escaping of keys is ambiguous."""
+        described: bytes = self.database.get_property(b"leveldb.sstables")
+        return [
+            _ESCAPED_BYTE.sub(lambda code: bytes([int(code[1], 16)]), key) for key in _TABLE_START.findall(described)
+        ]
 
     @property
     def is_in_use(self) -> bool:
