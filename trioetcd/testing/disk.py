@@ -12,7 +12,8 @@ import errno
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from copy import deepcopy
+from copy import copy
+from functools import cache
 from pathlib import Path
 from random import Random
 
@@ -144,11 +145,17 @@ class MemoryFileSystem:
 
     def clone(self) -> MemoryFileSystem:
         """Return an independent copy, including unsynced changes but without `before_operation`."""
-        hook, self.before_operation = self.before_operation, None
-        try:
-            return deepcopy(self)
-        finally:
-            self.before_operation = hook
+        clone = copy(self)
+        clone.before_operation = None
+        clone._unshare()  # noqa: SLF001 # it is of this class
+        return clone
+
+    def _unshare(self) -> None:
+        copy_of = cache(Inode.clone)  # several names may refer to one inode
+        self._directories, self._locked = set(self._directories), set(self._locked)
+        self._names = {path: copy_of(inode) for path, inode in self._names.items()}
+        self._durable_names = {path: copy_of(inode) for path, inode in self._durable_names.items()}
+        self._name_changes = [change._replace(inode=copy_of(change.inode)) for change in self._name_changes]
 
     # -- used by MemoryFile
 

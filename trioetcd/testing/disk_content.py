@@ -52,6 +52,12 @@ class Inode:
         self.live = bytearray()
         self.changes: list[Change] = []
 
+    def clone(self) -> Inode:
+        """Return an independent copy."""
+        clone = Inode()
+        clone.durable, clone.live, clone.changes = self.durable.copy(), self.live.copy(), self.changes.copy()
+        return clone
+
     def write(self, offset: int, data: bytes) -> None:
         """Write data that is visible immediately and durable after the next sync."""
         change = Change(offset, data)
