@@ -18,10 +18,11 @@ from typing import Any
 
 import trio
 
+from tests.harness.seeds import run_seeds
 from tests.standby.backups import new_key
 from tests.standby.history import History, keys_of
 from tests.standby.rig import Pair
-from tests.standby.simulation import Simulation, main
+from tests.standby.simulation import Simulation, run_seed
 from trioetcd.client.blocks import background
 from trioetcd.standby.archive import Archive, BackupError, Generation
 from trioetcd.standby.backup import Backup
@@ -183,4 +184,4 @@ class BackupSimulation(Simulation):
 
 
 if __name__ == "__main__":
-    sys.exit(main(BackupSimulation))
+    sys.exit(run_seeds(lambda seed: run_seed(seed, BackupSimulation), __doc__))

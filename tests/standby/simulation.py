@@ -5,16 +5,11 @@
 `history.py` checks the invariants as requests are applied. This module drives the clusters, and checks what the clients
 and the operators were told.
 """
-# ruff: noqa: T201
 
 from __future__ import annotations
 
-import argparse
-import secrets
 import sys
 import tempfile
-import time
-import traceback
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
@@ -26,6 +21,7 @@ from typing import Any
 
 import trio
 
+from tests.harness.seeds import run_seeds
 from tests.node.faults import Faults, mend
 from tests.standby.history import History
 from tests.standby.rig import Pair, machine_of, open_pair, random_write
@@ -345,28 +341,5 @@ def run_seed(seed: int, kind: type[Simulation] = Simulation) -> Counter[str]:
     return history.reached
 
 
-def main(kind: type[Simulation] = Simulation) -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="the first seed (default: random)")
-    parser.add_argument("--count", type=int, default=10**9, help="stop after this many seeds")
-    parser.add_argument("--seconds", type=float, default=60, help="stop after this much CPU time (default: 60)")
-    arguments, reached = parser.parse_args(), Counter[str]()
-    for seed in range(arguments.seed, arguments.seed + arguments.count):
-        try:
-            reached += run_seed(seed, kind)
-        except Exception as error:  # noqa: BLE001 # reported with its seed
-            cause: BaseException = error
-            while isinstance(cause, ExceptionGroup):
-                cause = cause.exceptions[0]
-            print(f"FAILED seed {seed}: {type(cause).__name__}: {cause}")
-            traceback.print_exception(cause, limit=-8, file=sys.stdout, chain=False)
-            return 1
-        if time.process_time() >= arguments.seconds:
-            break
-    print(f"Seeds {arguments.seed} to {seed} passed in {time.process_time():.0f} CPU-seconds")
-    print(f"Reached: {', '.join(f'{name} {number}' for name, number in reached.most_common())}")
-    return 0
-
-
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_seeds(run_seed, __doc__))

@@ -45,6 +45,12 @@ def run_seed(seed: int, bug: Bug = NO_BUG) -> Outcome:
     return World(seed, bug=bug).run()
 
 
+def check_seed(seed: int) -> None:
+    """Run one seed, and raise its violation."""
+    if (violation := run_seed(seed).violation) is not None:
+        raise violation
+
+
 def seeds_until_found(bug: Bug, *, limit: int) -> Outcome | None:
     """Return the outcome of the first seed that violates a rule, or None if none of the first `limit` does."""
     for seed in range(limit):

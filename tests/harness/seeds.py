@@ -1,0 +1,54 @@
+"""The command line of the randomized tests that run one seed after another.
+
+`python -m tests.harness.seeds MODULE:FUNCTION` runs any function of a seed, such as a parametrized test.
+"""
+# ruff: noqa: T201
+
+from __future__ import annotations
+
+import argparse
+import secrets
+import signal
+import sys
+import time
+import traceback
+from collections import Counter
+from collections.abc import Callable, Mapping
+from pkgutil import resolve_name
+
+SEED_SECONDS_MAX = 60  # of CPU time
+
+
+def run_seeds(run_seed: Callable[[int], Mapping[str, int] | None], description: str | None) -> int:
+    """Run seeds until one raises, and return the exit code. `run_seed` may return counts of what it reached."""
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="the first seed (default: random)")
+    parser.add_argument("--count", type=int, default=10**9, help="stop after this many seeds")
+    parser.add_argument("--seconds", type=float, default=60, help="stop after this much CPU time (default: 60)")
+    arguments, reached = parser.parse_args(), Counter[str]()
+    signal.signal(signal.SIGVTALRM, _interrupt)
+    for seed in range(arguments.seed, arguments.seed + arguments.count):
+        signal.setitimer(signal.ITIMER_VIRTUAL, SEED_SECONDS_MAX)
+        try:
+            reached.update(run_seed(seed))
+        except Exception as error:  # noqa: BLE001 # reported with its seed
+            cause: BaseException = error
+            while isinstance(cause, ExceptionGroup):
+                cause = cause.exceptions[0]
+            print(f"FAILED seed {seed}: {type(cause).__name__}: {cause}")
+            traceback.print_exception(cause, limit=-8, file=sys.stdout, chain=False)
+            return 1
+        if time.process_time() >= arguments.seconds:
+            break
+    print(f"Seeds {arguments.seed} to {seed} passed in {time.process_time():.0f} CPU-seconds")
+    if reached:
+        print(f"Reached: {', '.join(f'{name} {number}' for name, number in reached.most_common())}")
+    return 0
+
+
+def _interrupt(*_: object) -> None:
+    raise AssertionError(f"busy loop: the seed used {SEED_SECONDS_MAX} CPU-seconds")
+
+
+if __name__ == "__main__":
+    sys.exit(run_seeds(resolve_name(sys.argv.pop(1)), __doc__))
