@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 import trio
 
 from tests.simulation.run import Report, run_world
-from tests.simulation.world import World, draw_world
+from tests.simulation.world import FOCI, World, draw_world
 from trioetcd.config import LogConfig
 from trioetcd.log import Logger, LogSink, make_logger
 from trioetcd.raft import RaftInvariantError
@@ -76,6 +76,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="the first seed (default: random)")
     parser.add_argument("--count", type=int, default=10**9, help="stop after this many seeds")
     parser.add_argument("--seconds", type=float, default=60, help="stop after this much CPU time (default: 60)")
+    parser.add_argument("--focus", choices=FOCI, help="give one area most of the traffic and faults")
     parser.add_argument("--faults", type=int, nargs="*", help="inject only these faults of the schedule")
     parser.add_argument("--keep-going", action="store_true", help="continue after a failure")
     parser.add_argument("--no-reduce", action="store_true", help="do not reduce the schedule of a failure")
@@ -92,7 +93,7 @@ def main() -> int:
     gc.freeze()
     total, passed, failed = Report(), 0, 0
     for seed in range(arguments.seed, arguments.seed + arguments.count):
-        world = draw_world(seed)
+        world = draw_world(seed, arguments.focus)
         if arguments.faults is not None:
             world = with_faults(world, set(arguments.faults))
         result = attempt(world, log)
@@ -103,7 +104,7 @@ def main() -> int:
             failed += 1
             print(f"FAILED seed {seed}: {symptom(result)}", flush=True)
             traceback.print_exception(result, limit=-8, file=sys.stdout, chain=False)
-            print_replay(world if arguments.no_reduce else reduce_schedule(world, result))
+            print_replay(world if arguments.no_reduce else reduce_schedule(world, result), arguments.focus)
         if time.process_time() >= arguments.seconds or (failed and not arguments.keep_going):
             break
         gc.collect()
@@ -114,12 +115,13 @@ def main() -> int:
     return 1 if failed else 0
 
 
-def print_replay(world: World) -> None:
+def print_replay(world: World, focus: str | None) -> None:
     print(world)
     for number, fault in world.schedule.items():
         print(f"  {number:2}: {fault}")
     faults = " ".join(map(str, world.schedule))
-    print(f'Replay: make simulate ARGS="--seed {world.seed} --count 1 --no-reduce --log --faults {faults}"', flush=True)
+    options = f"--seed {world.seed}" + (f" --focus {focus}" if focus else "")
+    print(f'Replay: make simulate ARGS="{options} --count 1 --no-reduce --log --faults {faults}"', flush=True)
 
 
 if __name__ == "__main__":

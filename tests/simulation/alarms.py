@@ -9,7 +9,8 @@ import trio
 from tests.simulation.clients import Clients
 from tests.simulation.health import Health
 from tests.simulation.model import CORRUPT, NOSPACE, Model
-from tests.simulation.workload import ALL_KEYS, Workload
+from tests.simulation.requests import ALL_KEYS
+from tests.simulation.workload import Workload
 from tests.simulation.world import TIGHT_QUOTA_BYTES
 from trioetcd.api import messages as m
 from trioetcd.config import StartRefused

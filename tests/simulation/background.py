@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 
 import trio
 
 from tests.simulation.final_state import check_restart
-from tests.simulation.health import Health, compaction_seconds
-from tests.simulation.model import Model
-from tests.simulation.operations import MEMBERS_MAX
-from tests.simulation.system import Processor, ThreadedMember
+from tests.simulation.health import compaction_seconds
+from tests.simulation.member import ThreadedMember
+from tests.simulation.operations import MEMBERS_MAX, Rig
 from tests.simulation.world import World
 from trioetcd.node.consensus import write_behind
+from trioetcd.node.lessor import _BUCKET_SECONDS, _SPREAD_RATE, RETRY_SECONDS
 from trioetcd.raft.progress import ProgressState
 from trioetcd.storage.mvcc.watch_hub import WatchHub
 from trioetcd.storage.mvcc.watcher import Watcher
-from trioetcd.testing.cluster import MemoryCluster
 
 _POLL_SECONDS = 0.3
 _STEP_DOWN_SECONDS = 3.0  # a leader checks its quorum once per election timeout
@@ -26,14 +26,13 @@ _Job = tuple[str, float, Callable[[], bool]]
 
 
 class BackgroundChecks:
-    def __init__(
-        self, world: World, cluster: MemoryCluster, model: Model, health: Health, processor: Processor
-    ) -> None:
+    def __init__(self, world: World, rig: Rig) -> None:
         self._world = world
-        self._cluster = cluster
-        self._model = model
-        self._health = health
-        self._processor = processor
+        self._cluster = rig.cluster
+        self._model = rig.model
+        self._monitor = rig.monitor
+        self._health = rig.health
+        self._processor = rig.processor
         self._auth_revision = 0  # as of the last `check_restart`
         self._deadlines: dict[tuple[object, str], tuple[float, Callable[[], bool]]] = {}  # by store and job name
 
@@ -42,11 +41,12 @@ class BackgroundChecks:
             await trio.sleep(_POLL_SECONDS)
             previous, self._deadlines = self._deadlines, {}
             for member in self._cluster.running:
-                if member.parts.driver._transport._nursery is None:
+                if not member.serves_peers:
                     continue  # it has failed or stopped, and only waits for canceled lock calls to clean up
                 self._check_membership(member)
                 self._check_stored_access(member)
-                _check_proposal_timeouts(member)
+                self._check_lease_timers(member)
+                self._check_timeouts(member)
                 for name, seconds, is_done in self._pending_jobs(member):
                     key = member.parts.machine.store, name
                     if key not in previous or previous[key][1]():
@@ -75,6 +75,36 @@ class BackgroundChecks:
         ):
             self._auth_revision = machine.auth.revision
             check_restart(member)
+
+    def _check_timeouts(self, member: ThreadedMember) -> None:
+        """Every proposal and read gets an outcome and is forgotten. Clients that time out first would not notice."""
+        overdue = trio.current_time() - member.config.request_timeout_seconds - 2 * member.config.tick_seconds
+        late = [batch for batch in member.parts.proposals._in_flight if batch.proposed_at < overdue]
+        for component in (member.parts.proposals, member.parts.reads):
+            waiters = self._monitor.waiters[component]
+            while waiters and waiters[0][0] < overdue:
+                late += [waiter for _, waiter in [waiters.popleft()] if waiter.is_waiting]
+        assert member.is_exiting or not late, f"requests were kept past their timeout: {member.name}: {late}"
+
+    def _check_lease_timers(self, member: ThreadedMember) -> None:
+        """Check the deadlines themselves, because the next election replaces them before most are due."""
+        parts, now = member.parts, trio.current_time()
+        lessor, applied = parts.lessor, parts.machine.applied
+        is_current = applied.term == lessor._term == parts.leadership.term and lessor._leases is parts.machine.leases
+        if not (is_current and member.is_leader and self._monitor.is_latest(applied)):
+            return
+        extension = member.config.election_timeout_ms / 1000 + self._model.grants / _SPREAD_RATE  # by a new leader
+        buckets = sorted(lessor._expiries._buckets.items(), reverse=True)
+        checked_at = {lease: (bucket - 1) * _BUCKET_SECONDS for bucket, leases in buckets for lease in leases}
+        for lease in parts.machine.leases.all.values():
+            earliest = self._model.promised_until.get(lease.id, 0) - 1e-6
+            latest = now + lease.ttl_seconds + extension + 1e-6
+            assert earliest <= lease.expires_at <= latest, (
+                f"a lease has the wrong deadline: {lease.id:x} at {lease.expires_at}, expected {earliest} to {latest}"
+            )
+            assert checked_at.get(lease, math.inf) <= max(lease.expires_at + extension, now + RETRY_SECONDS), (
+                f"a lease is not scheduled to expire on time: {lease.id:x}"
+            )
 
     def _pending_jobs(self, member: ThreadedMember) -> Iterator[_Job]:
         """Yield the work that a member has now. A job that is not yielded at the next poll is excused."""
@@ -129,13 +159,6 @@ def _awaits_finished_transfer(leader: ThreadedMember) -> bool:
     sending = {to for to, transfer in leader.parts.snapshotter._transfers.items() if not transfer.is_closed}
     followers = leader.parts.raw_node._core.tracker.progress
     return any(one.state is ProgressState.SNAPSHOT and to not in sending for to, one in followers.items())
-
-
-def _check_proposal_timeouts(member: ThreadedMember) -> None:
-    """Clients time out first, so they would not notice proposals that pile up."""
-    overdue = trio.current_time() - member.config.request_timeout_seconds - 2 * member.config.tick_seconds
-    late = [batch.id for batch in member.parts.proposals._in_flight if batch.proposed_at < overdue]
-    assert member.is_exiting or not late, f"proposals were kept past the request timeout: {member.name}: {late}"
 
 
 def _ready_positions(hub: WatchHub) -> dict[Watcher, int]:

@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, NamedTuple
 
 import trio
 
 from tests.proxy.rig import PROXY_URL
+from tests.simulation.direct import direct_channel
 from tests.simulation.health import Health, compaction_seconds
 from tests.simulation.model import ACCESS_CHANGES, GUEST, WRITES, Model, Outcome, parts_of, puts_of, summarize
 from tests.simulation.world import TIGHT_QUOTA_BYTES, World
 from trioetcd.api import messages as m
-from trioetcd.api.errors import ErrorKind
+from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.client import DeadlineExceeded, EtcdError, Unavailable
 from trioetcd.client.client import open_channel
 from trioetcd.client.transport.channel import STALE_TOKEN, Channel
 from trioetcd.client.transport.methods import METHODS
 from trioetcd.node.consensus.proposals import DROPPED
+from trioetcd.node.service.kv import CATCH_UP_SECONDS
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
@@ -28,6 +30,11 @@ TIMEOUT_SECONDS = 5
 _KV = (m.RangeRequest, *WRITES)
 _GROWING = (m.LeaseGrantRequest, m.LockRequest, m.CampaignRequest, m.ProclaimRequest)
 _TIMED = (*_KV, m.LeaseGrantRequest, m.LeaseKeepAliveRequest)
+_OUTAGE_MESSAGES = {
+    *(DROPPED[1], ErrorKind.NOT_SUPPORTED_FOR_LEARNER.message, ErrorKind.REQUEST_TOO_MANY_REQUESTS.message),
+    # Locks and elections report these with another code.
+    *(kind.message for kind in ErrorKind if kind.value[0] in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)),
+}
 
 
 class Route(NamedTuple):
@@ -48,12 +55,15 @@ class _Start(NamedTuple):
     leases: frozenset[int]
     grants: int
     access_changes: int  # acknowledged so far
+    auth_revision: int  # the highest that any member has applied
+    members_changed_at: int  # likewise
 
 
 class Clients:
     def __init__(self, world: World, cluster: MemoryCluster, model: Model, health: Health) -> None:
         self.counts: Counter[str] = Counter()
         self.revision = 1
+        self.impatient_share = 0.0  # of the calls, which their clients cancel almost immediately
         self._access_changes = 0
         self._world = world
         self._cluster = cluster
@@ -85,14 +95,21 @@ class Clients:
         return self.route(self.voter())
 
     async def channel(self, route: Route) -> Channel:
-        if route not in self._channels:
+        if self._world.is_storm:
+            route = route._replace(transport="direct")
+            if route not in self._channels:
+                self._channels[route] = direct_channel(self._cluster, route.url, self._credentials(route), self._random)
+        elif route not in self._channels:
             self._channels[route] = await self._nursery.start(self._hold_channel, route)
         return self._channels[route]
+
+    def _credentials(self, route: Route) -> tuple[str, str] | None:
+        return (route.user, PASSWORD) if self._world.has_auth else None
 
     async def _hold_channel(self, route: Route, *, task_status: trio.TaskStatus[Channel]) -> None:
         async with open_channel(
             route.url.split(","),
-            credentials=(route.user, PASSWORD) if self._world.has_auth else None,
+            credentials=self._credentials(route),
             open_stream=lambda endpoint: self._cluster.network.dial(route.host, endpoint.url),
             transport=route.transport,
             retry_seconds=0,
@@ -101,14 +118,16 @@ class Clients:
             task_status.started(channel)
             await trio.sleep_forever()
 
-    async def call(self, request: Any, route: Route | None = None) -> Any:
+    async def call(self, request: Any, route: Route | None = None, *, timeout_seconds: float = TIMEOUT_SECONDS) -> Any:
         """Send a request and check the result. Return the response, or None after an error."""
         route = route or self.route()
         channel = await self.channel(route)
         start = self._start()
         access_changes = len(self._model.guest_access) - 1
+        if self.impatient_share and self._random.random() < self.impatient_share:
+            timeout_seconds = self._random.choice([0.02, 0.2]) * self._random.random()
         try:
-            with trio.fail_after(TIMEOUT_SECONDS):
+            with trio.fail_after(timeout_seconds):
                 response = await channel.call(request, METHODS[type(request)].response)
         except (EtcdError, trio.TooSlowError) as error:
             self.counts["failed" if _is_outage(error) else "refused"] += 1
@@ -131,10 +150,28 @@ class Clients:
             self._check_lease(request, start, response)
         elif isinstance(request, ACCESS_CHANGES):
             self._access_changes = max(self._access_changes, access_changes + 1)
+        else:
+            assert self._is_current(request, start, response), f"a response was wrong or stale: {request}: {response}"
         return response
 
+    def _is_current(self, request: object, start: _Start, response: Any) -> bool:
+        """Return whether a read of users, roles or members shows a state that existed during the request."""
+        accesses = self._model.guest_access[start.access_changes :]
+        match request:
+            case m.AuthStatusRequest():
+                return response.authRevision >= start.auth_revision
+            case m.AuthUserGetRequest():
+                return (GUEST in response.roles) in [access.has_role for access in accesses]
+            case m.AuthRoleGetRequest():
+                return {(one.key, one.range_end): one.permType for one in response.perm} in [a.grants for a in accesses]
+            case m.MemberListRequest(linearizable=True):
+                states = [one for index, one in self._model.memberships.items() if index >= start.members_changed_at]
+                return {(one.ID, one.isLearner) for one in response.members} in states
+        return True
+
     def _start(self) -> _Start:
-        stores = [member.parts.machine.store for member in self._cluster.running]
+        machines = [member.parts.machine for member in self._cluster.running]
+        stores = [machine.store for machine in machines]
         return _Start(
             time=trio.current_time(),
             revision=self.revision,
@@ -142,14 +179,25 @@ class Clients:
             compacted=max([0, *(store.compact_revision for store in stores)]),
             outcomes=len(self._model.outcomes),
             access_changes=self._access_changes,
+            auth_revision=max([0, *(machine.auth.revision for machine in machines)]),
+            members_changed_at=max([0, *(machine.members.changed_at for machine in machines)]),
             leases=frozenset(self._model.leases),
             grants=self._model.grants,
         )
 
     async def expect_refusal(
-        self, request: Any, kind: ErrorKind, route: Route | None = None, *, token: str | None = None
-    ) -> None:
-        """Send a request that must fail with this error. `token` replaces the route's credentials."""
+        self,
+        request: Any,
+        kind: ErrorKind,
+        route: Route | None = None,
+        *,
+        token: str | None = None,
+        unless: Callable[[], bool] = lambda: False,
+    ) -> bool:
+        """Send a request that must fail with this error, `unless` its reason has ended by then.
+
+        `token` replaces the route's credentials. Return False if an outage or `unless` left the question open.
+        """
         channel = await self.channel(route or self.route())
         if token is not None:
             channel = channel.with_token(token)
@@ -157,11 +205,13 @@ class Clients:
             with trio.fail_after(TIMEOUT_SECONDS):
                 await channel.call(request, METHODS[type(request)].response)
         except (EtcdError, trio.TooSlowError) as error:
-            if not (_is_outage(error) or error.message in (kind.message, *STALE_TOKEN, *self._alarm_errors())):
+            expected = kind.message, *STALE_TOKEN, *self._alarm_errors()
+            if not (_is_outage(error) or error.message in expected or unless()):
                 raise AssertionError(f"a request failed with the wrong error: {request}: {error!r}") from error
             self.counts["refused"] += 1
-        else:
-            raise AssertionError(f"a request was not refused: {request}: expected {kind.message}")
+            return not _is_outage(error)
+        assert unless(), f"a request was not refused: {request}: expected {kind.message}"
+        return False
 
     def _alarm_errors(self) -> list[str]:
         """Return the errors that may take precedence over the reason for a refusal."""
@@ -179,23 +229,25 @@ class Clients:
 
     def _check_lease(self, request: Any, start: _Start, response: Any) -> None:
         model = self._model
+        existed = response.ID in start.leases or model.grant_numbers.get(response.ID, 0) > start.grants
         if isinstance(request, m.LeaseTimeToLiveRequest) and response.grantedTTL:
             assert response.grantedTTL == model.leases.get(request.ID, response.grantedTTL), (
                 f"LeaseTimeToLive returned the wrong granted TTL: {response}"
             )
             keys = [model.keys_of(request.ID, revision) for revision in range(start.revision, model.revision + 1)]
             assert sorted(response.keys) in keys, f"a lease has the wrong keys: expected one of {keys}, got {response}"
+            assert existed and 0 <= response.TTL <= response.grantedTTL, f"wrong time to live: {response}"  # noqa: PT018
         elif response.TTL > 0:
             assert model.leases.get(response.ID, response.TTL) == response.TTL, (
                 f"a lease response has the wrong TTL: {response}"
             )
-            existed = response.ID in start.leases or model.grant_numbers[response.ID] > start.grants
             assert existed or not isinstance(request, m.LeaseKeepAliveRequest), (
                 f"a revoked lease was renewed: {response}"
             )
             model.promise(response.ID, start.time + response.TTL)
         else:
-            assert request.ID not in model.leases, f"a live lease was reported as gone: {request}"
+            is_regranted = model.grant_numbers.get(request.ID, 0) > start.grants
+            assert request.ID not in model.leases or is_regranted, f"a live lease was reported as gone: {request}"
 
     def _check_latency(self, request: object, route: Route, start: _Start, error: Exception | None) -> None:
         deadline = self._health.deadline(route.url, start.time)
@@ -245,11 +297,13 @@ class Clients:
                 self._find_outcome(Outcome(request, error.message), start)
             return
         revision = getattr(request, "revision", 0)
+        has_waited = trio.current_time() - start.time >= CATCH_UP_SECONDS - 1e-6
+        could_not_catch_up = has_waited and getattr(request, "serializable", False)
         is_justified = {
             ErrorKind.PERMISSION_DENIED.message: route.user == GUEST
             and not all(self.permissions(request, start.access_changes)),
             ErrorKind.COMPACTED.message: 0 < revision < self._model.compacted,
-            ErrorKind.FUTURE_REV.message: revision > start.visible_revision,
+            ErrorKind.FUTURE_REV.message: revision > start.visible_revision or could_not_catch_up,
         }.get(error.message)
         assert is_justified, f"a read was wrongly refused: {request} to {route}: {error!r}"
 
@@ -269,7 +323,7 @@ class Clients:
 def _is_outage(error: Exception) -> bool:
     if isinstance(error, Unavailable | DeadlineExceeded | trio.TooSlowError):
         return True
-    return error.message in (DROPPED[1], ErrorKind.NOT_SUPPORTED_FOR_LEARNER.message)
+    return error.message in _OUTAGE_MESSAGES
 
 
 def _is_write(request: object) -> bool:

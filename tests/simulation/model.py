@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import operator
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
@@ -16,7 +16,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
-from trioetcd.storage.internal_ops import AlarmEnded, AlarmRaised, HistoryExpired, LeaseExpired
+from trioetcd.storage.internal_ops import AlarmEnded, AlarmRaised, HistoryExpired, LeaseExpired, LeasesRemaining
 from trioetcd.storage.requests import RaftRequest
 
 Keys = dict[bytes, m.KeyValue]
@@ -69,23 +69,35 @@ class Access(NamedTuple):
         return self.has_role and all(any(low <= key < high for low, high in spans) for key in gaps)
 
 
+class Checkpoint(NamedTuple):
+    """The model's state after one log entry."""
+
+    revision: int
+    compacted: int
+    leases: dict[int, tuple[int, int]]  # the granted and the checkpointed TTL, by ID
+    alarms: dict[tuple[int, int], bool]
+
+
 class Model:
-    def __init__(self) -> None:
+    def __init__(self, clock: Callable[[], float] = trio.current_time) -> None:
+        self._clock = clock
         self.states: list[Keys] = [{}, {}]  # by revision
         self.events: list[m.Event] = []
         self.outcomes: list[Outcome] = []
         self.compacted = 0
         self.leases: dict[int, int] = {}  # the TTL, by ID
+        self._remaining: dict[int, int] = {}  # the checkpointed TTL, by lease ID
         self.grants = 0
         self.grant_numbers: dict[int, int] = {}  # the value of `grants` after each lease ID was last granted
         self.auth_revision = 0  # 0 while auth is off
         self.guest_access = [Access(True, {})]  # after each change
         self.alarms: dict[tuple[int, int], bool] = {}  # whether an operator raised it, by type and member ID
         self.has_had_alarm = False
+        self.memberships: dict[int, set[tuple[int, bool]]] = {}  # IDs and learner flags as observed, by change index
         self.no_space_until = -math.inf  # when the last NOSPACE alarm was cleared
         self.corrupt_members: set[int] = set()  # the IDs that a CORRUPT alarm may name
         self.committed_at = [0.0, 0.0]  # by revision
-        self._promised_until: dict[int, float] = {}
+        self.promised_until: dict[int, float] = {}  # by lease ID
         self._expired_at: dict[int, float] = {}
         self._users: set[str] = set()  # besides root and the guest
         self._values: set[bytes] = set()
@@ -93,6 +105,10 @@ class Model:
     @property
     def revision(self) -> int:
         return len(self.states) - 1
+
+    def checkpoint(self) -> Checkpoint:
+        leases = {lease: (ttl, self._remaining[lease]) for lease, ttl in self.leases.items()}
+        return Checkpoint(self.revision, self.compacted, leases, self.alarms)
 
     def apply(self, request: RaftRequest, term: int) -> None:
         op, user, auth_revision = request
@@ -106,14 +122,18 @@ class Model:
         elif isinstance(op, m.AlarmRequest | AlarmRaised | AlarmEnded):
             self._change_alarms(op)
         elif isinstance(op, m.LeaseGrantRequest) and op.ID not in self.leases:
-            self.leases[op.ID] = op.TTL
+            self.leases[op.ID], self._remaining[op.ID] = op.TTL, 0
             self.grants = self.grant_numbers[op.ID] = self.grants + 1
             self._expired_at.pop(op.ID, None)
-            self._promised_until.pop(op.ID, None)
+            self.promised_until.pop(op.ID, None)
         elif isinstance(op, LeaseExpired) and op.term == term and op.lease_id in self.leases:
-            self._expired_at[op.lease_id] = trio.current_time()
+            self._expired_at[op.lease_id] = self._clock()
             self.promise(op.lease_id, 0)
             self._revoke(op.lease_id)
+        elif isinstance(op, LeasesRemaining) and op.term == term:
+            for one in op.checkpoints:
+                self._remaining[one.ID] = one.remaining_TTL
+                self.promise(one.ID, 0)
         elif isinstance(op, ACCESS_CHANGES) and self.auth_revision and user != GUEST:
             self._change_access(op)
         elif isinstance(op, m.AuthUserAddRequest | m.AuthUserDeleteRequest) and self.auth_revision:
@@ -143,12 +163,11 @@ class Model:
         elif not is_manual or op.action == m.AlarmAction.DEACTIVATE:
             self.alarms = {other: value for other, value in self.alarms.items() if other != key}
             if not self.has_alarm(NOSPACE):
-                self.no_space_until = min(self.no_space_until, trio.current_time())
+                self.no_space_until = min(self.no_space_until, self._clock())
 
-    def retained_history(self) -> list[m.KeyValue]:
-        """Return the changes that survive the last compaction, in the order in which they were made."""
-        compacted = self.compacted
-        kvs = [event.kv for event in self.events]
+    def retained_history(self, revision: int, compacted: int) -> list[m.KeyValue]:
+        """Return the changes up to `revision` that survive a compaction, in the order in which they were made."""
+        kvs = [event.kv for event in self.events if event.kv.mod_revision <= revision]
         return [kv for kv in kvs if kv.mod_revision >= compacted or self.states[compacted].get(kv.key) == kv]
 
     def _change_access(self, op: Any) -> None:
@@ -175,10 +194,14 @@ class Model:
 
     def promise(self, lease: int, until: float) -> None:
         """Record that a client may rely on a lease until then."""
-        until = self._promised_until[lease] = max(until, self._promised_until.get(lease, 0))
+        until = self.promised_until[lease] = max(until, self.promised_until.get(lease, 0))
         expired_at = self._expired_at.get(lease, until)
         assert expired_at >= until - 1e-6, (
             f"a lease expired early: {lease:x} expired at {expired_at}, but was valid until {until}"
+        )
+        remaining = self._remaining.get(lease) if lease in self.leases else None
+        assert not remaining or self._clock() + remaining >= until - 1e-6, (
+            f"the next leader would expire a lease early: {lease:x} has {remaining} s left, but is valid until {until}"
         )
 
     def keys_of(self, lease: int, revision: int = -1) -> list[bytes]:
@@ -239,7 +262,7 @@ class Model:
             assert not values & self._values, f"a write was committed twice: {op}"
             self._values |= values
             self.states.append(keys)
-            self.committed_at.append(trio.current_time())
+            self.committed_at.append(self._clock())
             self.events += events
         return result
 

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import math
 import sys
-from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -19,25 +19,29 @@ import msgpack
 import trio
 
 from tests.simulation.model import CORRUPT, NOSPACE, Model
+from tests.simulation.state_checks import check_summary
 from tests.simulation.world import TIGHT_QUOTA_BYTES
+from trioetcd.node.auth.simple import KeptTokens
 from trioetcd.node.background.auto_compaction import AutoCompactor
 from trioetcd.node.background.lease_expiry import LeaseExpiry
 from trioetcd.node.consensus.applier import Applier
 from trioetcd.node.consensus.driver import RaftDriver
 from trioetcd.node.consensus.proposals import Proposals
+from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.consensus.snapshotting import Snapshotter
-from trioetcd.node.lessor import Lessor
+from trioetcd.node.lessor import _SPREAD_RATE, Lessor
 from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.maintenance.space_monitor import DISARM_PERCENT, SpaceMonitor
 from trioetcd.node.reconfig.promotion import Promotion
 from trioetcd.node.service.kv import KvService
 from trioetcd.node.startup import bootstrap
+from trioetcd.parking import Waiter
 from trioetcd.peer.transport import Transport
 from trioetcd.raft import Ready, decode_conf_change_entry
 from trioetcd.raft.types import NORMAL, ConfChangeType, Entry, HardState, Message, MessageType
 from trioetcd.storage.internal_ops import AlarmEnded, AlarmRaised
 from trioetcd.storage.leases import Lease
-from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.machine import AppliedPosition, StateMachine
 from trioetcd.storage.mvcc.obsolete import ObsoleteRecords
 from trioetcd.storage.mvcc.watch_hub import WatchHub
 from trioetcd.storage.mvcc.watch_stream import WatchStream
@@ -98,7 +102,11 @@ class Monitor:
         self._voters: set[int] = set()  # past and present
         self._model = model
         self._submitted: Counter[bytes] = Counter()  # encoded requests that are not committed yet
-        self._alarms = [model.alarms]  # by index
+        self.checkpoints = [model.checkpoint()]  # by index
+        self.waiters: defaultdict[object, deque[tuple[float, Waiter]]] = defaultdict(deque)  # by their component
+        self._digests: dict[int, object] = {}  # by index
+        self._read_floors: dict[Waiter, int] = {}  # the commit index when each waiting read began
+        self._is_paused = False
         self._space_monitors: dict[Proposals, SpaceMonitor] = {}
         self._violations: list[AssertionError] = []
         self._logs: defaultdict[int, DurableLog] = defaultdict(DurableLog)  # by member ID
@@ -119,6 +127,22 @@ class Monitor:
         await self._waiters[state].park()
         return self._last_member[state]
 
+    def is_latest(self, applied: AppliedPosition) -> bool:
+        """Return whether no later entry is committed, and no later leader elected."""
+        return (applied.index, applied.term) == (len(self._committed), max(self._leaders, default=0))
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Ignore calls during the block, which works on a copy of a member. Report its failure as a violation."""
+        self._is_paused = True
+        try:
+            yield
+        except AssertionError as violation:
+            self._violations.append(violation)
+            raise
+        finally:
+            self._is_paused = False
+
     @contextmanager
     def attached(self) -> Iterator[None]:
         with ExitStack() as stack:
@@ -126,6 +150,9 @@ class Monitor:
                 (Transport, "send", self._on_send),
                 (RaftDriver, "_handle", self._on_ready),
                 (Applier, "submit", self._on_committed),
+                (Applier, "_publish", self._on_applied),
+                (LinearizableReads, "join", self._on_read_started),
+                (LinearizableReads, "may_read_now", self._on_local_read),
                 (WriteAheadLog, "append", self._on_append),
                 (WriteAheadLog, "append_marker", self._on_marker),
                 (WriteAheadLog, "sync", self._on_sync),
@@ -138,8 +165,11 @@ class Monitor:
                 (Lessor, "renew", self._on_renewed),
                 (Lessor, "_promote", self._on_lessor_promoted),
                 (LeaseExpiry, "_revoke", self._on_expiry),
+                (Quota, "load", self._on_quota),
+                (KeptTokens, "keep", self._on_token),
             ):
                 stack.enter_context(self._observed(owner, name, observer))
+            stack.enter_context(self._observed(LinearizableReads, "_serve", self._on_reads_served, is_before=True))
             for state, method in _COUNTED.items():
                 stack.enter_context(self._observed(*method, lambda *_, state=state, **__: self.note(state)))
             try:
@@ -148,22 +178,29 @@ class Monitor:
                 if self._violations:  # a cancellation can replace the error while it unwinds the member
                     raise self._violations[0]
 
-    def _observed(self, owner: object, name: str, observer: Callable[..., None]) -> Any:
-        """Return a patch that calls `observer` with the result and the arguments of each successful call."""
+    def _observed(self, owner: object, name: str, observer: Callable[..., None], *, is_before: bool = False) -> Any:
+        """Return a patch that calls `observer` with the result and the arguments of each successful call.
+
+        With `is_before`, the observer runs first, and gets None as the result.
+        """
         original = getattr(owner, name)
 
         def wrapper(*arguments: object, **keywords: object) -> object:
-            result = original(*arguments, **keywords)
+            result = None if is_before else original(*arguments, **keywords)
             try:
-                observer(result, *arguments, **keywords)
+                if not self._is_paused:
+                    observer(result, *arguments, **keywords)
             except AssertionError as violation:
                 self._violations.append(violation)
                 raise
-            return result
+            return original(*arguments, **keywords) if is_before else result
 
         return patch.object(owner, name, wrapper)
 
-    def _on_submitted(self, _: None, proposals: Proposals, request: RaftRequest, *__: object, **___: object) -> None:
+    def _on_submitted(
+        self, _: None, proposals: Proposals, request: RaftRequest, waiter: Waiter, *__: object, **___: object
+    ) -> None:
+        self.waiters[proposals].append((trio.current_time(), waiter))
         self._submitted[encode_request(request)] += 1
         op = request.op
         if isinstance(op, AlarmRaised) and op.alarm == CORRUPT:
@@ -182,7 +219,7 @@ class Monitor:
     def _check_disarming(self, monitor: SpaceMonitor, op: AlarmEnded) -> None:
         machine = monitor._machine
         self.note("alarm disarmed", monitor._member_id)
-        is_manual = self._alarms[machine.applied.index].get((NOSPACE, op.member_id))
+        is_manual = self.checkpoints[machine.applied.index].alarms.get((NOSPACE, op.member_id))
         assert op.alarm == NOSPACE and not is_manual, f"a manual or CORRUPT alarm was auto-disarmed: {op}"  # noqa: PT018
         is_full = 100 * machine.used_bytes >= DISARM_PERCENT * monitor._quota.limit_bytes
         assert not is_full, f"a NOSPACE alarm was disarmed before enough space was freed: {op}"
@@ -206,6 +243,13 @@ class Monitor:
     def _on_put(self, *_: object, has_waited: bool = False) -> None:
         self.note("put served by a task" if has_waited else "put served inline")
 
+    def _on_quota(self, _: None, quota: Quota) -> None:
+        assert quota.limit_bytes == quota._configured_bytes, f"new data got an upgrade credit: {quota.limit_bytes}"
+
+    def _on_token(self, _: None, tokens: KeptTokens, __: str, token: str) -> None:
+        expired = [name for name, kept in tokens._kept.items() if kept.expires_at <= trio.current_time()]
+        assert token not in tokens._kept or not expired, f"expired tokens stay in memory: {expired}"
+
     def _on_expiry(self, _: object, expiry: LeaseExpiry, *__: object) -> None:
         self.note("lease expiring", expiry._leadership.member_id)
 
@@ -214,7 +258,7 @@ class Monitor:
         for lease in lessor._machine.leases.all.values():
             actual = lease.expires_at - trio.current_time() - lessor._extension_seconds
             expected = lease.remaining_ttl_seconds or lease.ttl_seconds
-            assert math.isclose(actual, expected), (
+            assert -1e-6 <= actual - expected <= len(lessor._machine.leases) / _SPREAD_RATE + 1e-6, (
                 f"a new leader gave a lease the wrong time: {actual} s, not {expected}"
             )
 
@@ -243,17 +287,61 @@ class Monitor:
             log.unsynced.pop(0)()
 
     def _on_recovered(self, recovered: bootstrap.Recovered, *_: object) -> None:
+        if self._logs[recovered.member_id].unsynced:
+            self.note("crash during a WAL write")
+        self._logs[recovered.member_id] = self.check_recovered(recovered)
+
+    def check_recovered(self, recovered: bootstrap.Recovered) -> DurableLog:
+        """Compare a recovered member with what it had made durable, and return the contents of its WAL."""
+        self._check_machine(recovered.machine, "after a restart")
+        self._check_configuration(recovered.machine)
         storage, before = recovered.raft_log, self._logs[recovered.member_id]
         terms = {index: storage.term(index) for index in range(storage.first_index(), storage.last_index() + 1)}
-        after = self._logs[recovered.member_id] = DurableLog(recovered.hard_state, recovered.snapshot.index, terms)
+        after = DurableLog(recovered.hard_state, recovered.snapshot.index, terms)
         assert after.remembers(*before.hard_state[:2]), f"a restart lost the term or vote: {before}, {after}"
         for term, index, _, _ in self._committed:
             assert after.has(index, term) or not before.has(index, term), f"a restart lost a committed entry: {index}"
-        if before.unsynced:
-            self.note("crash during a WAL write")
-        else:
+        if not before.unsynced:
             expected = {index: term for index, term in before.terms.items() if index > after.snapshot_index}
             assert terms == expected, f"a restart changed the Raft log: expected terms {expected}, got {terms}"
+        return after
+
+    def _check_machine(self, machine: StateMachine, where: str) -> None:
+        """Compare a state with the model's and the other members', before a snapshot or a restart can repair it."""
+        index, members = machine.applied.index, machine.members
+        check_summary(machine, self.checkpoints[index], where)
+        digest = machine.applied.term, machine.pack_without_keys(), members.learner_limit
+        known = self._digests.setdefault(index, digest)
+        assert digest == known, f"members have different state: {where}: expected {known}, got {digest}"
+        self._model.memberships.setdefault(members.changed_at, {(one.id, one.is_learner) for one in members.members()})
+
+    def _check_configuration(self, machine: StateMachine) -> None:
+        conf_state = machine.applied.conf_state
+        actual = {(one, False) for one in conf_state.voters} | {(one, True) for one in conf_state.learners}
+        expected = self._model.memberships[machine.members.changed_at]
+        assert actual == expected, f"the Raft configuration differs from the member list: {actual}, {expected}"
+
+    def _on_applied(self, _: None, applier: Applier) -> None:
+        machine, log = applier._machine, self._logs[applier._raw_node._core.id]
+        self._check_machine(machine, "in memory")
+        pending = applier._raw_node._core.log.unstable.snapshot
+        if pending is None or pending.metadata.index <= machine.applied.index:  # otherwise it may have the snapshot's
+            self._check_configuration(machine)
+        assert machine.members.changed_at <= max(log.hard_state.commit, log.snapshot_index), (
+            f"a membership change was applied before its commit was durable: {machine.members.changed_at}"
+        )
+
+    def _on_read_started(self, _: None, reads: LinearizableReads, waiter: Waiter) -> None:
+        self.waiters[reads].append((trio.current_time(), waiter))
+        self._read_floors[waiter] = len(self._committed)
+
+    def _on_reads_served(self, _: None, reads: LinearizableReads, served: Iterable[tuple[Waiter, float]]) -> None:
+        needed = max((self._read_floors[waiter] for waiter, _ in served), default=0)
+        self._on_local_read(True, reads, needed)
+
+    def _on_local_read(self, is_allowed: bool, reads: LinearizableReads, needed: int | None = None) -> None:
+        applied, needed = reads._applied.applied_index, len(self._committed) if needed is None else needed
+        assert not is_allowed or applied >= needed, f"a stale read was allowed: applied {applied}, committed {needed}"
 
     def _on_send(self, _: None, transport: Transport, messages: Sequence[Message]) -> None:
         sender = transport.local.member_id
@@ -330,7 +418,7 @@ class Monitor:
                 assert self._submitted[encoded], f"a request was committed twice: {request} at {entry.index}"
                 self._submitted[encoded] -= 1
                 self._model.apply(request, entry.term)
-        self._alarms.append(self._model.alarms)
+        self.checkpoints.append(self._model.checkpoint())
 
 
 def _owner(wal: WriteAheadLog) -> int:

@@ -17,15 +17,40 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.simulation.planted_bugs import BUGS, Bug
+from tests.simulation.world import FOCI
 
 ROOT = Path(__file__).resolve().parents[2]
+_AUTH_TEST = "test_random_requests_from_random_users_match_the_model"
 TESTS = {
     "simulation": ("tests.simulation", "--no-reduce"),
     "standby": ("tests.standby.simulation",),
     "backup": ("tests.standby.backup_simulation",),
     "storage": ("tests.storage.model",),
+    "raft": ("tests.harness.seeds", "tests.raft.simulate.runner:check_seed"),
+    "wal": ("tests.storage.wal_model",),
+    "state": ("tests.storage.state_model",),
+    "permissions": ("tests.harness.seeds", f"tests.storage.auth.test_auth_random:{_AUTH_TEST}"),
+    **{focus: ("tests.simulation", "--no-reduce", f"--focus={focus}") for focus in FOCI},
 }
 """The module and options of each randomized test. All take `--seed`, `--count` and `--seconds`."""
+AREAS = {
+    r"raft/": {"raft": 0.5, "consensus": 0.8},
+    r"storage/(wal/|snapshots)": {"wal": 0.15, "consensus": 0.7},
+    r"storage/auth/": {"permissions": 0.2, "auth": 0.9},
+    r"storage/members|node/(reconfig/|membership|service/cluster)": {"membership": 0.7},
+    r"storage/(alarms|growth)": {"state": 0.1, "maintenance": 0.8},
+    r"storage/leases": {"state": 0.3, "leases": 0.8},
+    r"storage/": {"state": 0.4},
+    r"node/(consensus|startup)/": {"consensus": 0.6},
+    r"node/(auth/|admission|service/(auth|writes))": {"auth": 0.8},
+    r"node/service/(lock|election|concurrency|observation)": {"locks": 0.8},
+    r"node/(maintenance/|service/maintenance)": {"maintenance": 0.8},
+    r"(node|peer)/.*(lease|lessor|leader_calls)": {"leases": 0.8},
+}
+"""The tests that precede the unfocused simulator, by the first pattern that matches the path of a bug's module.
+
+Each test runs until its share of the bug's whole time has been used.
+"""
 
 
 @cache
@@ -65,22 +90,38 @@ def passes_unmodified(root: Path, test: str, seed: int) -> bool:
     return run_test(root, test, f"--seed={seed}", "--count=1") is None
 
 
+def _cpu_seconds() -> float:
+    return os.times().children_user + os.times().children_system
+
+
+def _plan(bug: Bug, path: Path) -> list[tuple[str, float]]:
+    """Return the tests to run, each with the share of the time that may have been used when it ends."""
+    name = path.as_posix().rpartition("trioetcd/")[2]
+    areas = [tests for pattern, tests in AREAS.items() if bug.test == "simulation" and re.match(pattern, name)]
+    return [*next(iter(areas), {}).items(), (bug.test, 1.0)]
+
+
 def hunt(bug: Bug, root: Path, first_seed: int, seconds: float) -> bool:
     path, source = mutate(bug, root)
     original = path.replace(root / "original")
     path.write_text(source)
-    started = os.times().children_user + os.times().children_system
-    found = run_test(root, bug.test, f"--seed={first_seed}", f"--seconds={seconds}")
-    took = os.times().children_user + os.times().children_system - started
+    started = _cpu_seconds()
+    for test, share in _plan(bug, path):
+        left = share * seconds - (_cpu_seconds() - started)
+        if found := run_test(root, test, f"--seed={first_seed}", f"--seconds={left}"):
+            break
+    took = _cpu_seconds() - started
     original.replace(path)
-    if found is None:
+    if found is None or took > seconds:
         print(f"{bug.name:42} SURVIVED {seconds:g} CPU-seconds", flush=True)
         return False
     seed, symptom = found
-    if not passes_unmodified(root, bug.test, seed):
-        print(f"{bug.name:42} UNDECIDED: seed {seed} also fails without the bug", flush=True)
+    if not passes_unmodified(root, test, seed):
+        print(f"{bug.name:42} UNDECIDED: seed {seed} of {test} also fails without the bug", flush=True)
         return False
-    print(f"{bug.name:42} {seed - first_seed + 1:3} seeds {took:3.0f} CPU-seconds  {symptom[:100]}", flush=True)
+    print(
+        f"{bug.name:42} {test:11} {seed - first_seed + 1:3} seeds {took:3.0f} CPU-seconds  {symptom[:90]}", flush=True
+    )
     return True
 
 
@@ -111,7 +152,7 @@ def main() -> int:
     with TemporaryDirectory() as folder:
         for package in ("trioetcd", "tests"):
             shutil.copytree(ROOT / package, Path(folder, package))
-        subprocess.run([sys.executable, "-m", "compileall", "-q", "trioetcd"], cwd=folder, check=True)
+        subprocess.run([sys.executable, "-m", "compileall", "-q", "trioetcd", "tests"], cwd=folder, check=True)
         found = sum(hunt(bug, Path(folder), arguments.seed, arguments.seconds) for bug in bugs)
     print(f"Found {found} of {len(bugs)} planted bugs.")
     return 0 if found == len(bugs) else 1

@@ -15,12 +15,16 @@ from tests.node.faults import Faults
 from tests.simulation import watchers
 from tests.simulation.alarms import Alarms
 from tests.simulation.clients import TIMEOUT_SECONDS, Clients
+from tests.simulation.direct import DirectPeers
 from tests.simulation.health import Health
+from tests.simulation.member import Jitter
 from tests.simulation.model import Model
 from tests.simulation.monitor import Monitor
+from tests.simulation.requests import ALL_KEYS, KEYS, TTL_SECONDS_MAX
 from tests.simulation.system import Garbler, Processor
-from tests.simulation.workload import ALL_KEYS, KEYS, TTL_SECONDS_MAX, Workload
+from tests.simulation.workload import Workload
 from trioetcd.api import messages as m
+from trioetcd.api.errors import ErrorKind
 from trioetcd.client import Client, EtcdError
 from trioetcd.config import StartRefused
 from trioetcd.storage.etcd_files.summary import summarize_database
@@ -30,6 +34,7 @@ from trioetcd.testing.member import MemoryMember
 
 MEMBERS_MAX = 5
 _RETRY_SECONDS = 0.3
+_JITTERS = (Jitter(), Jitter(), Jitter(0.5, 0.1), Jitter(0.15, 0.4), Jitter(0.04, 1.2))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -45,6 +50,7 @@ class Rig:
     alarms: Alarms
     garbler: Garbler
     processor: Processor
+    peers: DirectPeers
 
 
 class Operations(Faults):
@@ -72,6 +78,55 @@ class Operations(Faults):
                     nursery.start_soon(self._call, member, m.RangeRequest(**ALL_KEYS))
                 await trio.sleep(interval_seconds)
 
+    async def jitter(self, _: MemoryMember, seconds: float) -> None:
+        """Give each WAL, each member's threads and the links occasional long delays, and make clients give up."""
+        members, choice = self._cluster.members, self._random.choice
+        self._rig.peers.jitter, self._clients.impatient_share = choice(_JITTERS), choice([0, 0.1, 0.3])
+        for member in members:
+            member.wal_jitter, member.thread_jitter = choice(_JITTERS), choice(_JITTERS)
+        await trio.sleep(seconds)
+        self._rig.peers.jitter, self._clients.impatient_share = Jitter(), 0
+        for member in members:
+            member.wal_jitter = member.thread_jitter = Jitter()
+
+    async def stop_clock(self, member: MemoryMember, seconds: float) -> None:
+        """Isolate a member whose Raft clock stands still, so that it keeps its role while the others move on."""
+        if member.is_running:
+            node = member.parts.raw_node
+            node.tick = lambda: None
+            await self.isolate(member, seconds + 1)
+            vars(node).pop("tick", None)
+
+    async def need_snapshots(self, member: MemoryMember, _: float) -> None:
+        """Make a follower miss entries repeatedly, while its WAL or its database is still busy with earlier ones."""
+        random, deaf = self._random, self._rig.peers.deaf
+        if member.is_leader:
+            member = random.choice(self._cluster.others(member) or [member])
+        for _ in range(random.randint(1, 3)):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._write_steadily, self._cluster.leader() or member, 12, 0.05)
+                nursery.start_soon(self._write_steadily, member, 2, 0.2)
+                if random.random() < 0.6:
+                    member.stall_wal(random.uniform(0.5, 1.2))
+                if random.random() < 0.3:
+                    nursery.start_soon(self.slow_engine, member, 0.8)
+                await trio.sleep(random.uniform(0, 0.15))
+                deaf[member] += 1
+                await trio.sleep(0.3)
+                deaf[member] -= 1
+            await trio.sleep(random.uniform(0, 0.4))
+
+    async def stall_wal(self, member: MemoryMember, seconds: float) -> None:
+        member.stall_wal(seconds)
+        await trio.sleep(seconds)
+
+    async def rotate_leader(self, _: MemoryMember, seconds: float) -> None:
+        """Transfer leadership several times, so that members become the leader again with state from before."""
+        async with trio.open_nursery() as nursery:
+            for _ in range(3):
+                nursery.start_soon(self.move_leader)
+                await trio.sleep(self._random.uniform(0, seconds / 1.5))
+
     async def flood(self, member: MemoryMember, _: float) -> None:
         """Send a write during every fsync, so that the WAL is never idle."""
         await self._write_steadily(member, 45, 0.9 * min(member.disk_seconds, 0.1))
@@ -80,7 +135,7 @@ class Operations(Faults):
         """Make a member miss enough writes to need a snapshot, and disturb it while it catches up."""
         if member.is_running:
             with closing(watchers.Crowd(member.parts.machine, self._rig.model)) as crowd:
-                async with self._workload.revoking_token(member):
+                async with self._workload.permissions.revoking_token(member):
                     await self._fall_behind(member, seconds)
                     await trio.sleep(0.7)  # the member reconnects and catches up
                 crowd.receive()
@@ -393,6 +448,19 @@ class Operations(Faults):
                 urls = [str(url) for url in member.config.initial_advertise_peer_urls]
                 nursery.start_soon(self._call, member, m.MemberUpdateRequest(ID=member.id, peerURLs=urls))
                 nursery.start_soon(self._call, member, m.StatusRequest())
+                nursery.start_soon(self._send_invalid_change, member)
+
+    async def _send_invalid_change(self, member: MemoryMember) -> None:
+        """Send a change that is committed, but that every member must refuse to apply."""
+        first = self._cluster.members[0]  # it is never removed
+        taken = [str(url) for url in first.config.initial_advertise_peer_urls]
+        changes = [
+            (m.MemberRemoveRequest(ID=1), ErrorKind.MEMBER_NOT_FOUND),
+            (m.MemberUpdateRequest(ID=1, peerURLs=["http://other:2380"]), ErrorKind.MEMBER_NOT_FOUND),
+            (m.MemberPromoteRequest(ID=1), ErrorKind.MEMBER_NOT_FOUND),
+            (m.MemberAddRequest(peerURLs=taken), ErrorKind.PEER_URL_EXIST),
+        ]
+        await self._clients.expect_refusal(*self._random.choice(changes), self._clients.route(member))
 
     def _membership(self) -> tuple[Member, ...]:
         machines = [member.parts.machine for member in self._cluster.running]

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import gc
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import ExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import groupby
+from operator import attrgetter
 from random import Random
 from unittest.mock import patch
 
@@ -17,17 +19,22 @@ from tests.proxy.rig import proxied
 from tests.simulation.alarms import Alarms
 from tests.simulation.background import BackgroundChecks
 from tests.simulation.clients import PASSWORD, Clients
+from tests.simulation.crash_images import CrashImages
+from tests.simulation.direct import DirectPeers
 from tests.simulation.final_state import check_at_rest
 from tests.simulation.health import Health
+from tests.simulation.member import ThreadedMember
 from tests.simulation.model import GUEST, Model
 from tests.simulation.monitor import Monitor
 from tests.simulation.operations import Operations, Rig
-from tests.simulation.system import Garbler, Latency, Processor, simulated_system
+from tests.simulation.requests import ALL_KEYS, KEYS, TTL_SECONDS_MAX
+from tests.simulation.system import Garbler, Latency, Processor, repeated_batch_ids, simulated_system
 from tests.simulation.watchers import Watcher
-from tests.simulation.workload import ALL_KEYS, KEYS, TTL_SECONDS_MAX, Workload
+from tests.simulation.workload import Workload
 from tests.simulation.world import TRIGGERS, Fault, World
 from trioetcd.api import messages as m
 from trioetcd.log import Logger, null_logger
+from trioetcd.node.background import lease_expiry
 from trioetcd.storage.mvcc.watch_stream import WatchStream
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
@@ -48,6 +55,7 @@ _LIMITS = {
     "trioetcd.node.maintenance.corruption._RETRY_PAUSE_FACTOR": 1,  # after a slow hash, it would outlast the recovery
 }
 _SECONDS_MAX = 120
+_PROGRESS_SECONDS = 20
 
 
 @dataclass
@@ -71,9 +79,12 @@ def run_world(world: World, *, log: Logger | None = None, instrument: trio.abc.I
         stack.enter_context(simulated_system())
         stack.enter_context(simulation.monitor.attached())
         stack.enter_context(simulation.processor.attached())
+        stack.enter_context(patch.object(ThreadedMember, "on_operation", simulation.crash_images.note_operation))
         stack.enter_context(patch.dict(WatchStream.__init__.__kwdefaults__, events_max=world.watch_queue))
         for name, value in (_LIMITS | world.limits).items():
             stack.enter_context(patch(name, value))
+        if world.repeats_batch_ids:
+            stack.enter_context(repeated_batch_ids())
         if gc.isenabled():
             gc.disable()  # finalizers would run at moments that depend on earlier runs
             stack.callback(gc.enable)
@@ -88,6 +99,9 @@ class _Simulation:
         self._model = Model()
         self.monitor = Monitor(self._model)
         self.processor = Processor(world.catch_up_seconds)
+        self.crash_images = CrashImages(
+            self._model, self.monitor, Random(f"{world.seed} crash images"), share=0.3 if world.is_storm else 0.1
+        )
         self._cluster = MemoryCluster(
             world.size, seed=world.seed, disk_seconds=world.disk_seconds, log=log, **_SETTINGS | world.settings
         )
@@ -106,7 +120,8 @@ class _Simulation:
             background.start_soon(latency.run)
             background.start_soon(self._fail_if_stuck)
             self._garbler = Garbler(Random(f"{world.seed} garbler"), background)
-            with self._garbler.attached():
+            self._peers = DirectPeers(cluster, latency, Random(f"{world.seed} peers"))
+            with self._garbler.attached(), self._peers.attached() if world.is_storm else nullcontext():
                 async with cluster:
                     await self._run_phases()
             background.cancel_scope.cancel()
@@ -160,8 +175,10 @@ class _Simulation:
             alarms=self._alarms,
             garbler=self._garbler,
             processor=self.processor,
+            peers=self._peers,
         )
         self._operations = Operations(rig, self._random)
+        self._background = BackgroundChecks(self._world, rig)
 
     async def _run_clients(self) -> None:
         world, cluster = self._world, self._cluster
@@ -169,21 +186,43 @@ class _Simulation:
         if world.has_learner:
             await self._operations.add_learner()
         watchers = [Watcher(self._clients, self._model, Random(f"{world.seed} watcher {n}")) for n in range(3)]
+        watchers = [] if world.is_storm else watchers  # direct links have no streams
         async with trio.open_nursery() as watching:
-            watching.start_soon(watchers[0].run_resuming, urls)
-            watching.start_soon(BackgroundChecks(world, cluster, self._model, self._health, self.processor).run)
-            for watcher in watchers[1:]:
-                watching.start_soon(watcher.run)
-            async with trio.open_nursery() as traffic:
-                traffic.start_soon(self._send_background_traffic, traffic)
-                async with trio.open_nursery() as faults:
-                    for fault in world.schedule.values():
-                        faults.start_soon(self._inject, fault, traffic)
-                traffic.cancel_scope.cancel()
+            watching.start_soon(self._background.run)
+            for watcher in watchers:
+                watching.start_soon(partial(watcher.run_resuming, urls) if watcher is watchers[0] else watcher.run)
+            if not world.is_storm:
+                watching.start_soon(self._workload.locks.observe)
+            for _, faults in groupby(world.schedule.values(), attrgetter("phase")):
+                await self._run_phase(faults)
             await self._check_recovery(watchers)
             watching.cancel_scope.cancel()
         if len(cluster.members) <= 2 or self._random.random() < 0.3:
             await self._check_power_loss()
+
+    async def _run_phase(self, faults: Iterable[Fault]) -> None:
+        async with trio.open_nursery() as traffic:
+            async with trio.open_nursery() as sending:
+                sending.start_soon(self._send_background_traffic, traffic)
+                async with trio.open_nursery() as injecting:
+                    for fault in faults:
+                        injecting.start_soon(self._inject, fault, traffic)
+                sending.cancel_scope.cancel()
+            if self._world.is_storm:
+                await self._check_progress()
+            traffic.cancel_scope.cancel()
+
+    async def _check_progress(self) -> None:
+        """Every member must work again without a restart, which would hide a member that is stuck."""
+        clients = self._clients
+        await self._cluster.wait_converged(timeout_seconds=_PROGRESS_SECONDS)
+        with trio.move_on_after(_PROGRESS_SECONDS):
+            for member in filter(clients.is_voter, self._cluster.members):
+                for request in (m.AlarmRequest(m.AlarmAction.GET), m.RangeRequest(**ALL_KEYS)):
+                    while not await clients.call(request, clients.route(member)):  # noqa: ASYNC110 # a retry loop
+                        await trio.sleep(0.2)
+            return
+        raise AssertionError(f"a member serves no requests after the faults: {self._cluster.describe()}")
 
     async def _send_background_traffic(self, traffic: trio.Nursery) -> None:
         while True:
@@ -228,9 +267,12 @@ class _Simulation:
             await self._clients.call(m.RangeRequest(**ALL_KEYS), self._clients.route(member))
         if len(cluster.members) == 1:  # only a sole voter renews leases without a ReadIndex round
             await self._operations.renew_late(cluster.members[0], 0)
-        await cluster.wait_for(lambda: not model.leases, "leases to expire", timeout_seconds=TTL_SECONDS_MAX + 2)
-        if self._random.random() < 0.25:
+        seconds = TTL_SECONDS_MAX + 2 + len(model.leases) / lease_expiry._REVOCATIONS_PER_POLL
+        await cluster.wait_for(lambda: not model.leases, "leases to expire", timeout_seconds=seconds)
+        if self._world.focus == "leases" or self._random.random() < 0.25:
             await self._check_timely_expiry()
+        if self._world.focus == "locks" or self._random.random() < 0.25:
+            await self._workload.locks.check_handover(cluster, self._health.bound_seconds)
         await cluster.wait_for(
             lambda: all(map(Watcher.is_caught_up, watchers)), "every watcher to catch up", timeout_seconds=15
         )

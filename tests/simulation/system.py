@@ -24,12 +24,14 @@ from unittest.mock import patch
 import bcrypt
 import trio
 
+from tests.simulation.member import ThreadedMember
 from trioetcd.net.sockets import LeanSocketStream
 from trioetcd.node import slicing
 from trioetcd.node.background.watches import WatchResync
+from trioetcd.node.consensus.proposals import Proposals
+from trioetcd.nursery_server import _Tree
 from trioetcd.peer.inbox import Inbox
 from trioetcd.raft.types import Message
-from trioetcd.testing.disk import CrashMode
 from trioetcd.testing.engines import StoredEngine
 from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.network import MemoryStream
@@ -147,12 +149,18 @@ class Latency:
         self.slow_links: Counter[frozenset[str]] = Counter()
 
     def __call__(self, source: str, target: str, arrive: Callable[[], None]) -> None:
-        delay = self._seconds * self._random.randint(0, 2)
+        delay = self.delay()
         if self.slow_links and self.slow_links[frozenset((source, target))]:
             delay += SLOW_LINK_SECONDS
-        if not delay:
+        if delay:
+            self.call_later(delay, arrive)
+        else:
             arrive()
-            return
+
+    def delay(self) -> float:
+        return self._seconds * self._random.randint(0, 2)
+
+    def call_later(self, delay: float, arrive: Callable[[], None]) -> None:
         heapq.heappush(self._arrivals, (trio.current_time() + delay, next(self._order), arrive))
         self._sleep.deadline = self._arrivals[0][0]
 
@@ -226,65 +234,6 @@ class Processor:
             yield
 
 
-class ThreadedMember(MemoryMember):
-    """A member whose blocking work takes effect some time before the event loop learns of it, as in a real thread."""
-
-    _engine_free: trio.Event | None = None  # while stalled
-    late_messages = 0  # delivered by the `Garbler`, which ignores partitions
-    _busy_until = 0.0  # the end of the disk operations that have started
-
-    def stall_engine(self) -> None:
-        """Block engine writes and other work in threads, but not the WAL, until `release_disk`."""
-        if self._engine_free is None:
-            self._engine_free = trio.Event()
-
-    def release_disk(self) -> None:
-        super().release_disk()
-        if self._engine_free is not None:
-            self._engine_free.set()
-            self._engine_free = None
-
-    def power_off(self, mode: CrashMode = CrashMode.DROP) -> None:
-        super().power_off(mode)
-        self.release_disk()
-
-    @property
-    def is_exiting(self) -> bool:
-        """Whether background tasks may have ended. A member waits a while for lock calls to clean up."""
-        run = self._running
-        return run.scope.cancel_called or run.stop.is_set() or self.may_fail or self.parts.membership.removed.is_set()
-
-    def is_slower_than(self, seconds: float) -> bool:
-        """Return whether a disk operation may take longer. One that started during a fault can outlast the fault."""
-        is_stalled = self._engine_free is not None or not self._disk_free.is_set()
-        is_busy = self._busy_until > trio.current_time() + seconds
-        return is_stalled or is_busy or self.disk_seconds + self.thread_seconds > seconds
-
-    async def _wait_for_disk(self, seconds: float) -> None:
-        self._busy_until = max(self._busy_until, trio.current_time() + seconds)
-        await super()._wait_for_disk(seconds)
-
-    async def _run_blocking(self, work: Callable[[], None]) -> None:
-        def announced() -> None:
-            self._operation("blocking work")  # makes engine writes crash points too
-            work()
-
-        if self._engine_free is not None:
-            with trio.CancelScope(shield=True):
-                await self._engine_free.wait()
-        await super()._run_blocking(announced)
-        await self._return_late()
-
-    async def _run_in_wal_thread(self, work: Callable[[], None]) -> None:
-        await super()._run_in_wal_thread(work)
-        await self._return_late()
-
-    async def _return_late(self) -> None:
-        if self._random.random() < 0.3:
-            with trio.CancelScope(shield=True):
-                await trio.sleep(self.disk_seconds / 2)
-
-
 class EngineView:
     """A view that fails once its engine is closed, as LevelDB's does."""
 
@@ -309,6 +258,19 @@ class EngineView:
         self.close()
 
 
+def _range_until_closed(engine: StoredEngine, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+    with EngineView(engine) as view:
+        yield from view.range(start, end)
+
+
+def repeated_batch_ids() -> Any:
+    """Return a patch that makes every member number its batches from 1 after every start."""
+    initialize = Proposals.__init__
+    return patch.object(
+        Proposals, "__init__", lambda self, **parts: initialize(self, **parts | {"next_id": count(1).__next__})
+    )
+
+
 class _OrderedSet(dict):
     """Replaces sets of connections, whose order would depend on memory addresses and so prevent exact replay."""
 
@@ -322,9 +284,16 @@ async def _open_accepted(stream: MemoryStream, *, reader: Any, **_: object) -> L
     return LeanSocketStream(Socket(stream), reader=reader)
 
 
+async def _wait_servable(tree: _Tree, stop: trio.Event, original: Any = _Tree._wait_servable) -> bool:
+    is_servable = await original(tree, stop)
+    ThreadedMember.listening.add(tree._member.view)
+    return is_servable
+
+
 @contextmanager
 def simulated_system() -> Iterator[None]:
     replacements = {
+        "trioetcd.nursery_server._Tree._wait_servable": _wait_servable,
         "trioetcd.net.sockets.epoll_reader.select": SimpleNamespace(**vars(select) | vars(_EVENTS) | {"epoll": Epoll}),
         "trioetcd.net.sockets.epoll_reader.wait_readable": Epoll.wait_readable,
         "trio.lowlevel.wait_writable": Socket.wait_writable,
@@ -336,6 +305,7 @@ def simulated_system() -> Iterator[None]:
         "trioetcd.frontend.grpc.session.set": _OrderedSet,
         "trioetcd.net.http11.reaper.set": _OrderedSet,
         "trioetcd.testing.cluster.MemoryMember": ThreadedMember,
+        "trioetcd.testing.engines.StoredEngine.range": _range_until_closed,
         "trioetcd.testing.engines.StoredEngine.view": lambda engine: EngineView(engine),  # noqa: PLW0108 # must bind
     }
     with ExitStack() as stack:

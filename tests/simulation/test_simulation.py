@@ -17,18 +17,26 @@ from tests.simulation.mutants import mutate
 from tests.simulation.operations import Operations
 from tests.simulation.planted_bugs import BUGS, Bug
 from tests.simulation.run import run_world
-from tests.simulation.world import KINDS, LIMITS, Fault, draw_world
+from tests.simulation.world import KINDS, LIMITS, STORM_LIMITS, Fault, draw_world
 from trioetcd.raft.types import Message, MessageType
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
 
-@pytest.mark.parametrize("seed", range(1, 5))
+@pytest.mark.parametrize("seed", range(2, 10, 2))
 def test_a_simulated_cluster_violates_no_invariant(seed):
     world = draw_world(seed)
     report = run_world(replace(world, settings=world.settings | {"quota_backend_bytes": 0}))
     assert all(report.requests[kind] for kind in ("grpc", "json", "watch events", "with a latency bound"))
     assert report.states["put served inline"] > report.states["put served by a task"]
+
+
+@pytest.mark.parametrize("seed", [1, 3])
+def test_a_storm_violates_no_invariant(seed):
+    world = draw_world(seed)
+    report = run_world(world)
+    assert world.is_storm
+    assert all(report.states[state] for state in ("crash image", "new leader", "put served inline"))
 
 
 class Steps(trio.abc.Instrument):
@@ -41,8 +49,9 @@ class Steps(trio.abc.Instrument):
         self.taken.append((trio.current_time(), task.name))
 
 
-def test_the_same_seed_produces_an_identical_run():
-    world, first, second = replace(draw_world(7), size=3, has_auth=True, has_proxy=True), Steps(), Steps()
+@pytest.mark.parametrize("seed", [14, 15])
+def test_the_same_seed_produces_an_identical_run(seed):
+    world, first, second = replace(draw_world(seed), size=3, has_auth=True, has_proxy=not seed % 2), Steps(), Steps()
     assert run_world(world, instrument=first) == run_world(world, instrument=second)
     for one, other in zip(first.taken, second.taken, strict=True):
         assert one == other
@@ -77,9 +86,9 @@ def test_every_fault_kind_is_implemented():
     assert [kind for kind in KINDS if not hasattr(Operations, kind)] == []
 
 
-@pytest.mark.parametrize("name", LIMITS)
+@pytest.mark.parametrize("name", LIMITS | STORM_LIMITS)
 def test_each_overridden_constant_exists_and_differs_from_its_override_values(name):
-    assert resolve_name(name) not in LIMITS[name]
+    assert resolve_name(name) not in (LIMITS | STORM_LIMITS)[name]
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)

@@ -12,7 +12,8 @@ import trio
 from tests.proxy.rig import PROXY_URL
 from tests.simulation.clients import PASSWORD, Clients, Route
 from tests.simulation.model import GUEST, Model
-from tests.simulation.workload import ALL_KEYS, BULK_KEYS, KEYS
+from tests.simulation.requests import ALL_KEYS, KEYS
+from tests.simulation.workload import BULK_KEYS
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.client import Client, Compacted, EtcdError

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
 
+from trioetcd.config.auth import JwtTokens
 from trioetcd.config.auto_compaction import PeriodicCompaction
 from trioetcd.storage.slices import SLICE_SIZE, SliceSize
 
@@ -20,11 +22,15 @@ DISRUPTIONS = (
     *("update_members", "diverge", "stall_engine", "slow_slices", "garble", "exceed_quota", "raise_alarm"),
     *("add_learner", "promote_learner", "lose_forwards", "fail_over"),
 )
-KINDS = OUTAGES + HARMLESS + DISRUPTIONS
+_STORM_ONLY = ("jitter", "stop_clock", "rotate_leader", "need_snapshots", "stall_wal")
+KINDS = OUTAGES + HARMLESS + DISRUPTIONS + _STORM_ONLY
 TRIGGERS = (
     *("vote", "new leader", "snapshot taken", "snapshot received"),
     *("membership change", "compaction", "lease expiring"),
 )
+
+FOCI = ("consensus", "membership", "leases", "locks", "auth", "maintenance")
+"""Areas to which a run can give most of its traffic and faults."""
 
 TIGHT_QUOTA_BYTES = 32 << 10
 
@@ -34,11 +40,14 @@ class Fault(NamedTuple):
     kind: str
     target: int | str  # a member's position, "leader", or one of TRIGGERS: the next member that reaches this state
     seconds: float
+    phase: int = 0  # after each phase's faults, the cluster must recover before the next phase starts
 
 
 @dataclass(frozen=True, kw_only=True)
 class World:
     seed: int
+    is_storm: bool  # many more faults and requests, over the links of `direct.py`
+    focus: str | None  # one of `FOCI`
     size: int  # the initial voters
     has_learner: bool
     disk_seconds: float
@@ -50,6 +59,7 @@ class World:
     has_auth: bool
     has_proxy: bool
     has_bulk: bool  # some requests write, sort and delete dozens of keys
+    repeats_batch_ids: bool = False  # as if the clocks were set back, and member IDs had the same low bits
     watch_queue: int
     settings: dict[str, Any]  # for `MemoryCluster`
     limits: dict[str, Any]  # module constants, lowered so that a small load reaches them
@@ -66,6 +76,14 @@ LIMITS = {
     "trioetcd.node.consensus.write_behind.FLUSH_SECONDS": [0.001, 1.0],
     "trioetcd.node.maintenance.defragment.OBSOLETE_BYTES_MIN": [1],
     "trioetcd.node.maintenance.space_monitor.WARNING_PERCENTS": [(1, 2, 3)],
+    "trioetcd.node.consensus.reads._READS_PER_CLOCK_CHECK": [2],
+    "trioetcd.node.consensus.snapshotting._FEED_BYTES": [2000],
+    "trioetcd.node.consensus.write_behind.FLUSH_BYTES": [2000],
+    "trioetcd.storage.engine.transfer.SLICE_BYTES": [1000],
+    "trioetcd.node.lessor.REVOKE_RATE": [1],  # only the threshold for spreading deadlines
+    "trioetcd.node.lessor._STALE_ENTRIES_MAX": [0],
+    "trioetcd.node.lease_primary._CLEARED_MAX": [1],
+    "trioetcd.peer.leases._REQUEST_IDS_MAX": [1],
     "trioetcd.node.background.purge.INTERVAL_SECONDS": [0.5],
     "trioetcd.assembly.components._MESSAGE_BYTES_MAX": [1000],
     "trioetcd.assembly.components._INFLIGHT_MESSAGES_MAX": [8],
@@ -85,6 +103,20 @@ LIMITS = {
     "trioetcd.storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": [1],
     "trioetcd.storage.mvcc.watch_hub._WATCHERS_PER_SLICE": [1, 2],
 }
+# Limits that would break the latency bounds, which hardly apply in a storm.
+STORM_LIMITS = {
+    "trioetcd.config.MemberConfig.raft_log_bytes": [6000],
+    "trioetcd.config.MemberConfig.request_timeout_seconds": [1.0],
+    "trioetcd.node.background.lease_expiry._CHECKPOINTS_PER_POLL": [2],
+    "trioetcd.node.background.lease_expiry._REVOCATIONS_PER_POLL": [3],
+    "trioetcd.node.consensus.proposals.UNAPPLIED_ENTRIES_MAX": [10],
+    "trioetcd.node.consensus.proposals.WAITING_REQUESTS_MAX": [8],
+    "trioetcd.node.consensus.reads.RETRY_SECONDS": [0.1],
+    "trioetcd.node.consensus.reads._SLICE_SECONDS": [-1],
+    "trioetcd.node.consensus.write_behind.HELD_BYTES_MAX": [500],
+    "trioetcd.node.consensus.write_behind.PENDING_MAX": [1],
+    "trioetcd.node.lease_primary._CLEAR_SECONDS": [0.03],
+}
 
 
 class _Opening(NamedTuple):
@@ -101,8 +133,8 @@ class _Opening(NamedTuple):
 _CROWDED = tuple(
     (f"trioetcd.storage.mvcc.watch_hub.{name}", 1) for name in ("_NOTIFIED_INLINE_MAX", "_WATCHERS_PER_SLICE")
 )
-# Consecutive seeds rotate through these, so that even a short run covers them all. The periods of this list, the
-# corruption checks, the quota and auth are coprime, so every combination occurs.
+# Consecutive even seeds rotate through these, so that even a short run covers them all. The periods of this list, the
+# corruption checks, the tokens, the quota and auth are coprime, so every combination occurs.
 _OPENINGS = [
     _Opening(("kill", "stop", "isolate"), 8.0),
     _Opening(("flood",), 3.0),
@@ -131,15 +163,69 @@ _CORRUPTION_CHECKS = [
 ]
 
 
-def draw_world(seed: int) -> World:
-    random = Random(f"{seed} world")
+_JWT = {"auth_token": JwtTokens("HS256", Path("key"), None, 300)}
+_TOKENS = [{}, {"auth_token_ttl_seconds": 2}, _JWT, {}, _JWT]
+# A storm draws one kind from each group for every phase.
+_STORM_KINDS = [
+    ("kill", "kill", "kill_during_io", "abort", "stop", "fail_sync", "kill_all"),
+    ("isolate", "isolate", "split", "cut_one_way", "stop_clock", "freeze", "lose_forwards"),
+    ("rotate_leader", "rotate_leader", "move_leader", "fail_over", "garble", "garble"),
+    ("stall", "stall_wal", "stall_wal", "stall_engine", "slow_engine", "slow_slices"),
+    ("need_snapshots", "need_snapshots", "need_snapshots", "fall_behind"),
+    ("add_member", "add_learner", "promote_learner", "remove_member", "update_members", "isolate"),
+    ("compact", "defragment", "renew_late", "renew_late", "raise_alarm"),
+]
+_FOCUS_KINDS = {
+    "membership": ("add_member", "add_learner", "promote_learner", "remove_member", "update_members"),
+    "leases": ("rotate_leader", "stop_clock", "renew_late", "stall_wal", "stall_engine"),
+    "maintenance": ("exceed_quota", "raise_alarm", "defragment", "backup", "slow_slices"),
+}
+_STORM_PHASES = 3
+_STORM_SECONDS = 3.5
+
+
+def draw_world(seed: int, focus: str | None = None) -> World:
+    """Without a focus, odd seeds are storms, and half of those draw their own focus."""
+    random, number = Random(f"{seed} world"), seed // 2
+    if focus is None:
+        is_storm = seed % 2 == 1
+        focus = random.choice(FOCI[:-1]) if is_storm and random.random() < 0.5 else None
+    else:  # storms have no streams and few deadlines
+        is_storm, number = {"maintenance": False, "auth": seed % 3 > 0, "locks": seed % 3 > 0}.get(focus, True), seed
+    world = replace(_draw_full_world(seed, number, random), focus=focus)
+    if is_storm:
+        world = _draw_storm(world, random, has_auth=number % 4 == 1)
+    return _sharpen(world, random)
+
+
+def _sharpen(world: World, random: Random) -> World:
+    """Turn on what the world's focus needs, and give it a third of the faults."""
+    settings = {
+        "leases": {"lease_checkpoint_interval_seconds": random.choice([None, 0.4, 0.4, 1.0]), "quota_backend_bytes": 0},
+        "auth": {"quota_backend_bytes": 0},
+        "maintenance": {
+            "quota_backend_bytes": random.choice([0, TIGHT_QUOTA_BYTES, TIGHT_QUOTA_BYTES]),
+            **random.choice([*filter(None, _CORRUPTION_CHECKS)]),
+        },
+    }.get(world.focus, {})
+    schedule = dict(world.schedule)
+    for number, fault in world.schedule.items():
+        if world.focus in _FOCUS_KINDS and fault.at and random.random() < 0.35:
+            schedule[number] = fault._replace(kind=random.choice(_FOCUS_KINDS[world.focus]))
+    has_auth = world.has_auth or world.focus == "auth"
+    return replace(world, has_auth=has_auth, settings=world.settings | settings, schedule=schedule)
+
+
+def _draw_full_world(seed: int, number: int, random: Random) -> World:
     choice = random.choice
-    opening = _OPENINGS[seed % len(_OPENINGS)]
+    opening = _OPENINGS[number % len(_OPENINGS)]
     size = choice(opening.sizes)
     has_learner = size < 5 and random.random() < opening.learner_share
-    quota_bytes = 0 if seed % 4 else TIGHT_QUOTA_BYTES
+    quota_bytes = 0 if number % 4 else TIGHT_QUOTA_BYTES
     return World(
         seed=seed,
+        is_storm=False,
+        focus=None,
         size=size,
         has_learner=has_learner,
         disk_seconds=choice([0.0, 0.002, 0.02, 0.06]),
@@ -148,7 +234,7 @@ def draw_world(seed: int) -> World:
         socket_bytes=choice([4096, 1 << 18]),
         pause_seconds=choice([0.2, 0.4, 2.0]),
         burst=choice([2, 4, 8]),
-        has_auth=seed % 3 == 0,
+        has_auth=number % 3 == 0,
         has_proxy=random.random() < 0.3,
         has_bulk=random.random() < 0.25,
         watch_queue=choice([1, 4, 4096]),
@@ -161,17 +247,54 @@ def draw_world(seed: int) -> World:
             "lease_checkpoint_interval_seconds": choice([None, 1.0]),
             "quota_backend_bytes": quota_bytes,
             "auto_compaction": choice([None] * 7 + [PeriodicCompaction(4.0)]),
-            **_CORRUPTION_CHECKS[seed % len(_CORRUPTION_CHECKS)],
+            **_CORRUPTION_CHECKS[number % len(_CORRUPTION_CHECKS)],
+            **_TOKENS[number % len(_TOKENS)],
         },
-        limits=_draw_limits(seed) | dict(opening.limits),
+        limits=_draw_limits(seed, LIMITS) | dict(opening.limits),
         schedule=dict(enumerate(_draw_schedule(random, opening, size, has_learner, quota_bytes))),
     )
 
 
-def _draw_limits(seed: int) -> dict[str, Any]:
+def _draw_storm(world: World, random: Random, *, has_auth: bool) -> World:
+    """Raise the rates of faults, elections and snapshots so far that rare interleavings become common."""
+    choice, schedule = random.choice, []
+    for phase in range(_STORM_PHASES):
+        kinds = [choice(group) for group in _STORM_KINDS for _ in range(choice([0, 1, 1]))] or ["isolate"]
+        schedule.append(Fault(0.0, "jitter", 0, _STORM_SECONDS, phase))
+        for at in sorted(round(random.uniform(0, _STORM_SECONDS - 1), 3) for _ in range(random.randint(3, 7))):
+            target = choice(["leader", "leader", random.randrange(5), random.randrange(5), choice(TRIGGERS)])
+            schedule.append(Fault(at, choice(kinds), target, choice([0.05, 0.3, 0.8, 1.5]), phase))
+    size = choice([1, 2, 3, 3, 3, 3, 3, 4, 5])
+    return replace(
+        world,
+        is_storm=True,
+        size=size,
+        has_learner=size < 5 and random.random() < (0.6 if size == 1 else 0.1),
+        disk_seconds=choice([0.002, 0.01, 0.03]),
+        catch_up_seconds=0.0,
+        pause_seconds=choice([0.06, 0.12]),
+        burst=1,
+        has_auth=has_auth,
+        has_proxy=False,
+        has_bulk=random.random() < 0.1,
+        settings=world.settings
+        | {
+            "election_timeout_ms": 500,
+            "snapshot_count": choice([3, 3, 10, 1000]),
+            "slice_size": choice([SLICE_SIZE, SLICE_SIZE, SliceSize(3, 2, 2, 1)]),
+            "lease_checkpoint_interval_seconds": choice([None, 0.4, 1.0]),
+            "quota_backend_bytes": choice([0] * 7 + [TIGHT_QUOTA_BYTES]),
+        },
+        limits=world.limits | _draw_limits(world.seed, STORM_LIMITS),
+        repeats_batch_ids=random.random() < 0.25,
+        schedule=dict(enumerate(schedule)),
+    )
+
+
+def _draw_limits(seed: int, limits: dict[str, list[Any]]) -> dict[str, Any]:
     """Draw each limit separately, so that adding or removing one does not change the rest of a world."""
-    randoms = {name: Random(f"{seed} {name}") for name in LIMITS}
-    return {name: random.choice(LIMITS[name]) for name, random in randoms.items() if random.random() < 0.4}
+    randoms = {name: Random(f"{seed} {name}") for name in limits}
+    return {name: random.choice(limits[name]) for name, random in randoms.items() if random.random() < 0.4}
 
 
 def _draw_schedule(random: Random, opening: _Opening, size: int, has_learner: bool, quota_bytes: int) -> list[Fault]:
