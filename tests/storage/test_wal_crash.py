@@ -7,6 +7,7 @@ most a prefix of the unsynced data. A crash by itself must never make the WAL fa
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random
@@ -14,6 +15,7 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.storage import wal_model
 from trioetcd.raft.types import ConfState, Entry, EntryType, HardState
 from trioetcd.storage.wal import WalContents, WalDamage, WalSnapshot, WriteAheadLog, read_markers, segment
 from trioetcd.storage.wal.tail import SECTOR_BYTES
@@ -309,3 +311,8 @@ def test_a_huge_record_length_is_rejected_by_the_header_checksum() -> None:
     fs.overwrite(path, 0, b"\xff\xff\xff\x7f")
     with pytest.raises(WalDamage, match="header's checksum"):
         opened(fs)
+
+
+def test_the_wal_matches_its_model_through_random_writes_and_faults() -> None:
+    steps = sum(map(wal_model.run_seed, range(20)), Counter())
+    assert steps.keys() == wal_model.WEIGHTS.keys()

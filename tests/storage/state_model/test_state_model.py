@@ -1,0 +1,19 @@
+"""A few seeds of the state machine model. `python -m tests.storage.state_model` runs many more."""
+
+from collections import Counter
+from pkgutil import resolve_name
+
+import pytest
+
+from tests.storage.state_model.scenario import LIMITS, run_seed
+
+
+def test_the_state_machine_matches_its_model():
+    reached = sum(map(run_seed, range(20)), Counter())
+    states = ("pending deletion", "sliced response", "watch events", "watcher compacted", "restart", "install")
+    assert [state for state in states if not reached[state]] == []
+
+
+@pytest.mark.parametrize("name", LIMITS)
+def test_each_overridden_constant_exists_and_differs_from_its_override_values(name):
+    assert resolve_name(name) not in LIMITS[name]
