@@ -72,12 +72,15 @@ class Scenario:
             patches.enter_context(patch.object(Path, "hardlink_to", side_effect=OSError(errno.EPERM, "no hard links")))
         self.directory = disk.root / "member"
         self._filesystem = random.choice([OsFileSystem, OsFileSystem, MountedEngine])()
+        self.is_mounted = isinstance(self._filesystem, MountedEngine)
         self.folder = LevelEngineFolder(directory=self.directory, filesystem=self._filesystem, log=null_logger())
         self.is_created = False
         self.durable = 0  # the position that must survive a power loss
         self.snapshot = 0  # the position of the last received snapshot, which the WAL would name
         self._promises = [(0, False, 0, 0)]  # the moment from which each value of the three above held
         self._step_moment = 0
+        self._step_seeds = Random(random.random())
+        self._crash_share = random.choice([0.03, 0.2, 0.5])  # some states build up only during a long life
         self._is_sync_failing = False
 
     def set(self, module: object, **constants: int) -> None:
@@ -88,6 +91,7 @@ class Scenario:
         self._weights = {name: weight * self.random.choice([0.2, 1, 1, 3]) for name, weight in weights.items()}
 
     def next_step(self):
+        self.random.seed(self._step_seeds.random())  # threads make the number of draws in a step vary
         (name,) = self.random.choices(list(self._weights), list(self._weights.values()))
         self.note(name)
         if name != "crash":
@@ -105,7 +109,7 @@ class Scenario:
 
     def maybe_crash(self) -> None:
         """Often crash during or right after a step that makes promises, before a later sync can hide a broken one."""
-        if self.random.random() < 0.4:
+        if self.random.random() < self._crash_share:
             raise Crash
 
     def fail_a_sync(self, within: int) -> None:

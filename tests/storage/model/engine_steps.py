@@ -1,0 +1,373 @@
+"""Opening, writing and reading the write buffer and LevelDB, compared with a dict."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import nullcontext, suppress
+from dataclasses import dataclass
+from itertools import islice
+from pathlib import Path
+from types import SimpleNamespace
+
+from tests.storage.model.scenario import Crash, Scenario, expect_same
+from tests.storage.model.threads import interleave
+from trioetcd.storage.engine import (
+    EngineClosed,
+    Reader,
+    View,
+)
+from trioetcd.storage.engine.buffered import BufferedEngine
+from trioetcd.storage.engine.closed_copy import open_copy
+from trioetcd.storage.engine.scans import rescan_in_slices
+
+KEYS_MAX = 25_000
+LOG_BLOCK_BYTES = 32 << 10
+RECORD_OVERHEAD_BYTES = 7 + 12 + 5  # the record's and the batch's headers, and a put of a one-byte key
+Contents = dict[bytes, bytes]
+Batch = list[tuple[bytes, bytes | None]]
+
+
+def apply(contents: Contents, batch: Batch) -> None:
+    for key, value in batch:
+        if value is None:
+            contents.pop(key, None)
+        else:
+            contents[key] = value
+
+
+def between(contents: Contents, start: bytes, end: bytes | None) -> list[tuple[bytes, bytes]]:
+    return sorted(pair for pair in contents.items() if start <= pair[0] and (end is None or pair[0] < end))
+
+
+def size_of(pairs) -> int:
+    return sum(len(key) + len(value) for key, value in pairs)
+
+
+@dataclass(eq=False)
+class OpenReader:
+    """A view, or None for the engine, with a scan in progress and the contents when it was opened."""
+
+    view: View | None
+    contents: Contents
+    scan: Iterator[tuple[bytes, bytes]]
+    expected: Iterator[tuple[bytes, bytes]]
+    may_expire: bool = False
+
+
+class EngineSteps(Scenario):
+    def start(self) -> None:
+        self.contents: Contents = {}
+        self.batches: list[Batch] = []  # all changes in order; a position is an index
+        self.used_keys = [b"", b"\0", b"a", b"a\0", b"a\0\0", b"m", b"z", b"\xff"]
+        self.readers: list[OpenReader] = []
+        self.engine: BufferedEngine | None = None
+        self.key_padding = self.random.choice([0, 30, 100])
+
+    def race(self, work: Callable[[], object], other: Callable[[], object], *, may_block: bool = False) -> None:
+        """Run work that a member does in a thread, often with `other` in the place of the event loop."""
+        if self.random.random() < 0.5:
+            interleave(work, other, self.random.random(), may_block=may_block)
+        else:
+            work()
+
+    # -- lives
+
+    def open(self) -> None:
+        self.engine = BufferedEngine(self.open_engine())
+        self.folder.discard_received()
+        self.expect_only_the_active_engine()
+        self.contents = dict(self.engine.range(b"", None))
+        del self.batches[self.position_of(self.contents, self.durable) :]
+        self.promise(len(self.batches))  # LevelDB moves the recovered log into a synced table
+        if self.random.random() >= 0.2:
+            self.engine.start_buffering(SimpleNamespace(note_write=lambda: None))
+        self.flushing, self.flushed = None, len(self.batches)
+        self.postponed_bytes = 0  # the size of LOG and the manifest when a reader last prevented reopening
+        modes = {path.stat().st_mode & 0o077 for path in (self.directory / "db", self.directory / "db/CURRENT")}
+        assert modes == {0}, "the database is accessible to other users"
+        if self.is_mounted:
+            (self.directory / "db/lost+found").mkdir(exist_ok=True)
+
+    def position_of(self, found: Contents, durable: int) -> int:
+        """Return the last position with these contents. It must not be before the durable one."""
+        contents: Contents = {}
+        matches = []
+        for position, batch in enumerate([[], *self.batches]):
+            apply(contents, batch)
+            if contents == found:
+                matches.append(position)
+        if not matches:
+            expect_same(
+                "after recovery, the contents match no position", sorted(found.items()), sorted(contents.items())
+            )
+        assert matches[-1] >= durable, f"recovery restored only {matches[-1]} write batches, but {durable} were durable"
+        return matches[-1]
+
+    def close(self) -> None:
+        self.disk.stall_ms.value = 0
+        self.close_readers()
+        if self.engine is not None:
+            self.engine.close()
+
+    def held_files(self) -> list[str]:
+        """Return the files that the engine keeps mapped, so that LevelDB does not free them under its mutex."""
+        lines = Path("/proc/self/maps").read_text().splitlines()
+        return [line.split(maxsplit=5)[5] for line in lines if " ---p " in line and str(self.directory) in line]
+
+    def restart(self) -> None:
+        self.flush()
+        expected = self.contents
+        self.close()
+        assert not self.held_files(), f"a closed engine keeps disk space allocated: {self.held_files()}"
+        if self.random.random() < 0.3:
+            with open_copy(self.directory / "db") as copy:
+                expect_same("a copy of a closed engine", copy.range(b"", None), sorted(expected.items()))
+        self.open()
+        expect_same("after a restart", sorted(self.contents.items()), sorted(expected.items()))
+        self.maybe_crash()
+
+    # -- writes
+
+    def write_at_block_edge(self) -> None:
+        """End a record within a few bytes of the end of a block of LevelDB's log, and continue after it."""
+        for _ in range(2):  # the first may span blocks, and then misses by a header
+            self.flush()
+            size = max((self.directory / "db").glob("*.log")).stat().st_size
+            left = -size % LOG_BLOCK_BYTES - self.random.choice([0, 1, 6, 7, 7, 8]) - RECORD_OVERHEAD_BYTES
+            self.write(
+                [(b"a", self.random.randbytes(left if 128 <= left < 1 << 14 else (left - 5000) % LOG_BLOCK_BYTES))]
+            )
+            self.flush()
+            if 128 <= left < 1 << 14:
+                break
+        self.write()
+        self.random.choice([self.barrier, self.restart])()
+
+    def random_key(self) -> bytes:
+        random = self.random
+        key = random.choice(self.used_keys)
+        return random.choice([key, key, key, key + b"\0", key[:-1], random.randbytes(1).replace(b"\xff", b"")])
+
+    def random_batch(self) -> Batch:
+        random = self.random
+        batch = []
+        for _ in range(random.choice([1, 3, 12])):
+            size = random.choice([0, 1, 50, 50, 50, 5000, 40_000])
+            batch.append((self.random_key(), random.choice([None, random.randbytes(size), random.randbytes(size)])))
+            self.used_keys.append(batch[-1][0])
+        return batch
+
+    def many_deletions(self) -> Batch:
+        start, end = self.random.choice([(b"", None), self.random_bounds()])
+        share = self.random.choice([0.5, 1])
+        return [(key, None) for key, _ in between(self.contents, start, end) if self.random.random() < share]
+
+    def record(self, batch: Batch) -> Batch:
+        self.batches.append(batch)
+        apply(self.contents, batch)
+        return batch
+
+    def write(self, batch: Batch | None = None) -> None:
+        self.engine.write(self.record(self.random_batch() if batch is None else batch))
+        if self.engine.flusher is None:
+            self.flushed = len(self.batches)
+            self.disk.observe()  # so that a log can be cut exactly between two batches
+        self.check_keys(self.engine, self.contents, [key for key, _ in self.batches[-1][:12]])
+
+    def write_many(self, count: int | None = None) -> None:
+        """Write enough small random values for several tables."""
+        random = self.random
+        if len(self.contents) > KEYS_MAX:
+            self.delete_many()
+        prefix, padding = random.choice([b"b", b"r", b"r", b"v"]), random.randbytes(150 if count else self.key_padding)
+        first, count = random.randrange(20_000), count or random.choice([300, 3000, 10_000])
+        keys = [b"%s%06d%s" % (prefix, number, padding) for number in range(first, first + count)]
+        self.used_keys += random.sample(keys, 20)
+        for start in range(0, count, 2500):
+            self.write([(key, random.randbytes(10 + random.getrandbits(8) % 91)) for key in keys[start : start + 2500]])
+        if random.random() < 0.7:
+            self.flush()
+
+    def delete_many(self) -> None:
+        self.write(self.many_deletions())
+
+    def write_large_batch(self) -> None:
+        self.flush()
+        large, pieces = self.engine.large_batch(), [self.random_batch() for _ in range(self.random.randrange(5))]
+        for piece in pieces:
+            large.add(piece)
+            self.check_keys(self.engine, self.contents, [key for key, _ in piece])
+        self.record([change for piece in pieces for change in piece])
+        large.write()
+        self.flushed = len(self.batches)
+        self.check_keys(self.engine, self.contents, [key for key, _ in self.batches[-1]])
+
+    def step_flush(self) -> None:
+        """Advance the write buffer's flush by one step, so that other steps see it in every state."""
+        if self.flushing is None:
+            keys_max = 2 if self.engine.weight < 200_000 else 2000
+            self.flushing, self.flush_end = self.engine.flush(keys_max), len(self.batches)
+        step = next(self.flushing, "done")
+        self._check_accounting(step)
+        if step == "done":
+            self.flushing, self.flushed = None, max(self.flushed, self.flush_end)
+        elif step is not None:
+            self.check_buffer()
+            self.race(step, self.check_latest)
+            self.disk.observe()
+            self.check_buffer()
+
+    def _check_accounting(self, step: object) -> None:
+        """The write buffer's owner relies on these numbers to limit memory and to wait for a flush."""
+        engine, flushed = self.engine, max(self.flushed, self.flush_end) if step == "done" else self.flushed
+        buffered = {key: value or b"" for batch in self.batches[flushed:] for key, value in batch}
+        assert engine.weight >= sum(map(len, buffered.values())) + len(buffered), "the buffer's weight is too low"
+        assert engine.accepted_batches - engine.flushed_batches == len(self.batches) - flushed, (
+            "the buffer reports the wrong number of unflushed batches"
+        )
+
+    def check_latest(self) -> None:
+        keys = [key for batch in self.batches[-4:] for key, _ in batch[:3]]
+        self.check_keys(self.engine, self.contents, keys)
+
+    def use_every_read(self) -> None:
+        """Call each method that a request may call at any time."""
+        engine, start = self.engine, self.random_key()
+        self.check_latest()
+        with engine.view() as view:
+            for reader in (engine, view):
+                expect_same(
+                    "a short range", reader.range(start, start + b"\1"), between(self.contents, start, start + b"\1")
+                )
+        engine.check_files()
+        assert min(engine.size_bytes(), engine.range_bytes(b"", b"\xff")) >= 0, "a size is negative"
+
+    def write_and_flush(self, batch: Batch | None = None) -> None:
+        self.write(batch)
+        self.flush()
+
+    def check_buffer(self) -> None:
+        """Read the latest changes while a flush holds some of them, sometimes after changing them again."""
+        random = self.random
+        keys = [key for batch in self.batches[-4:] for key, _ in batch[:5]]
+        if keys and len(self.contents) < 3000 and random.random() < 0.3:
+            if random.random() < 0.5:
+                self.write([(random.choice(keys), random.choice([None, b"", random.randbytes(5)]))])
+            with self.engine.view() as view:
+                for reader in (self.engine, view):
+                    self.check_keys(reader, self.contents, keys)
+                    start, end = sorted(random.choices(keys, k=2))
+                    for bounds in ((start, end), (start, None)):
+                        expect_same("a range during a flush", reader.range(*bounds), between(self.contents, *bounds))
+
+    def flush(self) -> None:
+        while self.flushing is not None or self.flushed < len(self.batches):
+            self.step_flush()
+        engine = self.engine
+        assert (engine.weight, engine.flushed_batches) == (0, engine.accepted_batches), (
+            "the write buffer must be empty after a flush"
+        )
+
+    # -- durability
+
+    def barrier(self) -> None:
+        if self.random.random() < 0.7:
+            self.flush()
+        position, make_durable = self.flushed, self.engine.barrier()
+        if self.random.random() < 0.5:
+            self.write()
+            self.flush()
+        self.race(make_durable, self.write_and_flush)  # so a write can just miss the fsync
+        self.promise(position)
+        if self.random.random() < 0.5:
+            self.write()
+            self.flush()
+        self.maybe_crash()
+
+    def barrier_over_two_logs(self) -> None:
+        """Fill a memtable while LevelDB's thread is stalled, so that the previous log is still needed."""
+        self.flush()
+        self.engine.settle()
+        self.disk.stall_ms.value = 100
+        for size in (10, 10, 300_000, 10):
+            self.write([(b"filler", self.random.randbytes(size)), (b"m%d" % len(self.batches), b"")])
+            self.flush()
+        self.random.choice(
+            [self.barrier, self.write_synced, self.crash, self.barrier, self.crash, self.damage_a_copy]
+        )()
+        self.disk.stall_ms.value = 0
+
+    def crash(self) -> None:
+        raise Crash
+
+    def write_synced(self) -> None:
+        self.flush()
+        self.engine.base.write(self.record(self.random.choice([[], self.random_batch()])), sync=True)
+        self.flushed = len(self.batches)
+        self.promise(self.flushed)
+        self.maybe_crash()
+
+    # -- reads
+
+    def random_bounds(self) -> tuple[bytes, bytes | None]:
+        start, end = self.random_key(), self.random_key()
+        return self.random.choice([(start, None), (b"", end), (start, end), (min(start, end), max(start, end))])
+
+    def check_keys(self, reader: Reader, contents: Contents, keys: list[bytes]) -> None:
+        expect_same("get", [(key, reader.get(key)) for key in keys], [(key, contents.get(key)) for key in keys])
+
+    def check_reader(self, what: str, reader: Reader, contents: Contents) -> None:
+        self.check_keys(reader, contents, [self.random_key() for _ in range(30)])
+        start, end = self.random_bounds()
+        expect_same(f"{what} [{start!r:.20}, {end!r:.20})", reader.range(start, end), between(contents, start, end))
+
+    def check_all(self, when: str) -> None:
+        expect_same(when, self.engine.range(b"", None), sorted(self.contents.items()))
+
+    def read(self) -> None:
+        self.check_reader("the engine's range", self.engine, self.contents)
+        self.engine.check_files()
+        if len(self.contents) < 1000:
+            scan = rescan_in_slices(lambda start: self.engine.range(start, None), b"", self.random.randint(1, 5))
+            expect_same("a scan in slices", scan, sorted(self.contents.items()))
+
+    def open_view(self) -> None:
+        self.add_reader(self.engine.view(), 0)
+
+    def open_scan(self) -> None:
+        self.add_reader(None, 1)
+
+    def add_reader(self, view: View | None, count: int) -> None:
+        bounds = self.random_bounds()
+        scan, expected = (view or self.engine).range(*bounds), iter(between(self.contents, *bounds))
+        expect_same("a new scan", islice(scan, count), islice(expected, count))
+        self.readers.append(OpenReader(view, dict(self.contents), scan, expected))
+
+    def use_reader(self) -> None:
+        if self.readers:
+            reader, count = self.random.choice(self.readers), self.random.choice([1, 5, 3000])
+            try:
+                expect_same("a resumed scan", islice(reader.scan, count), islice(reader.expected, count))
+                if reader.view is not None:
+                    self.check_reader("a view's range", reader.view, reader.contents)
+            except EngineClosed:
+                if not reader.may_expire:
+                    raise
+                self.readers.remove(reader)
+
+    def close_reader(self) -> None:
+        if self.readers:
+            reader = self.readers.pop(self.random.randrange(len(self.readers)))
+            with suppress(EngineClosed) if reader.may_expire else nullcontext():
+                expect_same("the rest of a scan", reader.scan, reader.expected)
+            if reader.view is not None:
+                reader.view.close()
+
+    def let_views_expire(self) -> None:
+        for reader in self.readers:
+            reader.may_expire = reader.view is not None
+
+    def close_readers(self) -> None:
+        while self.readers:
+            if view := self.readers.pop().view:
+                view.close()
