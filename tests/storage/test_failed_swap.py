@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import errno
 import os
+from collections.abc import Callable
 from pathlib import Path
+from random import Random
 
 import pytest
 import trio
 from trio.testing import MockClock
 
 from trioetcd.log import null_logger
-from trioetcd.storage.engine.folder import LevelEngineFolder
+from trioetcd.storage.engine.folder import EngineFolder, LevelEngineFolder, Receiver
+from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.filesystem import DiskFailure, OsFileSystem
 from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.testing.disk import MemoryFileSystem
+from trioetcd.testing.engines import MemoryEngineFolder
 
 
 @pytest.mark.parametrize("failing", ["the swap", "the installed engine"])
@@ -53,3 +58,51 @@ async def test_a_failed_directory_fsync_during_snapshot_installation_stops_the_m
         await cluster.wait_converged()
         assert (await behind.client.get("", prefix=True, serializable=True)).count == 31
         assert OsFileSystem().list_directory(tmp_path) == ["db"]
+
+
+class FailingSyncs(OsFileSystem):
+    is_failing = False
+
+    def sync_directory(self, path: Path, /) -> None:
+        if self.is_failing:
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        super().sync_directory(path)
+
+
+@pytest.fixture(params=["LevelDB", "memory"])
+def failing_folder(request: pytest.FixtureRequest, tmp_path: Path) -> tuple[EngineFolder, Callable[[int], None]]:
+    """Return a folder with an active engine, and a function that makes its nth sync from now fail."""
+    if request.param == "LevelDB":
+        filesystem = FailingSyncs()
+        folder = LevelEngineFolder(directory=tmp_path, filesystem=filesystem, log=null_logger())
+        folder.open(create=True).close()
+        return folder, lambda _: setattr(filesystem, "is_failing", True)
+    memory = MemoryFileSystem()
+    memory.make_directory(tmp_path)
+    folder = MemoryEngineFolder(filesystem=memory, directory=tmp_path, random=Random(0))
+    folder.open(create=True)
+    return folder, lambda number: memory.fail_sync(after=number)
+
+
+def start_receiving(folder: EngineFolder) -> Receiver:
+    receiver = folder.receive(7)
+    receiver.feed(b"".join(write_pairs([(b"key", b"value")])))
+    return receiver
+
+
+def test_a_failed_fsync_of_a_received_snapshots_name_is_fatal(failing_folder) -> None:
+    """A repeated transfer would find the engine in place, and the WAL would then rely on a name that is not durable."""
+    folder, fail = failing_folder
+    receiver = start_receiving(folder)
+    fail(2)  # the engine's contents are synced first
+    with pytest.raises(DiskFailure):
+        receiver.finish()
+
+
+def test_a_swap_whose_fsync_failed_is_repeated_by_the_next_start(failing_folder) -> None:
+    folder, fail = failing_folder
+    start_receiving(folder).finish()
+    fail(1)
+    with pytest.raises((DiskFailure, OSError)):
+        folder.swap_in(7)
+    assert folder.has_received(7)

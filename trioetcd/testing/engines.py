@@ -16,7 +16,7 @@ from trioetcd.storage.engine import EngineClosed, EngineDamage
 from trioetcd.storage.engine.memory import MemoryBatch, MemoryEngine
 from trioetcd.storage.engine.protocol import Batch, View
 from trioetcd.storage.engine.transfer import TransferReader
-from trioetcd.storage.filesystem import FileSystem
+from trioetcd.storage.filesystem import DiskFailure, FileSystem
 from trioetcd.testing.disk import CrashMode
 
 __all__ = ["MemoryEngineFolder", "StoreReceiver", "StoredEngine"]
@@ -110,7 +110,11 @@ class MemoryEngineFolder:
                 self._remove(self._old)
                 self._filesystem.rename(self._current, self._old)
             self._filesystem.rename(received, self._current)
-            self._filesystem.sync_directory(self._directory)
+            try:
+                self._filesystem.sync_directory(self._directory)
+            except OSError:
+                self._filesystem.rename(self._current, received)
+                raise
         self._remove(self._old)
         self.discard_passed(index)
 
@@ -152,7 +156,10 @@ class MemoryEngineFolder:
         finally:
             file.close()
         self._filesystem.rename(part, path)
-        self._filesystem.sync_directory(self._directory)
+        try:
+            self._filesystem.sync_directory(self._directory)
+        except OSError as error:
+            raise DiskFailure(path, "saving", error) from error
 
     def _find(self, path: Path) -> _Store:
         file = self._filesystem.open(path)

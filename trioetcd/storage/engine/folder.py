@@ -9,7 +9,8 @@
     db.old             the previous engine, during the swap
 
 A swap takes two renames and can be interrupted by a crash at any point. `swap_in` is idempotent, and startup repeats it
-if the newest snapshot was received but not installed.
+if the newest snapshot was received but not installed. After a failed directory sync, a later one need not persist the
+same names, so the member stops and the next start creates them again.
 
 Some directories cannot be renamed, such as those in a lower overlayfs layer (EXDEV) and mount points (EBUSY). In that
 case the files are linked or copied into `db` with CURRENT last, so that a partial engine is never opened. The received
@@ -149,7 +150,11 @@ class LevelEngineFolder:
             shutil.rmtree(self._old, ignore_errors=True)
             self._filesystem.rename(self._current, self._old)
         self._filesystem.rename(received, self._current)
-        self._filesystem.sync_directory(self._directory)
+        try:
+            self._filesystem.sync_directory(self._directory)
+        except OSError:
+            self._filesystem.rename(self._current, received)  # so that the next start repeats the swap
+            raise
 
     def _refill(self, received: Path) -> None:
         """Install a received engine file by file."""
@@ -214,7 +219,10 @@ class _AtomicReceiver:
             remove_engine(self._part)
             return
         self._filesystem.rename(self._part, self._path)
-        self._filesystem.sync_directory(self._path.parent)
+        try:
+            self._filesystem.sync_directory(self._path.parent)
+        except OSError as error:  # a repeated transfer would trust the name
+            raise DiskFailure(self._path, "saving", error) from error
 
     def abort(self) -> None:
         self._receiver.abort()
