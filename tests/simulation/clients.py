@@ -250,7 +250,10 @@ class Clients:
             assert request.ID not in model.leases or is_regranted, f"a live lease was reported as gone: {request}"
 
     def _check_latency(self, request: object, route: Route, start: _Start, error: Exception | None) -> None:
-        deadline = self._health.deadline(route.url, start.time)
+        extra_seconds = 0.5 * isinstance(request, m.LeaseKeepAliveRequest)  # it may wait for a revocation
+        if isinstance(request, m.CompactionRequest) and request.physical:
+            extra_seconds = compaction_seconds(self._world, self._model)
+        deadline = self._health.deadline(route.url, start.time, extra_seconds)
         if (
             isinstance(error, EtcdError)
             and ErrorKind.TIMEOUT.message in error.message
@@ -259,10 +262,6 @@ class Clients:
             return  # a snapshot hides whether a write, or the login before a request, was applied
         if deadline is not None and isinstance(request, _TIMED):
             self.counts["with a latency bound"] += 1
-            if isinstance(request, m.LeaseKeepAliveRequest):
-                deadline += 0.5  # renewing an expired lease waits for its revocation
-            if isinstance(request, m.CompactionRequest) and request.physical:
-                deadline += compaction_seconds(self._world, self._model)
             if isinstance(error, EtcdError) or trio.current_time() > deadline:
                 raise AssertionError(
                     f"a healthy quorum did not serve a request in time: {type(request).__name__} to {route} "

@@ -73,19 +73,20 @@ class Health:
     def _is_electing(self, since: float) -> bool:
         return self._monitor.election_repeated_at > since - _ELECTION_SECONDS
 
-    def deadline(self, url: str, started: float) -> float | None:
+    def deadline(self, url: str, started: float, extra_seconds: float = 0) -> float | None:
         """Return the time by which a request that ends now had to succeed, or None if faults excuse it."""
         if self._is_electing(started) or url in self.learner_urls:
             return None
         recent = [span for span in self._spans if span.end > started - RECOVERY_SECONDS]
-        return self._steady_deadline(url, started, recent) or self._failover_deadline(url, started, recent)
+        deadline = started + self._calls * self.bound_seconds + extra_seconds
+        steady = self._steady_deadline(url, started, deadline, recent)
+        return steady or self._failover_deadline(url, started, deadline + _FAILOVER_SECONDS, recent)
 
     def _is_in_quorum(self, url: str, failed: set[str]) -> bool:
         voters = {member.client_url for member in self._cluster.members} - self.learner_urls
         return url in voters - failed and len(voters - failed) > len(voters) // 2
 
-    def _failover_deadline(self, url: str, started: float, recent: list[_Span]) -> float | None:
-        deadline = started + _FAILOVER_SECONDS + self._calls * self.bound_seconds
+    def _failover_deadline(self, url: str, started: float, deadline: float, recent: list[_Span]) -> float | None:
         match [span for span in recent if span.start <= min(deadline, trio.current_time())]:
             case [span] if span.kind in (*OUTAGES, "fail_over"):
                 failed = {span.url}
@@ -101,8 +102,7 @@ class Health:
         members = [one for one in self._cluster.running if url in (one.client_url, PROXY_URL)]
         return any(self._monitor.snapshot_received_at[one.id] >= started - self.bound_seconds for one in members)
 
-    def _steady_deadline(self, url: str, started: float, recent: list[_Span]) -> float | None:
-        deadline = started + self._calls * self.bound_seconds
+    def _steady_deadline(self, url: str, started: float, deadline: float, recent: list[_Span]) -> float | None:
         if any(span.kind == "slow_link" for span in recent):
             deadline += self._calls * 7 * SLOW_LINK_SECONDS
         end = min(deadline, trio.current_time())
