@@ -80,6 +80,7 @@ class Alarms:
         interval = config.corrupt_check_interval_seconds or config.compact_hash_check_interval_seconds
         if len(cluster.members) == 1 or not (interval or config.initial_corrupt_check):
             return
+        await cluster.wait_for(lambda: all(one.serves_clients for one in cluster.members), "all members to serve")
         revision = (await clients.call(self._workload.put(), clients.voter_route())).header.revision
         await cluster.wait_converged()
         victims = {

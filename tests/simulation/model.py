@@ -256,6 +256,8 @@ class Model:
 
     def _write(self, op: Any) -> object:
         keys, events = dict(self.states[-1]), []
+        if isinstance(op, m.PutRequest):
+            self._check_put_lease(op)  # etcd checks the lease before the key, except in a transaction
         result = self._execute(op, self.states[-1], keys, events, self.compacted)
         if events:
             values = {put.value for put in puts_of(op)} - {b""}
@@ -296,11 +298,14 @@ class Model:
         branch = op.success if succeeded else op.failure
         return succeeded, [self._execute(_unwrap(one), before, keys, events, oldest) for one in branch]
 
-    def _next_version(self, op: m.PutRequest, old: m.KeyValue | None) -> m.KeyValue:
+    def _check_put_lease(self, op: m.PutRequest) -> None:
         if op.lease and op.lease not in self.leases:
             raise Refused(ErrorKind.LEASE_NOT_FOUND)
+
+    def _next_version(self, op: m.PutRequest, old: m.KeyValue | None) -> m.KeyValue:
         if old is None and (op.ignore_value or op.ignore_lease):
             raise Refused(ErrorKind.KEY_NOT_FOUND)
+        self._check_put_lease(op)
         revision = self.revision + 1
         old = old or m.KeyValue(create_revision=revision)
         value, lease = (old if op.ignore_value else op).value, (old if op.ignore_lease else op).lease

@@ -28,10 +28,12 @@ from tests.simulation.member import ThreadedMember
 from trioetcd.net.sockets import LeanSocketStream
 from trioetcd.node import slicing
 from trioetcd.node.background.watches import WatchResync
+from trioetcd.node.consensus.in_flight import Batch
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.nursery_server import _Tree
 from trioetcd.peer.inbox import Inbox
 from trioetcd.raft.types import Message
+from trioetcd.storage.requests import encode_request, join_proposal
 from trioetcd.testing.engines import StoredEngine
 from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.network import MemoryStream
@@ -263,12 +265,34 @@ def _range_until_closed(engine: StoredEngine, start: bytes, end: bytes | None) -
         yield from view.range(start, end)
 
 
-def repeated_batch_ids() -> Any:
-    """Return a patch that makes every member number its batches from 1 after every start."""
-    initialize = Proposals.__init__
-    return patch.object(
-        Proposals, "__init__", lambda self, **parts: initialize(self, **parts | {"next_id": count(1).__next__})
-    )
+@contextmanager
+def repeated_batch_ids() -> Iterator[None]:
+    """Make every member number its batches from 1 after every start.
+
+    A member recognizes its own entry by the ID and the requests together. It relies on unique IDs to tell identical
+    batches apart, such as two empty probes, so a batch that repeats both gets a new ID.
+    """
+    initialize, take_batch = Proposals.__init__, Proposals.take_batch
+    unique_ids, proposed = count(1 << 32), set()
+
+    def take_distinct_batch(self: Proposals, term: int) -> Batch | None:
+        batch = take_batch(self, term)
+        if batch is None:
+            return None
+        if batch.data in proposed:
+            self._in_flight.pop(batch.id)
+            batch_id = next(unique_ids)
+            batch = batch._replace(id=batch_id, data=join_proposal(batch_id, [*map(encode_request, batch.requests)]))
+            self._in_flight.add(batch)
+        proposed.add(batch.data)
+        return batch
+
+    with patch.multiple(
+        Proposals,
+        __init__=lambda self, **parts: initialize(self, **parts | {"next_id": count(1).__next__}),
+        take_batch=take_distinct_batch,
+    ):
+        yield
 
 
 class _OrderedSet(dict):
