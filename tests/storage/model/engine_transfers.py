@@ -7,9 +7,7 @@ from unittest.mock import patch
 
 from tests.storage.model.engine_steps import EngineSteps
 from tests.storage.model.scenario import expect_same
-from trioetcd.storage.engine import (
-    transfer,
-)
+from trioetcd.storage.engine import transfer
 from trioetcd.storage.engine.folder import Receiver
 from trioetcd.storage.engine.transfer import TransferDamage, TransferReader, write_engine, write_pairs
 
@@ -57,8 +55,9 @@ class TransferSteps(EngineSteps):
             receiver.abort()
         self.expect_only_the_active_engine()
 
-    def _start_transfer(self, position: int) -> Receiver:
+    def _start_transfer(self, position: int, stack: ExitStack) -> Receiver:
         receiver = self.folder.receive(position)
+        stack.callback(receiver.abort)
         for chunk in write_pairs([(b"other", b"%d" % position)]):
             receiver.feed(chunk)
         return receiver
@@ -71,9 +70,8 @@ class TransferSteps(EngineSteps):
         self.record([*self.random_batch(), *random.choice([[], self.many_deletions()]), (b"m", random.randbytes(8))])
         position = self.flushed = len(self.batches)
         with ExitStack() as stack:
-            others = {one: self._start_transfer(one) for one in (position, position + 1) if random.random() < 0.25}
-            for receiver in others.values():
-                stack.callback(receiver.abort)
+            overlapping = [one for one in (position, position + 1) if random.random() < 0.25]
+            others = {one: self._start_transfer(one, stack) for one in overlapping}
             self.receive(position, write_pairs(sorted(self.contents.items())))
             if position in others:
                 others.pop(position).abort()
