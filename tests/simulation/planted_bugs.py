@@ -534,4 +534,73 @@ BUGS = [
         "        self.enabled = enabled\n        self._store_config()\n",
         "        self.enabled = enabled\n",
     ),
+    Bug(
+        "new-database-merges-without-checksums",
+        "leveldb",
+        "            paranoid_checks=True,\n",
+        "            paranoid_checks=not create,  # a new database has nothing to recover\n",
+        "storage",
+    ),
+    Bug(
+        "seven-digit-logs-not-listed",
+        "leveldb_log",
+        'directory.glob("*.log")',
+        'directory.glob("??????.log")',
+        "storage",
+    ),
+    Bug(
+        "synced-note-rewritten-in-place",
+        "leveldb_log",
+        '    replace_file(OsFileSystem(), directory / _SYNCED_NAME, body + struct.pack("<I", crc32c(0, body)))\n',
+        "    path = directory / _SYNCED_NAME\n"
+        "    if path.exists():  # it fits into one sector, so it needs no rename\n"
+        '        path.write_bytes(body + struct.pack("<I", crc32c(0, body)))\n'
+        "        _sync_file(path)\n"
+        "        OsFileSystem().sync_directory(directory)\n"
+        "    else:\n"
+        '        replace_file(OsFileSystem(), path, body + struct.pack("<I", crc32c(0, body)))\n',
+        "storage",
+    ),
+    Bug(
+        "campaigns-with-changes-queued-for-apply",
+        "election",
+        "first = max(log.applied + 1, log.first_index())",
+        "first = max(log.applying + 1, log.first_index())",
+    ),
+    Bug(
+        "overtaken-local-snapshot-recorded",
+        "snapshotting",
+        "        if index <= self._last_index:\n            return  # a newer one has arrived from the leader\n",
+        "        if index == self._last_index:\n            return  # it is already recorded\n",
+    ),
+    Bug(
+        "record-of-same-fsync-is-a-witness",
+        "tail",
+        "if offset < record.durable <= candidate:",
+        "if offset <= record.durable <= candidate:",
+    ),
+    Bug(
+        "record-view-misses-leaving-writes",
+        "writes",
+        "        return {**self._leaving, **self.values} if self._leaving else self.values\n",
+        "        return self.values\n",
+    ),
+    Bug(
+        "rewatched-range-taken-for-placed",
+        "range_index",
+        "        self._placed = set(ranges)\n",
+        "        self._placed.update(ranges)\n",
+    ),
+    Bug(
+        "inherited-checkpoint-taken-for-own",
+        "lessor",
+        "if self.term is None or self._machine.applied.term == self._term:",
+        "if self.term is None or self._leadership.term == self._term:",
+    ),
+    Bug(
+        "auth-revision-read-after-password-check",
+        "auth",
+        "            revision = self._machine.auth.revision\n            await self._check_password(request)\n",
+        "            await self._check_password(request)\n            revision = self._machine.auth.revision\n",
+    ),
 ]

@@ -5,6 +5,7 @@ entry is registered with its predecessor, and a committed entry persists because
 *chosen* once a leader has committed it.
 
     observe      one leader per term; terms, votes and commit indexes never regress; only chosen entries are committed
+    _campaigning a candidate has applied every configuration change that it knows to be committed
     _elected     a leader has votes from a quorum of voters, and all entries chosen in earlier terms
     _committed   a leader commits only entries of its own term that are durable on a quorum of its voters
     handed_out   log matching; a save never removes a chosen entry
@@ -140,6 +141,8 @@ class Checks:
             self._fail("one vote per term", f"{node.id} changed its vote in {term} from {seen.vote} to {vote}")
         if state is _LEADS and (seen.state is not _LEADS or term != seen.term):
             self._elected(node, core)
+        if state in (StateType.PRE_CANDIDATE, StateType.CANDIDATE):
+            self._campaigning(node, committed)
         if committed < seen.committed:
             self._fail("the commit index never decreases", f"{node.id} went from {seen.committed} to {committed}")
         if committed > seen.committed:
@@ -153,6 +156,11 @@ class Checks:
                 "the stored log and the in-memory log end at the same index",
                 f"{node.id}: stored {stored}, in memory {log.last_index()}",
             )
+
+    def _campaigning(self, node: Node, committed: int) -> None:
+        unapplied = self.chosen[node.machine.index + 1 - self.first_index : committed + 1 - self.first_index]
+        if changes := [entry.index for entry in unapplied if entry.type is not EntryType.NORMAL]:
+            self._fail("a candidate has applied all committed changes", f"{node.id} has not applied {changes}")
 
     def _elected(self, node: Node, core: Core) -> None:
         term = core.term

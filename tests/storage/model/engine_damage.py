@@ -10,10 +10,7 @@ from pathlib import Path
 
 from tests.storage.model.engine_steps import EngineSteps
 from tests.storage.model.scenario import Crash, expect_same
-from trioetcd.storage.engine import (
-    EngineDamage,
-    LevelEngine,
-)
+from trioetcd.storage.engine import EngineDamage, LevelEngine
 from trioetcd.storage.engine.leveldb_check import manifest_of
 
 
@@ -55,6 +52,20 @@ class DamageSteps(EngineSteps):
             (self._check_damaged if self.random.random() < 0.85 else self._check_damaged_while_open)(copy)
             shutil.rmtree(copy)
 
+    def damage_a_new_database(self) -> None:
+        """A database that has never been reopened must verify its tables like any other."""
+        path = self.disk.root.with_name("damaged")
+        self.write_and_flush()
+        self.forget_failure()
+        pairs = sorted(self.contents.items())
+        with closing(LevelEngine.open(path, create=True)) as engine:
+            engine.write(pairs)
+            engine.compact()
+            engine.settle()
+            if names := [f"{table.number:06}.ldb" for table in manifest_of(path).tables]:
+                self._check_contents_or_failure(engine, self._damage(path, names, ["flip"]))
+        shutil.rmtree(path)
+
     def _damage(self, directory: Path, patterns: list[str], kinds: list[str]) -> str:
         random = self.random
         path = random.choice(sorted(directory.glob(random.choice(patterns))) or [directory / "CURRENT"])
@@ -67,7 +78,8 @@ class DamageSteps(EngineSteps):
             os.truncate(path, max(offset, 0))
         else:
             data[offset % len(data)] ^= 1 << random.randrange(8)
-            path.write_bytes(data)
+            with path.open("r+b") as file:  # without truncating, because LevelDB may have mapped it
+                file.write(data)
         return f"after a {kind} of {path.name} at {offset}"
 
     def _check_damaged(self, copy: Path) -> None:
@@ -80,15 +92,18 @@ class DamageSteps(EngineSteps):
             assert _files(copy) == files, f"a refused database was modified {what}"
             return
         with closing(engine):
-            for reader in (engine, engine.view()):
-                with suppress(EngineDamage):
-                    self.check_keys(reader, self.contents, list(self.contents)[:3000])
-            for reader in (engine, engine.view()):
-                with suppress(EngineDamage):
-                    expect_same(what, reader.range(b"", None), sorted(self.contents.items()))
-            with suppress(EngineDamage):  # a merge must not turn detectable damage into wrong data
-                engine.compact()
-                expect_same(f"after a merge {what}", engine.range(b"", None), sorted(self.contents.items()))
+            self._check_contents_or_failure(engine, what)
+
+    def _check_contents_or_failure(self, engine: LevelEngine, what: str) -> None:
+        for reader in (engine, engine.view()):
+            with suppress(EngineDamage):
+                self.check_keys(reader, self.contents, list(self.contents)[:3000])
+        for reader in (engine, engine.view()):
+            with suppress(EngineDamage):
+                expect_same(what, reader.range(b"", None), sorted(self.contents.items()))
+        with suppress(EngineDamage):  # a merge must not turn detectable damage into wrong data
+            engine.compact()
+            expect_same(f"after a merge {what}", engine.range(b"", None), sorted(self.contents.items()))
 
     def _check_damaged_while_open(self, copy: Path) -> None:
         """Reading a truncated table would crash the process, so `check_files` must find it first."""

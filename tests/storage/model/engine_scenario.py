@@ -6,10 +6,7 @@ from tests.storage.model.engine_damage import DamageSteps
 from tests.storage.model.engine_maintenance import MaintenanceSteps
 from tests.storage.model.engine_transfers import TransferSteps
 from tests.storage.model.scenario import Crash
-from trioetcd.storage.engine import (
-    EngineDamage,
-    TidyingFailed,
-)
+from trioetcd.storage.engine import EngineDamage, TidyingFailed
 from trioetcd.storage.filesystem import DiskFailure
 
 STEPS = 70
@@ -42,6 +39,7 @@ WEIGHTS = {
     "crash": 3,
     "fail_sync": 2,
     "damage_a_copy": 3,
+    "damage_a_new_database": 1,
 }
 SPLIT_WEIGHTS = {"run_earlier_release": 4, "reclaim_under_a_view": 1.5}
 _BUFFER_STEPS = ("write", "write", "step_flush", "read", "open_view", "open_scan", "use_reader", "close_reader")

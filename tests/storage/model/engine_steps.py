@@ -19,6 +19,7 @@ from trioetcd.storage.engine import (
 from trioetcd.storage.engine.buffered import BufferedEngine
 from trioetcd.storage.engine.closed_copy import open_copy
 from trioetcd.storage.engine.scans import rescan_in_slices
+from trioetcd.storage.filesystem import OsFileSystem
 
 KEYS_MAX = 25_000
 LOG_BLOCK_BYTES = 32 << 10
@@ -122,9 +123,19 @@ class EngineSteps(Scenario):
         if self.random.random() < 0.3:
             with open_copy(self.directory / "db") as copy:
                 expect_same("a copy of a closed engine", copy.range(b"", None), sorted(expected.items()))
+        if self.random.random() < 0.2:
+            self._skip_file_numbers()
         self.open()
         expect_same("after a restart", sorted(self.contents.items()), sorted(expected.items()))
         self.maybe_crash()
+
+    def _skip_file_numbers(self) -> None:
+        """Age the closed database, so that its file names soon get longer. LevelDB continues after the newest log."""
+        directory = self.directory / "db"
+        newest = max(int(path.stem) for path in directory.glob("*.log"))
+        number = 10 ** max(6, len(str(newest + 100))) - self.random.randint(1, 12)
+        (directory / f"{number}.log").touch(0o600)
+        OsFileSystem().sync_directory(directory)
 
     # -- writes
 
