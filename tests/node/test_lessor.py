@@ -244,6 +244,22 @@ def test_a_renewed_lease_is_still_checkpointed() -> None:
     assert not world.lessor._clearing, "the lessor must stop tracking a lease once its checkpoint has been cleared"
 
 
+def test_a_former_leaders_keep_alive_does_not_hide_a_checkpoint_of_the_new_leader() -> None:
+    world = World(checkpoints=True)
+    world.lead(OTHER)
+    world.grant(1, 1000)
+    former_term = world.term
+    world.lead()
+    world.now += INTERVAL
+    taken = world.lessor.take_checkpoints(500)
+    cleared = LeasesRemaining(term=former_term, checkpoints=[m.LeaseCheckpoint(ID=1, remaining_TTL=0)])
+    do(world.machine, cleared, term=former_term)
+    world.do(LeasesRemaining(term=world.term, checkpoints=taken))
+    lease = world.lessor.find(1)
+    assert lease.remaining_ttl_seconds == 701
+    assert world.lessor.is_checkpointed(lease), "a keep-alive must clear the checkpoint, or the lease may expire early"
+
+
 def test_no_remaining_ttl_is_recorded_when_checkpoints_are_disabled(world: World) -> None:
     world.grant(1, 1000)
     world.now += 900

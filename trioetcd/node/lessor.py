@@ -185,14 +185,13 @@ class Lessor(LeaseListener):
         """Handle a former leader's checkpoint that is applied after this member became leader.
 
         Deadlines were computed from the state applied at promotion. Ignoring later entries from earlier terms could
-        lose an acknowledged keep-alive.
+        lose an acknowledged keep-alive. If such an entry clears a checkpoint, the lease stays marked, because this
+        member may already have proposed another.
         """
         if self.term is None or self._machine.applied.term == self._term:
             return
         if lease.remaining_ttl_seconds > 0:
             self._checkpointed.add(lease.id)
-        else:
-            self._checkpointed.discard(lease.id)
         lease.expires_at = max(lease.expires_at, self._clock() + self._extension_seconds + _left_seconds(lease))
 
     def _is_current(self, lease: Lease) -> bool:
