@@ -90,7 +90,7 @@ class Alarms:
         for member in victims:
             self._alter(member, revision)
         if not interval:
-            await self._check_refused_start(victims[0])
+            await self._check_refused_start(victims[0], revision)
             return
         has_majority = len(cluster.members) - len(victims) > len(cluster.members) // 2
         expected = {(CORRUPT, member.id if has_majority else 0) for member in victims}
@@ -114,7 +114,8 @@ class Alarms:
         machine.engine.write([(key, record[:-1] + bytes([128 + self._cluster.members.index(member)]))])
         self._model.corrupt_members.add(member.id)
 
-    async def _check_refused_start(self, member: MemoryMember) -> None:
+    async def _check_refused_start(self, member: MemoryMember, revision: int) -> None:
+        ((key, altered),) = member.parts.machine.store.records(revision, revision)
         await member.parts.write_behind.flush()
         compacted = self._model.compacted
         await member.stop()
@@ -123,4 +124,8 @@ class Alarms:
         except* StartRefused:
             pass
         else:
-            assert self._model.compacted > compacted, f"a member with corrupt data was allowed to start: {member.name}"
+            # Startup installs an unused received snapshot that has the index of its own, and then replays the WAL.
+            is_repaired = member.parts.machine.engine.get(key) != altered
+            assert is_repaired or self._model.compacted > compacted, (
+                f"a member with corrupt data was allowed to start: {member.name}"
+            )
