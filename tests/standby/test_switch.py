@@ -6,6 +6,7 @@ import os
 import signal
 from pathlib import Path
 
+import pytest
 import trio
 
 from trioetcd.cli.replication.switch import run_switch, until_hangup
@@ -23,6 +24,15 @@ async def test_cancellation_kills_the_child_processes_of_the_switch_script(tmp_p
             assert await pipe.receive_some() == b""
 
 
+@pytest.fixture
+def default_sighup():
+    """Handle SIGHUP as usual, even if the tests run under nohup."""
+    previous = signal.signal(signal.SIGHUP, signal.SIG_DFL)
+    yield
+    signal.signal(signal.SIGHUP, previous)
+
+
+@pytest.mark.usefixtures("default_sighup")
 async def test_a_second_sighup_does_not_interrupt_a_promotion_rollback() -> None:
     steps = []
     async with until_hangup():
