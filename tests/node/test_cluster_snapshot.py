@@ -169,6 +169,23 @@ async def test_the_log_in_memory_stays_within_the_memory_budget(autojump_clock: 
         assert behind.parts.machine.store.index.live_count == 150
 
 
+async def test_a_member_without_a_quorum_takes_a_snapshot_when_uncommitted_entries_fill_the_log(
+    autojump_clock: MockClock,
+) -> None:
+    async with MemoryCluster(3, memory_budget_bytes=1_200_000) as cluster, trio.open_nursery() as nursery:
+        leader = await cluster.wait_leader()
+        await leader.client.put("applied", bytes(500_000))
+        await cluster.wait_converged()
+        assert leader.parts.driver.status().snapshot_index == 0
+        cluster.isolate(leader)
+        nursery.start_soon(leader.client.put, "uncommitted", bytes(200_000))
+        await trio.sleep(0.5)
+        nursery.cancel_scope.cancel()
+        status = leader.parts.driver.status()
+        assert status.snapshot_index == leader.parts.applier.applied_index
+        assert status.log_bytes < 300_000
+
+
 async def test_log_compaction_is_deferred_up_to_a_size_limit_while_a_snapshot_is_being_sent(
     autojump_clock: MockClock,
 ) -> None:

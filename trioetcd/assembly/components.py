@@ -316,6 +316,7 @@ class AssembledComponents(Components):
             reconfiguration=self.reconfiguration,
             reads=self.reads,
             applier=self.applier,
+            snapshotter=self.snapshotter,
             commit_notices=self.commit_notices,
             leadership=self.leadership,
             election_ticks=self._config.election_ticks,

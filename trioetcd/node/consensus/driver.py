@@ -25,6 +25,7 @@ from trioetcd.node.consensus.applier import Applier
 from trioetcd.node.consensus.commit_notices import CommitNotices
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
+from trioetcd.node.consensus.snapshotting import Snapshotter
 from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.node.environment import RunBlocking
 from trioetcd.node.leadership import Leadership
@@ -69,6 +70,7 @@ class RaftDriver:
         reconfiguration: Reconfiguration,
         reads: LinearizableReads,
         applier: Applier,
+        snapshotter: Snapshotter,
         commit_notices: CommitNotices,
         leadership: Leadership,
         election_ticks: int,
@@ -83,6 +85,7 @@ class RaftDriver:
         self._reconfiguration = reconfiguration
         self._reads = reads
         self._applier = applier
+        self._snapshotter = snapshotter
         self._commit_notices = commit_notices
         self._leadership = leadership
         self._election_ticks = election_ticks
@@ -249,6 +252,7 @@ class RaftDriver:
         self._proposals.note_unapplied(self._wal_writer.hard_state.commit - self._applier.applied_index)
         self._reads.tick()
         self._reconfiguration.tick()
+        self._snapshotter.begin_if_due()
         self._forwarded_ticks = self._forwarded_ticks + 1 if self._forwarded else 0
         if self._forwarded_ticks > 3 * self._election_ticks:
             self._forwarded.clear()  # otherwise they could be applied long after their clients gave up

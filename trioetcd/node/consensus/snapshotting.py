@@ -151,7 +151,10 @@ class Snapshotter:
         self._wanted = Signal()
 
     def begin_if_due(self) -> None:
-        """Wake `run` if a snapshot is due. The applier calls this after each batch."""
+        """Wake `run` if a snapshot is due. Called after each applied batch, and on each tick.
+
+        Without a quorum nothing is applied, but a restart or uncommitted entries can still make a snapshot due.
+        """
         if self.is_due:
             self._wanted.set()
 
@@ -162,7 +165,6 @@ class Snapshotter:
         entries needed to replay those writes are released.
         """
         task_status.started()
-        self.begin_if_due()  # without a quorum, a restarted member may have nothing to apply
         while True:
             await self._wanted.wait()
             # The lock keeps `install` from replacing the engine, or from losing the one it is about to swap in.
@@ -193,7 +195,7 @@ class Snapshotter:
 
     @property
     def is_due(self) -> bool:
-        """Whether enough entries or bytes have been applied since the last snapshot."""
+        """Whether enough entries have been applied since the last snapshot, or the log has grown by enough bytes."""
         count = self._machine.applied.index - self._last_index
         return count > self._snapshot_count or (
             count > 0 and self._raft_log.payload_bytes > self._log_bytes + self._snapshot_bytes
