@@ -429,8 +429,8 @@ BUGS = [
     Bug(
         "repeated-transfer-replaces-received-engine",
         "folder",
-        "        if self._path.exists():\n            remove_engine(self._part)\n            return\n",
-        "        remove_engine(self._path)\n",
+        "            if not self._path.exists():\n                self._rename()\n",
+        "            remove_engine(self._path)\n            self._rename()\n",
         "storage",
     ),
     Bug(

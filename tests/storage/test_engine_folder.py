@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing
 from pathlib import Path
 from random import Random
@@ -63,6 +64,30 @@ def test_a_snapshot_received_twice_can_still_be_installed(folder: LevelEngineFol
     engine = folder.open(create=False)
     assert engine.get(b"key") == b"state"
     engine.close()
+
+
+@pytest.mark.parametrize("operation", ["rename", "sync_directory"])
+def test_a_repeated_transfer_waits_until_the_name_of_the_first_is_durable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, operation: str
+) -> None:
+    filesystem = OsFileSystem()
+    folder = LevelEngineFolder(directory=tmp_path, filesystem=filesystem, log=null_logger())
+    first, second = folder.receive(7), folder.receive(7)
+    for receiver in (first, second):
+        receiver.feed(b"".join(stream_of(b"state")))
+    repeated = []
+
+    def finish_the_second_meanwhile(*paths: Path) -> None:
+        monkeypatch.undo()
+        repeated.append(pool.submit(second.finish))
+        assert not wait(repeated, 0.5).done, "the second transfer finished before the snapshot's name was durable"
+        getattr(filesystem, operation)(*paths)
+
+    with ThreadPoolExecutor(1) as pool:
+        monkeypatch.setattr(filesystem, operation, finish_the_second_meanwhile)
+        first.finish()
+        repeated[0].result()
+    assert filesystem.list_directory(tmp_path) == ["db.snap-0000000000000007"]
 
 
 def test_startup_removes_files_left_by_snapshot_transfers(folder: LevelEngineFolder, tmp_path: Path) -> None:

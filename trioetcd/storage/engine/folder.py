@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import errno
 import shutil
+import threading
 from contextlib import closing
 from itertools import count
 from pathlib import Path
@@ -94,6 +95,7 @@ class LevelEngineFolder:
         self._current = directory / "db"
         self._old = directory / "db.old"
         self._receivers = count(1)  # `next` is atomic, and receivers start in threads
+        self._naming = threading.Lock()  # held until a received engine's name is durable
 
     def open(self, *, create: bool) -> Engine:
         """Open the active engine. Raises `EngineDamage` if it is corrupt or missing, or `DiskFailure`."""
@@ -114,7 +116,7 @@ class LevelEngineFolder:
         path = self._received(index)
         part = path.with_name(f"{path.name}.{next(self._receivers)}")
         remove_engine(part)
-        return _AtomicReceiver(part=part, path=path, filesystem=self._filesystem)
+        return _AtomicReceiver(part=part, path=path, filesystem=self._filesystem, naming=self._naming)
 
     def has_received(self, index: int) -> bool:
         """Check for CURRENT, which exists at this path only while the engine is complete."""
@@ -204,20 +206,24 @@ class _AtomicReceiver:
     An existing engine for the same index is kept instead: it holds the same state, and the WAL may already refer to it.
     """
 
-    def __init__(self, *, part: Path, path: Path, filesystem: FileSystem) -> None:
+    def __init__(self, *, part: Path, path: Path, filesystem: FileSystem, naming: threading.Lock) -> None:
         self._receiver = EngineReceiver(path=part)
         self._part = part
         self._path = path
         self._filesystem = filesystem
+        self._naming = naming
 
     def feed(self, data: bytes) -> None:
         self._receiver.feed(data)
 
     def finish(self) -> None:
         self._receiver.finish()
-        if self._path.exists():
-            remove_engine(self._part)
-            return
+        with self._naming:
+            if not self._path.exists():
+                self._rename()
+        remove_engine(self._part)
+
+    def _rename(self) -> None:
         self._filesystem.rename(self._part, self._path)
         try:
             self._filesystem.sync_directory(self._path.parent)
