@@ -544,8 +544,8 @@ BUGS = [
     Bug(
         "seven-digit-logs-not-listed",
         "leveldb_log",
-        'directory.glob("*.log")',
-        'directory.glob("??????.log")',
+        "path.stem.isdecimal()",
+        "path.stem.isdecimal() and len(path.stem) == 6",
         "storage",
     ),
     Bug(

@@ -2,7 +2,8 @@
 
 LevelDB's defaults can lose data silently: a flipped bit drops batches from the middle of its log or changes a table's
 contents, and a missing CURRENT file results in an empty database. This module therefore enables paranoid checks,
-verifies checksums on every read, and creates a database only on request.
+verifies checksums on every read, and creates a database only on request. LevelDB still verifies a table's index and
+filter only once, when it maps the table.
 
 A batch is not durable when `write` returns: the WAL is the redo log, and the engine may lose its newest batches in
 a crash as long as it loses them from the end. `leveldb_check.py` verifies that at `open`. `write(..., sync=True)` makes

@@ -118,8 +118,9 @@ def append_deletions(log: Path, sequence: int, keys: Sequence[bytes]) -> None:
 
 
 def _log_files(directory: Path) -> dict[int, Path]:
-    numbered = [(int(path.stem), path) for path in directory.glob("*.log") if path.stem.isdecimal()]
-    return dict(sorted(numbered))
+    # `glob` would return nothing if the directory cannot be listed, and a barrier would then sync nothing.
+    logs = [path for path in directory.iterdir() if path.suffix == ".log" and path.stem.isdecimal()]
+    return dict(sorted((int(path.stem), path) for path in logs))
 
 
 def _sync_file(path: Path) -> None:

@@ -39,7 +39,7 @@ class V2Snapshot(NamedTuple):
 
 def newest_snapshot(directory: Path) -> V2Snapshot:
     """Return the newest intact snapshot, skipping damaged files as etcd does."""
-    for path in sorted(directory.glob("*.snap"), reverse=True):
+    for path in sorted((path for path in directory.iterdir() if path.suffix == ".snap"), reverse=True):
         try:
             file = decode(SnapshotFile, path.read_bytes())
             snapshot = decode(RaftSnapshot, file.data)
