@@ -157,6 +157,21 @@ def test_after_a_large_batch_fails_later_writes_raise_the_same_error(tmp_path: P
     engine.close()
 
 
+def test_writes_are_refused_after_a_compaction_has_failed_to_write_the_log(tmp_path: Path) -> None:
+    """LevelDB would append them after the partial record, where recovery cannot reach them."""
+    with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
+        engine.write([(b"a", bytes(1 << 16))])
+        limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+        resource.setrlimit(resource.RLIMIT_FSIZE, (only_file(tmp_path / "db", "*.log").stat().st_size + 5, limits[1]))
+        try:
+            with pytest.raises(EngineDamage, match="File too large"):
+                engine.compact()
+        finally:
+            resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+        with pytest.raises(EngineDamage, match="File too large"):
+            engine.write([(b"b", b"1")], sync=True)
+
+
 def filled(path: Path, batches: int = 300) -> None:
     engine = LevelEngine.open(path, create=True)
     for n in range(batches):

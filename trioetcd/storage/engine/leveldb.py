@@ -132,19 +132,26 @@ class LevelEngine:
         self._commit(changes, sync=sync)
 
     def _commit(self, changes: Any, *, sync: bool = False) -> None:
-        if self._failure is not None:
-            raise self._failure
         try:
             if sync:
                 sync_logs(self._path)
-            with self._turn:
-                self._turn.wait_for(self._may_write)
-                changes.write()
+            self._append(changes)
             if sync:
                 note_synced(self._path, end_of_logs(self._path))
-        except (plyvel.Error, OSError) as error:
+        except OSError as error:
             raise self._fail(error) from error
         self._files.note_written(changes.approximate_size())
+
+    def _append(self, changes: Any) -> None:
+        """Write a batch, unless one has failed: LevelDB would continue its log after the partial record."""
+        with self._turn:
+            self._turn.wait_for(self._may_write)
+            if self._failure is not None:
+                raise self._failure
+            try:
+                changes.write()
+            except plyvel.Error as error:
+                raise self._fail(error) from error
 
     def _may_write(self) -> bool:
         """Return False if a write could flush the memtable during a manual merge. The usage includes the cache."""
@@ -223,12 +230,14 @@ class LevelEngine:
 
     def _delete_unused(self, *bounds: bytes) -> bytes:
         """Delete a nonexistent key just after each bound, and return the last of them."""
-        with self._turn, self._database.write_batch() as changes:
+        changes = self._database.write_batch()
+        with self._turn:
             for bound in bounds:
                 key = bound + b"\0"
                 while self._database.get(key) is not None:
                     key += b"\0"
                 changes.delete(key)
+            self._append(changes)
         return key
 
     def check_files(self) -> None:
