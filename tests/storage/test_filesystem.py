@@ -7,7 +7,9 @@ import os
 import stat
 import subprocess
 import sys
+from contextlib import nullcontext
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -79,6 +81,27 @@ def test_a_failed_fsync_raises_an_os_error() -> None:
     with pytest.raises(OSError, match="Invalid argument"):
         file.sync()
     file.close()
+
+
+@pytest.mark.parametrize("wanted", ["left", "left/child"])
+def test_a_directory_left_by_a_killed_process_is_made_durable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, wanted: str
+) -> None:
+    (tmp_path / "left").mkdir()
+    fs, synced = OsFileSystem(), []
+    monkeypatch.setattr(fs, "sync_directory", synced.append)
+    fs.make_directory(tmp_path / wanted)
+    assert tmp_path in synced
+
+
+@pytest.mark.parametrize("code", [errno.EACCES, errno.EINVAL, errno.EROFS, errno.EIO])
+def test_an_existing_directory_is_accepted_unless_syncing_its_parent_reveals_a_disk_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
+) -> None:
+    fs = OsFileSystem()
+    monkeypatch.setattr(fs, "sync_directory", Mock(side_effect=OSError(code, os.strerror(code))))
+    with pytest.raises(OSError, match="Input/output error") if code == errno.EIO else nullcontext():
+        fs.make_directory(tmp_path)
 
 
 def test_files_and_directories_have_owner_only_permissions(tmp_path: Path) -> None:

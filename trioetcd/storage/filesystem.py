@@ -30,6 +30,8 @@ TEMPORARY_SUFFIX: Final = ".tmp"
 """The suffix of temporary files, which are safe to delete after a crash."""
 
 NO_SPACE_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
+_FOREIGN_PARENT_ERRNOS: Final = syscalls.UNSUPPORTED_ERRNOS | {errno.EACCES, errno.EPERM, errno.EROFS}
+"""Errors from syncing a directory in which this user cannot have created anything, such as a container's root."""
 
 
 def how_to_free_space(path: Path) -> str:
@@ -119,7 +121,7 @@ class FileSystem(Protocol):
     """File and directory operations. New directories have mode 0700, and new files 0600."""
 
     def make_directory(self, path: Path, /) -> None:
-        """Durably create a directory and any missing parents. Existing directories are left unchanged."""
+        """Make sure that a directory exists durably, creating it and its parents if they are missing."""
         ...
 
     def create(self, path: Path, /) -> File:
@@ -230,6 +232,11 @@ class OsFileSystem:
 
     def make_directory(self, path: Path, /) -> None:
         if path.is_dir():
+            try:  # a process may have been killed between creating it and this sync
+                self.sync_directory(path.parent)
+            except OSError as error:
+                if error.errno not in _FOREIGN_PARENT_ERRNOS:
+                    raise
             return
         if path.parent != path:
             self.make_directory(path.parent)
