@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import argparse
 import faulthandler
+import gc
 import os
 import secrets
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -25,6 +27,8 @@ from random import Random
 from tests.harness.tiers import require
 
 SEED_SECONDS_MAX = 180
+_AWKWARD_NAME = "a b[1]*é.log."
+_MEMORY = Path("/dev/shm")  # only the parent of a temporary directory
 _MISMATCH = 3  # the exit code of a worker that has reported its failure
 
 
@@ -34,7 +38,8 @@ def run_seed(seed: int, folder: Path, steps: Counter[str]) -> bool:
     from tests.storage.model.machine_scenario import MachineScenario
 
     with ExitStack() as stack:
-        disk = stack.enter_context(closing(Disk(Path(stack.enter_context(tempfile.TemporaryDirectory(dir=folder))))))
+        parent = stack.enter_context(tempfile.TemporaryDirectory(dir=folder, prefix=_AWKWARD_NAME))
+        disk = stack.enter_context(closing(Disk(Path(parent))))
         scenario = (EngineScenario if seed % 4 else MachineScenario)(Random(seed), disk, stack, steps)
         try:
             scenario.run()
@@ -54,6 +59,7 @@ def work(arguments: argparse.Namespace) -> int:
     steps: Counter[str] = Counter()
     for seed in islice(count(arguments.seed), arguments.count):
         (arguments.worker / "seed").write_text(str(seed))
+        gc.freeze()  # makes the collections after failed calls quick
         faulthandler.dump_traceback_later(SEED_SECONDS_MAX, exit=True)
         if not run_seed(seed, arguments.worker, steps):
             return _MISMATCH
@@ -62,6 +68,12 @@ def work(arguments: argparse.Namespace) -> int:
     print("Steps:", dict(sorted(steps.items())))
     print(f"Seeds {arguments.seed} to {seed} passed on LevelDB {plyvel.__leveldb_version__}")
     return 0
+
+
+def _memory_folder() -> Path | None:
+    """Nothing is really synced, so a file system in memory only makes the test faster."""
+    is_usable = _MEMORY.is_dir() and not os.statvfs(_MEMORY).f_flag & os.ST_NOEXEC
+    return _MEMORY if is_usable and shutil.disk_usage(_MEMORY).free > 1 << 30 else None
 
 
 def main() -> int:
@@ -73,7 +85,7 @@ def main() -> int:
     arguments = parser.parse_args()
     if arguments.worker is not None:
         return work(arguments)
-    with tempfile.TemporaryDirectory(prefix="storage-model-") as name:
+    with tempfile.TemporaryDirectory(prefix="storage-model-", dir=_memory_folder()) as name:
         library, source = Path(name, "syncs.so"), Path(__file__).with_name("syncs.c")
         subprocess.run([require("cc"), "-shared", "-fPIC", "-pthread", "-o", library, source], check=True)
         command = [sys.executable, "-X", "faulthandler", "-m", __package__, *sys.argv[1:]]

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import ctypes
 import shutil
-from collections import defaultdict
+from functools import cache
 from pathlib import Path
 from random import Random
 
@@ -26,8 +26,9 @@ class Disk:
     def __init__(self, folder: Path) -> None:
         self.root, self._vault, self._journal = folder / "root", folder / "vault", folder / "journal"
         self._library = ctypes.CDLL(None)
-        self._events, self.syncs_to_fail, self.stall_ms = (
-            ctypes.c_long.in_dll(self._library, name) for name in ("events", "syncs_to_fail", "stall_ms")
+        self._events, self.syncs_to_fail, self.writes_to_fail, self.stall_ms = (
+            ctypes.c_long.in_dll(self._library, name)
+            for name in ("events", "syncs_to_fail", "writes_to_fail", "stall_ms")
         )
         self.root.mkdir()
         self.sync_all()
@@ -45,6 +46,7 @@ class Disk:
         self.close()
         shutil.rmtree(self._vault, ignore_errors=True)
         self._vault.mkdir()
+        _parse.cache_clear()
         self._library.start(bytes(self.root), bytes(self._vault), bytes(self._journal))
         self.observe()
 
@@ -69,39 +71,46 @@ class Disk:
         self.sync_all()
 
 
+@cache
+def _parse(event: str) -> tuple[int, dict[int, int | Listing]]:
+    """Return the inode that an event syncs, and the size or listing of each inode."""
+    synced, *fields = event.split()
+    found: dict = {}
+    for directory, name, inode, size in zip(*[iter(fields)] * 4, strict=True):
+        found.setdefault(int(directory), {})[name] = int(inode)
+        found.setdefault(int(inode), {} if int(size) == _DIRECTORY else int(size))
+    return int(synced), found
+
+
 class _Image:
-    """The states that each file and directory has had since its last sync, oldest first."""
+    """Writes one of the trees that a power loss after the given events could leave."""
 
     def __init__(self, events: list[str], vault: Path, random: Random) -> None:
         self._vault = vault
         self._random = random
         self._loss = random.choice(["all", "all", "some", "some", "some", "whole writes", "whole writes", "none"])
-        self._sizes: defaultdict[int, list[int]] = defaultdict(lambda: [0])
-        self._listings: defaultdict[int, list[Listing]] = defaultdict(lambda: [{}])
-        for number, event in enumerate(events):
-            synced, *fields = event.split()
-            sizes: dict[int, int] = {}
-            listings: defaultdict[int, Listing] = defaultdict(dict)
-            for directory, name, inode, size in zip(*[iter(fields)] * 4, strict=True):
-                listings[int(directory)][name] = int(inode)
-                if int(size) == _DIRECTORY:
-                    listings.setdefault(int(inode), {})
-                else:
-                    sizes[int(inode)] = int(size)
-            is_finished = number < len(events) - 1  # the last sync is interrupted
-            for states, found in ((self._sizes, sizes), (self._listings, listings)):
-                for inode, state in found.items():
-                    if number == 0 or (is_finished and inode == int(synced)):
-                        states[inode] = [state]
-                    elif states[inode][-1] != state:
-                        states[inode].append(state)
+        self._events = events
+
+    def _states(self, inode: int) -> list:
+        """Return the sizes of a file, or the listings of a directory, since its last sync, oldest first."""
+        states, last = [], len(self._events) - 1
+        for number in range(last, -1, -1):
+            synced, found = _parse(self._events[number])
+            if inode in found:
+                if found[inode] not in states[-1:]:
+                    states.append(found[inode])
+                if number == 0 or (synced == inode and number < last):  # the last sync is interrupted
+                    return states[::-1]
+        empty = {} if (self._vault / str(inode)).is_dir() else 0
+        return states[::-1] if empty in states[-1:] else [empty, *states[::-1]]
 
     def _choose(self, states: list):
         return {"all": states[0], "none": states[-1]}.get(self._loss, self._random.choice(states))
 
     def write_directory(self, inode: int, path: Path) -> None:
         path.mkdir()
-        listings = self._listings[inode][-1:] if self._loss == "whole writes" else self._listings[inode]
+        listings = self._states(inode)
+        listings = listings[-1:] if self._loss == "whole writes" else listings
         listing = self._choose(listings)
         names = {(name, one) for state in listings for name, one in state.items()}
         has_rename = len(names) > len({one for _, one in names})
@@ -109,14 +118,14 @@ class _Image:
             chosen = {name: self._choose(listings).get(name) for name in sorted(name for name, _ in names)}
             listing = {name: one for name, one in chosen.items() if one is not None}
         for name, one in sorted(listing.items()):
-            if one in self._listings:
+            if (self._vault / str(one)).is_dir():
                 self.write_directory(one, path / name)
             else:
                 keeps_only_synced = name.startswith("MANIFEST") and listing != listings[-1]
                 (path / name).write_bytes(self._contents(one, keeps_only_synced=keeps_only_synced))
 
     def _contents(self, inode: int, *, keeps_only_synced: bool) -> bytes:
-        random, sizes = self._random, self._sizes[inode]
+        random, sizes = self._random, self._states(inode)
         data = bytearray((self._vault / str(inode)).read_bytes())
         synced = sizes[0]
         size = synced if keeps_only_synced else self._choose(sizes)

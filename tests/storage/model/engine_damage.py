@@ -1,4 +1,4 @@
-"""Steps that damage files or fail syncs. The engine must report it, and never return wrong data."""
+"""Steps that damage files. The engine must report it, and never return wrong data."""
 
 from __future__ import annotations
 
@@ -8,33 +8,14 @@ from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 
-from tests.storage.model.engine_steps import EngineSteps
-from tests.storage.model.scenario import Crash, expect_same
-from trioetcd.storage.engine import EngineDamage, LevelEngine
+from tests.storage.model.engine_steps import EngineSteps, files_of
+from tests.storage.model.scenario import expect_same
+from trioetcd.storage.engine import EngineDamage, EngineMissing, LevelEngine
 from trioetcd.storage.engine.leveldb_check import manifest_of
+from trioetcd.storage.engine.leveldb_table import _data_blocks, table_path
 
 
 class DamageSteps(EngineSteps):
-    def fail_sync(self) -> None:
-        step = self.random.choice(
-            [self.barrier, self.write_synced, self.install, self.install, self.restart, self.tidy]
-        )
-        is_write = step in (self.barrier, self.write_synced)
-        self.fail_a_sync(3 if is_write else self.random.choice([5, 40]))
-        try:
-            with suppress(Crash):
-                step()
-        except EngineDamage:
-            if is_write:  # the kernel may have dropped the data, so a later sync would wrongly succeed
-                with suppress(EngineDamage):
-                    self.engine.base.write([], sync=self.random.random() < 0.5)
-                    raise AssertionError("a write was accepted after a failed sync") from None
-            raise
-        assert not self.has_sync_failed or step == self.tidy, (
-            "a failed sync was ignored"
-        )  # unless it only affected a temporary copy
-        raise Crash
-
     def damage_a_copy(self) -> None:
         """Damage one file. Reading must then fail, or return contents that lack nothing durable."""
         copy = self.disk.root.with_name("damaged")
@@ -42,14 +23,14 @@ class DamageSteps(EngineSteps):
         self.random.choice([self.engine.barrier(), partial(self.engine.base.write, [], sync=True)])()
         self.promise(self.flushed)
         self.forget_failure()
-        files = _files(self.directory / "db")
-        if files != _files(self.directory / "db"):
+        files = files_of(self.directory / "db")
+        if files != files_of(self.directory / "db"):
             return  # LevelDB's thread is at work, so no single moment may have had these files
         for _ in range(4):
             copy.mkdir()
             for name, data in files.items():
                 (copy / name).write_bytes(data)
-            (self._check_damaged if self.random.random() < 0.85 else self._check_damaged_while_open)(copy)
+            self.random.choice([*[self._check_damaged] * 8, self._check_damaged_while_open, self._check_lost])(copy)
             shutil.rmtree(copy)
 
     def damage_a_new_database(self) -> None:
@@ -62,34 +43,61 @@ class DamageSteps(EngineSteps):
             engine.write(pairs)
             engine.compact()
             engine.settle()
-            if names := [f"{table.number:06}.ldb" for table in manifest_of(path).tables]:
-                self._check_contents_or_failure(engine, self._damage(path, names, ["flip"]))
+            if tables := manifest_of(path).tables:
+                table = self.random.choice(tables)
+                file = table_path(path, table.number)
+                # LevelDB has already verified the filter and the index, which follow the data.
+                data_bytes = max(offset + size for _, offset, size in _data_blocks(file.read_bytes()))
+                offset = self.random.randrange(data_bytes)
+                self._check_contents_or_failure(engine, self._flip(file, offset))
         shutil.rmtree(path)
 
     def _damage(self, directory: Path, patterns: list[str], kinds: list[str]) -> str:
         random = self.random
         path = random.choice(sorted(directory.glob(random.choice(patterns))) or [directory / "CURRENT"])
-        data, kind = bytearray(path.read_bytes()), random.choice(kinds)
+        data, kind = path.read_bytes(), random.choice(kinds)
         offset = random.randrange(len(data) or 1)
         offset = random.choice([offset, offset, 0, len(data) - 1 - offset % 40])
         if kind == "remove" or not data:
             path.unlink()
         elif kind == "truncate":
             os.truncate(path, max(offset, 0))
+        elif kind == "wipe":
+            start = offset % len(data) // 512 * 512
+            end = min(len(data), random.choice([start + 512, len(data)]))
+            path.write_bytes(data[:start] + bytes(end - start) + data[end:])
+        elif kind == "extension":
+            path.write_bytes(data + random.choice([bytes, random.randbytes])(random.choice([1, 7, 4096])))
         else:
-            data[offset % len(data)] ^= 1 << random.randrange(8)
-            with path.open("r+b") as file:  # without truncating, because LevelDB may have mapped it
-                file.write(data)
+            return self._flip(path, offset % len(data))
         return f"after a {kind} of {path.name} at {offset}"
+
+    def _flip(self, path: Path, offset: int) -> str:
+        with path.open("r+b") as file:  # without truncating, because LevelDB may have mapped it
+            (byte,) = os.pread(file.fileno(), 1, offset)
+            os.pwrite(file.fileno(), bytes([byte ^ 1 << self.random.randrange(8)]), offset)
+        return f"after a flip of {path.name} at {offset}"
+
+    def _check_lost(self, copy: Path) -> None:
+        """A database is created only on request, and never in place of one that has left any data."""
+        kept = self.random.choice(["", ".ldb", ".log"])
+        for path in copy.iterdir():
+            if not kept or path.suffix != kept:
+                path.unlink()
+        files = files_of(copy)
+        with suppress(EngineMissing):
+            LevelEngine.open(copy, create=any(files.values()) and self.random.random() < 0.7).close()
+            raise AssertionError(f"a lost database was replaced with an empty one; it had left {[*files]}")
+        assert files_of(copy) == files, "the remains of a lost database were modified"
 
     def _check_damaged(self, copy: Path) -> None:
         patterns = ["*.ldb", "*.ldb", "*.log", "*.log", "*.log", "MANIFEST-*", "MANIFEST-*", "CURRENT", "SYNCED"]
-        what = self._damage(copy, patterns, ["flip", "flip", "truncate", "remove"])
-        files = _files(copy)
+        what = self._damage(copy, patterns, [*["flip", "flip", "truncate", "remove"] * 2, "wipe", "extension"])
+        files = files_of(copy)
         try:
             engine = LevelEngine.open(copy, create=self.random.random() < 0.3)
         except EngineDamage:
-            assert _files(copy) == files, f"a refused database was modified {what}"
+            assert files_of(copy) == files, f"a refused database was modified {what}"
             return
         with closing(engine):
             self._check_contents_or_failure(engine, what)
@@ -114,13 +122,3 @@ class DamageSteps(EngineSteps):
                 with suppress(EngineDamage):
                     engine.check_files()
                     raise AssertionError(f"check_files found nothing {what}")
-
-
-def _files(directory: Path) -> dict[str, bytes]:
-    """Return the files that hold data or describe it."""
-    files = {}
-    for path in directory.iterdir():
-        if not path.name.startswith(("LOG", "LOCK", "lost+found")):
-            with suppress(FileNotFoundError):  # LevelDB's thread has deleted it
-                files[path.name] = path.read_bytes()
-    return files

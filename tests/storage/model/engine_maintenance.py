@@ -3,27 +3,28 @@
 from __future__ import annotations
 
 import errno
+import math
 import os
 import re
 import shutil
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import AbstractContextManager, closing, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from unittest.mock import patch
 
-from tests.storage.model.engine_steps import EngineSteps, between, size_of
+from tests.storage.model.engine_steps import EngineSteps, between, expect_private, size_of
+from tests.storage.model.threads import interleave
 from trioetcd.storage.engine import (
     TidyingFailed,
     leveldb,
     leveldb_reader,
+    live_files,
 )
-from trioetcd.storage.engine.binding import plyvel
 from trioetcd.storage.engine.leveldb_check import manifest_of
 
-_SPLIT_KEYS = 6000  # with long keys and their deletion markers, enough for three tables
 _MANUAL_MERGE = re.compile(r"; will stop at '(.*?) compacted to:", re.DOTALL)  # without work, it stops at "(end)"
 
 
@@ -33,8 +34,6 @@ def _overhead_bytes(keys: Iterable[bytes]) -> int:
 
 
 class MaintenanceSteps(EngineSteps):
-    is_large: bool
-
     def compact(self) -> None:
         self.flush()
         start, end = self.random.choice([(b"", None), self.random_bounds()])
@@ -90,57 +89,16 @@ class MaintenanceSteps(EngineSteps):
             assert "Level-0 table" not in merge, "a memtable was flushed during a manual merge"
         self.check_all("after compacting during large writes")
 
-    # -- LevelDB issue 887
-
-    def write_splittable(self) -> list[bytes]:
-        """Write keys for several tables, so that a table can end between two versions of a key."""
-        if self.is_large and self.random.random() < 0.5:
-            self.write_many(_SPLIT_KEYS)
-            return []
-        keys = sorted(b"s" + self.random.randbytes(4200) + bytes(2000) for _ in range(260))  # one block each
-        self.used_keys += keys[::20]
-        self.write([(key, self.random.randbytes(self.random.randint(10, 100))) for key in keys])
-        return keys
-
-    def reclaim_under_a_view(self) -> None:
-        keys = self.write_splittable()
-        self.flush()
-        self.open_view()
-        self.write_and_flush([(key, None) for key in keys] or self.many_deletions())
-        self.engine.compact()
-        self.use_reader()
-        self.close_readers()
-        self.compact_in_pieces()
-
-    def run_earlier_release(self) -> None:
-        """Delete keys under a LevelDB snapshot, which leaves tables that can revive them. Then change some again."""
-        random, keys = self.random, self.write_splittable()
-        self.flush()
-        self.close()
-        self.forget_failure()
-        keys = changed = keys or [key for key, _ in self.many_deletions()]
-        options = {"max_file_size": 1 << 20, "compression": random.choice([None, "snappy"])}
-        with closing(plyvel.DB(str(self.directory / "db"), **options)) as database:
-            snapshot = database.snapshot()
-            for number in range(random.randint(1, 5)):
-                values = [None, b"again"] if number else [None, None, None, b"new"]
-                with database.write_batch() as batch:
-                    for key, value in self.record([(key, random.choice(values)) for key in changed]):
-                        batch.delete(key) if value is None else batch.put(key, value)
-                if not number:
-                    database.compact_range(start=b"", stop=b"\xff\xff")
-                elif random.random() < 0.4:  # leave the log for a new table, or rewrite only one of the old tables
-                    database.compact_range(start=(key := random.choice([b"\xff\xff", *keys[::100]])), stop=key)
-                edges = {table.largest for table in manifest_of(self.directory / "db").tables}
-                changed = [key for key in keys if random.random() < (0.6 if key in edges else 0.02)]
-        snapshot.close()
-        self.disk.sync_all()
-        self.durable = len(self.batches)
-        self.forget_moments()
-        self.open()
-        self.maybe_crash()
-        self.compact_in_pieces()
-        self.write([(key, None) for key in keys])
+    def race_with_merges(self) -> None:
+        """LevelDB's thread can replace tables and logs between any two lines of the code that lists them."""
+        if size_of(self.contents.items()) > 400_000:
+            return
+        self.write_and_flush()
+        engine = self.engine
+        work = self.random.choice([engine.check_files, engine.size_bytes, engine.barrier(), self._release, engine.tidy])
+        with patch.object(leveldb, "BOOKKEEPING_BYTES", 1 << 40):
+            interleave(work, engine.compact, self.random.random(), may_block=False)
+        self.check_all("after a race with merges")
 
     # -- disk space
 
@@ -148,7 +106,10 @@ class MaintenanceSteps(EngineSteps):
         """Run `Engine.tidy` with LOG and the manifest at `urgency` times their limit, while reads continue."""
         if self.flushing is not None:
             self.flush()
-        urgency, size_bytes = urgency or self.random.choice([0.2, 2, 2, 20]), self.bookkeeping_size()
+        urgency = urgency or self.random.choice([0.8, 2, 2, 20])
+        if urgency < 1:
+            self.engine.settle()
+        size_bytes = self.bookkeeping_size()
         manifest, moment = manifest_of(self.directory / "db").path, self.disk.moment
         is_blocked = (self.directory / "db.snap-reopen").exists() or size_bytes < 2 * self.postponed_bytes
         if urgency > 8:
@@ -159,25 +120,69 @@ class MaintenanceSteps(EngineSteps):
                 for step in self.engine.tidy() or ():
                     is_blocked |= any(not reader.may_expire for reader in self.readers)
                     if step is not None:
-                        self.race(step, self.use_every_read)
+                        self.race(step, self._during(step))
+                        expect_private(*self.directory.iterdir())
                         self._start_reading(may_expire=urgency > 8)
                     elif self.random.random() < 0.02:
                         self.close_reader()
         except TidyingFailed:  # the disk is full, or a read started a merge while the files were being copied
-            assert not (self.directory / "db.snap-reopen").exists(), "a failed copy was left on the disk"
+            is_left = (self.directory / "db.snap-reopen").exists()
+            assert not is_left or self.has_failed, "a failed copy was left on the disk"
             is_blocked = True
         is_blocked |= any(not reader.may_expire for reader in self.readers)
         if manifest.exists() and urgency > 1:
             assert is_blocked or (urgency < 8 and self.readers), "LevelDB's LOG and MANIFEST were not trimmed"
             self.postponed_bytes = size_bytes
         elif not manifest.exists():
+            assert urgency > 1, "the database was reopened although LOG and MANIFEST were within their limit"
             self.postponed_bytes = 0
-        self._release_files()
+        self.release_files()
         if self.random.random() < 0.3:
             self.write()
             self.barrier()
         if self.disk.moment > moment + 10:  # the database was reopened
             self.maybe_crash()
+
+    def _during(self, step: Callable[[], None]) -> Callable[[], None]:
+        """Return what may happen during a step of tidying. Reads can start a merge while the files are copied."""
+        is_copying = step == self.engine.base._make_copy
+        return self.engine.compact if is_copying and self.random.random() < 0.2 else self.use_every_read
+
+    def outgrow_the_limit(self) -> None:
+        """Views that stay open, and new ones that keep being opened, must not let LOG grow forever."""
+        self.flush()
+        self.readers = [reader for reader in self.readers if reader.view is not None]
+        log = self.directory / "db/LOG"
+        for _ in range(self.random.randint(1, 2)):  # the second round finds views on the copy of the first
+            self.engine.settle()
+            limit_bytes = 4096 + self.engine.range_bytes(b"", b"\xff\xff") // 256
+            os.truncate(log, max(10 * limit_bytes, 3 * self.postponed_bytes, log.stat().st_size))
+            manifest = manifest_of(log.parent).path
+            with patch.object(leveldb, "BOOKKEEPING_BYTES", 4096):
+                for _ in range(3):
+                    self.let_views_expire()
+                    with self._retried_later() as failures:
+                        for step in self.engine.tidy() or ():
+                            if step is not None:
+                                step()
+                                self.open_view()
+                    if failures or not manifest.exists():
+                        break
+                else:
+                    raise AssertionError("views prevented trimming LOG and MANIFEST far beyond their limit")
+            self.let_views_expire()
+            self.postponed_bytes = self.bookkeeping_size() if failures else 0
+            if failures:
+                return
+
+    @staticmethod
+    @contextmanager
+    def _retried_later() -> Iterator[list[TidyingFailed]]:
+        failures = []
+        try:
+            yield failures
+        except TidyingFailed as failure:
+            failures.append(failure)
 
     def _maybe_full_disk(self) -> AbstractContextManager[object]:
         full = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -191,19 +196,27 @@ class MaintenanceSteps(EngineSteps):
             if may_expire:
                 self.let_views_expire()
 
-    def _release_files(self) -> None:
+    def release_files(self) -> None:
         self.engine.settle()
+        self._release()
+        held = self.held_files()
+        deleted = [name for name in held if not Path(name).exists()]
+        assert not deleted, f"deleted files still use disk space: {deleted}"
+        if not self.has_failed:
+            expected = min(live_files.HELD_MAX, len([*(self.directory / "db").glob("*.l[do][bg]")]))
+            assert len(held) == expected, f"expected {expected} files to be held, found {len(held)}"
+            assert len(self.open_files()) <= 8, f"file descriptors have leaked: {self.open_files()}"
+
+    def _release(self) -> None:
         if release := self.engine.release_removed():
             release()
-        deleted = [name for name in self.held_files() if not Path(name).exists()]
-        assert not deleted, f"deleted files still use disk space: {deleted}"
 
     def bookkeeping_size(self) -> int:
         directory = self.directory / "db"
         paths = directory / "LOG", *directory.glob("MANIFEST-*")
         return sum(-(-path.stat().st_size // 4096) * 4096 for path in paths)
 
-    def _tidy_until_idle(self) -> None:
+    def tidy_until_idle(self) -> None:
         """Tidy without reopening. A member does this every second, even if nothing is written."""
         with patch.object(leveldb, "BOOKKEEPING_BYTES", 1 << 40):
             for _ in range(3):
@@ -214,29 +227,51 @@ class MaintenanceSteps(EngineSteps):
         """Each view pins another copy of the database. The oldest must expire, but not the newest."""
         self.flush()
         self.close_readers()
-        self._tidy_until_idle()
+        self.tidy_until_idle()
         with patch.object(leveldb_reader, "PINNED_SLACK_BYTES", 50_000):
             for _ in range(5):
                 self.let_views_expire()
                 self.write_and_flush([(b"filler", self.random.randbytes(200_000))])
                 self.engine.compact()
                 self.open_view()
-                self._tidy_until_idle()
+                self.tidy_until_idle()
         self.check_reader("the newest view", self.readers[-1].view, self.contents)
         self.engine.settle()
         self._expect_size(copies=3.2, extra_bytes=200_000 * (len(self.contents.get(b"filler", b"")) < 200_000))
+
+    def pin_one_copy(self) -> None:
+        """Views that share their tables do not expire, however much they pin, and neither do scans."""
+        self.close_readers()
+        self.write_and_flush([(b"filler", self.random.randbytes(200_000))])
+        self.engine.settle()
+        with patch.object(leveldb_reader, "PINNED_SLACK_BYTES", 50_000):
+            for step in (self.open_scan, self.open_view, self.open_view, self.open_view):
+                step()
+                self.tidy_until_idle()
+            self.write_and_flush([(b"filler", None), *self.random.choice([[], self.many_deletions()])])
+            self.engine.compact()
+            self.tidy_until_idle()
+        self._expect_size(copies=math.inf)
+        while self.readers:
+            self.use_reader()
+            self.close_reader()
 
     def check_size(self) -> None:
         """After a compaction, the tables that readers pinned must go away without another write."""
         self.flush()
         self.engine.compact()
         self.close_readers()
-        self._tidy_until_idle()
+        self.tidy_until_idle()
         assert not (self.directory / "db.snap-reopen").exists(), "the copy for reopening was not removed"
         self._expect_size(copies=1.1)
 
     def _expect_size(self, *, copies: float, extra_bytes: int = 0) -> None:
         live_bytes, size_bytes = size_of(self.contents.items()), self.engine.size_bytes()
+        files = [path for path in (self.directory / "db").iterdir() if not path.name.startswith(("LOG", "MANIFEST"))]
+        file_bytes = sum(path.stat().st_size for path in files)
+        assert file_bytes <= size_bytes <= file_bytes + 4096 * len(files), (
+            f"the engine reports {size_bytes} bytes, but its tables and logs have {file_bytes}"
+        )
         extra_bytes += 50_000 + _overhead_bytes(self.contents)
         assert sum(map(len, self.contents.values())) <= size_bytes <= copies * (live_bytes + extra_bytes), (
             f"expected a database size of at most {copies} times {live_bytes} bytes, got {size_bytes}"

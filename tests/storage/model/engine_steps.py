@@ -7,7 +7,6 @@ from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
-from types import SimpleNamespace
 
 from tests.storage.model.scenario import Crash, Scenario, expect_same
 from tests.storage.model.threads import interleave
@@ -18,6 +17,9 @@ from trioetcd.storage.engine import (
 )
 from trioetcd.storage.engine.buffered import BufferedEngine
 from trioetcd.storage.engine.closed_copy import open_copy
+from trioetcd.storage.engine.leveldb_check import manifest_of
+from trioetcd.storage.engine.leveldb_format import BATCH_HEADER, read_payloads
+from trioetcd.storage.engine.leveldb_log import append_deletions
 from trioetcd.storage.engine.scans import rescan_in_slices
 from trioetcd.storage.filesystem import OsFileSystem
 
@@ -38,6 +40,21 @@ def apply(contents: Contents, batch: Batch) -> None:
 
 def between(contents: Contents, start: bytes, end: bytes | None) -> list[tuple[bytes, bytes]]:
     return sorted(pair for pair in contents.items() if start <= pair[0] and (end is None or pair[0] < end))
+
+
+def expect_private(*paths: Path) -> None:
+    for path in paths:
+        assert not path.stat().st_mode & 0o077, f"{path.name} is accessible to other users"
+
+
+def files_of(directory: Path) -> dict[str, bytes]:
+    """Return the files that hold data or describe it."""
+    files = {}
+    for path in directory.iterdir():
+        if not path.name.startswith(("LOG", "LOCK", "lost+found")):
+            with suppress(FileNotFoundError):  # LevelDB's thread has deleted it
+                files[path.name] = path.read_bytes()
+    return files
 
 
 def size_of(pairs) -> int:
@@ -62,6 +79,9 @@ class EngineSteps(Scenario):
         self.used_keys = [b"", b"\0", b"a", b"a\0", b"a\0\0", b"m", b"z", b"\xff"]
         self.readers: list[OpenReader] = []
         self.engine: BufferedEngine | None = None
+        self.unstarted: tuple[Iterator[tuple[bytes, bytes]], Contents] | None = None
+        self.notifications = 0
+        self.index = 0  # of the latest snapshot that was offered
         self.key_padding = self.random.choice([0, 30, 100])
 
     def race(self, work: Callable[[], object], other: Callable[[], object], *, may_block: bool = False) -> None:
@@ -81,13 +101,15 @@ class EngineSteps(Scenario):
         del self.batches[self.position_of(self.contents, self.durable) :]
         self.promise(len(self.batches))  # LevelDB moves the recovered log into a synced table
         if self.random.random() >= 0.2:
-            self.engine.start_buffering(SimpleNamespace(note_write=lambda: None))
+            self.engine.start_buffering(self)
         self.flushing, self.flushed = None, len(self.batches)
         self.postponed_bytes = 0  # the size of LOG and the manifest when a reader last prevented reopening
-        modes = {path.stat().st_mode & 0o077 for path in (self.directory / "db", self.directory / "db/CURRENT")}
-        assert modes == {0}, "the database is accessible to other users"
+        expect_private(self.directory / "db", self.directory / "db/CURRENT", self.directory / "db/LOG")
         if self.is_mounted:
             (self.directory / "db/lost+found").mkdir(exist_ok=True)
+
+    def note_write(self) -> None:
+        self.notifications += 1
 
     def position_of(self, found: Contents, durable: int) -> int:
         """Return the last position with these contents. It must not be before the durable one."""
@@ -107,35 +129,59 @@ class EngineSteps(Scenario):
     def close(self) -> None:
         self.disk.stall_ms.value = 0
         self.close_readers()
+        self.unstarted = None
         if self.engine is not None:
             self.engine.close()
 
-    def held_files(self) -> list[str]:
-        """Return the files that the engine keeps mapped, so that LevelDB does not free them under its mutex."""
-        lines = Path("/proc/self/maps").read_text().splitlines()
-        return [line.split(maxsplit=5)[5] for line in lines if " ---p " in line and str(self.directory) in line]
+    def expect_released(self, names: list[str]) -> None:
+        assert not names or self.has_failed, f"closed or deleted files are still open or mapped: {names}"
 
     def restart(self) -> None:
         self.flush()
-        expected = self.contents
+        is_aging = self.random.random() < 0.3
+        if is_aging:
+            self.engine.settle()
+        self.engine.close()
+        self._expect_closed()
+        self.finish_interrupted_readers()
         self.close()
-        assert not self.held_files(), f"a closed engine keeps disk space allocated: {self.held_files()}"
+        self.expect_released(self.held_files() + self.open_files())
         if self.random.random() < 0.3:
+            files = files_of(self.directory / "db")
             with open_copy(self.directory / "db") as copy:
-                expect_same("a copy of a closed engine", copy.range(b"", None), sorted(expected.items()))
-        if self.random.random() < 0.2:
-            self._skip_file_numbers()
+                expect_same("a copy of a closed engine", copy.range(b"", None), sorted(self.contents.items()))
+            assert files_of(self.directory / "db") == files, "opening a copy modified the original"
+            self.expect_only_the_active_engine()
+        if is_aging and not self.has_failed:
+            self.random.choice([self._skip_file_numbers, self._skip_sequence_numbers])()
+        self._reopen_with(self.contents)
+
+    def _reopen_with(self, expected: Contents) -> None:
         self.open()
         expect_same("after a restart", sorted(self.contents.items()), sorted(expected.items()))
         self.maybe_crash()
 
+    def _expect_closed(self) -> None:
+        for read in (lambda: self.engine.get(b"a"), lambda: list(self.engine.range(b"", None)), self.engine.view):
+            with suppress(EngineClosed):
+                read()
+                raise AssertionError("a closed engine served a read")
+
+    def newest_log(self) -> Path:
+        return max((self.directory / "db").glob("*.log"), key=lambda path: int(path.stem))
+
     def _skip_file_numbers(self) -> None:
         """Age the closed database, so that its file names soon get longer. LevelDB continues after the newest log."""
-        directory = self.directory / "db"
-        newest = max(int(path.stem) for path in directory.glob("*.log"))
-        number = 10 ** max(6, len(str(newest + 100))) - self.random.randint(1, 12)
-        (directory / f"{number}.log").touch(0o600)
-        OsFileSystem().sync_directory(directory)
+        newest = self.newest_log()
+        number = 10 ** max(6, len(str(int(newest.stem) + 100))) - self.random.randint(1, 12)
+        newest.with_stem(str(number)).touch(0o600)
+        OsFileSystem().sync_directory(newest.parent)
+
+    def _skip_sequence_numbers(self) -> None:
+        """Age the closed database, whose log is empty, so that its sequence numbers soon need more bits."""
+        bits = (manifest_of(self.directory / "db").last_sequence + 100).bit_length()
+        sequence = 2 ** max(bits, self.random.choice([16, 24, 31, 32, 35])) - self.random.randint(1, 50)
+        append_deletions(self.newest_log(), sequence, [b"unused"])
 
     # -- writes
 
@@ -143,7 +189,7 @@ class EngineSteps(Scenario):
         """End a record within a few bytes of the end of a block of LevelDB's log, and continue after it."""
         for _ in range(2):  # the first may span blocks, and then misses by a header
             self.flush()
-            size = max((self.directory / "db").glob("*.log")).stat().st_size
+            size = self.newest_log().stat().st_size
             left = -size % LOG_BLOCK_BYTES - self.random.choice([0, 1, 6, 7, 7, 8]) - RECORD_OVERHEAD_BYTES
             self.write(
                 [(b"a", self.random.randbytes(left if 128 <= left < 1 << 14 else (left - 5000) % LOG_BLOCK_BYTES))]
@@ -151,8 +197,22 @@ class EngineSteps(Scenario):
             self.flush()
             if 128 <= left < 1 << 14:
                 break
-        self.write()
-        self.random.choice([self.barrier, self.restart])()
+        if self.random.random() < 0.3:
+            self.repeat_deletions()
+        else:
+            self.write()
+            self.random.choice([self.barrier, self.restart])()
+
+    def repeat_deletions(self) -> None:
+        """Append to the closed database's log, as recovery does for keys that span two tables."""
+        self.close()
+        batches = [batch for batch, _ in read_payloads(self.newest_log().read_bytes())]
+        last = manifest_of(self.directory / "db").last_sequence
+        sequence = sum(BATCH_HEADER.unpack_from(batches[-1])) if batches else last + 1
+        keys = [self.random_key(), *(bytes(self.random.choice([127, 128, 40_000])) for _ in range(2))]
+        self.record([(key, None) for key in keys])
+        append_deletions(self.newest_log(), sequence, keys)
+        self._reopen_with(self.contents)
 
     def random_key(self) -> bytes:
         random = self.random
@@ -179,8 +239,11 @@ class EngineSteps(Scenario):
         return batch
 
     def write(self, batch: Batch | None = None) -> None:
+        notifications = self.notifications
         self.engine.write(self.record(self.random_batch() if batch is None else batch))
-        if self.engine.flusher is None:
+        if self.engine.flusher is not None:
+            assert self.notifications > notifications, "the flusher was not notified of a write"
+        else:
             self.flushed = len(self.batches)
             self.disk.observe()  # so that a log can be cut exactly between two batches
         self.check_keys(self.engine, self.contents, [key for key, _ in self.batches[-1][:12]])
@@ -339,8 +402,17 @@ class EngineSteps(Scenario):
         self.check_reader("the engine's range", self.engine, self.contents)
         self.engine.check_files()
         if len(self.contents) < 1000:
+            self._start_old_scan()
             scan = rescan_in_slices(lambda start: self.engine.range(start, None), b"", self.random.randint(1, 5))
             expect_same("a scan in slices", scan, sorted(self.contents.items()))
+
+    def _start_old_scan(self) -> None:
+        """A scan that starts long after its creation must show one of those two states, and not a mix."""
+        if self.unstarted is not None:
+            (scan, earlier), self.unstarted = self.unstarted, None
+            if (found := list(scan)) != sorted(earlier.items()):
+                expect_same("a scan that started late", found, sorted(self.contents.items()))
+        self.unstarted = self.engine.range(b"", None), dict(self.contents)
 
     def open_view(self) -> None:
         self.add_reader(self.engine.view(), 0)
@@ -373,6 +445,7 @@ class EngineSteps(Scenario):
                 expect_same("the rest of a scan", reader.scan, reader.expected)
             if reader.view is not None:
                 reader.view.close()
+                reader.view.close()
 
     def let_views_expire(self) -> None:
         for reader in self.readers:
@@ -380,5 +453,13 @@ class EngineSteps(Scenario):
 
     def close_readers(self) -> None:
         while self.readers:
-            if view := self.readers.pop().view:
+            if (view := self.readers.pop().view) and self.random.random() < 0.8:  # others are garbage collected
                 view.close()
+
+    def finish_interrupted_readers(self) -> None:
+        """After their database was closed, readers may fail, but must not return partial or different data."""
+        for reader in self.readers:
+            reader.may_expire = True
+        while self.readers:
+            self.use_reader()
+            self.close_reader()

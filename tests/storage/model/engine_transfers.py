@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from contextlib import ExitStack, closing, suppress
+from itertools import chain, count
 from unittest.mock import patch
 
-from tests.storage.model.engine_steps import EngineSteps
+from tests.storage.model.engine_steps import EngineSteps, between, expect_private
 from tests.storage.model.scenario import expect_same
+from trioetcd.config.member import REQUEST_BYTES_MAX
 from trioetcd.storage.engine import transfer
 from trioetcd.storage.engine.folder import Receiver
+from trioetcd.storage.engine.read_only import ReadOnlyEngine
 from trioetcd.storage.engine.transfer import TransferDamage, TransferReader, write_engine, write_pairs
+from trioetcd.storage.schema import REVISION_PREFIX
 
 
 class TransferSteps(EngineSteps):
@@ -29,7 +33,7 @@ class TransferSteps(EngineSteps):
 
     def receive_damaged(self) -> None:
         """A stream with any lost, repeated, moved or changed part must be refused, and leave no files."""
-        random, position = self.random, len(self.batches) + 1
+        random, index = self.random, self.index + 2
         with patch.object(transfer, "SLICE_BYTES", 1):
             frames = list(write_pairs((b"%d" % number, random.randbytes(5)) for number in range(4)))
         for _ in range(3):
@@ -46,7 +50,7 @@ class TransferSteps(EngineSteps):
                 case 4:
                     damaged[place] = frame = bytearray(frames[place])
                     frame[random.randrange(len(frame))] ^= 1 << random.randrange(8)
-            receiver = self.folder.receive(position)
+            receiver = self.folder.receive(index)
             with suppress(TransferDamage):
                 for chunk in random.choice([damaged, [b"".join(damaged)]]):
                     receiver.feed(bytes(chunk))
@@ -54,53 +58,97 @@ class TransferSteps(EngineSteps):
                 raise AssertionError("a damaged snapshot was accepted")
             receiver.abort()
         self.expect_only_the_active_engine()
+        self.expect_released([name for name in self.held_files() + self.open_files() if "/db.snap-0" in name])
 
-    def _start_transfer(self, position: int, stack: ExitStack) -> Receiver:
-        receiver = self.folder.receive(position)
+    def read_edge_cases(self) -> None:
+        """Parse streams that the engine rarely produces: empty, padded, with huge values, or with unsorted keys."""
+        random = self.random
+        size = random.choice([0, 0, 0, 70_000, 1_600_000, REQUEST_BYTES_MAX if random.random() < 0.1 else 0])
+        pairs = [(b"%d" % number, bytes(size * (number == 1))) for number in range(random.randrange(5))]
+        stream = b"".join(write_pairs(pairs)) + bytes(random.choice([0, 3, 511]))
+        reader, step = TransferReader(), 65536 if size else random.choice([1, 7, 1000])
+        slices = [some for start in range(0, len(stream), step) for some in reader.feed(stream[start : start + step])]
+        reader.finish()
+        expect_same("a parsed stream", chain(*slices), pairs)
+        keys = [b"", b"a", b"b", b"c"]
+        place = random.randrange(1, len(keys))
+        keys[place] = random.choice(keys[:place])
+        with patch.object(transfer, "SLICE_BYTES", random.choice([1, 3, 100])):
+            unsorted = b"".join(write_pairs((key, b"v") for key in keys))
+        endless = transfer.STREAM_MAGIC + (1 << 31).to_bytes(4, "little") + b"crc!\1"
+        for damaged in (unsorted, endless):
+            with suppress(TransferDamage):
+                list(TransferReader().feed(damaged))
+                raise AssertionError(f"a damaged stream was accepted: {damaged!r:.80}")
+
+    def read_as_a_backup(self) -> None:
+        """A snapshot file is served by an engine of its own."""
+        pairs = sorted(self.contents.items())[:2000]
+        engine = ReadOnlyEngine(lambda: iter(pairs))
+        for reader in (engine, engine.view()):
+            for start, end in (self.random_bounds(), (b"", REVISION_PREFIX + b"\xff"), (REVISION_PREFIX, None)):
+                expect_same("a read-only range", reader.range(start, end), between(dict(pairs), start, end))
+
+    def _next_index(self) -> int:
+        """Return a snapshot index, often next to one that needs another digit."""
+        least = self.index + 5
+        base = self.random.choice([10, 16])
+        least = max(least, self.random.choice([0, 0, 0, 2**32 - 5, 16**10 - 5]))
+        boundary = next(base**power for power in count() if base**power > least)
+        self.index = self.random.choice([least, boundary - 1, boundary]) if least < 2**56 else least
+        return self.index
+
+    def _start_transfer(self, index: int, stack: ExitStack) -> Receiver:
+        receiver = self.folder.receive(index)
         stack.callback(receiver.abort)
-        for chunk in write_pairs([(b"other", b"%d" % position)]):
+        for chunk in write_pairs([(b"other", b"%d" % index)]):
             receiver.feed(chunk)
         return receiver
 
     def install(self) -> None:
         """Install a later position in the order of `Snapshotter.install`. Other transfers may overlap."""
-        random, folder = self.random, self.folder
+        random, folder, index = self.random, self.folder, self._next_index()
         self.flush()
-        self.close_readers()
         self.record([*self.random_batch(), *random.choice([[], self.many_deletions()]), (b"m", random.randbytes(8))])
         position = self.flushed = len(self.batches)
+        self.unstarted = None
         with ExitStack() as stack:
-            overlapping = [one for one in (position, position + 1) if random.random() < 0.25]
+            if random.random() < 0.2:  # an older snapshot that is never installed
+                self._start_transfer(index - 1, stack).finish()
+            overlapping = [one for one in (index, index + 1) if random.random() < 0.25]
             others = {one: self._start_transfer(one, stack) for one in overlapping}
-            self.receive(position, write_pairs(sorted(self.contents.items())))
-            if position in others:
-                others.pop(position).abort()
+            self.receive(index, position, write_pairs(sorted(self.contents.items())))
+            expect_private(*self.directory.iterdir())
+            if index in others:
+                others.pop(index).abort()
             is_newer_complete = bool(others) and random.random() < 0.5
             if is_newer_complete:
-                others[position + 1].finish()
-            folder.discard_passed(position - 1)
-            self._swap_in(position)
+                others[index + 1].finish()
+            folder.discard_passed(index - random.randint(1, 2))
+            self._swap_in(index)
             if others:
                 if not is_newer_complete:
-                    folder.discard_passed(position + 1)
-                    others[position + 1].finish()
-                with closing(folder.open_received(position + 1)) as newer:
-                    expect_same("a newer snapshot", newer.range(b"", None), [(b"other", b"%d" % (position + 1))])
+                    folder.discard_passed(index + 1)
+                    others[index + 1].finish()
+                with closing(folder.open_received(index + 1)) as newer:
+                    expect_same("a newer snapshot", newer.range(b"", None), [(b"other", b"%d" % (index + 1))])
                 folder.discard_copy()
-                folder.discard_passed(position + 1)
+                folder.discard_passed(index + 1)
+        self.finish_interrupted_readers()
         self.expect_only_the_active_engine()
+        self.expect_released([name for name in self.held_files() + self.open_files() if "/member/db." in name])
         self.check_all("after installing a snapshot")
         if random.random() < 0.5:
             self.write()
             self.barrier()
         self.maybe_crash()
 
-    def _swap_in(self, position: int) -> None:
-        with closing(self.folder.open_received(position)) as copy:
+    def _swap_in(self, index: int) -> None:
+        with closing(self.folder.open_received(index)) as copy:
             self.engine.settle()
             self.engine.close()
             self.engine.base = copy
-            self.folder.swap_in(position)
+            self.folder.swap_in(index)
             self.check_all("the copy of a snapshot")
             self.engine.base = self.folder.open(create=False)
         self.folder.discard_copy()

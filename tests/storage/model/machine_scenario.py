@@ -330,7 +330,7 @@ class MachineScenario(Scenario):
         leader.apply([self.append(self.random_op()) for _ in range(5)])
         position, view = leader.view()
         self.readers.clear()
-        self.receive(position.index, write_engine(view))
+        self.receive(position.index, position.index, write_engine(view))
         await self.snapshotter.install(SnapshotMetadata(position.conf_state, position.index, 1), self.compactor.wake)
         await self.read()
         self.maybe_crash()
