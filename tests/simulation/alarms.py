@@ -9,7 +9,7 @@ import trio
 from tests.simulation.clients import Clients
 from tests.simulation.health import Health
 from tests.simulation.model import CORRUPT, NOSPACE, Model
-from tests.simulation.requests import ALL_KEYS
+from tests.simulation.requests import ALL_KEYS, ops
 from tests.simulation.workload import Workload
 from tests.simulation.world import TIGHT_QUOTA_BYTES
 from trioetcd.api import messages as m
@@ -20,6 +20,13 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
 _FILLER_BYTES = 2500  # an entry must fit into half of a WAL segment
+_NEVER = [m.Compare(m.CompareResult.LESS, m.CompareTarget.VERSION, key=b"absent", version=0)]
+_WRAPPERS = (
+    lambda put: put,
+    lambda put: m.TxnRequest(success=ops(put)),
+    lambda put: m.TxnRequest(_NEVER, failure=ops(put)),
+    lambda put: m.TxnRequest(success=ops(m.TxnRequest(_NEVER, failure=ops(put)))),
+)
 
 
 class Alarms:
@@ -38,10 +45,11 @@ class Alarms:
         """Write through one member until it refuses. It has applied each write before it admits the next."""
         if self._config.quota_bytes == TIGHT_QUOTA_BYTES:
             route, prefix = self._clients.route(member), b"q/%d/" % self._random.getrandbits(32)
+            wrap = self._random.choice(_WRAPPERS)
             for number in range(TIGHT_QUOTA_BYTES // _FILLER_BYTES + 3):
                 put = self._workload.put(prefix + b"%d" % number)
                 put.value = put.value.ljust(_FILLER_BYTES, b".")
-                if not await self._clients.call(put, route):
+                if not await self._clients.call(wrap(put), route):
                     return
             kept = [key for key in self._model.states[-1] if key.startswith(prefix)]
             assert len(kept) <= number, f"the quota was not enforced: {member.name}"
@@ -70,6 +78,27 @@ class Alarms:
     async def check_recovery(self) -> None:
         """Once the cluster is healthy and has space, the quota's alarms clear by themselves."""
         await self.disarm_manual()
+        if self._config.quota_bytes == TIGHT_QUOTA_BYTES and self._random.random() < 0.5:
+            await self._wait_cleared()
+            await self._check_unforeseen_growth()
+        await self._wait_cleared()
+
+    async def _check_unforeseen_growth(self) -> None:
+        """A small request can copy a large value. The alarm must follow, and refuse only what adds data."""
+        member, call, model = self._clients.voter(), self._clients.call, self._model
+        route, machine, put = self._clients.route(member), member.parts.machine, self._workload.put(b"q/copied")
+        put.value = put.value.ljust(_FILLER_BYTES, b".")
+        while machine.used_bytes < TIGHT_QUOTA_BYTES and not self._config.auto_compaction and await call(put, route):
+            put = m.PutRequest(key=put.key, ignore_value=True)
+        if machine.used_bytes >= TIGHT_QUOTA_BYTES and not self._config.auto_compaction:
+            seconds = 2 * self._health.bound_seconds + 1
+            await self._cluster.wait_for(lambda: model.has_alarm(NOSPACE), "NOSPACE", timeout_seconds=seconds)
+            route = self._clients.voter_route()
+            assert await call(m.DeleteRangeRequest(key=b"absent"), route), "a deletion was refused during NOSPACE"
+            for request in (m.LeaseGrantRequest(TTL=2), *(wrap(self._workload.put()) for wrap in _WRAPPERS)):
+                assert not await call(request, route), f"a write was accepted despite a NOSPACE alarm: {request}"
+
+    async def _wait_cleared(self) -> None:
         await self.free_space()
         seconds = (1 + len(self._model.alarms)) * (space_monitor.INTERVAL_SECONDS + self._health.bound_seconds)
         await self._cluster.wait_for(lambda: not self._model.alarms, "alarms to clear", timeout_seconds=seconds + 2)

@@ -12,6 +12,7 @@ from copy import copy
 from dataclasses import replace
 from random import Random
 
+from tests.simulation.disaster_recovery import check_forced_start, entries_of
 from tests.simulation.member import ThreadedMember
 from tests.simulation.model import Model
 from tests.simulation.monitor import Monitor
@@ -19,6 +20,7 @@ from tests.simulation.state_checks import check_state
 from trioetcd.config import StartRefused
 from trioetcd.log import null_logger
 from trioetcd.node.startup.bootstrap import recover
+from trioetcd.raft.types import NORMAL
 from trioetcd.storage.slices import UNLIMITED
 from trioetcd.testing.disk import CrashMode, MemoryFileSystem
 from trioetcd.testing.engines import MemoryEngineFolder
@@ -68,6 +70,9 @@ class CrashImages:
                 self._monitor.check_recovered(recovered)
                 machine.store.compaction.finish()
                 check_state(machine, self._model, self._monitor.checkpoints[machine.applied.index], where)
+                entries = entries_of(recovered)
+            if self._random.random() < (0.5 if any(entry.type is not NORMAL for entry in entries[-5:]) else 0.04):
+                check_forced_start(member.config, environment, entries, self._random)
         except StartRefused as refusal:
             if not member.parts.machine.members.is_removed(member.id):
                 raise AssertionError(f"a member could not restart: {where}: {refusal}") from refusal

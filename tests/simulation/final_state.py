@@ -9,6 +9,8 @@ import trio
 
 from tests.simulation.model import Model
 from tests.simulation.state_checks import check_state, reopen
+from trioetcd.node.background import purge
+from trioetcd.storage.wal.segment import list_segments, segments_from
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
@@ -58,9 +60,20 @@ def _leftovers(cluster: MemoryCluster, model: Model) -> Iterator[str]:
             "compaction": store.compaction.is_pending or store.compact_revision < model.compacted > 0,
             "Raft log": log.last_index - log.snapshot_index > member.config.snapshot_count,
         }
+        if purge.INTERVAL_SECONDS < 1:
+            snapshots = member.filesystem.list_directory(member.config.snapshot_directory)
+            amounts["snapshot files"] = len(snapshots) > member.config.max_snapshots
+            amounts["WAL segments"] = _released_segments(member, log.snapshot_index)
         amounts |= {name: attrgetter(name)(parts) for name in _EMPTY_AT_REST}
         yield from (f"{name} of {member.name}" for name, amount in amounts.items() if amount)
     yield from (name for name in _task_names(trio.lowlevel.current_root_task()) if "ClientListener._serve" in name)
+
+
+def _released_segments(member: MemoryMember, snapshot_index: int) -> int:
+    """Count the segments before the one with the snapshot. A restart keeps them until the next snapshot."""
+    wal = member.parts.wal_writer._wal
+    names = list_segments(member.filesystem, member.config.wal_directory)
+    return len(names) - len(segments_from(names, snapshot_index)) if wal._releasing else 0
 
 
 def _task_names(task: trio.lowlevel.Task) -> Iterator[str]:

@@ -21,6 +21,7 @@ import trio
 from tests.simulation.model import CORRUPT, NOSPACE, Model
 from tests.simulation.state_checks import check_summary
 from tests.simulation.world import TIGHT_QUOTA_BYTES
+from trioetcd.config.auto_compaction import RevisionCompaction
 from trioetcd.node.auth.simple import KeptTokens
 from trioetcd.node.background.auto_compaction import AutoCompactor
 from trioetcd.node.background.lease_expiry import LeaseExpiry
@@ -235,6 +236,10 @@ class Monitor:
             )
 
     def _on_auto_compaction(self, _: object, compactor: AutoCompactor, revision: int) -> None:
+        if isinstance(compactor._policy, RevisionCompaction):
+            kept = self._model.revision - revision
+            assert kept >= compactor._policy.revisions, f"auto-compaction kept only {kept} revisions"
+            return
         age = trio.current_time() - self._model.committed_at[revision]
         assert age >= compactor._policy.period_seconds - 1e-6, (
             f"auto-compaction ran too early: revision {revision} was only {age} s old"

@@ -29,6 +29,8 @@ TESTS = {
     "raft": ("tests.harness.seeds", "tests.raft.simulate.runner:check_seed"),
     "wal": ("tests.storage.wal_model",),
     "state": ("tests.storage.state_model",),
+    "members": ("tests.node.reconfig.members_model",),
+    "accounts": ("tests.node.auth.accounts_model",),
     "permissions": ("tests.harness.seeds", f"tests.storage.auth.test_auth_random:{_AUTH_TEST}"),
     **{focus: ("tests.simulation", "--no-reduce", f"--focus={focus}") for focus in FOCI},
 }
@@ -36,15 +38,17 @@ TESTS = {
 AREAS = {
     r"raft/": {"raft": 0.5, "consensus": 0.8},
     r"storage/(wal/|snapshots)": {"wal": 0.15, "consensus": 0.7},
-    r"storage/auth/": {"permissions": 0.2, "auth": 0.9},
-    r"storage/members|node/(reconfig/|membership|service/cluster)": {"membership": 0.7},
+    r"storage/auth/": {"accounts": 0.05, "permissions": 0.2, "auth": 0.9},
+    r"storage/members|node/(reconfig/|membership|service/cluster|startup/force)": {"members": 0.08, "membership": 0.8},
+    r"storage/(filesystem|syscalls|write_back)": {"storage": 0.6, "wal": 0.7},
+    r"node/maintenance/defragment": {"storage": 0.5, "maintenance": 0.9},
     r"storage/(alarms|growth)": {"state": 0.1, "maintenance": 0.8},
     r"storage/leases": {"state": 0.3, "leases": 0.8},
     r"storage/": {"state": 0.4},
     r"node/(consensus|startup)/": {"consensus": 0.6},
-    r"node/(auth/|admission|service/(auth|writes))": {"auth": 0.8},
+    r"node/(auth/|admission|service/(auth|writes))": {"accounts": 0.05, "auth": 0.8},
     r"node/service/(lock|election|concurrency|observation)": {"locks": 0.8},
-    r"node/(maintenance/|service/maintenance)": {"maintenance": 0.8},
+    r"node/(maintenance/|service/maintenance|background/auto_compaction)": {"maintenance": 0.8},
     r"(node|peer)/.*(lease|lessor|leader_calls)": {"leases": 0.8},
 }
 """The tests that precede the unfocused simulator, by the first pattern that matches the path of a bug's module.

@@ -21,6 +21,7 @@ from tests.simulation.background import BackgroundChecks
 from tests.simulation.clients import PASSWORD, Clients
 from tests.simulation.crash_images import CrashImages
 from tests.simulation.direct import DirectPeers
+from tests.simulation.disaster_recovery import check_first_start, check_restore
 from tests.simulation.final_state import check_at_rest
 from tests.simulation.health import Health
 from tests.simulation.member import ThreadedMember
@@ -33,8 +34,9 @@ from tests.simulation.watchers import Watcher
 from tests.simulation.workload import Workload
 from tests.simulation.world import TRIGGERS, Fault, World
 from trioetcd.api import messages as m
+from trioetcd.config.auto_compaction import PeriodicCompaction
 from trioetcd.log import Logger, null_logger
-from trioetcd.node.background import lease_expiry
+from trioetcd.node.background import auto_compaction, lease_expiry
 from trioetcd.storage.mvcc.watch_stream import WatchStream
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
@@ -51,6 +53,7 @@ _SETTINGS = {
 }
 _LIMITS = {
     "trioetcd.node.consensus.proposals.BATCH_BYTES_MAX": 3000,  # half of a WAL segment must hold an entry
+    "trioetcd.node.background.auto_compaction.REVISION_POLL_SECONDS": 2.0,
     "trioetcd.node.maintenance.space_monitor.INTERVAL_SECONDS": 1.0,
     "trioetcd.node.maintenance.corruption._RETRY_PAUSE_FACTOR": 1,  # after a slow hash, it would outlast the recovery
 }
@@ -134,8 +137,16 @@ class _Simulation:
         async with proxied(cluster) if self._world.has_proxy else nullcontext(), self._connected():
             await self._run_clients()
         await check_at_rest(cluster, self._model, {member.id for member in self._operations.learners})
+        self._check_new_disks()
         async with self._connected():
             await self._alarms.check_altered_records()
+
+    def _check_new_disks(self) -> None:
+        first = self._cluster.members[0]  # it founded the cluster
+        with self.monitor.paused():
+            for _ in range(3):
+                check_first_start(first, self._random)
+                check_restore(first, self._model, self._model.checkpoint(), self._random)
 
     @asynccontextmanager
     async def _connected(self) -> AsyncIterator[None]:
@@ -271,12 +282,24 @@ class _Simulation:
         await cluster.wait_for(lambda: not model.leases, "leases to expire", timeout_seconds=seconds)
         if self._world.focus == "leases" or self._random.random() < 0.25:
             await self._check_timely_expiry()
+        await self._check_auto_compaction()
         if self._world.focus == "locks" or self._random.random() < 0.25:
             await self._workload.locks.check_handover(cluster, self._health.bound_seconds)
         await cluster.wait_for(
             lambda: all(map(Watcher.is_caught_up, watchers)), "every watcher to catch up", timeout_seconds=15
         )
         assert self.monitor.reached["new leader"] == elections, "the leader changed although no fault was active"
+
+    async def _check_auto_compaction(self) -> None:
+        if policy := self._cluster.members[0].config.auto_compaction:
+            is_periodic = isinstance(policy, PeriodicCompaction)
+            revision = self._model.revision - (0 if is_periodic else policy.revisions)
+            seconds = 2.2 * policy.period_seconds if is_periodic else auto_compaction.REVISION_POLL_SECONDS
+            await self._cluster.wait_for(
+                lambda: self._model.compacted >= revision,
+                "an automatic compaction",
+                timeout_seconds=seconds + 2 * self._health.bound_seconds,
+            )
 
     async def _check_timely_expiry(self) -> None:
         """A lease expires on time, although writes and the renewals of another lease continue."""

@@ -8,7 +8,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 from trioetcd.config.auth import JwtTokens
-from trioetcd.config.auto_compaction import PeriodicCompaction
+from trioetcd.config.auto_compaction import PeriodicCompaction, RevisionCompaction
 from trioetcd.storage.slices import SLICE_SIZE, SliceSize
 
 # Method names of `Operations`.
@@ -84,6 +84,7 @@ LIMITS = {
     "trioetcd.node.lessor._STALE_ENTRIES_MAX": [0],
     "trioetcd.node.lease_primary._CLEARED_MAX": [1],
     "trioetcd.peer.leases._REQUEST_IDS_MAX": [1],
+    "trioetcd.node.background.auto_compaction.INTERVAL_SECONDS_MAX": [1.0],
     "trioetcd.node.background.purge.INTERVAL_SECONDS": [0.5],
     "trioetcd.assembly.components._MESSAGE_BYTES_MAX": [1000],
     "trioetcd.assembly.components._INFLIGHT_MESSAGES_MAX": [8],
@@ -152,6 +153,7 @@ _OPENINGS = [
     _Opening(("garble", "slow_slices"), 2.0),
 ]
 _SCENARIOS = ("slow_link", "freeze", "fail_over", "fall_behind", "fall_behind")
+_AUTO_COMPACTIONS = [PeriodicCompaction(4.0), RevisionCompaction(12)]
 _CORRUPTION_CHECKS = [
     {"corrupt_check_interval_seconds": 2.5},
     {},
@@ -205,6 +207,7 @@ def _sharpen(world: World, random: Random) -> World:
         "auth": {"quota_backend_bytes": 0},
         "maintenance": {
             "quota_backend_bytes": random.choice([0, TIGHT_QUOTA_BYTES, TIGHT_QUOTA_BYTES]),
+            "auto_compaction": random.choice([None] * 3 + _AUTO_COMPACTIONS),
             **random.choice([*filter(None, _CORRUPTION_CHECKS)]),
         },
     }.get(world.focus, {})
@@ -246,7 +249,7 @@ def _draw_full_world(seed: int, number: int, random: Random) -> World:
             "pre_vote": random.random() < 0.8,
             "lease_checkpoint_interval_seconds": choice([None, 1.0]),
             "quota_backend_bytes": quota_bytes,
-            "auto_compaction": choice([None] * 7 + [PeriodicCompaction(4.0)]),
+            "auto_compaction": choice([None] * 10 + _AUTO_COMPACTIONS),
             **_CORRUPTION_CHECKS[number % len(_CORRUPTION_CHECKS)],
             **_TOKENS[number % len(_TOKENS)],
         },

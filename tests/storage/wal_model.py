@@ -20,6 +20,7 @@ from trioetcd.testing.disk import CrashMode, MemoryFileSystem
 
 WAL, SNAPSHOTS = Path("/member/wal"), Path("/member/snap")
 STEPS = 120
+_BITS = (8, 16, 31, 32, 40)
 WEIGHTS = {
     "append": 20,
     "overwrite": 4,
@@ -83,6 +84,7 @@ class Scenario:
         self.wal = WriteAheadLog.create(fs=self.fs, directory=WAL, metadata=b"m", segment_bytes=self.segment_bytes)
         self.states = [State()]  # the first is durable, and a crash may keep any of them
         self.term = 1
+        self.has_marked = False  # since the last restart
         self.is_sync_failing = False
 
     def run(self) -> Counter[str]:
@@ -102,7 +104,7 @@ class Scenario:
     def restart(self) -> None:
         self.fs.before_operation = None
         self.fs.fail_sync(after=None)
-        self.is_sync_failing = False
+        self.is_sync_failing = self.has_marked = False
         if self.random.random() < 0.3:
             self.crash_soon()
         try:
@@ -156,6 +158,8 @@ class Scenario:
         self.term += 1
         before = self.states[-1]
         index = self.random.randint(before.hard_state.commit + 1, before.last_index + 5)
+        if self.random.random() < 0.15:  # an old cluster's numbers need more bits
+            index, self.term = (max(one, 2 ** self.random.choice(_BITS) - 3) for one in (index, self.term))
         hard_state = HardState(self.term, 0, index)
         self._mark(State(hard_state, self._snapshot(index, self.term)), hard_state)
 
@@ -168,6 +172,7 @@ class Scenario:
         self.states.append(state)
         self.wal.append_marker(state.snapshot, hard_state=hard_state)
         self.wal.release_to(index)
+        self.has_marked = True
 
     def purge(self) -> None:
         kept = self.random.choice([1, 1, 3])
@@ -175,6 +180,10 @@ class Scenario:
         self.files.purge(kept, newest=self.wal.marker)
         marked = [name for name in self.fs.list_directory(SNAPSHOTS) if int(name[17:33], 16) <= self.wal.marker.index]
         assert len(marked) <= kept, f"old snapshot files were not purged: {marked}"
+        if self.has_marked and len(self.states) == 1:
+            names = segment.list_segments(self.fs, WAL)
+            needed = len(names) - max(n for n, name in enumerate(names) if name.first_index <= self.wal.marker.index)
+            assert len(names) <= max(kept, needed), f"old segments were not purged: {names}"
 
     # -- faults
 

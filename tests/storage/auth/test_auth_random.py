@@ -36,6 +36,10 @@ ENDS = [b"", b"", b"\0", b"b", b"c", b"d", b"e", b"a"]
 LEASES = [1, 2, 404]
 POINTS = [key + tail for key in [*KEYS, b"e"] for tail in (b"", b"\0")]  # any difference shows at one of these keys
 STEPS = 600
+_LEASE_REQUESTS = (
+    *(m.LeaseGrantRequest, m.LeaseRevokeRequest, m.LeaseKeepAliveRequest),
+    *(m.LeaseTimeToLiveRequest, m.LeaseLeasesRequest),
+)
 
 Need = tuple[str, bytes, bytes]  # "read" or "write", key, range end
 
@@ -53,10 +57,14 @@ class Model:
 
     def verdict(self, info: AuthInfo, revision: int, op: object) -> str:
         match op:
-            case m.LeaseGrantRequest() | m.LeaseRevokeRequest():
+            case m.AuthUserGetRequest() if op.name == info.username:
+                return ""
+            case m.AuthRoleGetRequest() if op.role in self.roles_of.get(info.username, ()):
+                return ""
+            case _ if isinstance(op, _LEASE_REQUESTS):
                 if info.username not in self.roles_of:
                     return "PERMISSION_DENIED" if info.username else "USER_EMPTY"
-            case m.CompactionRequest() | m.AuthUserListRequest():
+            case m.CompactionRequest() | m.AuthUserListRequest() | m.AuthUserGetRequest() | m.AuthRoleGetRequest():
                 return self._of_root(info)
         needs = list(self.needs(op))
         if not needs:
@@ -87,8 +95,12 @@ class Model:
                 yield "write", op.key, op.range_end
                 if op.prev_kv:
                     yield "read", op.key, op.range_end
-            case m.LeaseRevokeRequest():
+            case m.LeaseRevokeRequest() | m.LeaseKeepAliveRequest():
                 yield from self._writes_of_lease(op.ID)
+            case m.LeaseTimeToLiveRequest(keys=True):
+                yield from (("read", key, b"") for _, key, _ in self._writes_of_lease(op.ID))
+            case m.LeaseLeasesRequest():
+                yield from (("read", key, b"") for key, lease in self.lease_of.items() if lease)
             case m.TxnRequest():
                 for guard in op.compare:
                     yield from self.needs(guard)
@@ -268,7 +280,20 @@ def _compare_reads(steady: StateMachine, moved: StateMachine, model: Model, chan
     revision = steady.auth.revision
     info = AuthInfo(chance.choice([*USERS, "root"]), revision)
     key, end = chance.choice(KEYS), chance.choice(ENDS)
-    for op in (get(key, end), m.WatchCreateRequest(key=key, range_end=end), m.AuthUserListRequest()):
+    lease = chance.choice(LEASES)
+    others = [
+        *(
+            m.AuthUserListRequest(),
+            m.AuthUserGetRequest(chance.choice(USERS)),
+            m.AuthRoleGetRequest(chance.choice(ROLES)),
+        ),
+        *(
+            m.LeaseKeepAliveRequest(lease),
+            m.LeaseTimeToLiveRequest(lease, chance.random() < 0.7),
+            m.LeaseLeasesRequest(),
+        ),
+    ]
+    for op in (get(key, end), m.WatchCreateRequest(key=key, range_end=end), *chance.sample(others, 2)):
         expected = model.verdict(info, revision, op)
         for machine in (steady, moved):
             try:

@@ -43,6 +43,7 @@ WEIGHTS = {
     "finish_reader": 5,
     "defragment": 5,
     "start_defragment": 2,
+    "wait_for_reclamation": 2,
     "barrier": 3,
     "install": 2,
     "crash": 3,
@@ -295,6 +296,18 @@ class MachineScenario(Scenario):
     async def start_defragment(self) -> None:
         self.nursery.start_soon(self.defragmenter.defragment)
         await self.sleep()
+
+    async def wait_for_reclamation(self) -> None:
+        """Without a Defragment request, compacted records must not outweigh the live data for long."""
+        await self.wait_compacted()
+        await trio.sleep(10)
+        stored_bytes = sum(
+            len(raw) for _, raw in self.machine.engine.range(REVISION_PREFIX, prefix_end(REVISION_PREFIX))
+        )
+        used_bytes = self.machine.used_bytes
+        assert stored_bytes <= used_bytes + max(used_bytes, defragment.OBSOLETE_BYTES_MIN), (
+            f"space was not reclaimed: {stored_bytes} bytes of records, of which {used_bytes} are in use"
+        )
 
     async def defragment(self) -> None:
         await self.wait_compacted()

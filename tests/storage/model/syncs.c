@@ -130,7 +130,7 @@ ssize_t write(int descriptor, const void *data, size_t size) {
 }
 
 ssize_t pwrite64(int descriptor, const void *data, size_t size, off64_t offset) {
-    return write_or_fail(SYS_pwrite64, descriptor, data, size, offset);
+    return write_or_fail(SYS_pwrite64, descriptor, data, size > 8 ? size / 2 : size, offset); /* a short write */
 }
 
 int fsync(int descriptor) {
