@@ -18,6 +18,7 @@ from tempfile import TemporaryDirectory
 
 from tests.simulation.planted_bugs import BUGS, Bug
 from tests.simulation.world import FOCI
+from tests.storage.model import __main__ as storage_model
 
 ROOT = Path(__file__).resolve().parents[2]
 _AUTH_TEST = "test_random_requests_from_random_users_match_the_model"
@@ -26,6 +27,10 @@ TESTS = {
     "standby": ("tests.standby.simulation",),
     "backup": ("tests.standby.backup_simulation",),
     "storage": ("tests.storage.model",),
+    **{
+        name: ("tests.storage.model", "--focus", *name.split("+"))
+        for name in (*storage_model.FOCI, "logs+damage", "space+merges", "transfers+damage+space", "damage+splits+logs")
+    },
     "raft": ("tests.harness.seeds", "tests.raft.simulate.runner:check_seed"),
     "wal": ("tests.storage.wal_model",),
     "state": ("tests.storage.state_model",),
@@ -36,12 +41,20 @@ TESTS = {
 }
 """The module and options of each randomized test. All take `--seed`, `--count` and `--seconds`."""
 AREAS = {
+    r"storage/engine/(folder|transfer|closed_copy)": {"transfers": 0.75},
+    r"storage/engine/leveldb_files": {"transfers+damage+space": 0.75},
+    r"storage/engine/leveldb_log": {"logs+damage": 0.65, "splits": 0.8},
+    r"storage/engine/leveldb_(check|format)": {"damage+splits+logs": 0.85},
+    r"storage/engine/leveldb_(splits|table)": {"splits": 0.85},
+    r"storage/engine/(leveldb_reader|live_files)": {"space+merges": 0.5},
+    r"storage/engine/(buffered|scans|read_only)": {"buffer": 0.3},
+    r"storage/engine/": {},
     r"raft/": {"raft": 0.5, "consensus": 0.8},
     r"storage/(wal/|snapshots)": {"wal": 0.15, "consensus": 0.7},
     r"storage/auth/": {"accounts": 0.05, "permissions": 0.2, "auth": 0.9},
     r"storage/members|node/(reconfig/|membership|service/cluster|startup/force)": {"members": 0.08, "membership": 0.8},
-    r"storage/(filesystem|syscalls|write_back)": {"storage": 0.6, "wal": 0.7},
-    r"node/maintenance/defragment": {"storage": 0.5, "maintenance": 0.9},
+    r"storage/(filesystem|syscalls|write_back)": {"logs": 0.3, "storage": 0.6, "wal": 0.7},
+    r"node/maintenance/defragment": {"machine": 0.5, "maintenance": 0.9},
     r"storage/(alarms|growth)": {"state": 0.1, "maintenance": 0.8},
     r"storage/leases": {"state": 0.3, "leases": 0.8},
     r"storage/": {"state": 0.4},
@@ -51,7 +64,7 @@ AREAS = {
     r"node/(maintenance/|service/maintenance|background/auto_compaction)": {"maintenance": 0.8},
     r"(node|peer)/.*(lease|lessor|leader_calls)": {"leases": 0.8},
 }
-"""The tests that precede the unfocused simulator, by the first pattern that matches the path of a bug's module.
+"""The tests that precede the unfocused ones, by the first pattern that matches the path of a bug's module.
 
 Each test runs until its share of the bug's whole time has been used.
 """
@@ -101,7 +114,8 @@ def _cpu_seconds() -> float:
 def _plan(bug: Bug, path: Path) -> list[tuple[str, float]]:
     """Return the tests to run, each with the share of the time that may have been used when it ends."""
     name = path.as_posix().rpartition("trioetcd/")[2]
-    areas = [tests for pattern, tests in AREAS.items() if bug.test == "simulation" and re.match(pattern, name)]
+    is_general = bug.test == ("storage" if name.startswith("storage/engine/") else "simulation")
+    areas = [tests for pattern, tests in AREAS.items() if is_general and re.match(pattern, name)]
     return [*next(iter(areas), {}).items(), (bug.test, 1.0)]
 
 

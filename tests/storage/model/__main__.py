@@ -26,13 +26,14 @@ from random import Random
 
 from tests.harness.tiers import require
 
+FOCI = ("buffer", "logs", "merges", "space", "transfers", "damage", "splits", "machine")
 SEED_SECONDS_MAX = 180
 _AWKWARD_NAME = "a b[1]*é.log."
 _MEMORY = Path("/dev/shm")  # only the parent of a temporary directory
 _MISMATCH = 3  # the exit code of a worker that has reported its failure
 
 
-def run_seed(seed: int, folder: Path, steps: Counter[str]) -> bool:
+def run_seed(seed: int, areas: list[str], folder: Path, steps: Counter[str]) -> bool:
     from tests.storage.model.disk import Disk
     from tests.storage.model.engine_scenario import EngineScenario
     from tests.storage.model.machine_scenario import MachineScenario
@@ -40,9 +41,10 @@ def run_seed(seed: int, folder: Path, steps: Counter[str]) -> bool:
     with ExitStack() as stack:
         parent = stack.enter_context(tempfile.TemporaryDirectory(dir=folder, prefix=_AWKWARD_NAME))
         disk = stack.enter_context(closing(Disk(Path(parent))))
-        scenario = (EngineScenario if seed % 4 else MachineScenario)(Random(seed), disk, stack, steps)
+        area = areas[seed % len(areas)]
+        scenario = (MachineScenario if area == "machine" else EngineScenario)(Random(seed), disk, stack, steps)
         try:
-            scenario.run()
+            scenario.run(area)
         except Exception as error:  # noqa: BLE001 # any error is a finding
             traceback.print_exc()
             while isinstance(error, ExceptionGroup):
@@ -61,7 +63,7 @@ def work(arguments: argparse.Namespace) -> int:
         (arguments.worker / "seed").write_text(str(seed))
         gc.freeze()  # makes the collections after failed calls quick
         faulthandler.dump_traceback_later(SEED_SECONDS_MAX, exit=True)
-        if not run_seed(seed, arguments.worker, steps):
+        if not run_seed(seed, arguments.focus, arguments.worker, steps):
             return _MISMATCH
         if time.process_time() >= arguments.seconds:
             break
@@ -81,6 +83,9 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="the first seed (default: random)")
     parser.add_argument("--seconds", type=float, default=60, help="the CPU time to use (default: 60)")
     parser.add_argument("--count", type=int, help="stop after this many seeds")
+    parser.add_argument(
+        "--focus", nargs="+", choices=FOCI, default=FOCI, help="the areas that the seeds rotate through"
+    )
     parser.add_argument("--worker", type=Path, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     if arguments.worker is not None:

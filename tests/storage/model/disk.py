@@ -10,7 +10,9 @@ After a power loss:
 from __future__ import annotations
 
 import ctypes
+import re
 import shutil
+from collections import defaultdict
 from functools import cache
 from pathlib import Path
 from random import Random
@@ -18,6 +20,8 @@ from random import Random
 Listing = dict[str, int]  # inodes by name
 _DIRECTORY = -1
 _SECTOR_BYTES = 512
+_NUMBERS = re.compile(r"[0-9a-f]{16}|\d+")
+_RECEIVED = re.compile(r"db\.snap-[0-9a-f]{16}")
 
 
 class Disk:
@@ -55,6 +59,21 @@ class Disk:
         moment = self.moment
         self._library.record(ctypes.c_ulong(0))
         return moment
+
+    def kinds_of_moments(self, first: int) -> dict[object, list[int]]:
+        """Group the moments from `first` by the names that exist and the one being synced. This stops the recording.
+
+        Numbers in names are ignored, and so is what happens within directories that recovery only deletes.
+        """
+        self.close()
+        kinds = defaultdict(list)
+        for moment, event in enumerate(self._journal.read_text().splitlines()[first:], first):
+            synced, found = _parse(event)
+            member = found.get(found.get(self.root.stat().st_ino, {}).get("member"), {})
+            entries = [*member.items(), *found.get(member.get("db"), {}).items()]
+            entries += [item for name in member if _RECEIVED.fullmatch(name) for item in found[member[name]].items()]
+            kinds[frozenset((_NUMBERS.sub("", name), one == synced) for name, one in entries)].append(moment)
+        return kinds
 
     def copy_after_power_loss(self, moment: int, random: Random, path: Path) -> None:
         """Create `path` with what a power loss at `moment` could leave of `root`. This stops the recording."""

@@ -11,7 +11,9 @@ from pathlib import Path
 from tests.storage.model.engine_steps import EngineSteps, files_of
 from tests.storage.model.scenario import expect_same
 from trioetcd.storage.engine import EngineDamage, EngineMissing, LevelEngine
+from trioetcd.storage.engine.buffered import BufferedEngine
 from trioetcd.storage.engine.leveldb_check import manifest_of
+from trioetcd.storage.engine.leveldb_format import Broken, read_payloads
 from trioetcd.storage.engine.leveldb_table import _data_blocks, table_path
 
 
@@ -26,7 +28,7 @@ class DamageSteps(EngineSteps):
         files = files_of(self.directory / "db")
         if files != files_of(self.directory / "db"):
             return  # LevelDB's thread is at work, so no single moment may have had these files
-        for _ in range(4):
+        for _ in range(8):
             copy.mkdir()
             for name, data in files.items():
                 (copy / name).write_bytes(data)
@@ -58,6 +60,9 @@ class DamageSteps(EngineSteps):
         data, kind = path.read_bytes(), random.choice(kinds)
         offset = random.randrange(len(data) or 1)
         offset = random.choice([offset, offset, 0, len(data) - 1 - offset % 40])
+        if path.suffix == ".log" and random.random() < 0.4:  # between two batches, where no checksum notices
+            with suppress(Broken):  # it may have been copied during a write
+                offset = random.choice([0, *(end for _, end in read_payloads(data))])
         if kind == "remove" or not data:
             path.unlink()
         elif kind == "truncate":
@@ -109,13 +114,15 @@ class DamageSteps(EngineSteps):
         for reader in (engine, engine.view()):
             with suppress(EngineDamage):
                 expect_same(what, reader.range(b"", None), sorted(self.contents.items()))
+        if ".ldb" not in what:
+            return
         with suppress(EngineDamage):  # a merge must not turn detectable damage into wrong data
             engine.compact()
             expect_same(f"after a merge {what}", engine.range(b"", None), sorted(self.contents.items()))
 
     def _check_damaged_while_open(self, copy: Path) -> None:
         """Reading a truncated table would crash the process, so `check_files` must find it first."""
-        with closing(LevelEngine.open(copy, create=False)) as engine:
+        with closing(BufferedEngine(LevelEngine.open(copy, create=False))) as engine:
             engine.settle()
             if names := [f"{table.number:06}.ldb" for table in manifest_of(copy).tables]:
                 what = self._damage(copy, names, ["truncate", "remove"])

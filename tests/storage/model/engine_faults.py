@@ -14,12 +14,18 @@ from trioetcd.storage.engine import EngineDamage, TidyingFailed
 
 
 class FaultSteps(MaintenanceSteps, TransferSteps):
+    def before_swap(self) -> None:
+        """Often move a fault that is still due into the swap, which is a small part of an installation."""
+        if not self.has_failed and self.random.random() < 0.5:
+            if self.disk.syncs_to_fail.value:
+                self.disk.syncs_to_fail.value = self.random.randint(1, 8)
+            self.calls.hasten(self.random.randint(1, 20))
+
     def fail_sync(self) -> None:
-        step = self.random.choice(
-            [self.barrier, self.write_synced, self.install, self.install, self.restart, self.tidy]
-        )
+        steps = {"transfers": [self.install], "space": [self.tidy]}
+        step = self.random.choice(steps.get(self.area, [self.barrier, self.write_synced, self.restart]))
         is_write = step in (self.barrier, self.write_synced)
-        self.fail_a_sync(self.random.choice([3, 6] if is_write else [5, 40]))
+        self.fail_a_sync(self.random.choice([3, 6] if is_write else [15, 40] if step == self.install else [12]))
         try:
             with suppress(Crash):
                 step()
@@ -52,9 +58,9 @@ class FaultSteps(MaintenanceSteps, TransferSteps):
 
     def interrupt(self) -> None:
         """A step may survive a failed call, but must then keep its promises."""
-        reopen = partial(self.tidy, 2)
-        steps = [(self.barrier, 9), (self.write_synced, 9), (self.restart, 30), (reopen, 60), (self.install, 60)]
-        step, calls = self.random.choice([*steps, (self.install, 250), (self.install, 250)])
+        steps = {"transfers": [(self.install, 200)], "space": [(partial(self.tidy, 2), 60)]}
+        writes = [(self.barrier, 9), (self.write_synced, 9), (self.restart, 30)]
+        step, calls = self.random.choice(steps.get(self.area, writes))
         self.write_and_flush()
         self.arm_a_fault(calls)
         step()

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
-from itertools import pairwise
+from itertools import islice, pairwise
 from pathlib import Path
 from unittest.mock import patch
 
@@ -34,6 +34,8 @@ def _overhead_bytes(keys: Iterable[bytes]) -> int:
 
 
 class MaintenanceSteps(EngineSteps):
+    failed_copies = 0  # a merge that reads have started can spoil a copy, but only rarely
+
     def compact(self) -> None:
         self.flush()
         start, end = self.random.choice([(b"", None), self.random_bounds()])
@@ -133,6 +135,10 @@ class MaintenanceSteps(EngineSteps):
         if manifest.exists() and urgency > 1:
             assert is_blocked or (urgency < 8 and self.readers), "LevelDB's LOG and MANIFEST were not trimmed"
             self.postponed_bytes = size_bytes
+            if urgency < 8 and self.disk.moment > moment + 10 and not self.has_failed:
+                with patch.multiple(leveldb, **limits):
+                    again = [step for step in islice(self.engine.tidy() or (), 1) if step == self.engine.base.settle]
+                    assert not again or self.bookkeeping_size() > 1.1 * size_bytes, "reopening was retried immediately"
         elif not manifest.exists():
             assert urgency > 1, "the database was reopened although LOG and MANIFEST were within their limit"
             self.postponed_bytes = 0
@@ -173,6 +179,8 @@ class MaintenanceSteps(EngineSteps):
             self.let_views_expire()
             self.postponed_bytes = self.bookkeeping_size() if failures else 0
             if failures:
+                self.failed_copies += 1
+                assert self.failed_copies < 3, f"copies for reopening keep failing: {failures}"
                 return
 
     @staticmethod

@@ -13,57 +13,74 @@ from trioetcd.storage.engine import EngineDamage, TidyingFailed
 from trioetcd.storage.filesystem import DiskFailure
 
 STEPS = 70
-WEIGHTS = {
-    "write": 10,
-    "use_buffer": 6,
-    "delete_many": 4,
-    "write_large_batch": 3,
-    "step_flush": 12,
-    "read": 10,
-    "open_view": 6,
-    "open_scan": 3,
-    "use_reader": 10,
-    "close_reader": 4,
-    "compact": 3,
-    "compact_in_pieces": 3,
-    "compact_during_writes": 2,
-    "fill_memtables_during_merge": 1,
-    "tidy": 7,
-    "pin_many_copies": 0.4,
-    "pin_one_copy": 0.5,
-    "outgrow_the_limit": 0.7,
-    "race_with_merges": 2,
-    "check_size": 2,
-    "barrier": 4,
-    "barrier_over_two_logs": 5,
-    "write_synced": 2,
-    "write_at_block_edge": 4,
-    "install": 3,
-    "send": 1,
-    "receive_damaged": 1,
-    "read_edge_cases": 1,
-    "read_as_a_backup": 0.5,
-    "parse_files": 1,
-    "restart": 3,
-    "crash": 3,
-    "fail_sync": 2,
-    "interrupt": 4,
-    "fill_the_disk": 1,
-    "run_out_of_descriptors": 0.7,
-    "damage_a_copy": 3,
-    "damage_a_new_database": 1,
+_COMMON = {"write": 3, "step_flush": 3, "write_and_flush": 3, "delete_many": 1, "read": 1, "compact": 0.7, "crash": 0.7}
+_READERS = {"open_view": 4, "open_scan": 2, "use_reader": 4, "close_reader": 2}
+AREAS = {
+    "buffer": {"use_buffer": 30, "write_large_batch": 5, "read": 5, "read_as_a_backup": 1, "send": 1, **_READERS},
+    "logs": {
+        "barrier": 4,
+        "barrier_over_two_logs": 8,
+        "write_synced": 2,
+        "write_at_block_edge": 3,
+        "restart": 3,
+        "fail_sync": 2,
+        "interrupt": 2,
+        "fill_the_disk": 1.5,
+        "write_large_batch": 2,
+        "race_with_merges": 1,
+    },
+    "merges": {
+        "compact": 3,
+        "compact_in_pieces": 2,
+        "compact_during_writes": 3,
+        "fill_memtables_during_merge": 2,
+        "race_with_merges": 3,
+        "check_size": 2,
+        "fill_the_disk": 1,
+        "restart": 1,
+        **_READERS,
+    },
+    "space": {
+        "tidy": 10,
+        "outgrow_the_limit": 2,
+        "pin_many_copies": 1,
+        "pin_one_copy": 1,
+        "check_size": 2,
+        "run_out_of_descriptors": 1,
+        "race_with_merges": 1,
+        "fail_sync": 1,
+        "interrupt": 2,
+        **_READERS,
+    },
+    "transfers": {
+        "install": 10,
+        "interrupt": 8,
+        "fail_sync": 4,
+        "receive_damaged": 1,
+        "send": 1,
+        "read_edge_cases": 2,
+        "restart": 2,
+        "tidy": 1,
+        "open_view": 1,
+        "open_scan": 1,
+    },
+    "damage": {"damage_a_copy": 12, "damage_a_new_database": 2, "barrier_over_two_logs": 2, "restart": 1, "compact": 2},
+    "splits": {"run_earlier_release": 4, "reclaim_under_a_view": 1, "parse_files": 4, "write_at_block_edge": 2},
 }
-SPLIT_WEIGHTS = {"run_earlier_release": 4, "reclaim_under_a_view": 1.5}
+"""A seed gives most of its steps to one area, so that states which need several related steps become common."""
+_DURABLE = ("logs", "space", "transfers", "splits")  # the areas that are worth several power losses per crash
 _BUFFER_STEPS = ("write", "write", "step_flush", "read", "open_view", "open_scan", "use_reader", "close_reader")
 
 
 class EngineScenario(FaultSteps, DamageSteps, SplitSteps):
-    def run(self) -> None:
-        share = self.random.random()  # several tables of data make every step slow
-        self.is_large = share < 0.1
-        self.choose_weights(WEIGHTS | (SPLIT_WEIGHTS if share < 0.3 else {}) | {"write_many": 6 * self.is_large})
+    def run(self, area: str) -> None:
+        self.area = area
+        self.is_large = self.random.random() < 0.07  # several tables of data make every step slow
+        self.step_count = STEPS // (3 if area == "splits" or self.is_large else 1)
+        others = {name: 0.05 for weights in AREAS.values() for name in weights if name not in AREAS["splits"]}
+        self.choose_weights(others | _COMMON | AREAS[area] | {"write_many": 6 * self.is_large})
         self.start()
-        while len(self.trace) < STEPS:
+        while len(self.trace) < self.step_count:
             try:
                 self.live()
             except Crash:
@@ -81,11 +98,12 @@ class EngineScenario(FaultSteps, DamageSteps, SplitSteps):
                 continue
             moment = self.choose_crash_moment()
             self.close()
-            for engine, durable in self.other_recoveries(moment):
+            for engine, durable in self.other_recoveries(moment) if area in _DURABLE else ():
                 self.position_of(dict(engine.range(b"", None)), durable)
             self.lose_power(moment)
         self.open()
-        self.compact_in_pieces()
+        if area in ("merges", "splits"):
+            self.compact_in_pieces()
         self.close()
 
     def use_buffer(self) -> None:
@@ -100,5 +118,5 @@ class EngineScenario(FaultSteps, DamageSteps, SplitSteps):
         if self.has_failed or self.random.random() < 0.2:
             raise Crash
         self.forget_failure()
-        while len(self.trace) < STEPS:
+        while len(self.trace) < self.step_count:
             self.next_step()()

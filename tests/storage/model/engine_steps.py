@@ -14,6 +14,7 @@ from trioetcd.storage.engine import (
     EngineClosed,
     Reader,
     View,
+    leveldb,
 )
 from trioetcd.storage.engine.buffered import BufferedEngine
 from trioetcd.storage.engine.closed_copy import open_copy
@@ -73,6 +74,8 @@ class OpenReader:
 
 
 class EngineSteps(Scenario):
+    area: str
+
     def start(self) -> None:
         self.contents: Contents = {}
         self.batches: list[Batch] = []  # all changes in order; a position is an index
@@ -81,6 +84,8 @@ class EngineSteps(Scenario):
         self.engine: BufferedEngine | None = None
         self.unstarted: tuple[Iterator[tuple[bytes, bytes]], Contents] | None = None
         self.notifications = 0
+        self.value_sizes = self.random.choice([[0, 1, 50, 300], [0, 1, 50, 50, 50, 5000, 40_000]])
+        self.closed_views: list[View] = []  # kept, so that garbage collection cannot make up for `close`
         self.index = 0  # of the latest snapshot that was offered
         self.key_padding = self.random.choice([0, 30, 100])
 
@@ -141,6 +146,9 @@ class EngineSteps(Scenario):
         is_aging = self.random.random() < 0.3
         if is_aging:
             self.engine.settle()
+            assert self.has_failed or not self.newest_log().stat().st_size, (
+                "a settled database still has a log to replay"
+            )
         self.engine.close()
         self._expect_closed()
         self.finish_interrupted_readers()
@@ -223,7 +231,7 @@ class EngineSteps(Scenario):
         random = self.random
         batch = []
         for _ in range(random.choice([1, 3, 12])):
-            size = random.choice([0, 1, 50, 50, 50, 5000, 40_000])
+            size = random.choice(self.value_sizes)
             batch.append((self.random_key(), random.choice([None, random.randbytes(size), random.randbytes(size)])))
             self.used_keys.append(batch[-1][0])
         return batch
@@ -309,6 +317,7 @@ class EngineSteps(Scenario):
         engine, start = self.engine, self.random_key()
         self.check_latest()
         with engine.view() as view:
+            self.closed_views.append(view)
             for reader in (engine, view):
                 expect_same(
                     "a short range", reader.range(start, start + b"\1"), between(self.contents, start, start + b"\1")
@@ -356,6 +365,12 @@ class EngineSteps(Scenario):
         if self.random.random() < 0.5:
             self.write()
             self.flush()
+        self.crash_if_stalled()
+
+    def crash_if_stalled(self) -> None:
+        """Once LevelDB's thread resumes, it syncs what an earlier log holds."""
+        if self.disk.stall_ms.value and self.random.random() < 0.7:
+            raise Crash
         self.maybe_crash()
 
     def barrier_over_two_logs(self) -> None:
@@ -363,11 +378,12 @@ class EngineSteps(Scenario):
         self.flush()
         self.engine.settle()
         self.disk.stall_ms.value = 100
-        for size in (10, 10, 300_000, 10):
+        for size in (10, 10, min(leveldb.WRITE_BUFFER_BYTES, 256 << 10) + 5000, 10):
             self.write([(b"filler", self.random.randbytes(size)), (b"m%d" % len(self.batches), b"")])
             self.flush()
         self.random.choice(
-            [self.barrier, self.write_synced, self.crash, self.barrier, self.crash, self.damage_a_copy]
+            [self.barrier, self.write_synced, self.crash] * 2
+            + [self.damage_a_copy] * (9 if self.area == "damage" else 1)
         )()
         self.disk.stall_ms.value = 0
 
@@ -379,7 +395,7 @@ class EngineSteps(Scenario):
         self.engine.base.write(self.record(self.random.choice([[], self.random_batch()])), sync=True)
         self.flushed = len(self.batches)
         self.promise(self.flushed)
-        self.maybe_crash()
+        self.crash_if_stalled()
 
     # -- reads
 
@@ -446,6 +462,7 @@ class EngineSteps(Scenario):
             if reader.view is not None:
                 reader.view.close()
                 reader.view.close()
+                self.closed_views.append(reader.view)
 
     def let_views_expire(self) -> None:
         for reader in self.readers:

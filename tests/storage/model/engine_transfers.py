@@ -143,11 +143,15 @@ class TransferSteps(EngineSteps):
             self.barrier()
         self.maybe_crash()
 
+    def before_swap(self) -> None:
+        """A hook for injecting faults."""
+
     def _swap_in(self, index: int) -> None:
         with closing(self.folder.open_received(index)) as copy:
             self.engine.settle()
             self.engine.close()
             self.engine.base = copy
+            self.before_swap()
             self.folder.swap_in(index)
             self.check_all("the copy of a snapshot")
             self.engine.base = self.folder.open(create=False)

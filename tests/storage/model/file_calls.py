@@ -47,6 +47,10 @@ class FileCalls:
         """Raise `Killed` from the `number`th call and from all later ones, so that nothing is cleaned up."""
         self._arm(_EVENTS, number, sys.maxsize, Killed)
 
+    def hasten(self, number: int) -> None:
+        """Move a requested fault to the `number`th call from now."""
+        self._skipped = number - 1
+
     def _arm(self, events: frozenset[str], number: int, count: int, make_error: Callable[[], BaseException]) -> None:
         self._skipped, self._count, self._make_error = number - 1, count, make_error
         self._events = events

@@ -114,7 +114,7 @@ async def run_blocking(work: Callable[[], object]) -> None:
 
 
 class MachineScenario(Scenario):
-    def run(self) -> None:
+    def run(self, _area: str) -> None:
         random = self.random
         self.choose_weights(WEIGHTS)
         self.set(defragment, SLICE_BYTES=random.choice([100_000, 400_000]), OBSOLETE_BYTES_MIN=100_000)

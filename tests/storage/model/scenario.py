@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import errno
 import os
+import re
 import shutil
 from bisect import bisect_right
 from collections import Counter
@@ -87,11 +88,11 @@ class Scenario:
         self.set(transfer, _WRITE_BUFFER_BYTES=random.choice([64 << 10, 4 << 20]))
         self.set(write_back, STEP_BYTES=random.choice([16 << 10, 1 << 20]))
         self.set(live_files, HELD_MAX=random.choice([3, live_files.HELD_MAX, live_files.HELD_MAX]))
-        if random.random() < 0.2:
+        if random.random() < 0.3:
             code = random.choice([errno.EPERM, errno.EXDEV, errno.ENOTSUP, errno.EMLINK])
             patches.enter_context(patch.object(Path, "hardlink_to", side_effect=lambda _: _fail(code)))
         self.directory = disk.root / "member"
-        self._filesystem = random.choice([*[OsFileSystem()] * 4, *map(MountedEngine, (errno.EBUSY, errno.EXDEV))])
+        self._filesystem = random.choice([*[OsFileSystem()] * 3, *map(MountedEngine, (errno.EBUSY, errno.EXDEV))])
         self.is_mounted = isinstance(self._filesystem, MountedEngine)
         self.folder = LevelEngineFolder(directory=self.directory, filesystem=self._filesystem, log=null_logger())
         self.is_created = False
@@ -99,6 +100,7 @@ class Scenario:
         self.snapshot = 0  # the index of the last received snapshot, which the WAL would name
         self._promises = [(0, False, 0, 0)]  # the moment from which each value of the three above held
         self._step_moment = 0
+        self._checked: Counter[object] = Counter()  # the power losses, by kind of moment
         self._step_seeds = Random(random.random())
         self._crash_share = random.choice([0.03, 0.2, 0.5])  # some states build up only during a long life
         self._countdowns: list[ctypes.c_long] = []  # to the failures that were requested
@@ -166,11 +168,15 @@ class Scenario:
 
     def other_recoveries(self, latest: int) -> Iterator[tuple[Engine, int]]:
         """Yield the engine and the durable position after other power losses, at `latest` and in the last step."""
-        moments, root = range(self._step_moment, self.disk.moment), self.disk.root.with_name("other")
-        for moment in [*self.random.sample(moments, min(4, len(moments) // 4)), *[latest] * 2]:
+        root, kinds = self.disk.root.with_name("other"), self.disk.kinds_of_moments(self._step_moment)
+        rare = sorted(kinds, key=lambda kind: self._checked[kind] + self.random.random())[:5]
+        rare = rare[:1] + [kind for kind in rare[1:] if not self._checked[kind]]
+        self._checked.update(rare)
+        for moment in [*(self.random.choice(kinds[kind]) for kind in rare), latest]:
             self.disk.copy_after_power_loss(moment, self.random, root)
             _, is_created, durable, snapshot = self._promised_at(moment)
-            if is_created and (root / "member/db/CURRENT").exists():  # CURRENT means that an engine is complete
+            current = root / "member/db/CURRENT"  # once it is valid, the engine must be complete
+            if is_created and current.exists() and re.fullmatch(rb"MANIFEST-\d+\n", current.read_bytes()):
                 check_tables(root / "member/db", manifest_of(root / "member/db").table_sizes)
             folder = LevelEngineFolder(directory=root / "member", filesystem=self._filesystem, log=null_logger())
             with closing(recover(folder, snapshot, is_created=is_created)) as engine:
