@@ -107,7 +107,7 @@ class _Image:
     def __init__(self, events: list[str], vault: Path, random: Random) -> None:
         self._vault = vault
         self._random = random
-        self._loss = random.choice(["all", "all", "some", "some", "some", "whole writes", "whole writes", "none"])
+        self._loss = random.choice([*["all", "whole writes"] * 2, *["some"] * 4, "none"])
         self._events = events
 
     def _states(self, inode: int) -> list:
@@ -133,7 +133,7 @@ class _Image:
         listing = self._choose(listings)
         names = {(name, one) for state in listings for name, one in state.items()}
         has_rename = len(names) > len({one for _, one in names})
-        if not has_rename and self._random.random() < 0.5:
+        if not has_rename and self._random.random() < 0.7:
             chosen = {name: self._choose(listings).get(name) for name in sorted(name for name, _ in names)}
             listing = {name: one for name, one in chosen.items() if one is not None}
         for name, one in sorted(listing.items()):

@@ -28,6 +28,7 @@ class DamageSteps(EngineSteps):
         files = files_of(self.directory / "db")
         if files != files_of(self.directory / "db"):
             return  # LevelDB's thread is at work, so no single moment may have had these files
+        self.disk.stall_ms.value = 0
         for _ in range(8):
             copy.mkdir()
             for name, data in files.items():

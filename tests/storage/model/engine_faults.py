@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import shutil
 from contextlib import suppress
 from functools import partial
 
@@ -97,3 +98,5 @@ class FaultSteps(MaintenanceSteps, TransferSteps):
         with suppress(TidyingFailed):
             self.tidy_until_idle()
         self.forget_failure()
+        if self.engine.base._copy is None:  # its remains would stay until the next copy is made
+            shutil.rmtree(self.directory / "db.snap-reopen", ignore_errors=True)

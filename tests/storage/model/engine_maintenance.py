@@ -9,15 +9,17 @@ import re
 import shutil
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from functools import partial
-from itertools import islice, pairwise
+from itertools import pairwise
 from pathlib import Path
 from unittest.mock import patch
 
 from tests.storage.model.engine_steps import EngineSteps, between, expect_private, size_of
+from tests.storage.model.scenario import expect_same
 from tests.storage.model.threads import interleave
 from trioetcd.storage.engine import (
+    LevelEngine,
     TidyingFailed,
     leveldb,
     leveldb_reader,
@@ -91,6 +93,22 @@ class MaintenanceSteps(EngineSteps):
             assert "Level-0 table" not in merge, "a memtable was flushed during a manual merge"
         self.check_all("after compacting during large writes")
 
+    def reclaim_the_last_level(self) -> None:
+        """A memtable that overlaps no table goes straight to the last level, with its garbage."""
+        random, path = self.random, self.disk.root.with_name("garbage")
+        prefixes = sorted({random.choice([b"", b"\x01", b"'", b"r", b"\xfe"]) + b"%d" % number for number in range(4)})
+        with closing(LevelEngine.open(path, create=True)) as engine:
+            for prefix in prefixes:
+                engine.write([(prefix + b"a", b""), (prefix + b"b", bytes(30_000)), (prefix + b"c", b"")])
+                engine.write([(prefix + b"b", random.choice([None, b"small"]))])
+                engine.flush()
+            expected, middle = list(engine.range(b"", None)), random.choice(prefixes) + random.choice([b"", b"b"])
+            for start, end in random.choice([[(None, None)], [(None, middle), (middle, None)]]):
+                engine.compact(start, end)
+            expect_same("after reclaiming the last level", engine.range(b"", None), expected)
+            assert engine.range_bytes(b"", b"\xff") < 20_000, "a compaction left garbage in the last level"
+        shutil.rmtree(path)
+
     def race_with_merges(self) -> None:
         """LevelDB's thread can replace tables and logs between any two lines of the code that lists them."""
         if size_of(self.contents.items()) > 400_000:
@@ -117,9 +135,11 @@ class MaintenanceSteps(EngineSteps):
         if urgency > 8:
             self.let_views_expire()
         limits = {"BOOKKEEPING_BYTES": int(size_bytes / urgency), "_DATA_PER_BOOKKEEPING_BYTE": 1 << 60}
+        has_tried = False
         try:
             with patch.multiple(leveldb, **limits), self._maybe_full_disk():
                 for step in self.engine.tidy() or ():
+                    has_tried |= step == self.engine.base.settle
                     is_blocked |= any(not reader.may_expire for reader in self.readers)
                     if step is not None:
                         self.race(step, self._during(step))
@@ -135,10 +155,9 @@ class MaintenanceSteps(EngineSteps):
         if manifest.exists() and urgency > 1:
             assert is_blocked or (urgency < 8 and self.readers), "LevelDB's LOG and MANIFEST were not trimmed"
             self.postponed_bytes = size_bytes
-            if urgency < 8 and self.disk.moment > moment + 10 and not self.has_failed:
+            if urgency < 8 and has_tried and not self.has_failed:
                 with patch.multiple(leveldb, **limits):
-                    again = [step for step in islice(self.engine.tidy() or (), 1) if step == self.engine.base.settle]
-                    assert not again or self.bookkeeping_size() > 1.1 * size_bytes, "reopening was retried immediately"
+                    self._expect_no_retry(size_bytes)
         elif not manifest.exists():
             assert urgency > 1, "the database was reopened although LOG and MANIFEST were within their limit"
             self.postponed_bytes = 0
@@ -148,6 +167,13 @@ class MaintenanceSteps(EngineSteps):
             self.barrier()
         if self.disk.moment > moment + 10:  # the database was reopened
             self.maybe_crash()
+
+    def _expect_no_retry(self, size_bytes: int) -> None:
+        """An attempt to reopen that had to give up is not repeated until the files have grown."""
+        if self.bookkeeping_size() <= 1.1 * size_bytes:
+            for step in self.engine.tidy() or ():
+                assert step != self.engine.base.settle, "reopening was retried immediately"
+                step()
 
     def _during(self, step: Callable[[], None]) -> Callable[[], None]:
         """Return what may happen during a step of tidying. Reads can start a merge while the files are copied."""

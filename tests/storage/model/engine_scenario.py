@@ -35,6 +35,7 @@ AREAS = {
         "compact_during_writes": 3,
         "fill_memtables_during_merge": 2,
         "race_with_merges": 3,
+        "reclaim_the_last_level": 2,
         "check_size": 2,
         "fill_the_disk": 1,
         "restart": 1,
@@ -65,7 +66,13 @@ AREAS = {
         "open_scan": 1,
     },
     "damage": {"damage_a_copy": 12, "damage_a_new_database": 2, "barrier_over_two_logs": 2, "restart": 1, "compact": 2},
-    "splits": {"run_earlier_release": 4, "reclaim_under_a_view": 1, "parse_files": 4, "write_at_block_edge": 2},
+    "splits": {
+        "open_split_tables": 12,
+        "run_earlier_release": 1.5,
+        "reclaim_under_a_view": 1.5,
+        "parse_files": 5,
+        "write_at_block_edge": 2,
+    },
 }
 """A seed gives most of its steps to one area, so that states which need several related steps become common."""
 _DURABLE = ("logs", "space", "transfers", "splits")  # the areas that are worth several power losses per crash

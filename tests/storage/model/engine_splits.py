@@ -6,6 +6,9 @@ import shutil
 from contextlib import closing
 
 from tests.storage.model.engine_maintenance import MaintenanceSteps
+from tests.storage.model.engine_steps import apply
+from tests.storage.model.scenario import expect_same
+from trioetcd.storage.engine import LevelEngine
 from trioetcd.storage.engine.binding import plyvel
 from trioetcd.storage.engine.leveldb_check import manifest_of
 from trioetcd.storage.engine.leveldb_format import Table, Version, read_changes, read_payloads
@@ -13,6 +16,11 @@ from trioetcd.storage.engine.leveldb_splits import split_keys
 from trioetcd.storage.engine.leveldb_table import find_fault, find_version, table_path
 
 _SPLIT_KEYS = 6000  # with long keys and their deletion markers, enough for three tables
+_TABLE_BYTES = 1 << 20  # LevelDB's minimum
+
+
+def _flush(database: plyvel.DB) -> None:
+    database.compact_range(start=b"\xff" * 9, stop=b"\xff" * 9)
 
 
 class SplitSteps(MaintenanceSteps):
@@ -68,6 +76,43 @@ class SplitSteps(MaintenanceSteps):
         self.compact_in_pieces()
         self.write([(key, None) for key in keys])
 
+    def open_split_tables(self) -> None:
+        """Build a database in which keys are certain to span two tables, and merge each first table by itself."""
+        random, path, contents = self.random, self.disk.root.with_name("split"), {}
+        groups = [b"%d" % number for number in range(random.randint(1, 2))]
+        keys = [group + b"split" + random.randbytes(3000) + bytes(random.choice([0, 100])) for group in groups]
+        options = {"max_file_size": _TABLE_BYTES, "block_size": 1024, "compression": random.choice([None, "snappy"])}
+
+        def change(database: plyvel.DB, key: bytes, value: bytes | None) -> None:
+            apply(contents, [(key, value)])
+            database.delete(key) if value is None else database.put(key, value)
+
+        with closing(plyvel.DB(str(path), create_if_missing=True, **options)) as database:
+            for number, (group, key) in enumerate(zip(groups, keys, strict=True)):
+                # A table ends with the entry that fills it, and the next starts with that key's old version.
+                change(database, group + b"filler", random.randbytes(_TABLE_BYTES - 1500 - 3100 * bool(number)))
+                change(database, key, b"old")
+            _flush(database)
+            snapshot = database.snapshot()
+            for key in keys:
+                change(database, key, random.choice([None, None, b"new"]))
+            database.compact_range(start=b"", stop=b"\xff")
+            for _ in range(random.randrange(4)):
+                change(database, random.choice([*keys, b"0"]), random.choice([None, b"again"]))
+                if random.random() < 0.4:
+                    database.compact_range(start=b"0", stop=b"0")
+        snapshot.close()
+        self.steps["split key"] += len(split_keys(manifest_of(path).tables))
+        for round_number in range(2):
+            with closing(LevelEngine.open(path, create=False)) as engine:
+                if round_number or random.random() < 0.3:
+                    engine.write(deletions := [(random.choice(keys), None)])
+                    apply(contents, deletions)
+                for group in random.sample(groups, len(groups)):
+                    engine.compact(group + b"filler", group + b"filler")
+                expect_same("after merging split tables", engine.range(b"", None), sorted(contents.items()))
+        shutil.rmtree(path)
+
     def parse_files(self) -> None:
         """Let LevelDB write a log and tables with several versions of each key, and read them without it."""
         random, path = self.random, self.disk.root.with_name("parsed")
@@ -86,7 +131,7 @@ class SplitSteps(MaintenanceSteps):
             (log,) = path.glob("*.log")
             logged = [change for batch, _ in read_payloads(log.read_bytes()) for change in read_changes(batch)]
             assert logged == changes, "the changes in a log were parsed incorrectly"
-            database.compact_range(start=b"\xff" * 9, stop=b"\xff" * 9)
+            _flush(database)
         manifest, newest = manifest_of(path), dict(changes)
         (table,) = manifest.tables
         found = table.smallest, table.largest, manifest.last_sequence

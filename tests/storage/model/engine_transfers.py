@@ -13,6 +13,7 @@ from trioetcd.storage.engine import transfer
 from trioetcd.storage.engine.folder import Receiver
 from trioetcd.storage.engine.read_only import ReadOnlyEngine
 from trioetcd.storage.engine.transfer import TransferDamage, TransferReader, write_engine, write_pairs
+from trioetcd.storage.filesystem import DiskFailure
 from trioetcd.storage.schema import REVISION_PREFIX
 
 
@@ -63,7 +64,7 @@ class TransferSteps(EngineSteps):
     def read_edge_cases(self) -> None:
         """Parse streams that the engine rarely produces: empty, padded, with huge values, or with unsorted keys."""
         random = self.random
-        size = random.choice([0, 0, 0, 70_000, 1_600_000, REQUEST_BYTES_MAX if random.random() < 0.1 else 0])
+        size = random.choice([0, 0, 0, 70_000, 1_600_000, REQUEST_BYTES_MAX if random.random() < 0.3 else 0])
         pairs = [(b"%d" % number, bytes(size * (number == 1))) for number in range(random.randrange(5))]
         stream = b"".join(write_pairs(pairs)) + bytes(random.choice([0, 3, 511]))
         reader, step = TransferReader(), 65536 if size else random.choice([1, 7, 1000])
@@ -152,7 +153,12 @@ class TransferSteps(EngineSteps):
             self.engine.close()
             self.engine.base = copy
             self.before_swap()
-            self.folder.swap_in(index)
+            try:
+                self.folder.swap_in(index)
+            except DiskFailure:  # a later sync need not persist the names, so the next start must repeat the swap
+                is_unsynced = (self.directory / "db.old").exists() and not self.calls.has_failed
+                assert self.folder.has_received(index) or not is_unsynced, "a swap whose sync failed counts as done"
+                raise
             self.check_all("the copy of a snapshot")
             self.engine.base = self.folder.open(create=False)
         self.folder.discard_copy()
