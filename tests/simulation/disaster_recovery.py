@@ -133,3 +133,19 @@ def check_restore(member: ThreadedMember, model: Model, at: Checkpoint, random: 
     except StartRefused:
         if is_finished:
             raise
+    if is_finished:
+        _check_lost_files(disk, config, random)
+
+
+def _check_lost_files(disk: NewDisk, config: MemberConfig, random: Random) -> None:
+    """A member must not start after it has lost its WAL, its snapshot file or its database's contents."""
+    lost = random.choice([config.wal_directory, config.snapshot_directory, "database", "contents"])
+    if isinstance(lost, str):
+        disk.engines.remove()
+        if lost == "contents":
+            disk.engines.open(create=True).close()
+    else:
+        for name in disk.filesystem.list_directory(lost):
+            disk.filesystem.unlink(lost / name)
+    with suppress(StartRefused), recover(config, disk.environment):
+        raise AssertionError(f"a member started without its {lost}")

@@ -75,6 +75,7 @@ LIMITS = {
     "trioetcd.node.consensus.write_behind.BUFFER_BYTES_MAX": [500, 8000],
     "trioetcd.node.consensus.write_behind.FLUSH_SECONDS": [0.001, 1.0],
     "trioetcd.node.maintenance.defragment.OBSOLETE_BYTES_MIN": [1],
+    "trioetcd.node.maintenance.snapshot_stream.BLOB_BYTES": [3000],
     "trioetcd.node.maintenance.space_monitor.WARNING_PERCENTS": [(1, 2, 3)],
     "trioetcd.node.consensus.reads._READS_PER_CLOCK_CHECK": [2],
     "trioetcd.node.consensus.snapshotting._FEED_BYTES": [2000],

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from base64 import b64encode
 from collections import Counter
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
@@ -163,6 +164,8 @@ class Scenario:
                 secrets=self.random, clock=lambda: self.now, ttl_seconds=TTL_SECONDS, replayed_index=index
             )
             self.model.revoke(*NAMES)
+            for token in self.model.tokens:  # as if their entries were replayed from the WAL
+                self.tokens.keep(token.user, token.text)
         self.authenticator = Authenticator(
             machine=self.machine, tokens=self.tokens, wait_applied=None, timeout_seconds=1
         )
@@ -207,6 +210,11 @@ class Scenario:
         if may_log_in:
             text = self.tokens.issue(response.token, name, model.revision)
             model.tokens.append(Token(text, name, model.revision, self.now + TTL_SECONDS))
+            if self.is_signed:  # a member that has applied a later change, such as a revocation, may issue one too
+                with suppress(ApiError):
+                    newer = CallContext(token=self.tokens.issue("", name, model.revision + 1))
+                    self.authenticator.check_read(self.authenticator.settle(newer), m.RangeRequest(b"key"))
+                    raise AssertionError("a read was authorized by permissions that are older than its token")
 
     def use_token(self) -> None:
         """A JWT cannot be revoked or renewed, but gives access to keys only until any account changes."""

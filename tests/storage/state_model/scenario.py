@@ -28,6 +28,7 @@ from trioetcd.storage.slices import SliceSize, Unfinished
 STEPS = 500
 WEIGHTS = {
     "propose": 8,
+    "churn_leases": 0.3,
     "apply": 12,
     "write_behind": 14,
     "compact": 12,
@@ -62,6 +63,7 @@ LIMITS = {
     "trioetcd.storage.mvcc.sort_runs._MERGED_PER_SLICE": [2],
     "trioetcd.storage.mvcc.sort_runs._SELECTED_MAX": [1],
     "trioetcd.storage.mvcc.watch_delivery.MESSAGE_BYTES_MAX": [1200],
+    "trioetcd.storage.mvcc.watch_hub.PREVIOUS_BYTES_MAX": [900],
     "trioetcd.storage.mvcc.watch_hub._BYTES_PER_REPLAY": [500],
     "trioetcd.storage.mvcc.watch_hub._CHANGES_PER_SLICE": [1, 3],
     "trioetcd.storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": [1],
@@ -150,6 +152,14 @@ class Scenario:
 
     def propose(self) -> None:
         self.log.append()
+
+    def churn_leases(self) -> None:
+        """Grant or revoke several leases, so that their table grows and shrinks."""
+        ids = self.random.sample(range(1, 16), 9)
+        is_growing = len(self.model.leases) < 6
+        self.log.append(
+            *(m.LeaseGrantRequest(TTL=6, ID=one) if is_growing else m.LeaseRevokeRequest(one) for one in ids)
+        )
 
     def apply(self) -> bool:
         return self.advance("apply", self._apply()) or self.machine.applied.index + 1 < len(self.log.entries)

@@ -38,6 +38,7 @@ class WatchClient:
         self._creating: deque[_Watch] = deque()
         self._watches: dict[int, _Watch] = {}
         self._canceling: set[int] = set()
+        self._compacted: set[int] = set()  # as in etcd, these IDs stay taken until the client cancels them
         self._awaits_progress = False
 
     def _wake(self) -> None:
@@ -61,6 +62,7 @@ class WatchClient:
                 prev_kv=make.flip(),
                 progress_notify=make.flip(),
                 fragment=make.flip(),
+                watch_id=choice([0, 0, self._random.randint(1, 8)]),
             )
             record = WatchRecord(request=request, created_revision=revision)
             keeps_up = self._events_max == self._bytes_max and record.first_revision > revision
@@ -84,6 +86,11 @@ class WatchClient:
     def _check(self, delivery: WatchDelivery) -> None:
         if delivery.created:
             watch = self._creating.popleft()
+            if wanted := watch.record.request.watch_id:
+                is_taken = wanted in self._watches or wanted in self._compacted
+                assert delivery.watch_id == (INVALID_ID if is_taken else wanted), f"wrong watch ID: {delivery}"
+                if is_taken:
+                    return
             assert delivery.watch_id not in self._watches, f"a watch ID is used twice: {delivery}"
             assert (delivery.revision, delivery.canceled) == (watch.record.created_revision, False), (
                 f"wrong response to a watch request: {delivery}"
@@ -104,12 +111,19 @@ class WatchClient:
 
     def _check_canceled(self, delivery: WatchDelivery) -> None:
         watch = self._watches.pop(delivery.watch_id, None)
-        if delivery.compact_revision:
+        was_canceling = delivery.watch_id in self._canceling
+        (self._compacted.add if delivery.compact_revision else self._compacted.discard)(delivery.watch_id)
+        if not delivery.compact_revision:
+            self._canceling.discard(delivery.watch_id)
+        if "previous values" in delivery.cancel_reason:
+            missed = self._take_until(watch, delivery.compact_revision - 2)
+            assert watch.record.request.prev_kv and not missed, f"a watch was wrongly canceled: {delivery}"  # noqa: PT018
+        elif delivery.compact_revision:
             self._reached["watcher compacted"] += 1
             is_compacted = watch.next_revision < delivery.compact_revision <= self._machine.store.compact_revision
             assert is_compacted and not watch.keeps_up, f"a watch was wrongly canceled: {watch}: {delivery}"  # noqa: PT018
         else:
-            assert delivery.watch_id in self._canceling, f"a watch was wrongly canceled: {watch}: {delivery}"
+            assert was_canceling, f"a watch was wrongly canceled: {watch}: {delivery}"
 
     def _take_until(self, watch: _Watch, revision: int) -> list[m.Event]:
         events = self._model.events
