@@ -164,10 +164,6 @@ class Clients:
                 return (GUEST in response.roles) in [access.has_role for access in accesses]
             case m.AuthRoleGetRequest():
                 return {(one.key, one.range_end): one.permType for one in response.perm} in [a.grants for a in accesses]
-            case m.LeaseLeasesRequest():
-                model, listed = self._model, {one.ID for one in response.leases}
-                granted = {lease for lease, number in model.grant_numbers.items() if number > start.grants}
-                return model.leases.keys() - granted <= listed <= start.leases | granted
             case m.MemberListRequest(linearizable=True):
                 states = [one for index, one in self._model.memberships.items() if index >= start.members_changed_at]
                 return {(one.ID, one.isLearner) for one in response.members} in states

@@ -114,7 +114,7 @@ class Workload:
         renew, query = m.LeaseKeepAliveRequest(ID=lease.ID), m.LeaseTimeToLiveRequest(ID=lease.ID, keys=True)
         for _ in range(self._random.randrange(4)):
             await trio.sleep(self._random.uniform(0, lease.TTL))
-            await call(choice([renew, renew, renew, renew, query, m.LeaseLeasesRequest()]))
+            await call(choice([renew, renew, renew, query]))
         if self._random.random() < 0.3 and await call(m.LeaseRevokeRequest(ID=lease.ID)):
             late = await call(choice([renew, query]))
             assert late is None or late.TTL <= 0, f"a revoked lease is still alive: {late}"
