@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from pathlib import Path
+from random import Random
+from unittest.mock import Mock
 
 import pytest
 
 from trioetcd.config import LogConfig, StartRefused
 from trioetcd.log import make_logger, null_logger, open_sink
-from trioetcd.node.startup.ownership import OWN_NAME, check_owner, owner_of, write_owner
+from trioetcd.node.startup.ownership import FORMAT, OWN_NAME, OWNER_FILE, check_owner, owner_of, write_owner
 from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.testing.disk import CrashMode, MemoryFileSystem
 
 
 def test_a_new_data_directory_gets_an_ownership_marker(tmp_path: Path) -> None:
@@ -22,6 +25,22 @@ def test_a_new_data_directory_gets_an_ownership_marker(tmp_path: Path) -> None:
     assert owner_of(filesystem, data_dir) == OWN_NAME
     write_owner(filesystem, data_dir)  # every start repeats it
     check_owner(filesystem, data_dir, null_logger())
+
+
+@pytest.mark.parametrize("mode", CrashMode)
+def test_a_power_loss_while_the_marker_is_written_does_not_prevent_the_next_start(mode: CrashMode) -> None:
+    filesystem, data_dir, images = MemoryFileSystem(), Path("/data"), []
+    filesystem.make_directory(data_dir)
+    filesystem.before_operation = lambda _: images.extend(filesystem.clone() for _ in range(20))
+    write_owner(filesystem, data_dir)
+    for seed, image in enumerate(images):
+        image.crash(Random(seed), mode)
+        log = Mock()
+        check_owner(image, data_dir, log)
+        log.warning.assert_not_called()
+        write_owner(image, data_dir)
+        assert image.list_directory(data_dir) == [OWNER_FILE]
+        assert image.content(data_dir / OWNER_FILE) == FORMAT
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from trioetcd.config.member import parse_initial_cluster
 from trioetcd.config.url import parse_urls
 from trioetcd.log import Logger
 from trioetcd.node.startup.initial_cluster import check_initial_cluster
-from trioetcd.node.startup.ownership import ETCD_GUARD, OWNER_FILE, RESTORING
+from trioetcd.node.startup.ownership import ETCD_GUARD, OWNER_FILE, RESTORING, UNFINISHED_OWNER_FILE
 from trioetcd.node.startup.restore import Identity, restore
 from trioetcd.production.names import resolve
 from trioetcd.storage.engine.folder import LevelEngineFolder
@@ -66,7 +66,8 @@ def _remove_on_failure(config: MemberConfig) -> Iterator[None]:
         yield
     except BaseException:
         wal_files = [path for path in config.wal_directory.glob("*") if path.is_file()]
-        own = [config.data_dir / name for name in ("member", ETCD_GUARD, OWNER_FILE, RESTORING, LOCK_FILE)]
+        names = "member", ETCD_GUARD, OWNER_FILE, UNFINISHED_OWNER_FILE, RESTORING, LOCK_FILE
+        own = [config.data_dir / name for name in names]
         for path in (*wal_files, *own):
             if path.is_dir():
                 shutil.rmtree(path)

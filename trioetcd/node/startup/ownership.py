@@ -8,9 +8,10 @@ from typing import Final
 
 from trioetcd.config import StartRefused
 from trioetcd.log import Logger
-from trioetcd.storage.filesystem import LOCK_FILE, FileSystem, read_file
+from trioetcd.storage.filesystem import LOCK_FILE, TEMPORARY_SUFFIX, FileSystem, read_file, replace_file
 
 OWNER_FILE: Final = "trioetcd-format"
+UNFINISHED_OWNER_FILE: Final = OWNER_FILE + TEMPORARY_SUFFIX
 CERTIFICATES: Final = "fixtures"
 """etcd's name for the directory of auto-generated certificates. It may be created before any other data."""
 OWN_NAME: Final = "trioetcd"
@@ -53,7 +54,7 @@ def check_owner(filesystem: FileSystem, data_dir: Path, log: Logger) -> None:
         hint = "; 'trioetcd utl import' can import it" if owner == "etcd" else ""
         raise StartRefused(f"{data_dir} is the data directory of {owner}: give this member another --data-dir{hint}")
     names = set(filesystem.list_directory(data_dir)) - _PART_OF_A_VOLUME
-    if foreign := sorted(names - {LOCK_FILE, CERTIFICATES, "member"}):
+    if foreign := sorted(names - {LOCK_FILE, CERTIFICATES, "member", UNFINISHED_OWNER_FILE}):
         log.warning(
             "the data directory contains files that are not trioetcd's; ignoring them",
             count=len(foreign),
@@ -109,21 +110,13 @@ def is_empty(filesystem: FileSystem, directory: Path) -> bool:
 
 def write_owner(filesystem: FileSystem, data_dir: Path) -> None:
     """Durably write the format file. This must precede all other data in the directory."""
-    path = data_dir / OWNER_FILE
-    if filesystem.exists(path):
-        return
-    file = filesystem.create(path)
-    try:
-        file.write(0, FORMAT)
-        file.sync()
-    finally:
-        file.close()
-    filesystem.sync_directory(data_dir)
+    if not filesystem.exists(data_dir / OWNER_FILE):
+        replace_file(filesystem, data_dir / OWNER_FILE, FORMAT)
 
 
 def _check_format(filesystem: FileSystem, path: Path) -> None:
     found = read_file(filesystem, path, 4 * len(FORMAT))
-    if found not in (FORMAT, b""):  # empty if a crash interrupted its creation, before any data was written
+    if found not in (FORMAT, b""):  # releases before 0.4.0 left it empty if a crash interrupted its creation
         raise StartRefused(
             f"{path} contains {found.decode(errors='replace').strip()!r}, but this version reads "
             f"{FORMAT.decode().strip()!r}: start the version of trioetcd that wrote the directory"
