@@ -115,6 +115,7 @@ class Monitor:
         self._commit_index = 0
         self._leaders: dict[int, int] = {}  # by term
         self._votes: dict[tuple[int, int], int] = {}  # by voter and term
+        self._forwarded: Counter[Transport] = Counter()  # the number of the last forwarded proposal
         self._last_member: dict[str, int] = {}
         self._waiters: defaultdict[str, trio.lowlevel.ParkingLot] = defaultdict(trio.lowlevel.ParkingLot)
 
@@ -364,6 +365,9 @@ class Monitor:
                         f"a member voted for two candidates in one term: {message}"
                     )
                     self.note("vote", sender)
+                case MessageType.PROP if message.index:
+                    assert message.index > self._forwarded[transport], f"a forwarding number went back: {message}"
+                    self._forwarded[transport] = message.index
                 case MessageType.APP_RESP if not message.reject and log.hard_state.term <= message.term:
                     is_durable = message.index <= log.snapshot_index or message.index in log.terms
                     assert is_durable, f"an entry was acknowledged before it was durable: {message}"

@@ -603,4 +603,78 @@ BUGS = [
         "            revision = self._machine.auth.revision\n            await self._check_password(request)\n",
         "            await self._check_password(request)\n            revision = self._machine.auth.revision\n",
     ),
+    Bug(
+        "buffered-put-and-deletion-cancel-out",
+        "buffered",
+        "        for key, value in batch:\n            active[key] = value\n",
+        "        for key, value in batch:\n"
+        "            if value is None and active.get(key) is not None:\n"
+        "                del active[key]  # the value never reached the base engine\n"
+        "                continue\n"
+        "            active[key] = value\n",
+        "storage",
+    ),
+    Bug(
+        "reopen-replaces-copy-still-in-use",
+        "leveldb",
+        "is_busy = self._main.has_slow_views or self._copy is not None",
+        "is_busy = self._main.has_slow_views",
+        "storage",
+    ),
+    Bug(
+        "torn-manifest-edit-left-to-leveldb",
+        "leveldb_check",
+        "    if manifest.fault is not None:\n        cut_file(manifest.path, manifest.intact_bytes)\n",
+        "    if manifest.fault is not None:  # LevelDB ignores the edit, and writes a new manifest when it opens\n",
+        "storage",
+    ),
+    Bug(
+        "heartbeat-rewinds-forward-numbers",
+        "forwarding",
+        "core.next_forward = max(core.next_forward, message.index)",
+        "core.next_forward = message.index",
+    ),
+    Bug(
+        "install-swaps-engine-under-maintenance",
+        "snapshotting",
+        "async with self._engine_lock, self._write_behind.paused():",
+        "async with self._write_behind.paused():",
+    ),
+    Bug(
+        "received-marker-leaves-last-index-behind",
+        "log",
+        "        self._newest_marker = snapshot\n        self._last_index = max(self._last_index, snapshot.index)\n",
+        "        self._newest_marker = snapshot\n",
+    ),
+    Bug(
+        "history-made-obsolete-newest-first",
+        "compaction",
+        "self._mark_obsolete(self._dropped.popleft())",
+        "self._mark_obsolete(self._dropped.pop())",
+    ),
+    Bug(
+        "watcher-joining-between-slices-misses-events",
+        "machine",
+        "        for request in entry.proposal.requests:\n"
+        "            store.is_watched = True  # a watcher may have joined between two slices\n",
+        "        store.is_watched = self.watch_hub.has_synced\n        for request in entry.proposal.requests:\n",
+    ),
+    Bug(
+        "revocation-deletes-keys-of-pending-deletion",
+        "leases",
+        "        keys = self.keys_of(lease)\n        lease.detach_all()\n",
+        "        keys = lease.keys\n        lease.detach_all()\n",
+    ),
+    Bug(
+        "revocation-leaves-duplicate-grant",
+        "changes",
+        "    grants = tuple(one for one in role.grants if one[1:] != (request.key, request.range_end))\n"
+        "    if len(grants) == len(role.grants):\n"
+        "        raise ApiError.of(ErrorKind.PERMISSION_NOT_GRANTED)\n",
+        "    ranges = [one[1:] for one in role.grants]\n"
+        "    if (request.key, request.range_end) not in ranges:\n"
+        "        raise ApiError.of(ErrorKind.PERMISSION_NOT_GRANTED)\n"
+        "    place = ranges.index((request.key, request.range_end))\n"
+        "    grants = role.grants[:place] + role.grants[place + 1 :]\n",
+    ),
 ]

@@ -52,6 +52,7 @@ class Model:
         self.grants: dict[str, dict[tuple[bytes, bytes], int]] = {f"of-{name}": {} for name in USERS}
         self.lease_of: dict[bytes, int] = {}
         self.leases: set[int] = set()
+        self.shared_keys: set[tuple[str, bytes]] = set()  # the roles and keys that have had grants with different ends
 
     # -- expected results
 
@@ -168,6 +169,7 @@ def _holds(start: bytes, range_end: bytes, key: bytes) -> bool:
 class Generator:
     def __init__(self, chance: random.Random) -> None:
         self._chance = chance
+        self._granted_keys = KEYS[: chance.choice([1, 4])]  # with one key, grants are often repeated
 
     def key_op(self) -> Any:
         pick, key = self._chance.choice, self._chance.choice(KEYS)
@@ -201,7 +203,7 @@ class Generator:
 
     def auth_op(self) -> Any:
         pick = self._chance.choice
-        user, role, key, end = pick(USERS), pick(ROLES), pick(KEYS), pick(ENDS)
+        user, role, key, end = pick(USERS), pick(ROLES), pick(self._granted_keys), pick(ENDS)
         return pick(
             [
                 m.AuthUserAddRequest(name=user, hashedPassword=HASHED),
@@ -212,7 +214,7 @@ class Generator:
                 m.AuthUserRevokeRoleRequest(name=user, role=role),
                 m.AuthRoleAddRequest(name=role),
                 m.AuthRoleDeleteRequest(role=role),
-                m.AuthRoleRevokePermissionRequest(role=role, key=key, range_end=end),
+                *[m.AuthRoleRevokePermissionRequest(role=role, key=key, range_end=end)] * 2,
                 *[grant(role, pick([READ, WRITE, READWRITE]), key, end)] * 5,
             ]
         )
@@ -235,6 +237,9 @@ def test_random_requests_from_random_users_match_the_model(seed: int) -> None:
             _compare(result, model.verdict(info, revision, op), (seed, step, info, op))
         if not isinstance(result, ApiError):
             model.note(op, result)
+        for role in model.grants.keys() - {"root"}:
+            listed = {(one.key, one.range_end): one.permType for one in steady.auth.role_get(role).perm}
+            assert listed == model.grants[role], (seed, step, op)
         _compare_reads(steady, moved, model, chance)
     assert moved.digest() == steady.digest()
 
@@ -253,7 +258,7 @@ _BY_ROOT = (
 
 def _next(generator: Generator, chance: random.Random, model: Model, revision: int) -> tuple[Any, AuthInfo]:
     if chance.random() < 0.3:
-        return _distinct(generator.auth_op(), model), AuthInfo("root", revision)
+        return _predictable(generator.auth_op(), model), AuthInfo("root", revision)
     op = generator.lease_op() if chance.random() < 0.2 else generator.key_op()
     while isinstance(op, m.RangeRequest):  # served without a log entry
         op = generator.key_op()
@@ -261,12 +266,14 @@ def _next(generator: Generator, chance: random.Random, model: Model, revision: i
     return op, chance.choice([info] * 9 + [AuthInfo("", 0)])
 
 
-def _distinct(op: Any, model: Model) -> Any:
-    """Avoid two grants with the same key in a role: etcd replaces only the first, unlike the model."""
+def _predictable(op: Any, model: Model) -> Any:
+    """Keep the type of a range that shares its key with another: etcd may add such a grant instead of replacing it."""
     if isinstance(op, m.AuthRoleGrantPermissionRequest) and op.perm is not None:
-        ends = [end for key, end in model.grants.get(op.name, {}) if key == op.perm.key]
-        if ends:
-            return grant(op.name, op.perm.permType, op.perm.key, ends[0])
+        known = {end: kind for (key, end), kind in model.grants.get(op.name, {}).items() if key == op.perm.key}
+        if op.perm.range_end in known and (op.name, op.perm.key) in model.shared_keys:
+            return grant(op.name, known[op.perm.range_end], op.perm.key, op.perm.range_end)
+        if known.keys() - {op.perm.range_end}:
+            model.shared_keys.add((op.name, op.perm.key))
     return op
 
 
