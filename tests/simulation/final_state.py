@@ -73,7 +73,7 @@ def _released_segments(member: MemoryMember, snapshot_index: int) -> int:
     """Count the segments before the one with the snapshot. A restart keeps them until the next snapshot."""
     wal = member.parts.wal_writer._wal
     names = list_segments(member.filesystem, member.config.wal_directory)
-    return len(names) - len(segments_from(names, snapshot_index)) if wal._releasing else 0
+    return len(names) - len(segments_from(names, snapshot_index)) if wal._releasing >= 0 else 0
 
 
 def _task_names(task: trio.lowlevel.Task) -> Iterator[str]:
