@@ -88,6 +88,12 @@ class Alarms:
         member, call, model = self._clients.voter(), self._clients.call, self._model
         route, machine, put = self._clients.route(member), member.parts.machine, self._workload.put(b"q/copied")
         put.value = put.value.ljust(_FILLER_BYTES, b".")
+        await self._cluster.wait_for(  # it would free space meanwhile
+            lambda: (
+                max(machine.store.compact_revision, 0) >= model.compacted and not machine.store.compaction.is_pending
+            ),
+            "the last compaction to finish",
+        )
         while machine.used_bytes < TIGHT_QUOTA_BYTES and not self._config.auto_compaction and await call(put, route):
             put = m.PutRequest(key=put.key, ignore_value=True)
         if machine.used_bytes >= TIGHT_QUOTA_BYTES and not self._config.auto_compaction:
