@@ -79,7 +79,7 @@ BANS = (
         "threading.",
         "there is one thread, and Trio has it",
         owners=(
-            *("production/wal_thread.py", "storage/engine/leveldb.py", "log/background.py"),
+            *("production/wal_thread.py", "storage/engine/leveldb.py", "storage/engine/folder.py", "log/background.py"),
             *("client/blocking_runner.py", "client/facade.py", "client/recipes/mirror.py", "client/thread.py"),
         ),
     ),
