@@ -232,8 +232,11 @@ class OsFileSystem:
 
     def make_directory(self, path: Path, /) -> None:
         if path.is_dir():
-            try:  # a process may have been killed between creating it and this sync
-                self.sync_directory(path.parent)
+            try:
+                with os.scandir(path) as entries:
+                    is_empty = next(entries, None) is None
+                if is_empty:  # a process may have been killed between creating it and this sync
+                    self.sync_directory(path.parent)
             except OSError as error:
                 if error.errno not in _FOREIGN_PARENT_ERRNOS:
                     raise
