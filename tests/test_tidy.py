@@ -39,6 +39,7 @@ BANS = (
             "net/http11/responses.py",
             "cli/replication/runtime.py",
             "testing/server.py",
+            "storage/engine/leveldb.py",  # sleeps in a thread while LevelDB's own thread works
         ),
     ),
     Ban(

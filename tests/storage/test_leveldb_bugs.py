@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
 from random import Random
-from threading import Thread
+from threading import Event, Thread
 
 import pytest
 
 from tests.storage.damage import flip
 from trioetcd.storage.engine import EngineDamage, LevelEngine, leveldb
 from trioetcd.storage.engine.binding import plyvel
+from trioetcd.storage.engine.leveldb_check import manifest_of
 
 KEYS = 8000
 PIECES = list(pairwise(b"%06d" % number for number in range(0, KEYS + 1, 500)))
@@ -133,6 +135,30 @@ def test_no_keys_are_lost_when_writes_fall_between_the_sstables_being_compacted(
                 engine.write([(keys[-1], bytes(70_000))])
         compaction.join()
         assert sum(engine.get(key) is None for key in keys) == 0
+
+
+def test_settle_waits_for_a_merge_that_is_queued_behind_the_work_of_other_databases(tmp_path: Path) -> None:
+    """All databases in a process share one background thread, where a flush overtakes a merge that has not started."""
+
+    def keep_busy(path: Path) -> None:
+        with closing(LevelEngine.open(path, create=True)) as other:
+            while not done.is_set():
+                other.write([(b"key", bytes(1 << 20))])
+                other.flush()
+
+    done = Event()
+    with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine, ThreadPoolExecutor() as threads:
+        others = [threads.submit(keep_busy, tmp_path / f"other-{number}") for number in range(3)]
+        try:
+            for number in range(42):
+                engine.write([(b"key", b"%d" % number)])
+                engine.settle()
+                tables = manifest_of(tmp_path / "db").tables
+                assert sum(table.level == 0 for table in tables) < 4, "a merge of level 0 is still due"
+        finally:
+            done.set()
+    for other in others:
+        other.result()
 
 
 def test_database_creation_starts_over_if_the_first_manifest_is_empty(tmp_path: Path) -> None:

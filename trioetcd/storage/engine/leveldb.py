@@ -38,6 +38,7 @@ from __future__ import annotations
 
 import shutil
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -77,6 +78,7 @@ _DATA_PER_BOOKKEEPING_BYTE: Final = 256
 _OVERDUE_FACTOR: Final = 8
 """Open views postpone reopening until the files are this many times too large. Then the views expire."""
 _DRAIN_SLICES: Final = 100
+_MERGE_PAUSES_SECONDS: Final = tuple(0.001 * 2**step for step in range(10))  # one second in total
 _COPY_SUFFIX: Final = ".snap-reopen"
 
 
@@ -223,7 +225,15 @@ class LevelEngine:
         """Flush until the set of tables stops changing. Each flush waits for the running merge."""
         tables = None
         while tables != (tables := self._main.live_tables()):
+            self._wait_for_due_merges()
             self.flush()
+
+    def _wait_for_due_merges(self) -> None:
+        """Let merges start, because a flush would overtake them. The wait is limited: after an error, none starts."""
+        for pause_seconds in _MERGE_PAUSES_SECONDS:
+            if not self._main.is_merge_due():
+                return
+            time.sleep(pause_seconds)
 
     def _flush(self) -> None:
         self._database.compact_range(start=_LAST, stop=_LAST)  # an empty range only flushes the memtable

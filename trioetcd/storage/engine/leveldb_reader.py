@@ -33,6 +33,11 @@ PINNED_SLACK_BYTES: Final = 256 << 20
 _LIVE_TABLE: Final = re.compile(rb"^ (\d+):(\d+)\[", re.MULTILINE)  # a line of LevelDB's property "sstables"
 _TABLE_START: Final = re.compile(rb"^ \d+:\d+\['(.*?)' @ ", re.MULTILINE)
 _ESCAPED_BYTE: Final = re.compile(rb"\\x([0-9a-f]{2})")
+_LEVEL_START: Final = re.compile(rb"^--- level \d ---$", re.MULTILINE)
+
+# LevelDB merges a level that has reached its limit. The limits are not configurable, and the last level has none.
+_LEVEL_0_TABLES: Final = 4
+_LEVEL_BYTES: Final = tuple(10**level << 20 for level in range(1, 6))
 
 Tables = dict[int, int]
 """The sizes of tables in bytes, by file number."""
@@ -77,6 +82,15 @@ class LevelReader:
     def live_tables(self) -> Tables:
         described: bytes = self.database.get_property(b"leveldb.sstables")
         return {int(number): int(size_bytes) for number, size_bytes in _LIVE_TABLE.findall(described)}
+
+    def is_merge_due(self) -> bool:
+        """Return whether a level has reached its limit, so that LevelDB is merging it or is about to."""
+        described: bytes = self.database.get_property(b"leveldb.sstables")
+        _, first, *deeper, _ = (_LIVE_TABLE.findall(level) for level in _LEVEL_START.split(described))
+        return len(first) >= _LEVEL_0_TABLES or any(
+            sum(int(size_bytes) for _, size_bytes in tables) >= limit_bytes
+            for tables, limit_bytes in zip(deeper, _LEVEL_BYTES, strict=True)
+        )
 
     def table_starts(self) -> list[bytes]:
         """Return each table's first key. It is only a hint, because LevelDB's escaping of keys is ambiguous."""
