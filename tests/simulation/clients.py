@@ -254,14 +254,13 @@ class Clients:
         if isinstance(request, m.CompactionRequest) and request.physical:
             extra_seconds = compaction_seconds(self._world, self._model)
         deadline = self._health.deadline(route.url, start.time, extra_seconds)
-        # Calls on one channel share a login, which may have started before this one.
-        login_seconds = self._cluster.members[0].config.request_timeout_seconds * self._world.has_auth
         if (
             isinstance(error, EtcdError)
             and ErrorKind.TIMEOUT.message in error.message
-            and self._health.has_received_snapshot(route.url, start.time - login_seconds)
+            and not isinstance(request, m.RangeRequest)
+            and self._health.has_received_snapshot(route.url, start.time)
         ):
-            return  # a snapshot hides whether a write, or the login before a request, was applied
+            return  # a snapshot hides whether a write was applied
         if deadline is not None and isinstance(request, _TIMED):
             self.counts["with a latency bound"] += 1
             if isinstance(error, EtcdError) or trio.current_time() > deadline:

@@ -40,7 +40,7 @@ from trioetcd.parking import Waiter
 from trioetcd.peer.transport import Transport
 from trioetcd.raft import Ready, decode_conf_change_entry
 from trioetcd.raft.types import NORMAL, ConfChangeType, Entry, HardState, Message, MessageType
-from trioetcd.storage.internal_ops import AlarmEnded, AlarmRaised
+from trioetcd.storage.internal_ops import AlarmEnded, AlarmRaised, TokenGranted
 from trioetcd.storage.leases import Lease
 from trioetcd.storage.machine import AppliedPosition, StateMachine
 from trioetcd.storage.mvcc.obsolete import ObsoleteRecords
@@ -160,6 +160,7 @@ class Monitor:
                 (WriteAheadLog, "sync", self._on_sync),
                 (bootstrap, "_recover", self._on_recovered),
                 (Proposals, "enqueue", self._on_submitted),
+                (Proposals, "note_snapshot", self._on_outcomes_hidden),
                 (SpaceMonitor, "__init__", self._on_space_monitor),
                 (AutoCompactor, "_compact", self._on_auto_compaction),
                 (Promotion, "_require_ready", self._on_promotion),
@@ -198,6 +199,11 @@ class Monitor:
             return original(*arguments, **keywords) if is_before else result
 
         return patch.object(owner, name, wrapper)
+
+    def _on_outcomes_hidden(self, _: None, proposals: Proposals) -> None:
+        """Allow each login that is in flight during a snapshot install to be committed once more."""
+        requests = (request for batch in proposals._in_flight for request in batch.requests)
+        self._submitted.update(encode_request(request) for request in requests if isinstance(request.op, TokenGranted))
 
     def _on_submitted(
         self, _: None, proposals: Proposals, request: RaftRequest, waiter: Waiter, *__: object, **___: object

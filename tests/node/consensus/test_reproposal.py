@@ -176,6 +176,28 @@ async def test_a_pending_write_is_not_reproposed_if_a_received_snapshot_may_alre
         assert await version_of(follower, "key") == 1
 
 
+async def test_a_pending_login_is_reproposed_even_if_a_received_snapshot_may_already_contain_it(
+    autojump_clock, monkeypatch
+):
+    async def log_in():
+        tokens.append((await follower.client.call(m.AuthenticateRequest(name="root", password="secret"))).token)
+
+    async with settled_cluster(snapshot_count=5, snapshot_catchup_entries=2) as (cluster, leader, follower):
+        await leader.client.call(m.AuthUserAddRequest(name="root", password="secret"))
+        await leader.client.call(m.AuthUserGrantRoleRequest(user="root", role="root"))
+        await leader.client.call(m.AuthEnableRequest())
+        tokens, withheld = [], intercept_forwards(monkeypatch, leader, 1)
+        with trio.fail_after(3):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(log_in)
+                await cluster.wait_for(lambda: withheld, "the login to be forwarded")
+                cluster.network.partition(leader.name, follower.name, one_way=True)
+                for _ in range(30):
+                    await leader.client.call(m.AuthenticateRequest(name="root", password="secret"))
+                await leader.kill()
+        assert follower.parts.tokens.find(tokens[0], 0).username == "root"
+
+
 async def test_a_membership_change_resumes_as_soon_as_there_is_a_new_leader(autojump_clock, monkeypatch):
     async with settled_cluster() as (cluster, leader, follower):
         intercept_forwards(monkeypatch, leader, 1)

@@ -11,7 +11,7 @@ on this member applying every committed entry in order, and recognizing its own 
    rule needs the leader's confirmation. They do ignore messages from earlier terms, so rule 1 always holds.
 
 A snapshot replaces entries that this member never sees. A batch that was in flight then may already have been applied,
-so when either rule fires, its outcome is unknown and it must not be repeated.
+so when either rule fires, its outcome is unknown and its writes must not be repeated.
 """
 
 from __future__ import annotations

@@ -23,6 +23,7 @@ from trioetcd.node.consensus.in_flight import Batch, InFlight
 from trioetcd.parking import Parked, Signal, Waiter
 from trioetcd.raft.types import make
 from trioetcd.storage.growth import COPIES_MAX, copied_values
+from trioetcd.storage.internal_ops import TokenGranted
 from trioetcd.storage.requests import (
     PROPOSAL_BYTES_MAX,
     Proposal,
@@ -221,7 +222,8 @@ class Proposals:
         for batch in lost:
             self._in_flight.pop(batch.id)
             for request, waiter, submitted_at in zip(batch.requests, batch.waiters, batch.submitted_at, strict=True):
-                if self._in_flight.may_have_been_applied(batch):
+                # A login may be applied twice, because no client ever receives the first token.
+                if self._in_flight.may_have_been_applied(batch) and not isinstance(request.op, TokenGranted):
                     self._fail(waiter, self._explain_timeout(submitted_at))
                 else:
                     again.append((request, encode_request(request), waiter, submitted_at))
