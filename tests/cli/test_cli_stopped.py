@@ -7,6 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import msgpack
 import pytest
 from click.testing import CliRunner, Result
 
@@ -41,7 +42,7 @@ def members(file: Path, tmp_path: Path) -> list[Path]:
     return directories
 
 
-def append(directory: Path, count: int) -> None:
+def append(directory: Path, count: int, data: bytes | None = None) -> None:
     fs, wal_dir = OsFileSystem(), directory / "member" / "wal"
     newest = SnapshotFiles(fs=fs, directory=directory / "member" / "snap").load_newest(read_markers(fs, wal_dir))
     assert newest is not None
@@ -51,7 +52,7 @@ def append(directory: Path, count: int) -> None:
     entries = []
     for number in range(1, count + 1):
         put = Proposal(number, (RaftRequest(m.PutRequest(key=b"later", value=b"%d" % number), "ann"),))
-        entries.append(Entry(newest.term, newest.index + number, EntryType.NORMAL, encode_proposal(put)))
+        entries.append(Entry(newest.term, newest.index + number, EntryType.NORMAL, data or encode_proposal(put)))
     log.append(HardState(term=newest.term, commit=newest.index + 1), entries)
     log.sync()
     log.close()
@@ -103,6 +104,16 @@ def test_recover_warns_of_data_loss_when_only_a_minority_of_voters_survives(memb
     assert f"trioetcd serve --data-dir {members[0]} --force-new-cluster" in result.output
     line = result.output.splitlines()[-1].strip().encode()
     assert member_config(gather({"config-file": "m1.yaml"}, {}, read=lambda _: line)).force_new_cluster
+
+
+@pytest.mark.parametrize("command", [("recover",), ("utl", "wal", "dump")])
+def test_an_entry_from_a_newer_version_is_reported_without_a_traceback(
+    members: list[Path], command: tuple[str, ...]
+) -> None:
+    append(members[2], 1, msgpack.packb([1, [[999, "", 0, []]]]))
+    result = run(*command, members[2])
+    assert result.exit_code == 1
+    assert "operation 999 is unknown: a newer version of this program wrote it" in result.output
 
 
 def test_recover_advises_a_normal_start_when_a_majority_of_voters_survives(members: list[Path]) -> None:

@@ -21,6 +21,9 @@ from trioetcd.node.startup.restore import restore
 from trioetcd.raft import decode_conf_change_entry
 from trioetcd.raft.types import NORMAL, Entry
 from trioetcd.storage.engine.transfer import write_engine
+from trioetcd.storage.machine import Committed
+from trioetcd.storage.members import Member
+from trioetcd.storage.requests import decode_proposal
 from trioetcd.storage.slices import UNLIMITED
 from trioetcd.testing.disk import CrashMode, MemoryFileSystem
 from trioetcd.testing.engines import MemoryEngineFolder
@@ -36,25 +39,38 @@ def entries_of(recovered: Recovered) -> list[Entry]:
     return list(log.entries(first, last + 1, 1 << 40)) if first <= last else []
 
 
+def _replay(recovered: Recovered) -> tuple[Member, ...]:
+    """Apply the whole log, and return the members."""
+    machine = recovered.machine
+    for entry in entries_of(recovered):
+        term, index, kind, data = entry
+        if index <= machine.applied.index:
+            continue
+        if kind is NORMAL:
+            machine.apply([Committed(index, term, decode_proposal(data) if data else None)])
+        else:
+            change, conf_state = decode_conf_change_entry(entry), machine.applied.conf_state
+            refusal = machine.members.check(change)
+            machine.apply_conf_change(index=index, term=term, change=change, conf_state=conf_state, refusal=refusal)
+    return machine.members.members()
+
+
 def check_forced_start(config: MemberConfig, environment: Environment, entries: list[Entry], random: Random) -> None:
     """A forced start keeps the whole log, durably leaves one voter, and takes effect only once."""
-    config, logs = replace(config, force_new_cluster=True), []
+    logs = []
     for _ in range(2):
         try:
-            with recover(config, environment) as recovered:
+            with recover(replace(config, force_new_cluster=True), environment) as recovered:
                 logs.append((recovered.hard_state, entries_of(recovered)))
-                members = recovered.machine.members
-                for entry in logs[-1][1]:
-                    if entry.type is not NORMAL and entry.index > recovered.machine.applied.index:
-                        change = decode_conf_change_entry(entry)
-                        if members.check(change) is None:
-                            members.apply(change, index=entry.index)
-                left = [(one.id, one.is_learner) for one in members.members()]
+                left = [(one.id, one.is_learner) for one in _replay(recovered)]
                 assert left == [(recovered.member_id, False)], f"a forced start left the wrong members: {left}"
                 assert recovered.hard_state.commit == recovered.raft_log.last_index(), "a forced start lost entries"
         except StartRefused as refusal:
             if logs or "missing from the membership" not in str(refusal):
                 raise
+            with recover(config, environment) as recovered:
+                is_member = any(one.id == recovered.member_id for one in _replay(recovered))
+            assert not is_member, "a forced start was refused for a member that its log lists"
             return
         environment.filesystem.crash(random, CrashMode.DROP)
     assert logs[0] == logs[1], "a forced start was not durable, or was repeated"

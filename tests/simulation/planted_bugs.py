@@ -677,4 +677,5 @@ BUGS = [
         "    place = ranges.index((request.key, request.range_end))\n"
         "    grants = role.grants[:place] + role.grants[place + 1 :]\n",
     ),
+    Bug("forced-start-ignores-learner-limit", "force_new_cluster", "elif entry.data:", "elif False:"),
 ]

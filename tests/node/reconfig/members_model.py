@@ -20,12 +20,16 @@ from tests.storage.applying import do
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.node.reconfig.changes import Reconfiguration
 from trioetcd.node.reconfig.check import HEALTH_SECONDS, ReconfigCheck
+from trioetcd.node.startup.force_new_cluster import members_at_end
 from trioetcd.parking import Signal
-from trioetcd.raft.types import ConfChange, ConfChangeType, ConfState
+from trioetcd.raft import encode_conf_change
+from trioetcd.raft.types import ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState
 from trioetcd.storage.engine import MemoryEngine
 from trioetcd.storage.internal_ops import LearnerLimitSet, MemberAttributes
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import SUPERSEDED, Member, decode_member_context, encode_member_context
+from trioetcd.storage.requests import Proposal, RaftRequest, encode_proposal
+from trioetcd.storage.wal import WalContents
 
 ADD, ADD_LEARNER = ConfChangeType.ADD_NODE, ConfChangeType.ADD_LEARNER_NODE
 REMOVE, UPDATE = ConfChangeType.REMOVE_NODE, ConfChangeType.UPDATE_NODE
@@ -43,6 +47,8 @@ WEIGHTS = {
     "limit_learners": 0.5,
     "check_strictly": 4,
     "install": 1,
+    "sync": 0.3,
+    "force": 1,
     "restore": 0.5,
 }
 
@@ -121,6 +127,8 @@ class Scenario:
         self.model = Model()
         self.machine = StateMachine.open(engine=MemoryEngine())
         self.log: list[ConfChange] = []  # proposed, and neither lost nor applied yet
+        self.durable = MemoryEngine()  # the database that a power loss would leave
+        self.wal: list[Entry] = []
         self.calls: dict[int, Call] = {}  # by proposal ID
         self.waiting: list[Call] = []
         self.ids = count(1)
@@ -213,6 +221,7 @@ class Scenario:
         refusal, expected = machine.members.check(change), self.model.apply(change, index)
         assert refusal == expected, f"wrong outcome of a change: {change}: expected {expected}, got {refusal}"
         outcome = machine.apply_conf_change(index=index, term=1, change=change, conf_state=ConfState(), refusal=refusal)
+        self.wal.append(Entry(1, index, EntryType.CONF_CHANGE, encode_conf_change(change)))
         self.model.check(machine, "in memory")
         if refusal is None and (call := self.calls.get(outcome.proposal_id)):
             assert call.admitted_at == before, "a change took effect on a membership that it was not checked against"
@@ -220,10 +229,15 @@ class Scenario:
             call.applied.append(machine.members.members())
         return outcome
 
+    def _request(self, op: object) -> None:
+        do(self.machine, op)
+        data = encode_proposal(Proposal(0, (RaftRequest(op),)))
+        self.wal.append(Entry(1, self.machine.applied.index, EntryType.NORMAL, data))
+
     def publish(self) -> None:
         members, number = self.model.members, next(self.ids)
         member_id = self.random.choice(self.random.choice([IDS, [*members], [*members]]))
-        do(self.machine, MemberAttributes(member_id, f"name{number}", [f"http://client{number}"]))
+        self._request(MemberAttributes(member_id, f"name{number}", [f"http://client{number}"]))
         if member_id in members:
             members[member_id] = members[member_id]._replace(
                 name=f"name{number}", client_urls=(f"http://client{number}",)
@@ -233,7 +247,7 @@ class Scenario:
     def limit_learners(self) -> None:
         if not self.log:  # otherwise a repeated proposal could succeed after its first copy was refused
             self.model.learner_limit = self.random.randint(1, 3)
-            do(self.machine, LearnerLimitSet(self.model.learner_limit))
+            self._request(LearnerLimitSet(self.model.learner_limit))
 
     def install(self) -> None:
         """Receive a snapshot that covers some of the proposals."""
@@ -245,6 +259,14 @@ class Scenario:
         self.machine.reload(copy_of(leader.engine))
         self.model.check(self.machine, "after a snapshot")
         self.queue.installed()
+
+    def sync(self) -> None:
+        self.durable = copy_of(self.machine.engine)
+
+    def force(self) -> None:
+        """`--force-new-cluster` finds the members from an older database and the WAL."""
+        found = members_at_end(WalContents(b"", HardState(), self.wal), StateMachine.open(engine=self.durable))
+        assert {one.id: one for one in found} == self.model.members, f"a forced start found the wrong members: {found}"
 
     def restore(self) -> None:
         """A restored backup keeps nothing of its former cluster, whose IDs it may use again."""

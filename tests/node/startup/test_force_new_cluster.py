@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 import structlog
 import trio
 from structlog.testing import LogCapture
@@ -82,6 +83,23 @@ async def test_a_surviving_learner_becomes_the_voter(autojump_clock: MockClock) 
         await learner.client.put("b", "2")
         (alone,) = (await learner.client.member_list()).members
         assert (alone.ID, alone.isLearner) == (learner.id, False)
+
+
+@pytest.mark.parametrize("place", [0, 2], ids=["the voter survives", "the second learner survives"])
+async def test_force_new_cluster_follows_a_learner_limit_that_only_the_wal_has(
+    autojump_clock: MockClock, place: int
+) -> None:
+    async with MemoryCluster(1, max_learners=2) as cluster:
+        for _ in range(2):
+            await cluster.add_member(is_learner=True)
+        await cluster.wait_converged()
+        survivor = cluster.members[place]
+        for member in cluster.members:
+            await member.kill()  # the database was never synced, so it loses every entry
+        forced(survivor)
+        await survivor.start()
+        (alone,) = (await survivor.client.member_list()).members
+        assert (alone.ID, alone.isLearner) == (survivor.id, False)
 
 
 async def test_an_acknowledged_write_survives_force_new_cluster_on_at_least_one_follower(

@@ -17,11 +17,13 @@ from trioetcd.storage.etcd_files.replay import EntryDamage
 from trioetcd.storage.etcd_files.source import SourceRefused
 from trioetcd.storage.etcd_files.state import StateDamage
 from trioetcd.storage.filesystem import DirectoryInUse, DiskFailure
+from trioetcd.storage.members import MalformedContext
+from trioetcd.storage.requests import MalformedProposal
 from trioetcd.storage.wal import WalDamage
 
 _EXPECTED: Final = (
     *(ConfigError, StartRefused, DiskFailure),
-    *(WalDamage, EngineDamage, BackupDamage),
+    *(WalDamage, EngineDamage, BackupDamage, MalformedContext, MalformedProposal),
     *(BoltDamage, EntryDamage, RaftLogDamage, SourceRefused, StateDamage),
 )
 

@@ -41,12 +41,14 @@ from trioetcd.storage.filesystem import (
 )
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import (
+    MalformedContext,
     Member,
     compute_cluster_id,
     compute_member_id,
     decode_member_context,
     encode_member_context,
 )
+from trioetcd.storage.requests import MalformedProposal
 from trioetcd.storage.snapshots import SnapshotFiles
 from trioetcd.storage.wal import WalContents, WalDamage, WalSnapshot, WriteAheadLog, read_markers
 
@@ -99,7 +101,7 @@ def recover(config: MemberConfig, environment: Environment, joining: Joining | N
             recovered = _recover(config, environment, joining, stack)
         except OSError as error:
             raise unusable_directory(config, error) from error
-        except (DirectoryInUse, DiskFailure, EngineDamage, WalDamage) as error:
+        except (DirectoryInUse, DiskFailure, EngineDamage, MalformedContext, MalformedProposal, WalDamage) as error:
             raise StartRefused(str(error)) from error
         yield recovered
 

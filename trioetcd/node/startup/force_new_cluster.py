@@ -19,6 +19,7 @@ from trioetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, Ha
 from trioetcd.storage.filesystem import FileSystem
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import Member, Membership, encode_member_context
+from trioetcd.storage.requests import decode_proposal
 from trioetcd.storage.wal import WalContents, WriteAheadLog
 from trioetcd.storage.writes import PendingWrites
 
@@ -90,8 +91,14 @@ def members_at_end(contents: WalContents, machine: StateMachine) -> tuple[Member
     """Return the membership that results from applying the entire log."""
     membership = Membership(engine=machine.engine, writes=PendingWrites(machine.engine))  # never flushed
     for entry in contents.entries:
-        if entry.type in _CHANGES and entry.index > machine.applied.index:
+        if entry.index <= machine.applied.index:
+            continue
+        if entry.type in _CHANGES:
             change = decode_conf_change(entry.data)
             if membership.check(change) is None:
                 membership.apply(change, index=entry.index)
+        elif entry.data:  # a request can change the learner limit, which decides whether later changes are valid
+            for op, _, _ in decode_proposal(entry.data).requests:
+                if (apply := membership.changes.get(type(op))) is not None:
+                    apply(op)
     return membership.members()
