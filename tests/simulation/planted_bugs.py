@@ -400,10 +400,9 @@ BUGS = [
     Bug(
         "wal-reopen-syncs-only-torn-tail",
         "log",
-        "        file.write(reader.durable, reader.data[reader.durable : reader.end] + bytes(torn_bytes))\n"
-        "        file.sync()\n",
+        "        file.write(reader.durable, kept + bytes(torn_bytes - header_bytes))\n        file.sync()\n",
         "        if torn_bytes:\n"
-        "            file.write(reader.durable, reader.data[reader.durable : reader.end] + bytes(torn_bytes))\n"
+        "            file.write(reader.durable, kept + bytes(torn_bytes - header_bytes))\n"
         "            file.sync()\n",
     ),
     Bug("restart-reattaches-key-to-former-lease", "scan", "        elif has_leases:\n", "        elif lease_id:\n"),

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
+from unittest.mock import patch
 
 import pytest
 
@@ -19,7 +20,7 @@ from tests.storage import wal_model
 from trioetcd.raft.types import ConfState, Entry, EntryType, HardState
 from trioetcd.storage.wal import WalContents, WalDamage, WalSnapshot, WriteAheadLog, read_markers, segment
 from trioetcd.storage.wal.tail import SECTOR_BYTES
-from trioetcd.testing.disk import CrashMode, MemoryFileSystem
+from trioetcd.testing.disk import CrashMode, MemoryFile, MemoryFileSystem
 
 WAL = Path("/member/wal")
 SEGMENT = 8 * SECTOR_BYTES
@@ -264,6 +265,41 @@ def test_a_record_torn_at_any_byte_is_truncated() -> None:
             assert image.content(path)[ends[-2] :] == bytes(len(whole) - ends[-2])
             expected = None if torn_at == ends[-2] else ends[-2]
             assert expected == (contents.torn.offset if contents.torn else None)
+
+
+@pytest.mark.parametrize("lost_sector", [0, 1, 2])
+@pytest.mark.parametrize("offset", [304, 496], ids=["header in one sector", "header in two sectors"])
+def test_erasing_a_torn_record_can_itself_be_torn_at_any_byte(offset: int, lost_sector: int) -> None:
+    def tear(fs: MemoryFileSystem, position: int, data: bytes) -> None:
+        for size in range(len(data)):
+            torn = fs.clone()
+            del torn.open  # the copy uses ordinary files
+            torn.overwrite(path, position, data[:size])
+            assert opened(torn).entries == [synced], f"{size} of {len(data)} bytes were written at {position}"
+        torn_writes.append(position)
+
+    class TearingFile(MemoryFile):
+        def write(self, position: int, data: bytes, /) -> None:
+            tear(self._fs, position, data)
+            super().write(position, data)
+
+    for size in range(offset):  # find the entry after which the next record starts at `offset`
+        fs, synced = MemoryFileSystem(), Entry(1, 1, EntryType.NORMAL, b"s" * size)
+        log = WriteAheadLog.create(fs=fs, directory=WAL, metadata=b"m", segment_bytes=SEGMENT)
+        log.append(None, [synced])
+        if log.status().written_bytes == offset:
+            break
+    assert log.status().written_bytes == offset
+    log.sync()
+    log.append(None, [Entry(1, 2, EntryType.NORMAL, b"t" * 900)])
+    fs.crash(Random(0), CrashMode.KEEP)
+    path, torn_writes = WAL / log.status().segments[-1], []
+    start = max(offset, lost_sector * SECTOR_BYTES)
+    fs.overwrite(path, start, bytes((lost_sector + 1) * SECTOR_BYTES - start))
+    with patch.object(fs, "open", lambda name: TearingFile(fs, fs._find(name), name)):
+        assert WriteAheadLog.open(fs=fs, directory=WAL, start=START)[1].torn is not None
+    assert torn_writes
+    assert not any(fs.content(path)[offset:])
 
 
 def test_every_bit_flip_is_reported_as_corruption_unless_it_is_past_the_last_record() -> None:

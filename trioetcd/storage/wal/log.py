@@ -27,6 +27,7 @@ from trioetcd.storage.filesystem import TEMPORARY_SUFFIX, DiskFailure, File, Fil
 from trioetcd.storage.wal.newest import write_newest
 from trioetcd.storage.wal.reading import WalContents, read_log
 from trioetcd.storage.wal.record import (
+    HEADER_BYTES,
     SAVE,
     RecordType,
     SegmentHeader,
@@ -352,9 +353,15 @@ class WriteAheadLog:
         file = self._file = self._fs.open(reader.path)
         # After a failed fsync, the page cache can hold clean pages that never reached the disk, so a successful read
         # does not prove durability. Rewrite everything not known to be synced, and zero out the torn tail.
+        # The torn record's header is erased last: if this write is torn too, data without a header looks corrupt.
         torn_bytes = reader.torn.size_bytes if reader.torn is not None else 0
-        file.write(reader.durable, reader.data[reader.durable : reader.end] + bytes(torn_bytes))
+        header_bytes = min(torn_bytes, HEADER_BYTES)
+        kept = reader.data[reader.durable : reader.end + header_bytes]
+        file.write(reader.durable, kept + bytes(torn_bytes - header_bytes))
         file.sync()
+        if header_bytes:
+            file.write(reader.end, bytes(header_bytes))
+            file.sync()
         self._fs.sync_directory(self._directory)
         self._durable = reader.end
 
