@@ -393,9 +393,8 @@ class Monitor:
         assert self._leaders.setdefault(term, member_id) == member_id, f"two leaders in one term: {term}"
         if any(entry.type is not NORMAL for entry in ready.entries):
             log = driver._raw_node._core.log
-            pending = [
-                one for one in log.slice(log.applied + 1, log.last_index() + 1, sys.maxsize) if one.type is not NORMAL
-            ]
+            first = max(log.applied + 1, log.first_index())  # entries can be compacted before they are reported applied
+            pending = [one for one in log.slice(first, log.last_index() + 1, sys.maxsize) if one.type is not NORMAL]
             own = [one for one in pending if one.term == term]
             assert not own or len(pending) == 1, (
                 f"a leader proposed a membership change while another was pending: {pending}"
