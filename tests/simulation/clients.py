@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable, Sequence
 from random import Random
@@ -135,7 +136,9 @@ class Clients:
                 self._check_latency(request, route, start, error)
             elif error.message == ErrorKind.NO_SPACE.message:
                 self._check_no_space(request, route, start)
-            elif isinstance(request, _KV) and error.message not in STALE_TOKEN:
+            elif error.message in STALE_TOKEN:
+                self._check_new_token(request, route, start, error)
+            elif isinstance(request, _KV):
                 self._check_refusal(request, route, start, error)
             return None
         self.counts["proxy" if route.url == PROXY_URL else route.transport] += 1
@@ -226,6 +229,15 @@ class Clients:
             is_full = self._model.has_had_alarm or self._world.settings["quota_backend_bytes"] == TIGHT_QUOTA_BYTES
         grows = puts_of(request) or isinstance(request, _GROWING)
         assert is_full and grows, f"a request was wrongly refused for lack of space: {request}"  # noqa: PT018
+
+    def _check_new_token(self, request: Any, route: Route, start: _Start, error: EtcdError) -> None:
+        """A channel reports a stale token only after it has logged in again, so the token is newer than the call."""
+        ttl_seconds = self._world.settings.get("auth_token_ttl_seconds", math.inf)
+        may_have_expired = trio.current_time() - start.time >= ttl_seconds
+        is_revoked = self._start().auth_revision != start.auth_revision
+        assert may_have_expired or is_revoked or not self._health.has_kept_tokens(route.url, start.time), (
+            f"a member rejected the token that it had just issued: {request} to {route}: {error!r}"
+        )
 
     def _check_lease(self, request: Any, start: _Start, response: Any) -> None:
         model = self._model

@@ -102,6 +102,11 @@ class Health:
         members = [one for one in self._cluster.running if url in (one.client_url, PROXY_URL)]
         return any(self._monitor.snapshot_received_at[one.id] >= started - self.bound_seconds for one in members)
 
+    def has_kept_tokens(self, url: str, started: float) -> bool:
+        """Return whether `url` belongs to a member that has run without a restart since the given time."""
+        members = [one for one in self._cluster.running if one.client_url == url]
+        return any(self._monitor.restarted_at[one.id] < started for one in members)
+
     def _steady_deadline(self, url: str, started: float, deadline: float, recent: list[_Span]) -> float | None:
         if any(span.kind == "slow_link" for span in recent):
             deadline += self._calls * 7 * SLOW_LINK_SECONDS

@@ -99,6 +99,7 @@ class Monitor:
         self.reached: Counter[str] = Counter()
         self.election_repeated_at = -math.inf  # the last response to a candidate whose previous term had no leader
         self.snapshot_received_at: defaultdict[int, float] = defaultdict(lambda: -math.inf)  # by member ID
+        self.restarted_at: defaultdict[int, float] = defaultdict(lambda: -math.inf)  # likewise
         self.unpromoted: set[int] = set()  # the IDs of learners for which no promotion is committed
         self._voters: set[int] = set()  # past and present
         self._model = model
@@ -302,6 +303,7 @@ class Monitor:
         if self._logs[recovered.member_id].unsynced:
             self.note("crash during a WAL write")
         self._logs[recovered.member_id] = self.check_recovered(recovered)
+        self.restarted_at[recovered.member_id] = trio.current_time()
 
     def check_recovered(self, recovered: bootstrap.Recovered) -> DurableLog:
         """Compare a recovered member with what it had made durable, and return the contents of its WAL."""

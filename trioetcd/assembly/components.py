@@ -266,10 +266,12 @@ class AssembledComponents(Components):
         )
 
     def _make_auth(self) -> None:
-        config, environment = self._config, self._environment
+        config, environment, raft_log = self._config, self._environment, self._recovered.raft_log
+        # The index alone is not enough: a later leader may replace uncommitted entries with new logins.
+        recovered_end = raft_log.term(raft_log.last_index()), raft_log.last_index()
         self.tokens = make_tokens(
             config,
-            replayed_index=self._recovered.raft_log.last_index(),
+            is_replaying=lambda: (self.machine.applied.term, self.machine.applied.index) <= recovered_end,
             secrets=environment.secrets,
             clock=trio.current_time,
             wall_seconds=environment.wall_seconds,

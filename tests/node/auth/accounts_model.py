@@ -161,7 +161,10 @@ class Scenario:
         else:
             index = self.machine.applied.index
             self.tokens = KeptTokens(
-                secrets=self.random, clock=lambda: self.now, ttl_seconds=TTL_SECONDS, replayed_index=index
+                secrets=self.random,
+                clock=lambda: self.now,
+                ttl_seconds=TTL_SECONDS,
+                is_replaying=lambda: self.machine.applied.index <= index,
             )
             self.model.revoke(*NAMES)
             for token in self.model.tokens:  # as if their entries were replayed from the WAL

@@ -102,8 +102,10 @@ def test_login_fails_with_tokens_disabled() -> None:
 
 
 def test_tokens_from_log_entries_replayed_at_startup_are_invalid(clock: Clock) -> None:
-    tokens = KeptTokens(secrets=Random(1), clock=clock, ttl_seconds=10, replayed_index=20)
+    is_replaying = True
+    tokens = KeptTokens(secrets=Random(1), clock=clock, ttl_seconds=10, is_replaying=lambda: is_replaying)
     tokens.keep("alice", "old.20")
+    is_replaying = False
     tokens.keep("alice", "new.21")
     assert tokens.find("old.20", 1) is None
     assert tokens.find("new.21", 1) is not None

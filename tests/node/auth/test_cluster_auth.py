@@ -82,6 +82,29 @@ async def test_a_restart_invalidates_tokens_but_keeps_permissions(autojump_clock
         assert await outcomes(cluster, None) == [[EMPTY] * 4] * 3
 
 
+async def test_a_restarted_member_accepts_a_new_token_whose_entry_replaced_an_uncommitted_one(
+    autojump_clock: MockClock,
+) -> None:
+    async with MemoryCluster(3, bcrypt_cost=4) as cluster:
+        deposed = await cluster.wait_leader()
+        await set_up(deposed)
+        before = await log_in(deposed, "alice", "apw")
+        cluster.isolate(deposed)
+        for _ in range(20):
+            with trio.move_on_after(0.01):
+                await ask(deposed, PUT_A, before)
+        last_index = deposed.parts.machine.applied.index + 20
+        await deposed.kill()
+        await cluster.wait_leader()
+        cluster.heal()
+        await deposed.start()
+        await cluster.wait_converged()
+        after = await log_in(deposed, "alice", "apw")
+        assert int(after.partition(".")[2]) < last_index
+        assert await outcomes(cluster, after) == [[None, DENIED, None, DENIED]] * 3
+        assert await outcome(deposed, READ_A, before) == BAD_TOKEN
+
+
 async def test_installing_a_snapshot_updates_users_and_revokes_stale_tokens(autojump_clock: MockClock) -> None:
     settings = {"snapshot_count": 5, "snapshot_catchup_entries": 2, "bcrypt_cost": 4}
     async with MemoryCluster(3, **settings) as cluster:

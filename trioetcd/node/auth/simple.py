@@ -31,11 +31,16 @@ class KeptTokens:
     """A `TokenProvider` that stores simple tokens until they have been idle for the TTL."""
 
     def __init__(
-        self, *, secrets: Random, clock: Callable[[], float], ttl_seconds: float, replayed_index: int = 0
+        self,
+        *,
+        secrets: Random,
+        clock: Callable[[], float],
+        ttl_seconds: float,
+        is_replaying: Callable[[], bool] = lambda: False,
     ) -> None:
         self._secrets = secrets
         self._clock = clock
-        self._replayed_index = replayed_index
+        self._is_replaying = is_replaying
         self._ttl_seconds = ttl_seconds or TTL_SECONDS_DEFAULT
         self._kept: OrderedDict[str, _Kept] = OrderedDict()  # least recently used first
 
@@ -73,7 +78,7 @@ class KeptTokens:
 
         Tokens replayed from the WAL at startup are ignored because their age is unknown.
         """
-        if self.awaited_index(token) <= self._replayed_index:
+        if self._is_replaying():
             return
         now = self._clock()
         self._drop_expired(now)

@@ -58,7 +58,7 @@ class NoTokens(NoTokenStore):
 def make_tokens(
     config: MemberConfig,
     *,
-    replayed_index: int,
+    is_replaying: Callable[[], bool],
     secrets: Random,
     clock: Callable[[], float],
     wall_seconds: Callable[[], float],
@@ -66,7 +66,7 @@ def make_tokens(
 ) -> TokenProvider:
     """Create the provider that `--auth-token` selects. Raises `StartRefused` if a key is unreadable or invalid.
 
-    `replayed_index` is the last log index recovered at startup.
+    `is_replaying` returns whether the entry that is being applied predates this start of the member.
     """
     kind = config.auth_token
     if isinstance(kind, SimpleTokens):
@@ -74,7 +74,7 @@ def make_tokens(
             secrets=secrets,
             clock=clock,
             ttl_seconds=config.auth_token_ttl_seconds,
-            replayed_index=replayed_index,
+            is_replaying=is_replaying,
         )
     if isinstance(kind, JwtTokens):
         from trioetcd.node.auth.jwt import SignedTokens  # noqa: PLC0415 # slow to import and rarely used

@@ -22,7 +22,7 @@ async def check_environment(config: MemberConfig, environment: Environment) -> N
     """
     make_tokens(
         config,
-        replayed_index=0,
+        is_replaying=lambda: False,
         secrets=environment.secrets,
         clock=trio.current_time,
         wall_seconds=environment.wall_seconds,
