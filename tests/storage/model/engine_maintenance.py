@@ -26,6 +26,8 @@ from trioetcd.storage.engine import (
     live_files,
 )
 from trioetcd.storage.engine.leveldb_check import manifest_of
+from trioetcd.storage.engine.leveldb_format import KEY_TRAILER_BYTES
+from trioetcd.storage.engine.leveldb_table import _data_blocks, table_path
 
 _MANUAL_MERGE = re.compile(r"; will stop at '(.*?) compacted to:", re.DOTALL)  # without work, it stops at "(end)"
 
@@ -33,6 +35,13 @@ _MANUAL_MERGE = re.compile(r"; will stop at '(.*?) compacted to:", re.DOTALL)  #
 def _overhead_bytes(keys: Iterable[bytes]) -> int:
     """A key that fills a block may be repeated in its table's index."""
     return sum(len(key) if len(key) > 4000 else 20 for key in keys)
+
+
+def _index_bytes_before(directory: Path, start: bytes) -> int:
+    """The estimate for a range that starts within a table and ends after it includes that table's whole index."""
+    tables = [one for one in manifest_of(directory).tables if one.smallest < start <= one.largest]
+    blocks = (block for one in tables for block in _data_blocks(table_path(directory, one.number).read_bytes()))
+    return sum(len(last) for last, _, _ in blocks if last[:-KEY_TRAILER_BYTES] < start)
 
 
 class MaintenanceSteps(EngineSteps):
@@ -46,7 +55,8 @@ class MaintenanceSteps(EngineSteps):
         pairs = between(self.contents, start, end or None)
         size_bytes = self.engine.range_bytes(start, end or b"\xff\xff")
         block_bytes = max(map(len, self.contents.values()), default=0)  # the estimate may include a neighbor's block
-        assert size_bytes <= 1.1 * size_of(pairs) + _overhead_bytes(dict(pairs)) + block_bytes + 100_000, (
+        excess_bytes = size_bytes - (1.1 * size_of(pairs) + _overhead_bytes(dict(pairs)) + block_bytes + 100_000)
+        assert excess_bytes <= 0 or excess_bytes <= _index_bytes_before(self.directory / "db", start), (
             f"after compaction, [{start!r:.20}, {end!r:.20}) uses {size_bytes} bytes for {size_of(pairs)} bytes of data"
         )
         assert size_bytes >= 0.2 * size_of(pairs) - 100_000, (
