@@ -17,6 +17,7 @@ from trioetcd.testing.simulation import seeded_scheduler
 
 _PASSED_KEY = "trioetcd/passed-in-quick-run"
 _SLOW_TIMEOUT_SECONDS = 600
+_UMASK = 0o022
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -52,6 +53,14 @@ def _seed_scheduler(request: pytest.FixtureRequest) -> Iterator[None]:
     """Trio runs ready tasks in random order. Fix that order, so that a test on virtual time always does the same."""
     with seeded_scheduler(request.config.option.scheduler_seed):
         yield
+
+
+@pytest.fixture(autouse=True)
+def _reset_umask() -> Iterator[None]:
+    """Commands that run in this process tighten its umask, which would hide later tests' files from other users."""
+    os.umask(_UMASK)
+    yield
+    os.umask(_UMASK)
 
 
 @pytest.hookimpl(wrapper=True)

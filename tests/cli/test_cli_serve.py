@@ -22,13 +22,6 @@ from trioetcd.storage.filesystem import DiskFailure
 
 
 @pytest.fixture(autouse=True)
-def keep_umask() -> Iterator[None]:
-    before = os.umask(0o022)
-    yield
-    os.umask(before)
-
-
-@pytest.fixture(autouse=True)
 def keep_garbage_collector() -> Iterator[None]:
     thresholds, callbacks = gc.get_threshold(), gc.callbacks.copy()
     yield

@@ -21,7 +21,7 @@ from tests.harness.calls import wait_for
 from tests.harness.certificates import Certificates
 from tests.harness.kubernetes import KubeApiServer
 from tests.harness.namespaces import PodNetwork, as_user, pod_network
-from tests.harness.servers import REPOSITORY, lone_member, running
+from tests.harness.servers import REPOSITORY, ServerError, lone_member, running
 from tests.process.test_containers import dockerfile, get, manifests
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -99,7 +99,11 @@ class Pod:
             assert self.process.poll() is None, self.log()
             return all(get(self.address, ports[one["port"]], one["path"]) == 200 for one in probes) or None
 
-        wait_for(passes, f"the probes of {self.name} to pass (see {self._folder})", seconds_max=SECONDS_MAX, every=0.2)
+        try:
+            wait_for(passes, f"the probes of {self.name} to pass", seconds_max=SECONDS_MAX, every=0.2)
+        except ServerError as error:
+            error.add_note(self.log())  # pytest deletes the directory of a test that fails during setup
+            raise
 
     def execute(self, *command: str) -> str:
         """Run a command as `kubectl exec` would."""

@@ -12,11 +12,6 @@ from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.testing.server import MemoryServer
 
 
-@pytest.fixture(autouse=True)
-def keep_umask(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("os.umask", lambda _: 0)
-
-
 def run(*args: object) -> Result:
     return CliRunner().invoke(main, [*map(str, args)], catch_exceptions=False)
 
