@@ -160,6 +160,15 @@ class Server:
         self.process.kill()
         self.process.wait(STOP_SECONDS_MAX)
 
+    def kill_after_wal_writes(self) -> None:
+        """Send SIGKILL once the WAL has every acknowledged write.
+
+        Before 3.5.5, a single etcd member responds while it is still writing the WAL (etcd issue 14370). A health check
+        passes through its Raft loop, so it waits for that write.
+        """
+        self.wait_ready()
+        self.kill()
+
     def stop(self) -> int:
         """Send SIGTERM, then SIGKILL after a timeout, and return the exit code."""
         assert self.process is not None, f"{self.name} is not running"

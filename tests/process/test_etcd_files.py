@@ -34,7 +34,7 @@ def etcd(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         call(server, "/v3/kv/put", {"key": b64("later"), "value": b64("v"), "lease": str(LEASES[0])})
         call(server, "/v3/kv/deleterange", {"key": b64("key/0"), "range_end": b64("key/01")})
         call(server, "/v3/auth/user/add", {"name": "late", "password": "late"})
-        server.kill()
+        server.kill_after_wal_writes()
         yield server
 
 
@@ -121,7 +121,7 @@ def test_keys_of_the_v2_api_are_imported(tmp_path: Path) -> None:
             v2(etcd, f"n/{number % 7}", f"value={number}&ttl={number * 1000 + 1000}", method="PUT")
         v2(etcd, "n/3", method="DELETE")
         v2(etcd, "queue", "value=%C3%BC", method="POST")
-        etcd.kill()
+        etcd.kill_after_wal_writes()
     member = lone_member("trioetcd", tmp_path / "member", extra=["--enable-v2"])
     utl("import", etcd.data_dir, *new_member(member))
     with running(member, etcd):

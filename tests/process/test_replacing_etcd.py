@@ -117,7 +117,7 @@ def test_import_keeps_a_key_whose_lease_was_granted_without_an_auth_token(tmp_pa
             client.put("leased", "1", lease=7)
         with pytest.raises(RuntimeError, match="user name is empty"):
             put(etcd, "rejected", "1")
-        etcd.kill()
+        etcd.kill_after_wal_writes()
     assert run("utl", "import", etcd.data_dir, *restore_flags(member)).exit_code == 0
     with running(member):
         assert [(kv.key, kv.lease) for kv in keys_as_root(member)] == [(b"leased", 7)]
@@ -130,7 +130,7 @@ def test_import_rejects_wal_entries_whose_effect_depends_on_the_etcd_patch_versi
         enable_auth(etcd)
         nested = {"request_txn": {"success": [{"request_put": {"key": b64("nested")}}]}}
         call(etcd, "/v3/kv/txn", {"success": [nested]})
-        etcd.kill()
+        etcd.kill_after_wal_writes()
     result = run("utl", "import", etcd.data_dir, *restore_flags(member))
     assert (result.exit_code, "stop it with SIGTERM" in result.output) == (1, True)
     with running(etcd):
@@ -205,7 +205,7 @@ def test_a_single_member_data_dir_is_converted_and_etcd_can_run_on_the_saved_ori
         assert "is in use" in failed_start(member)
         put(etcd, "a", "1")
         before = everything(etcd), identity(etcd)
-        etcd.kill()
+        etcd.kill_after_wal_writes()
     with running(member):
         assert (everything(member), identity(member)) == before
         put(member, "b", "2")
@@ -299,7 +299,7 @@ def killed_etcd(tmp_path_factory: pytest.TempPathFactory) -> Path:
     etcd = lone_member("etcd", tmp_path_factory.mktemp("killed"), extra=WAL_ONLY)
     with running(etcd):
         put(etcd, "a", "1")
-        etcd.kill()
+        etcd.kill_after_wal_writes()
     for path in (etcd.data_dir / "member" / "wal").iterdir():
         os.truncate(path, 65536)  # the rest is preallocated space
     return etcd.data_dir
