@@ -58,6 +58,7 @@ AREAS = {
     r"storage/(alarms|growth)": {"state": 0.1, "maintenance": 0.8},
     r"storage/leases": {"state": 0.3, "leases": 0.8},
     r"storage/": {"state": 0.4},
+    r"node/consensus/(reads|in_flight|proposals|handover)": {"latency": 0.25, "consensus": 0.7},
     r"node/(consensus|startup)/": {"consensus": 0.6},
     r"node/(auth/|admission|service/(auth|writes))": {"accounts": 0.05, "auth": 0.8},
     r"node/service/(lock|election|concurrency|observation)": {"locks": 0.8},

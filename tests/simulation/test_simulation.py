@@ -39,6 +39,12 @@ def test_a_storm_violates_no_invariant(seed):
     assert all(report.states[state] for state in ("crash image", "new leader", "put served inline"))
 
 
+def test_a_run_that_focuses_on_latency_has_one_fault_and_bounds_its_requests():
+    report = run_world(draw_world(1, "latency"))
+    assert report.faults == {"flood": 1}
+    assert report.requests["with a latency bound"]
+
+
 class Steps(trio.abc.Instrument):
     """Records every task step. Two runs differ in these long before their clients notice."""
 

@@ -29,7 +29,8 @@ TRIGGERS = (
     *("membership change", "compaction", "lease expiring"),
 )
 
-FOCI = ("consensus", "membership", "leases", "locks", "auth", "maintenance")
+_STORM_FOCI = ("consensus", "membership", "leases", "locks", "auth")
+FOCI = (*_STORM_FOCI, "maintenance", "latency")
 """Areas to which a run can give most of its traffic and faults."""
 
 TIGHT_QUOTA_BYTES = 32 << 10
@@ -153,6 +154,7 @@ _OPENINGS = [
     _Opening(("stall",), 8.0, (3,)),
     _Opening(("garble", "slow_slices"), 2.0),
 ]
+_LATENCY_KINDS = ("kill", "flood", "fail_over", "slow_link", "lose_forwards", "stall")
 _SCENARIOS = ("slow_link", "freeze", "fail_over", "fall_behind", "fall_behind")
 _AUTO_COMPACTIONS = [PeriodicCompaction(4.0), RevisionCompaction(12)]
 _CORRUPTION_CHECKS = [
@@ -190,9 +192,11 @@ _STORM_SECONDS = 3.5
 def draw_world(seed: int, focus: str | None = None) -> World:
     """Without a focus, odd seeds are storms, and half of those draw their own focus."""
     random, number = Random(f"{seed} world"), seed // 2
+    if focus == "latency":
+        return _draw_single_fault(seed, random)
     if focus is None:
         is_storm = seed % 2 == 1
-        focus = random.choice(FOCI[:-1]) if is_storm and random.random() < 0.5 else None
+        focus = random.choice(_STORM_FOCI) if is_storm and random.random() < 0.5 else None
     else:  # storms have no streams and few deadlines
         is_storm, number = {"maintenance": False, "auth": seed % 3 > 0, "locks": seed % 3 > 0}.get(focus, True), seed
     world = replace(_draw_full_world(seed, number, random), focus=focus)
@@ -256,6 +260,21 @@ def _draw_full_world(seed: int, number: int, random: Random) -> World:
         },
         limits=_draw_limits(seed, LIMITS) | dict(opening.limits),
         schedule=dict(enumerate(_draw_schedule(random, opening, size, has_learner, quota_bytes))),
+    )
+
+
+def _draw_single_fault(seed: int, random: Random) -> World:
+    """Keep only an opening that delays requests, because further faults would suspend the latency bounds."""
+    positions = [position for position, opening in enumerate(_OPENINGS) if opening.kinds[0] in _LATENCY_KINDS]
+    rounds, turn = divmod(seed, len(positions))
+    world = _draw_full_world(seed, rounds * len(_OPENINGS) + positions[turn], random)
+    return replace(
+        world,
+        focus="latency",
+        schedule={0: world.schedule[0]},
+        has_auth=False,  # possible logins triple the bounds
+        disk_seconds=random.choice([0.02, 0.06]),  # a flood lasts for a fixed number of fsyncs
+        network_seconds=random.choice([0.0, 0.002]),
     )
 
 
