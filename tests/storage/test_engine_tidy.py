@@ -124,6 +124,25 @@ def test_an_open_snapshot_view_delays_reopening_until_leveldb_metadata_files_gro
             view.get(b"000")
 
 
+def test_a_view_of_the_temporary_copy_delays_the_next_reopening(engine: LevelEngine, tmp_path: Path, grow) -> None:
+    views = []
+
+    def open_view() -> None:
+        if not (tmp_path / "db/LOG.old").exists():  # keep the last view from before the restart
+            views[:] = [engine.view()]
+
+    grow(1)
+    tidy(engine, open_view)
+    grow(1)
+    with views.pop() as view:
+        tidy(engine)
+        assert bookkeeping_bytes(tmp_path / "db") > LIMIT_BYTES
+        assert list(view.range(b"", None)) == PAIRS
+    tidy(engine)  # removes the copy
+    tidy(engine)
+    assert bookkeeping_bytes(tmp_path / "db") < LIMIT_BYTES
+
+
 def test_reopening_leveldb_never_interrupts_a_range_scan(engine: LevelEngine, grow) -> None:
     scan = engine.range(b"", None)
     first = next(scan)
