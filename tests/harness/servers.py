@@ -190,12 +190,31 @@ class Server:
         return "\n".join(self.log_path.read_text(errors="replace").splitlines()[-lines:])
 
 
+class _TlsConnection(http.client.HTTPConnection):
+    """Wraps its socket before connecting. `HTTPSConnection` leaks one that the server resets between the two steps."""
+
+    def __init__(self, address: tuple[str, int], tls: ssl.SSLContext, seconds_max: float) -> None:
+        super().__init__(*address, timeout=seconds_max)
+        self._tls = tls
+
+    def connect(self) -> None:
+        plain = socket.socket(socket.AF_INET6 if ":" in self.host else socket.AF_INET)
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        plain.settimeout(self.timeout)
+        self.sock = self._tls.wrap_socket(plain, server_hostname=self.host)
+        try:
+            self.sock.connect((self.host, self.port))
+        except BaseException:
+            self.close()
+            raise
+
+
 def http_connection(
     address: tuple[str, int], *, tls: ssl.SSLContext | None, seconds_max: float
 ) -> http.client.HTTPConnection:
     if tls is None:
         return http.client.HTTPConnection(*address, timeout=seconds_max)
-    return http.client.HTTPSConnection(*address, timeout=seconds_max, context=tls)
+    return _TlsConnection(address, tls, seconds_max)
 
 
 def healthy(address: tuple[str, int], *, tls: ssl.SSLContext | None = None) -> bool:
