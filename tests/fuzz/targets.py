@@ -18,13 +18,13 @@ from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
 from trioetcd.frontend.grpc.framing import MessageReader, frame_message
-from trioetcd.generators import run_to_completion
 from trioetcd.net.http2 import frames
 from trioetcd.net.http2.client import ClientConnection
 from trioetcd.net.http11 import HeaderCache, HttpError
 from trioetcd.net.http11.request_reader import RequestReader
 from trioetcd.peer.framing import DamagedFrame, decode_frame, encode_frame
 from trioetcd.raft.types import ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata
+from trioetcd.slicing import run_to_completion
 from trioetcd.storage.engine.leveldb import LevelEngine
 from trioetcd.storage.engine.leveldb_format import Broken, read_manifest
 from trioetcd.storage.engine.leveldb_table import find_fault

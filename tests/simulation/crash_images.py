@@ -21,7 +21,7 @@ from trioetcd.config import StartRefused
 from trioetcd.log import null_logger
 from trioetcd.node.startup.bootstrap import recover
 from trioetcd.raft.types import NORMAL
-from trioetcd.storage.slices import UNLIMITED
+from trioetcd.slicing import UNLIMITED
 from trioetcd.testing.disk import CrashMode, MemoryFileSystem
 from trioetcd.testing.engines import MemoryEngineFolder
 

@@ -20,11 +20,11 @@ from trioetcd.node.startup.bootstrap import Recovered, has_log, initial_members,
 from trioetcd.node.startup.restore import restore
 from trioetcd.raft import decode_conf_change_entry
 from trioetcd.raft.types import NORMAL, Entry
+from trioetcd.slicing import UNLIMITED
 from trioetcd.storage.engine.transfer import write_engine
 from trioetcd.storage.machine import Committed
 from trioetcd.storage.members import Member
 from trioetcd.storage.requests import decode_proposal
-from trioetcd.storage.slices import UNLIMITED
 from trioetcd.testing.disk import CrashMode, MemoryFileSystem
 from trioetcd.testing.engines import MemoryEngineFolder
 

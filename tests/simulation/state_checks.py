@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from tests.simulation.model import Checkpoint, Model
 from trioetcd.api import messages as m
+from trioetcd.slicing import UNLIMITED
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.records import decode_record
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
-from trioetcd.storage.slices import UNLIMITED
 
 
 def copy_of(source: Reader) -> MemoryEngine:

@@ -26,13 +26,13 @@ import trio
 
 from tests.simulation.member import ThreadedMember
 from trioetcd.net.sockets import LeanSocketStream
-from trioetcd.node import slicing
 from trioetcd.node.background.watches import WatchResync
 from trioetcd.node.consensus.in_flight import Batch
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.nursery_server import _Tree
 from trioetcd.peer.inbox import Inbox
 from trioetcd.raft.types import Message
+from trioetcd.slicing import scheduling
 from trioetcd.storage.requests import encode_request, join_proposal
 from trioetcd.testing.engines import StoredEngine
 from trioetcd.testing.member import MemoryMember
@@ -216,7 +216,7 @@ class Processor:
 
     @contextmanager
     def attached(self) -> Iterator[None]:
-        slice_lock, catch_up = slicing._slice_lock, WatchResync._catch_up
+        slice_lock, catch_up = scheduling._slice_lock, WatchResync._catch_up
 
         @asynccontextmanager
         async def slow_lock() -> AsyncIterator[None]:
@@ -230,7 +230,7 @@ class Processor:
             return await catch_up(resync)
 
         with (
-            patch.object(slicing, "_slice_lock", lambda: slow_lock() if self.slow_slices else slice_lock()),
+            patch.object(scheduling, "_slice_lock", lambda: slow_lock() if self.slow_slices else slice_lock()),
             patch.object(WatchResync, "_catch_up", slow_catch_up),
         ):
             yield

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from trioetcd.config.auth import JwtTokens
 from trioetcd.config.auto_compaction import PeriodicCompaction, RevisionCompaction
-from trioetcd.storage.slices import SLICE_SIZE, SliceSize
+from trioetcd.slicing import SLICE_SIZE, SliceSize
 
 # Method names of `Operations`.
 OUTAGES = ("kill", "stop", "isolate", "stall")
@@ -88,8 +88,8 @@ LIMITS = {
     "trioetcd.peer.leases._REQUEST_IDS_MAX": [1],
     "trioetcd.node.background.auto_compaction.INTERVAL_SECONDS_MAX": [1.0],
     "trioetcd.node.background.purge.INTERVAL_SECONDS": [0.5],
-    "trioetcd.assembly.components._MESSAGE_BYTES_MAX": [1000],
-    "trioetcd.assembly.components._INFLIGHT_MESSAGES_MAX": [8],
+    "trioetcd.assembly.core._MESSAGE_BYTES_MAX": [1000],
+    "trioetcd.assembly.core._INFLIGHT_MESSAGES_MAX": [8],
     "trioetcd.storage.containers.SortedKeys.PART_KEYS": [4],
     "trioetcd.storage.machine._FLUSH_SLICE_KEYS": [2],
     "trioetcd.storage.mvcc.cache._OVERHEAD_BYTES": [4 << 20],  # leaves space for only a few records

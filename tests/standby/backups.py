@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from tests.standby.rig import Pair
 from trioetcd.cli.replication.backup import backup
 from trioetcd.client.blocks import background
-from trioetcd.generators import run_to_completion
+from trioetcd.slicing import run_to_completion
 from trioetcd.standby.archive import Archive, Generation, format_time
 from trioetcd.standby.backup import Backup, BackupStatus
 from trioetcd.standby.recording import Schedule

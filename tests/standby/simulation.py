@@ -30,12 +30,12 @@ from trioetcd.api.errors import Code
 from trioetcd.api.standby import Action
 from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
+from trioetcd.slicing import SliceSize
 from trioetcd.standby.fence import unfence
 from trioetcd.standby.promotion import PromotionFailed
 from trioetcd.standby.replicator import FellBehind
 from trioetcd.standby.session import NotStandby
 from trioetcd.storage.changes import Diverged
-from trioetcd.storage.slices import SliceSize
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.simulation import simulate

@@ -25,11 +25,11 @@ from trioetcd.api import messages as m
 from trioetcd.api.standby import Action, StandbyRequest
 from trioetcd.client import AuthFailed, EtcdError, InvalidArgument, Unavailable, delete_op, put_op
 from trioetcd.client.blocks import background
+from trioetcd.slicing import SliceSize
 from trioetcd.standby.replication import Follower
 from trioetcd.standby.session import NotStandby, StandbyClient, StandbySession, read_status
 from trioetcd.standby.snapshots import make_standby
 from trioetcd.storage.changes import Changes, Delete, Diverged, Put, Revision, encode_changes
-from trioetcd.storage.slices import SliceSize
 from trioetcd.testing.cluster import MemoryCluster
 
 NEXT = Changes(revisions=[Revision(3, [Put(b"next", b"v", 0, 3, 1)])])

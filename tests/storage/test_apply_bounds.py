@@ -10,15 +10,14 @@ from typing import Any
 import pytest
 
 from tests.storage.applying import do, entry
+from trioetcd.api import large_responses
 from trioetcd.api import messages as m
-from trioetcd.api import sliced
 from trioetcd.api.errors import ApiError
-from trioetcd.generators import run_to_completion
+from trioetcd.slicing import SliceSize, run_to_completion
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc import checks, watch_hub
 from trioetcd.storage.mvcc.watch_stream import WatchStream
-from trioetcd.storage.slices import SliceSize
 
 VALUE_BYTES = 100_000
 KEYS = [b"k%03d" % number for number in range(100)]
@@ -98,11 +97,11 @@ def test_an_entry_with_many_range_compares_is_applied_in_steps() -> None:
 
 @pytest.mark.parametrize("name", ["ranges", "nested", "puts with prev_kv", "delete with prev_kv"])
 def test_a_large_response_is_never_fully_held_in_memory(machine: StateMachine, name: str, monkeypatch) -> None:
-    monkeypatch.setattr(sliced, "KEPT_BYTES_MAX", VALUE_BYTES)
+    monkeypatch.setattr(large_responses, "KEPT_BYTES_MAX", VALUE_BYTES)
     results = []
     machine.apply([entry(machine, *ENTRIES[name])], lambda _, found: results.extend(found))
     with allocates_at_most(20 * VALUE_BYTES):
-        size, pieces = run_to_completion(sliced.proto_slices(run_to_completion(results[0].slices), 1 << 30))
+        size, pieces = run_to_completion(large_responses.proto_slices(run_to_completion(results[0].slices), 1 << 30))
         assert sum(map(len, pieces)) == size > 100 * VALUE_BYTES
 
 

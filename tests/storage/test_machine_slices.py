@@ -13,7 +13,7 @@ from tests.storage.applying import do, finish
 from tests.storage.applying import entry as next_entry
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.generators import run_to_completion
+from trioetcd.slicing import SliceSize, Unfinished, first_slice, run_to_completion
 from trioetcd.storage import leases
 from trioetcd.storage.containers import SortedKeys
 from trioetcd.storage.engine.memory import MemoryEngine
@@ -21,7 +21,6 @@ from trioetcd.storage.machine import Committed, OnResults, StateMachine
 from trioetcd.storage.mvcc import watch_hub
 from trioetcd.storage.mvcc.watch_stream import WatchDelivery, WatchStream
 from trioetcd.storage.requests import Proposal, RaftRequest
-from trioetcd.storage.slices import SliceSize, Unfinished, first_slice
 
 KEYS = [b"k%02d" % number for number in range(40)]
 SMALL = SliceSize(keys=3, records=4, deletions=2)

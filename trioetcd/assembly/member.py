@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from trioetcd.assembly.components import AssembledComponents
+from trioetcd.assembly.core import AssembledComponents
 from trioetcd.assembly.services import make_services
 from trioetcd.config import MemberConfig
 from trioetcd.config.version import MIN_CLUSTER_VERSION, SERVER_VERSION

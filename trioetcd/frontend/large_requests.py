@@ -7,8 +7,8 @@ from typing import Any, Final, TypeVar
 
 import trio
 
-from trioetcd.node.slicing import run_slices
-from trioetcd.storage.slices import Unfinished, first_slice
+from trioetcd.slicing import Unfinished, first_slice
+from trioetcd.slicing.scheduling import run_slices
 
 T = TypeVar("T")
 

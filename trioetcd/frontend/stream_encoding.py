@@ -8,7 +8,7 @@ from typing import Final, TypeGuard
 from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
 from trioetcd.node.methods import WatchMessage
-from trioetcd.node.slicing import next_slice
+from trioetcd.slicing.scheduling import next_slice
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
 
 _EVENTS_PER_SLICE: Final = 1_000

@@ -10,9 +10,9 @@ import trio
 from trioetcd.api.errors import HTTP_STATUS, ApiError, Code
 from trioetcd.api.json_codec import JsonError, decode, decode_in_slices, decode_unsliced, encode, encode_unary_error
 from trioetcd.api.json_codec.scanner import LONG_BYTES
+from trioetcd.api.large_responses import is_sliced, json_slices
 from trioetcd.api.proto_codec import encoded_size
 from trioetcd.api.services import Rpc
-from trioetcd.api.sliced import is_sliced, json_slices
 from trioetcd.frontend.errors import message_bytes_max, message_too_large
 from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
@@ -22,7 +22,7 @@ from trioetcd.frontend.unary_calls import InlineCall, ObservedCall, UnaryRpc
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http11 import BadBody, BodyTooLarge, Headers, Request, ServerConnection, StartedCall
 from trioetcd.node.calls import CallContext, Deferred
-from trioetcd.node.slicing import next_slice
+from trioetcd.slicing.scheduling import next_slice
 from trioetcd.storage.engine import EngineClosed
 
 OVERSIZED_BODY_BYTES_MAX: Final = 32 << 20

@@ -18,9 +18,9 @@ import trio
 from trioetcd.config import Url
 from trioetcd.log import Logger
 from trioetcd.node.diagnostics.profiling import SampleStacks
+from trioetcd.slicing import SLICE_SIZE, SliceSize
 from trioetcd.storage.engine.folder import EngineFolder
 from trioetcd.storage.filesystem import FileSystem
-from trioetcd.storage.slices import SLICE_SIZE, SliceSize
 from trioetcd.storage.wal.segment import SEGMENT_BYTES
 
 __all__ = ["Dialer", "Environment", "Network"]

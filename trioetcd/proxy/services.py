@@ -21,7 +21,7 @@ from trioetcd.proxy.ranges import RangeCache
 from trioetcd.proxy.registry import Registry
 from trioetcd.proxy.upstream import RPC_BY_NAME, Upstream
 from trioetcd.proxy.watches import Watches
-from trioetcd.storage.slices import SLICE_SIZE
+from trioetcd.slicing import SLICE_SIZE
 
 RANGE: Final = RPC_BY_NAME["Range"]
 

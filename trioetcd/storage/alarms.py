@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from trioetcd.api import messages as m
-from trioetcd.storage.component import Component
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import AlarmEnded, AlarmRaised
 from trioetcd.storage.schema import ALARM_PREFIX, id_key, prefix_end, unsigned_id
+from trioetcd.storage.state_component import Component
 from trioetcd.storage.writes import PendingWrites
 
 _TYPE_BYTES: Final = 1

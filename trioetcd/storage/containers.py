@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, chain, islice
 from typing import Final, TypeVar
 
-from trioetcd.storage.slices import Slices
+from trioetcd.slicing import Slices
 
 _untrack = ctypes.pythonapi.PyObject_GC_UnTrack
 _untrack.argtypes = (ctypes.py_object,)

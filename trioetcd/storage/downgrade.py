@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from trioetcd.storage.component import Component
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import DowngradeSet
 from trioetcd.storage.schema import META_DOWNGRADE
+from trioetcd.storage.state_component import Component
 from trioetcd.storage.writes import PendingWrites
 
 

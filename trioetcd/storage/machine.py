@@ -19,13 +19,12 @@ import msgpack
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.generators import run_to_completion
 from trioetcd.metrics import Durations
 from trioetcd.raft.types import ConfChange, ConfChangeV2, ConfState, make
+from trioetcd.slicing import SLICE_SIZE, Allowance, Slices, SliceSize, run_to_completion
 from trioetcd.storage.alarms import Alarms
 from trioetcd.storage.auth.changes import CHANGES
 from trioetcd.storage.auth.store import AuthStore
-from trioetcd.storage.components import COMPONENTS, ComponentContext
 from trioetcd.storage.downgrade import Downgrade
 from trioetcd.storage.engine import Engine, Reader, View
 from trioetcd.storage.engine.buffered import BufferedEngine, WriteSlices
@@ -49,8 +48,8 @@ from trioetcd.storage.mvcc.versions import end_of
 from trioetcd.storage.mvcc.watch_hub import WatchHub
 from trioetcd.storage.requests import Proposal, RaftRequest
 from trioetcd.storage.schema import FORMER_POSITION, META_QUOTA_CREDIT, POSITION
-from trioetcd.storage.slices import SLICE_SIZE, Allowance, Slices, SliceSize
 from trioetcd.storage.standby import READ_ONLY, Standby
+from trioetcd.storage.state_registry import COMPONENTS, ComponentContext
 from trioetcd.storage.v2.request import V2Request
 from trioetcd.storage.v2.store import V2Store
 from trioetcd.storage.writes import PendingWrites
@@ -111,7 +110,7 @@ class StateMachine:
     written: AppliedPosition  # the engine's position; lags `applied` while a large deletion is being written
     store: MvccStore
     leases: Leases
-    # Components listed in `components.py`:
+    # Components listed in `state_registry.py`:
     members: Membership
     alarms: Alarms
     auth: AuthStore

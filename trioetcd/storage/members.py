@@ -20,7 +20,6 @@ import msgpack
 
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.raft.types import ConfChange, ConfChangeType, ConfChangeV2
-from trioetcd.storage.component import Component
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import ClusterVersionSet, LearnerLimitSet, MemberAttributes
 from trioetcd.storage.schema import (
@@ -33,6 +32,7 @@ from trioetcd.storage.schema import (
     prefix_end,
     unsigned_id,
 )
+from trioetcd.storage.state_component import Component
 from trioetcd.storage.writes import PendingWrites
 
 _LEARNER_LIMIT_DEFAULT: Final = 1

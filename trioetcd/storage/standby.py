@@ -23,7 +23,6 @@ from trioetcd.api.proto_codec import ProtoError, decode, encode
 from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
 from trioetcd.storage.alarms import Alarms
 from trioetcd.storage.changes import Diverged, State, apply_changes, decode_changes, revision_of
-from trioetcd.storage.component import Component
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import StandbyReset, StandbyUpdated
 from trioetcd.storage.leases import Leases
@@ -31,6 +30,7 @@ from trioetcd.storage.members import Membership
 from trioetcd.storage.mvcc.records import decode_record
 from trioetcd.storage.resync import Pairs, resynced_pairs
 from trioetcd.storage.schema import META_STANDBY, META_STANDBY_CHUNKS, META_STANDBY_SNAPSHOT, id_key, prefix_end
+from trioetcd.storage.state_component import Component
 from trioetcd.storage.writes import PendingWrites
 
 READ_ONLY: Final = (

@@ -20,9 +20,9 @@ from trioetcd.node.environment import Environment
 from trioetcd.node.monitoring.member_view import MemberView
 from trioetcd.node.service.registry import Services
 from trioetcd.nursery_server import run_member
+from trioetcd.slicing import SLICE_SIZE, SliceSize
 from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.filesystem import DiskFailure
-from trioetcd.storage.slices import SLICE_SIZE, SliceSize
 from trioetcd.testing.disk import CrashMode, MemoryFileSystem
 from trioetcd.testing.engines import MemoryEngineFolder
 from trioetcd.testing.network import MemoryHost, MemoryListener, MemoryNetwork

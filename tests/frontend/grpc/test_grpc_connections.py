@@ -249,7 +249,7 @@ async def test_a_range_call_is_reset_if_a_raft_snapshot_replaces_the_database_mi
         await trio.lowlevel.checkpoint()
         return m.RangeResponse(kvs=ReplacedKvs(), count=1)
 
-    monkeypatch.setattr("trioetcd.api.sliced.KEPT_BYTES_MAX", 0)
+    monkeypatch.setattr("trioetcd.api.large_responses.KEPT_BYTES_MAX", 0)
     member = FakeMember()
     monkeypatch.setattr(member.services.kv, "range", find)
     async with serving(member, tcp=tcp) as server:

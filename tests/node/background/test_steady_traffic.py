@@ -9,15 +9,14 @@ import trio
 
 from tests.storage.applying import do, entry
 from trioetcd.api import messages as m
-from trioetcd.generators import run_to_completion
 from trioetcd.log import null_logger
 from trioetcd.metrics import Durations
 from trioetcd.node.background.compaction import PAUSE_SECONDS, Compactor
+from trioetcd.slicing import SliceSize, run_to_completion
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc import watch_hub
 from trioetcd.storage.mvcc.watch_stream import WatchStream
-from trioetcd.storage.slices import SliceSize
 
 PUT = m.PutRequest(key=b"k", value=b"v")
 

@@ -14,9 +14,9 @@ from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.node.background import purge
 from trioetcd.node.consensus import write_behind
+from trioetcd.slicing import SliceSize
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.slices import SliceSize
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.engines import MemoryEngineFolder, StoredEngine, StoreReceiver
 from trioetcd.testing.member import MemoryMember

@@ -9,9 +9,9 @@ import trio.testing
 from tests.storage.applying import do, entry
 from trioetcd.api import messages as m
 from trioetcd.node.maintenance.hashing import hash_keys
+from trioetcd.slicing import SliceSize
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.slices import SliceSize
 
 
 @pytest.mark.parametrize("request_kind", ["peer", "client", "compacted"])

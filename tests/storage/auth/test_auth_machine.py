@@ -19,12 +19,12 @@ from tests.storage.auth.asking import (
     refused,
 )
 from trioetcd.api import messages as m
+from trioetcd.slicing import SliceSize
 from trioetcd.storage.auth.store import AuthStore
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.internal_ops import TokenGranted
 from trioetcd.storage.machine import Committed, StateMachine
 from trioetcd.storage.requests import Proposal, RaftRequest
-from trioetcd.storage.slices import SliceSize
 
 OTHER_HASH = "JDJhJDA1JA=="
 

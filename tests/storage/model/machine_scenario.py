@@ -20,6 +20,7 @@ from trioetcd.node.consensus.snapshotting import Snapshotter
 from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.maintenance import defragment
 from trioetcd.raft.types import SnapshotMetadata
+from trioetcd.slicing import SliceSize, complete
 from trioetcd.storage.engine import EngineClosed, MemoryEngine, Reader
 from trioetcd.storage.engine.transfer import write_engine
 from trioetcd.storage.growth import LEASE_BYTES
@@ -28,7 +29,6 @@ from trioetcd.storage.mvcc.reader import read_range
 from trioetcd.storage.mvcc.records import HEAD_BYTES, decode_record
 from trioetcd.storage.requests import Proposal, RaftRequest
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
-from trioetcd.storage.slices import SliceSize, complete
 
 STEPS = 50
 WEIGHTS = {

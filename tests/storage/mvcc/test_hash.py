@@ -9,11 +9,10 @@ import pytest
 from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.generators import run_to_completion
+from trioetcd.slicing import SliceSize, run_to_completion
 from trioetcd.storage.engine import LevelEngine, MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.hash import hash_in_slices
-from trioetcd.storage.slices import SliceSize
 
 
 @pytest.fixture

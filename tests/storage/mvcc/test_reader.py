@@ -11,16 +11,15 @@ from tests.storage.applying import do, entry, finish
 from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.api.large_responses import json_slices, proto_slices
 from trioetcd.api.schema import Encoding
-from trioetcd.api.sliced import json_slices, proto_slices
-from trioetcd.generators import run_to_completion
+from trioetcd.slicing import SliceSize, Unfinished, complete, first_slice, run_to_completion
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc import go_sort, journal, reader, sort_runs
 from trioetcd.storage.mvcc.reader import StoredKvs, read_range
 from trioetcd.storage.mvcc.records import decode_record
 from trioetcd.storage.mvcc.txn import read_txn
-from trioetcd.storage.slices import SliceSize, Unfinished, complete, first_slice
 
 
 def change(machine: StateMachine, random: Random) -> None:

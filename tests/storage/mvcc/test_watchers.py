@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from tests.storage.applying import do
 from trioetcd.api import messages as m
-from trioetcd.generators import run_to_completion
+from trioetcd.slicing import run_to_completion
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.records import decode_record

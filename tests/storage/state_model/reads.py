@@ -12,6 +12,7 @@ from tests.simulation.model import Model, summarize
 from tests.storage.applying import finish
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.slicing import Unfinished
 from trioetcd.storage.mvcc.etcd_records import etcd_records
 from trioetcd.storage.mvcc.hash import RevisionUnwritten, hash_in_slices
 from trioetcd.storage.mvcc.reader import read_range
@@ -20,7 +21,6 @@ from trioetcd.storage.mvcc.revision import record_key
 from trioetcd.storage.mvcc.revision import revision as packed
 from trioetcd.storage.mvcc.store import MvccStore
 from trioetcd.storage.mvcc.txn import read_txn
-from trioetcd.storage.slices import Unfinished
 
 Job = Iterator[None]
 

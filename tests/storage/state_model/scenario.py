@@ -17,13 +17,12 @@ from tests.storage.state_model.log import Log
 from tests.storage.state_model.reads import Job, Reads
 from tests.storage.state_model.watches import WatchClient
 from trioetcd.api import messages as m
-from trioetcd.generators import run_to_completion
+from trioetcd.slicing import SliceSize, Unfinished, run_to_completion
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.engine.protocol import Batch, View
 from trioetcd.storage.internal_ops import AlarmEnded
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT
-from trioetcd.storage.slices import SliceSize, Unfinished
 
 STEPS = 500
 WEIGHTS = {

@@ -9,7 +9,7 @@ objects.
 from __future__ import annotations
 
 import re
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from typing import Any, Final, NamedTuple, TypeVar
 
 from pybase64 import b64decode
@@ -21,10 +21,10 @@ from trioetcd.api.json_codec.scanner import LONG_BYTES, PLAIN_TEXT, SPACE, Scann
 from trioetcd.api.proto_codec.encoder import encoded_size
 from trioetcd.api.proto_codec.wire import is_packed
 from trioetcd.api.schema import NESTING_MAX, FieldSpec, WireType, fields_of
+from trioetcd.slicing import Slices
 from trioetcd.varint import varint_size
 
 T = TypeVar("T")
-Slices = Generator[None, None, T]
 
 _GAP: Final = re.compile(rb"[ \t\r\n,:]*+")
 _SCALAR: Final = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"|[^ \t\r\n,:{}\[\]"]++')

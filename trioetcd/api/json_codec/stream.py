@@ -7,7 +7,7 @@ from typing import Final, Generic, TypeVar
 
 from trioetcd.api.json_codec import decoder as json_decode
 from trioetcd.api.json_codec.scanner import LONG_BYTES, SPACE, JsonError, Scanner
-from trioetcd.generators import run_to_completion
+from trioetcd.slicing import run_to_completion
 
 T = TypeVar("T")
 

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
 from functools import cache
 from typing import Final, TypeVar
 
 from trioetcd.api.proto_codec.decoder import DECODERS, malformed
 from trioetcd.api.proto_codec.wire import is_packed, skip_field, skip_group, tag_of
 from trioetcd.api.schema import FieldSpec, fields_of
+from trioetcd.slicing import Slices
 from trioetcd.varint import VarintOverflow, read_varint, varint
 
 T = TypeVar("T")
-Slices = Generator[None, None, T]
 
 UNSLICED_BYTES_MAX: Final = 16 << 10
 """Any message up to this size decodes within a few milliseconds, so it needs no slices."""

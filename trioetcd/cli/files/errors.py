@@ -9,7 +9,6 @@ from typing import Final
 import click
 
 from trioetcd.config import ConfigError, StartRefused
-from trioetcd.storage.backup import BackupDamage
 from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 from trioetcd.storage.etcd_files.raft_log import RaftLogDamage
@@ -17,6 +16,7 @@ from trioetcd.storage.etcd_files.replay import EntryDamage
 from trioetcd.storage.etcd_files.source import SourceRefused
 from trioetcd.storage.etcd_files.state import StateDamage
 from trioetcd.storage.filesystem import DirectoryInUse, DiskFailure
+from trioetcd.storage.legacy_snapshots import BackupDamage
 from trioetcd.storage.members import MalformedContext
 from trioetcd.storage.requests import MalformedProposal
 from trioetcd.storage.wal import WalDamage

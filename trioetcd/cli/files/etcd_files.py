@@ -19,7 +19,6 @@ from trioetcd.config import LogConfig, MemberConfig
 from trioetcd.log import Logger, make_logger, open_sink
 from trioetcd.node.startup.ownership import OWN_NAME, owner_of
 from trioetcd.node.startup.restore import Identity, require_empty
-from trioetcd.storage.backup import BackupSummary, is_former, read_pairs, summarize
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.etcd_files.bolt_writer import META_BYTES, BoltWriter
 from trioetcd.storage.etcd_files.membership import members_of, never_had_leader
@@ -29,6 +28,7 @@ from trioetcd.storage.etcd_files.state import engine_pairs
 from trioetcd.storage.etcd_files.state_writer import database_pages
 from trioetcd.storage.etcd_files.v2_store import has_keys
 from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.storage.legacy_snapshots import BackupSummary, is_former, read_pairs, summarize
 from trioetcd.storage.machine import StateMachine
 
 

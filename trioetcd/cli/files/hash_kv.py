@@ -15,12 +15,12 @@ from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.output import Row, show
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.cli.files.waiting import when_free
-from trioetcd.generators import run_to_completion
 from trioetcd.node.startup.ownership import OWNER_FILE
-from trioetcd.storage.backup import is_former, read_pairs, summarize
+from trioetcd.slicing import run_to_completion
 from trioetcd.storage.engine.read_only import ReadOnlyEngine
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs
+from trioetcd.storage.legacy_snapshots import is_former, read_pairs, summarize
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.hash import CompactionHashes
 

@@ -28,8 +28,8 @@ from trioetcd.net.http2 import Stream
 from trioetcd.net.sockets import pace
 from trioetcd.node.calls import CallContext
 from trioetcd.node.methods import WatchMessage
-from trioetcd.node.slicing import run_as_slice
 from trioetcd.parking import Signal
+from trioetcd.slicing.scheduling import run_as_slice
 
 _KEPT_BYTES_MAX: Final = 1 << 20
 

@@ -13,9 +13,9 @@ from typing import Final
 import trio
 
 from trioetcd.api.errors import ApiError, Code
+from trioetcd.api.large_responses import KEPT_BYTES_MAX, is_sliced, proto_slices
 from trioetcd.api.proto_codec import UNSLICED_BYTES_MAX, ProtoError, decode, decode_in_slices, encode
 from trioetcd.api.services import Rpc
-from trioetcd.api.sliced import KEPT_BYTES_MAX, is_sliced, proto_slices
 from trioetcd.frontend.errors import deadline_exceeded, message_bytes_max
 from trioetcd.frontend.grpc.call_tasks import TaskCall
 from trioetcd.frontend.grpc.framing import frame_message, prefix
@@ -30,9 +30,9 @@ from trioetcd.frontend.unary_calls import InlineCall, ObservedCall, UnaryRpc
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http2 import ErrorCode, Stream, StreamOwner
 from trioetcd.node.calls import CallContext, Deferred
-from trioetcd.node.slicing import next_slice, run_slices
+from trioetcd.slicing import Slices, Unfinished, first_slice
+from trioetcd.slicing.scheduling import next_slice, run_slices
 from trioetcd.storage.engine import EngineClosed
-from trioetcd.storage.slices import Slices, Unfinished, first_slice
 
 _SENT_BYTES_MAX: Final = (1 << 31) - 1
 """The maximum response size, as in etcd."""

@@ -12,9 +12,9 @@ from trioetcd.frontend.v2.forms import Parameters, has_form
 from trioetcd.frontend.v2.responses import Responder, read_body
 from trioetcd.net.http11 import HeaderList, Request, ServerConnection
 from trioetcd.node.calls import CallContext
-from trioetcd.node.slicing import next_slice
 from trioetcd.node.v2.auth import Caller
 from trioetcd.node.v2.services import V2Services
+from trioetcd.slicing.scheduling import next_slice
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 from trioetcd.storage.v2.request import KEYS_PATH, V2Request
 from trioetcd.storage.v2.tree import Directory

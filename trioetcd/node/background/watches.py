@@ -7,8 +7,8 @@ from random import Random
 import trio
 
 from trioetcd.node.background.compaction import Compactor
-from trioetcd.node.slicing import run_slices
 from trioetcd.parking import Signal
+from trioetcd.slicing.scheduling import run_slices
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.watch_hub import CatchUpListener

@@ -25,10 +25,10 @@ from trioetcd.metrics import Durations
 from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.environment import RunBlocking
-from trioetcd.node.slicing import run_slices
 from trioetcd.parking import Signal
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import Message, Snapshot, SnapshotMetadata
+from trioetcd.slicing.scheduling import run_slices
 from trioetcd.storage.engine import View
 from trioetcd.storage.engine.folder import EngineFolder, Receiver
 from trioetcd.storage.engine.transfer import TransferDamage, write_engine, write_pairs

@@ -16,11 +16,11 @@ from itertools import chain
 from typing import Final
 
 from trioetcd.api import messages as m
-from trioetcd.node.slicing import next_slice, run_slices
+from trioetcd.slicing import Slices
+from trioetcd.slicing.scheduling import next_slice, run_slices
 from trioetcd.storage.engine import View
 from trioetcd.storage.etcd_files.bolt_writer import BoltWriter
 from trioetcd.storage.etcd_files.state_writer import database_pages
-from trioetcd.storage.slices import Slices
 
 BLOB_BYTES: Final = 32 << 10
 """The blob size that etcd uses."""

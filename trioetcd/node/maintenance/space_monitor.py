@@ -15,7 +15,7 @@ from trioetcd.api.errors import ApiError
 from trioetcd.log import Logger
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.maintenance.quota import Quota
-from trioetcd.node.slicing import run_slices
+from trioetcd.slicing.scheduling import run_slices
 from trioetcd.storage.internal_ops import AlarmEnded
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.usage import estimate_usage

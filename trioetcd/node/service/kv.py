@@ -12,7 +12,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
-from trioetcd.api.sliced import SlicedKvs, is_sliced
+from trioetcd.api.large_responses import SlicedKvs, is_sliced
 from trioetcd.metrics import Durations
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.background.compaction import Compactor
@@ -22,8 +22,9 @@ from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.service.headers import Headers
 from trioetcd.node.service.writes import Writes
-from trioetcd.node.slicing import next_slice, run_slices
 from trioetcd.parking import Waiter
+from trioetcd.slicing import Slices, Unfinished
+from trioetcd.slicing.scheduling import next_slice, run_slices
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.checks import (
@@ -37,7 +38,6 @@ from trioetcd.storage.mvcc.checks import (
 from trioetcd.storage.mvcc.reader import read_range
 from trioetcd.storage.mvcc.store import MvccStore
 from trioetcd.storage.mvcc.txn import is_read_only, is_serializable, read_txn
-from trioetcd.storage.slices import Slices, Unfinished
 from trioetcd.storage.standby import READ_ONLY
 
 Response = TypeVar("Response", m.RangeResponse, m.PutResponse, m.DeleteRangeResponse, m.TxnResponse)

@@ -15,11 +15,11 @@ from trioetcd.storage.auth.access import NOBODY, Access, AuthInfo
 from trioetcd.storage.auth.changes import CHANGES, NO_PASSWORD_USER, TokenStore
 from trioetcd.storage.auth.records import ROOT_ROLE, Role, User
 from trioetcd.storage.auth.state import AuthState
-from trioetcd.storage.component import Component
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import TokenGranted
 from trioetcd.storage.leases import Leases
 from trioetcd.storage.requests import RaftRequest
+from trioetcd.storage.state_component import Component
 from trioetcd.storage.writes import PendingWrites
 
 

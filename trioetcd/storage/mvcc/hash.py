@@ -21,11 +21,10 @@ from typing import Final, NamedTuple
 import google_crc32c
 
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.generators import run_to_completion
+from trioetcd.slicing import Slices, run_to_completion
 from trioetcd.storage.mvcc.records import key_of
 from trioetcd.storage.mvcc.revision import TOMBSTONE, main_of, revision_of_record
 from trioetcd.storage.mvcc.versions import Versions
-from trioetcd.storage.slices import Slices
 
 _BUCKET: Final = b"key"
 _HASHES_KEPT: Final = 10

@@ -16,10 +16,10 @@ from itertools import islice
 from typing import TypeVar
 from zlib import crc32
 
+from trioetcd.slicing import Slices
 from trioetcd.storage.containers import SHARDS, Shards, SortedKeys, empty_shards, sort_in_slices, untracked
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, NO_REVISION, TOMBSTONE, position_after
 from trioetcd.storage.mvcc.sort_runs import drain
-from trioetcd.storage.slices import Slices
 
 T = TypeVar("T")
 

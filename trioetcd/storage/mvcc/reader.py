@@ -24,6 +24,7 @@ from typing import Any, Final, TypeVar
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.schema import Encoding
+from trioetcd.slicing import Allowance, Slices, Unfinished, first_slice
 from trioetcd.storage.containers import untracked
 from trioetcd.storage.mvcc.compaction import Compaction
 from trioetcd.storage.mvcc.encodings import ENCODERS
@@ -31,7 +32,6 @@ from trioetcd.storage.mvcc.records import decode_record, decode_without_value, r
 from trioetcd.storage.mvcc.revision import main_of, position_after
 from trioetcd.storage.mvcc.sort_runs import sort_runs
 from trioetcd.storage.mvcc.versions import RecordView, Versions, end_of
-from trioetcd.storage.slices import Allowance, Slices, Unfinished, first_slice
 
 T = TypeVar("T")
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 from zlib import crc32
 
+from trioetcd.slicing import Slices
 from trioetcd.storage.containers import SHARDS, Shards, empty_shards
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.leases import Lease, LeaseTable, load_leases
@@ -14,7 +15,6 @@ from trioetcd.storage.mvcc.records import HEAD_BYTES, read_lease
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, TOMBSTONE, main_of
 from trioetcd.storage.mvcc.sizes import RecordSizes
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
-from trioetcd.storage.slices import Slices
 
 FIRST_REVISION: Final = 1
 """The revision of a new store. The first write has revision 2."""

@@ -7,8 +7,8 @@ from heapq import merge
 from itertools import islice
 from typing import Any, Final
 
+from trioetcd.slicing import Slices
 from trioetcd.storage.mvcc.go_sort import FOLLOWED_MAX, go_sorted
-from trioetcd.storage.slices import Slices
 
 _SELECTED_MAX: Final = 1_000
 """Up to this limit, the top items are selected from each run instead of merging all runs."""

@@ -22,13 +22,12 @@ from typing import Any, Final
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.generators import run_to_completion
+from trioetcd.slicing import UNLIMITED, Allowance, Slices, Unfinished, run_to_completion
 from trioetcd.storage.leases import Leases
 from trioetcd.storage.mvcc.checks import KeySpans
 from trioetcd.storage.mvcc.reader import Reader, start_read
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, changes_between
 from trioetcd.storage.mvcc.versions import Versions, end_of
-from trioetcd.storage.slices import UNLIMITED, Allowance, Slices, Unfinished
 
 _OPERATORS: Final[dict[int, Callable[[Any, Any], bool]]] = {
     int(m.CompareResult.EQUAL): operator.eq,

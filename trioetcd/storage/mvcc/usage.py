@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final, NamedTuple
 
+from trioetcd.slicing import Slices
 from trioetcd.storage.mvcc.versions import Versions
-from trioetcd.storage.slices import Slices
 
 _SAMPLE_KEYS: Final = 10_000
 _KEYS_PER_SLICE: Final = 100

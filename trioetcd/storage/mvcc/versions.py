@@ -13,6 +13,7 @@ from typing import Final
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.slicing import SLICE_SIZE, SliceSize
 from trioetcd.storage.containers import SortedKeys
 from trioetcd.storage.engine import Engine, View
 from trioetcd.storage.engine.protocol import LargeBatch
@@ -42,7 +43,6 @@ from trioetcd.storage.mvcc.revision import (
     sub_of,
 )
 from trioetcd.storage.mvcc.scan import Scanned
-from trioetcd.storage.slices import SLICE_SIZE, SliceSize
 from trioetcd.storage.writes import PendingWrites
 
 _PENDING_COST: Final = 32

@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 import google_crc32c
 import msgpack
 
-from trioetcd.storage.component import Component
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.schema import V2_STATE
+from trioetcd.storage.state_component import Component
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 from trioetcd.storage.v2.events import Event, History, NodeInfo, ttl_seconds
 from trioetcd.storage.v2.request import V2Request

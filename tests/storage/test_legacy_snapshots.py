@@ -9,9 +9,9 @@ import pytest
 
 from trioetcd.api import messages as m
 from trioetcd.raft.types import ConfState
-from trioetcd.storage.backup import BackupDamage, read_stream, summarize
 from trioetcd.storage.engine import MemoryEngine
 from trioetcd.storage.engine.transfer import TransferReader, write_engine
+from trioetcd.storage.legacy_snapshots import BackupDamage, read_stream, summarize
 from trioetcd.storage.machine import AppliedPosition, Committed, StateMachine
 from trioetcd.storage.members import Member
 from trioetcd.storage.requests import Proposal, RaftRequest

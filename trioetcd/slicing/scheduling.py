@@ -1,7 +1,7 @@
 """Runs large requests in slices so that they do not block the event loop.
 
-A large request is a generator that yields after each slice (`storage/slices.py`). A fair lock allows only one
-slice per event loop iteration across all such requests, so other clients wait for at most one slice.
+A fair lock allows only one slice per event loop iteration across all such requests, so other clients wait for at most
+one slice.
 """
 
 from __future__ import annotations

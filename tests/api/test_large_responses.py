@@ -11,9 +11,9 @@ import pytest
 from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
+from trioetcd.api.large_responses import is_sliced, json_slices, proto_slices
 from trioetcd.api.schema import Encoding
-from trioetcd.api.sliced import is_sliced, json_slices, proto_slices
-from trioetcd.generators import run_to_completion
+from trioetcd.slicing import run_to_completion
 
 
 class Stored:
@@ -61,7 +61,7 @@ def response(random: Random, depth: int, kvs: Any) -> Any:
 
 @pytest.mark.parametrize("seed", range(200))
 def test_incremental_encoding_matches_the_full_encoding(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trioetcd.api.sliced.KEPT_BYTES_MAX", 5 * seed)
+    monkeypatch.setattr("trioetcd.api.large_responses.KEPT_BYTES_MAX", 5 * seed)
     whole = response(Random(seed), 2, list)
     sliced = response(Random(seed), 2, Stored)
     assert not is_sliced(whole)

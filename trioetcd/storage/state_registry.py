@@ -11,12 +11,12 @@ from typing import Final, NamedTuple
 
 from trioetcd.storage.alarms import Alarms
 from trioetcd.storage.auth.store import AuthStore
-from trioetcd.storage.component import Component
 from trioetcd.storage.downgrade import Downgrade
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.leases import Leases
 from trioetcd.storage.members import Membership
 from trioetcd.storage.standby import Standby
+from trioetcd.storage.state_component import Component
 from trioetcd.storage.v2.store import V2Store
 from trioetcd.storage.writes import PendingWrites
 

@@ -1,7 +1,8 @@
 """Splits large requests into slices, so that other requests are served in between.
 
-Work that grows with the data is a generator that yields after each slice. A task of the node runs it and yields to the
-scheduler in between. Slices are measured in keys and bytes rather than time, so that simulations are repeatable.
+Work that grows with the data is a generator that yields after each slice. This module is synchronous, so that storage
+and the codecs can use it. `scheduling.py` runs such generators in a task, one slice per event loop iteration. Slices
+are measured in keys and bytes rather than time, so that simulations are repeatable.
 """
 
 from __future__ import annotations
@@ -9,8 +10,6 @@ from __future__ import annotations
 import sys
 from collections.abc import Generator
 from typing import Final, Generic, NamedTuple, TypeVar
-
-from trioetcd.generators import run_to_completion
 
 T = TypeVar("T")
 
@@ -66,6 +65,16 @@ def first_slice(slices: Slices[T]) -> T | Unfinished[T]:
         result: T = end.value
         return result
     return Unfinished(slices)
+
+
+def run_to_completion(slices: Generator[object, None, T]) -> T:
+    """Run all slices and return the result, for callers that need not yield to an event loop."""
+    while True:
+        try:
+            next(slices)
+        except StopIteration as end:
+            result: T = end.value
+            return result
 
 
 def complete(result: T | Unfinished[T]) -> T:
