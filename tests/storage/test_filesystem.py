@@ -160,3 +160,11 @@ def test_disabling_fsync_skips_both_file_and_directory_fsyncs(monkeypatch: pytes
         file.close()
         fs.sync_directory(tmp_path)
         assert len(synced) == expected
+
+
+def test_free_space_is_what_an_unprivileged_user_can_allocate(tmp_path, monkeypatch):
+    assert 0 < OsFileSystem().free_bytes(tmp_path) <= os.statvfs(tmp_path).f_blocks * os.statvfs(tmp_path).f_frsize
+    for blocks, expected in [(100, 7 * 512), (0, None)]:
+        status = os.statvfs_result((4096, 512, blocks, 10, 7, 0, 0, 0, 0, 255))
+        monkeypatch.setattr(os, "statvfs", lambda _path, status=status: status)
+        assert OsFileSystem().free_bytes(tmp_path) == expected

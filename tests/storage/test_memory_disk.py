@@ -132,3 +132,11 @@ def test_a_lock_is_exclusive_and_released_by_a_crash() -> None:
         fs.crash(Random(0), CrashMode.DROP)
         with fs.lock(FILE.parent):
             pass
+
+
+def test_free_space_is_the_unused_part_of_the_capacity():
+    fs = MemoryFileSystem()
+    fs.create(Path("/file")).write(0, bytes(30))
+    assert fs.free_bytes(Path("/")) is None
+    for fs.capacity_bytes, expected in [(100, 70), (10, 0)]:
+        assert fs.free_bytes(Path("/")) == expected

@@ -54,6 +54,10 @@ def _is_never() -> bool:
     return False
 
 
+def _unknown(path: Path) -> None:
+    """Return None. By default, nothing is known about the disk."""
+
+
 async def _resolve_nothing(host: str) -> frozenset[str]:
     """Return no addresses. By default, hosts are compared only by name."""
     await trio.lowlevel.checkpoint()
@@ -96,6 +100,8 @@ class Environment:
     """Returns whether CPU time is limited, which makes busy polling costly. Called once per second."""
     open_wal_thread: Callable[[], AbstractContextManager[RunBlocking]] | None = None
     """Reserves a thread for WAL writes. If None, they use `run_blocking`."""
+    free_bytes: Callable[[Path], int | None] = _unknown
+    """Returns the free space on the disk of an existing path, or None if unknown. Blocks, and may raise `OSError`."""
     wal_segment_bytes: int = SEGMENT_BYTES
     """The segment size for a new WAL."""
     slice_size: SliceSize = SLICE_SIZE

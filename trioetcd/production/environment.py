@@ -48,6 +48,7 @@ def production_environment(config: MemberConfig, *, log: Logger) -> Environment:
 
     return Environment(
         filesystem=filesystem,
+        free_bytes=filesystem.free_bytes,
         engine_folder=LevelEngineFolder(filesystem=filesystem, directory=config.data_dir / "member", log=log),
         network=TcpNetwork(tls=tls.clients, shares_ports=config.socket_reuse_port),
         peer_network=TcpNetwork(tls=tls.peers, shares_ports=config.socket_reuse_port),

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -276,6 +277,11 @@ class OsFileSystem:
 
     def lock(self, path: Path, /) -> AbstractContextManager[None]:
         return lock_directory(path)
+
+    def free_bytes(self, path: Path, /) -> int | None:
+        """Return the space that this user can still allocate on the disk of `path`, or None if it reports no size."""
+        usage = shutil.disk_usage(path)
+        return usage.free if usage.total else None  # many FUSE file systems report zeros
 
 
 @contextmanager

@@ -110,6 +110,12 @@ class MemoryFileSystem:
             if boot == self.boots:
                 self._locked.discard(path)
 
+    def free_bytes(self, _path: Path, /) -> int | None:
+        """Return the unused part of `capacity_bytes`, or None if the capacity is unlimited."""
+        if self.capacity_bytes is None:
+            return None
+        return max(self.capacity_bytes - sum(len(inode.live) for inode in set(self._names.values())), 0)
+
     # -- fault injection
 
     def crash(self, random: Random, mode: CrashMode) -> None:

@@ -260,6 +260,7 @@ class MemoryMember:
     def _environment(self) -> Environment:
         return Environment(
             filesystem=self.filesystem,
+            free_bytes=self.filesystem.free_bytes,
             engine_folder=self.engines,
             network=_Listening(self._network.host(self.name)),
             dialer=self._network.host(self.name),
