@@ -71,3 +71,20 @@ async def with_the_wrong_client(client: blocking.Client) -> None:
     await client.get("k")  # mistake
     async with client.lock("name"):  # mistake
         pass
+
+
+def with_fields_that_servers_always_set(client: blocking.Client, event: m.Event) -> list[int]:
+    client.put("k").header.revison  # noqa: B018 # mistake
+    event.prev_kv.version  # noqa: B018 # mistake
+    count = client.txn(success=[core.get_op("k")]).responses[0].response_range.count
+    return [client.put("k").header.revision, event.kv.mod_revision, count]
+
+
+def with_the_checks_that_earlier_releases_needed(response: m.PutResponse, event: m.Event) -> int:
+    header: m.ResponseHeader | None = response.header
+    if response.header is None or event.kv is None:
+        return 0
+    response.header = None
+    response = m.PutResponse(header=header)
+    assert response.header is not None
+    return response.header.revision if m.Event(kv=None).kv else event.kv.mod_revision

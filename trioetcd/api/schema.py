@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import MISSING, dataclass, field, fields
 from enum import Enum, IntEnum
 from functools import cache
-from typing import Any, Final, NamedTuple, TypeVar, dataclass_transform
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar, dataclass_transform
 
 T = TypeVar("T")
 E = TypeVar("E", bound=IntEnum)
@@ -21,6 +21,13 @@ NESTING_MAX: Final = 256
 """The deepest message nesting that the decoders accept. Each nested Txn takes two levels, and etcd's default
 `--max-txn-ops` allows 128 of them."""
 _SPEC: Final = "trioetcd.api.field"
+
+# Annotates a field that can be None, but that servers always set. As in typeshed, type checkers accept the attributes
+# of `X | Any` without a check, and still accept `is None` and passing None.
+if TYPE_CHECKING:
+    MaybeNone: TypeAlias = Any
+else:
+    MaybeNone = None
 
 
 class WireType(Enum):

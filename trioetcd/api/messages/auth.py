@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import IntEnum
 
 from trioetcd.api.messages.common import ResponseHeader
-from trioetcd.api.schema import boolean, bytes_, enum, enumeration, message, nested, string, uint64
+from trioetcd.api.schema import MaybeNone, boolean, bytes_, enum, enumeration, message, nested, string, uint64
 
 
 @enum("authpb.Permission.Type")
@@ -175,21 +175,21 @@ class AuthRoleRevokePermissionRequest:
 class AuthEnableResponse:
     """Confirms that authentication is enabled."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthDisableResponse")
 class AuthDisableResponse:
     """Confirms that authentication is disabled."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthStatusResponse")
 class AuthStatusResponse:
     """The authentication status. `authRevision` increases when users, roles or permissions change."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     enabled: bool = boolean(2)
     authRevision: int = uint64(3)
 
@@ -198,7 +198,7 @@ class AuthStatusResponse:
 class AuthenticateResponse:
     """The token to send with subsequent requests."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     token: str = string(2, secret=True)
 
 
@@ -206,14 +206,14 @@ class AuthenticateResponse:
 class AuthUserAddResponse:
     """Confirms that the user was created."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthUserGetResponse")
 class AuthUserGetResponse:
     """The names of a user's roles."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     roles: list[str] = string(2, repeated=True)
 
 
@@ -221,42 +221,42 @@ class AuthUserGetResponse:
 class AuthUserDeleteResponse:
     """Confirms that the user was deleted."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthUserChangePasswordResponse")
 class AuthUserChangePasswordResponse:
     """Confirms that the password was changed."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthUserGrantRoleResponse")
 class AuthUserGrantRoleResponse:
     """Confirms that the role was granted."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthUserRevokeRoleResponse")
 class AuthUserRevokeRoleResponse:
     """Confirms that the role was revoked."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthRoleAddResponse")
 class AuthRoleAddResponse:
     """Confirms that the role was created."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthRoleGetResponse")
 class AuthRoleGetResponse:
     """A role's permissions."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     perm: list[Permission] = nested(2, lambda: Permission, repeated=True)
 
 
@@ -264,7 +264,7 @@ class AuthRoleGetResponse:
 class AuthRoleListResponse:
     """The names of all roles."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     roles: list[str] = string(2, repeated=True)
 
 
@@ -272,7 +272,7 @@ class AuthRoleListResponse:
 class AuthUserListResponse:
     """The names of all users."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     users: list[str] = string(2, repeated=True)
 
 
@@ -280,18 +280,18 @@ class AuthUserListResponse:
 class AuthRoleDeleteResponse:
     """Confirms that the role was deleted."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthRoleGrantPermissionResponse")
 class AuthRoleGrantPermissionResponse:
     """Confirms that the permission was granted."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthRoleRevokePermissionResponse")
 class AuthRoleRevokePermissionResponse:
     """Confirms that the permission was revoked."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trioetcd.api.messages.common import ResponseHeader
-from trioetcd.api.schema import boolean, message, nested, string, uint64
+from trioetcd.api.schema import MaybeNone, boolean, message, nested, string, uint64
 
 
 @message("etcdserverpb.Member")
@@ -29,8 +29,8 @@ class MemberAddRequest:
 class MemberAddResponse:
     """The new member and the updated member list."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
-    member: Member | None = nested(2, lambda: Member)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
+    member: Member | MaybeNone = nested(2, lambda: Member)
     members: list[Member] = nested(3, lambda: Member, repeated=True)
 
 
@@ -45,7 +45,7 @@ class MemberRemoveRequest:
 class MemberRemoveResponse:
     """The member list after the removal."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     members: list[Member] = nested(2, lambda: Member, repeated=True)
 
 
@@ -61,7 +61,7 @@ class MemberUpdateRequest:
 class MemberUpdateResponse:
     """The member list after the update."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     members: list[Member] = nested(2, lambda: Member, repeated=True)
 
 
@@ -76,7 +76,7 @@ class MemberListRequest:
 class MemberListResponse:
     """All members of the cluster, including learners."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     members: list[Member] = nested(2, lambda: Member, repeated=True)
 
 
@@ -91,5 +91,5 @@ class MemberPromoteRequest:
 class MemberPromoteResponse:
     """The member list after the promotion."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     members: list[Member] = nested(2, lambda: Member, repeated=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-from trioetcd.api.schema import bytes_, enum, enumeration, int64, message, nested, uint64
+from trioetcd.api.schema import MaybeNone, bytes_, enum, enumeration, int64, message, nested, uint64
 
 
 @enum("mvccpb.Event.EventType")
@@ -36,7 +36,7 @@ class Event:
     """A change to a watched key. `prev_kv` is only set if the watch requested it and a previous value is available."""
 
     type: int = enumeration(1, EventType)
-    kv: KeyValue | None = nested(2, lambda: KeyValue)
+    kv: KeyValue | MaybeNone = nested(2, lambda: KeyValue)
     prev_kv: KeyValue | None = nested(3, lambda: KeyValue)
 
     @property

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trioetcd.api.messages.common import KeyValue, ResponseHeader
-from trioetcd.api.schema import bytes_, int64, message, nested
+from trioetcd.api.schema import MaybeNone, bytes_, int64, message, nested
 
 
 @message("v3electionpb.CampaignRequest")
@@ -19,8 +19,8 @@ class CampaignRequest:
 class CampaignResponse:
     """The result of a successful campaign."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
-    leader: LeaderKey | None = nested(2, lambda: LeaderKey)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
+    leader: LeaderKey | MaybeNone = nested(2, lambda: LeaderKey)
 
 
 @message("v3electionpb.LeaderKey")
@@ -44,8 +44,8 @@ class LeaderRequest:
 class LeaderResponse:
     """The current leader's key and published value."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
-    kv: KeyValue | None = nested(2, lambda: KeyValue)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
+    kv: KeyValue | MaybeNone = nested(2, lambda: KeyValue)
 
 
 @message("v3electionpb.ResignRequest")
@@ -59,7 +59,7 @@ class ResignRequest:
 class ResignResponse:
     """Confirms the resignation."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
 
 
 @message("v3electionpb.ProclaimRequest")
@@ -74,4 +74,4 @@ class ProclaimRequest:
 class ProclaimResponse:
     """Confirms that the value was updated."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)

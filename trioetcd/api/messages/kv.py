@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import IntEnum
 
 from trioetcd.api.messages.common import KeyValue, ResponseHeader
-from trioetcd.api.schema import boolean, bytes_, enum, enumeration, int64, message, nested
+from trioetcd.api.schema import MaybeNone, boolean, bytes_, enum, enumeration, int64, message, nested
 
 
 @enum("etcdserverpb.RangeRequest.SortOrder")
@@ -80,7 +80,7 @@ class RangeResponse:
     `more` is true if `limit` truncated `kvs`. `count` is the number of keys in the range, regardless of the limit.
     """
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     kvs: list[KeyValue] = nested(2, lambda: KeyValue, repeated=True)
     more: bool = boolean(3)
     count: int = int64(4)
@@ -113,7 +113,7 @@ class PutRequest:
 class PutResponse:
     """The result of a put. `prev_kv` is set if it was requested and the key existed."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     prev_kv: KeyValue | None = nested(2, lambda: KeyValue)
 
 
@@ -130,7 +130,7 @@ class DeleteRangeRequest:
 class DeleteRangeResponse:
     """The number of deleted keys and, if requested, their previous key-value pairs."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     deleted: int = int64(2)
     prev_kvs: list[KeyValue] = nested(3, lambda: KeyValue, repeated=True)
 
@@ -149,10 +149,10 @@ class RequestOp:
 class ResponseOp:
     """The result of one operation in a transaction."""
 
-    response_range: RangeResponse | None = nested(1, lambda: RangeResponse, oneof="response")
-    response_put: PutResponse | None = nested(2, lambda: PutResponse, oneof="response")
-    response_delete_range: DeleteRangeResponse | None = nested(3, lambda: DeleteRangeResponse, oneof="response")
-    response_txn: TxnResponse | None = nested(4, lambda: TxnResponse, oneof="response")
+    response_range: RangeResponse | MaybeNone = nested(1, lambda: RangeResponse, oneof="response")
+    response_put: PutResponse | MaybeNone = nested(2, lambda: PutResponse, oneof="response")
+    response_delete_range: DeleteRangeResponse | MaybeNone = nested(3, lambda: DeleteRangeResponse, oneof="response")
+    response_txn: TxnResponse | MaybeNone = nested(4, lambda: TxnResponse, oneof="response")
 
     @property
     def response(self) -> RangeResponse | PutResponse | DeleteRangeResponse | TxnResponse | None:
@@ -195,7 +195,7 @@ class TxnResponse:
     `responses` has one entry for each operation in the branch that ran.
     """
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     succeeded: bool = boolean(2)
     responses: list[ResponseOp] = nested(3, lambda: ResponseOp, repeated=True)
 
@@ -212,4 +212,4 @@ class CompactionRequest:
 class CompactionResponse:
     """Confirms the compaction."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)

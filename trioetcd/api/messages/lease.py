@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trioetcd.api.messages.common import ResponseHeader
-from trioetcd.api.schema import boolean, bytes_, int64, message, nested, string
+from trioetcd.api.schema import MaybeNone, boolean, bytes_, int64, message, nested, string
 
 
 @message("etcdserverpb.LeaseGrantRequest")
@@ -18,7 +18,7 @@ class LeaseGrantRequest:
 class LeaseGrantResponse:
     """The new lease's ID and TTL. A TTL below the server's minimum is raised to that minimum."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     ID: int = int64(2)
     TTL: int = int64(3)
     error: str = string(4)
@@ -35,7 +35,7 @@ class LeaseRevokeRequest:
 class LeaseRevokeResponse:
     """Confirms that the lease was revoked."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.LeaseCheckpoint")
@@ -57,7 +57,7 @@ class LeaseCheckpointRequest:
 class LeaseCheckpointResponse:
     """Confirms a lease checkpoint."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.LeaseKeepAliveRequest")
@@ -71,7 +71,7 @@ class LeaseKeepAliveRequest:
 class LeaseKeepAliveResponse:
     """The renewed TTL in seconds, or 0 if the lease no longer exists."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     ID: int = int64(2)
     TTL: int = int64(3)
 
@@ -88,7 +88,7 @@ class LeaseTimeToLiveRequest:
 class LeaseTimeToLiveResponse:
     """A lease's remaining and original TTL in seconds. `TTL` is -1 if the lease does not exist."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     ID: int = int64(2)
     TTL: int = int64(3)
     grantedTTL: int = int64(4)
@@ -111,5 +111,5 @@ class LeaseStatus:
 class LeaseLeasesResponse:
     """The IDs of all leases."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     leases: list[LeaseStatus] = nested(2, lambda: LeaseStatus, repeated=True)

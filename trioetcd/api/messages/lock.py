@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trioetcd.api.messages.common import ResponseHeader
-from trioetcd.api.schema import bytes_, int64, message, nested
+from trioetcd.api.schema import MaybeNone, bytes_, int64, message, nested
 
 
 @message("v3lockpb.LockRequest")
@@ -18,7 +18,7 @@ class LockRequest:
 class LockResponse:
     """The ownership key, which exists for as long as the lock is held."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     key: bytes = bytes_(2)
 
 
@@ -33,4 +33,4 @@ class UnlockRequest:
 class UnlockResponse:
     """Confirms that the lock was released."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)

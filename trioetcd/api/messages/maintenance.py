@@ -5,7 +5,19 @@ from __future__ import annotations
 from enum import IntEnum
 
 from trioetcd.api.messages.common import ResponseHeader
-from trioetcd.api.schema import boolean, bytes_, enum, enumeration, int64, message, nested, string, uint32, uint64
+from trioetcd.api.schema import (
+    MaybeNone,
+    boolean,
+    bytes_,
+    enum,
+    enumeration,
+    int64,
+    message,
+    nested,
+    string,
+    uint32,
+    uint64,
+)
 
 
 @enum("etcdserverpb.AlarmRequest.AlarmAction")
@@ -51,7 +63,7 @@ class HashKVRequest:
 class HashKVResponse:
     """A hash of the key-value history. Hashes are only comparable if both of their revisions match."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     hash: int = uint32(2)
     compact_revision: int = int64(3)
     hash_revision: int = int64(4)
@@ -61,7 +73,7 @@ class HashKVResponse:
 class HashResponse:
     """A hash of the member's database."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     hash: int = uint32(2)
 
 
@@ -74,7 +86,7 @@ class SnapshotRequest:
 class SnapshotResponse:
     """One chunk of a snapshot. `remaining_bytes` counts the database bytes still to be sent."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     remaining_bytes: int = uint64(2)
     blob: bytes = bytes_(3)
     version: str = string(4)
@@ -89,7 +101,7 @@ class DefragmentRequest:
 class DefragmentResponse:
     """Confirms that defragmentation has finished."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.MoveLeaderRequest")
@@ -103,7 +115,7 @@ class MoveLeaderRequest:
 class MoveLeaderResponse:
     """Confirms the leadership transfer."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AlarmRequest")
@@ -127,7 +139,7 @@ class AlarmMember:
 class AlarmResponse:
     """The alarms that were listed, raised or cleared."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     alarms: list[AlarmMember] = nested(2, lambda: AlarmMember, repeated=True)
 
 
@@ -143,7 +155,7 @@ class DowngradeRequest:
 class DowngradeResponse:
     """The result of a downgrade request, with the current cluster version."""
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     version: str = string(2)
 
 
@@ -160,7 +172,7 @@ class StatusResponse:
     or 0 if no leader is known.
     """
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     version: str = string(2)
     dbSize: int = int64(3)
     leader: int = uint64(4)

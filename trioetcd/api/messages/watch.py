@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import IntEnum
 
 from trioetcd.api.messages.common import Event, ResponseHeader
-from trioetcd.api.schema import boolean, bytes_, enum, enumeration, int64, message, nested, string
+from trioetcd.api.schema import MaybeNone, boolean, bytes_, enum, enumeration, int64, message, nested, string
 
 
 @enum("etcdserverpb.WatchCreateRequest.FilterType")
@@ -64,7 +64,7 @@ class WatchResponse:
     `fragment` is true if the batch continues in the next response.
     """
 
-    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     watch_id: int = int64(2)
     created: bool = boolean(3)
     canceled: bool = boolean(4)
