@@ -25,7 +25,7 @@ _AUTH_TEST = "test_random_requests_from_random_users_match_the_model"
 TESTS = {
     "simulation": ("tests.simulation", "--no-reduce"),
     "standby": ("tests.standby.simulation",),
-    "backup": ("tests.standby.backup_simulation",),
+    "backup": ("tests.backup.simulation",),
     "storage": ("tests.storage.model",),
     **{
         name: ("tests.storage.model", "--focus", *name.split("+"))

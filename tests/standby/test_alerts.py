@@ -10,7 +10,8 @@ import yaml
 
 from tests.harness.installs import promtool
 from tests.harness.servers import REPOSITORY
-from trioetcd.cli.replication import backup, standby
+from trioetcd.cli.backup import commands as backup
+from trioetcd.cli.replication import standby
 from trioetcd.metrics.families import STANDBY_GAUGES
 
 RULES = REPOSITORY / "contrib/prometheus/alerts.yaml"

@@ -69,7 +69,7 @@ SECTIONS: Final[dict[str, dict[str, CommandSpec]]] = {
         "defrag": CommandSpec(f"{_CTL}.endpoints", "defrag", "Reclaim unused disk space."),
         "snapshot": CommandSpec(f"{_CTL}.snapshot", "snapshot", "Save a snapshot of a member."),
         "backup": CommandSpec(
-            "trioetcd.cli.replication.backup", "backup", "Back up continuously; restore a revision or time."
+            "trioetcd.cli.backup.commands", "backup", "Back up continuously; restore a revision or time."
         ),
         "standby": CommandSpec(
             "trioetcd.cli.replication.standby", "standby", "Replicate to a standby cluster, and promote it."

@@ -16,6 +16,8 @@ from typing import Final
 import click
 import trio
 
+from trioetcd.backup.stores import Cipher, Store
+from trioetcd.backup.stores.directory import Directory
 from trioetcd.cli.ctl.arguments import Unreadable
 from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
@@ -25,8 +27,6 @@ from trioetcd.cli.ctl.settings import CtlGroup, Duration
 from trioetcd.cli.output_file import output_file
 from trioetcd.cli.stores import is_url, open_store, recipient_option
 from trioetcd.client import Client, EtcdError
-from trioetcd.standby.stores import Cipher, Store
-from trioetcd.standby.stores.directory import Directory
 
 _DIGEST_BYTES: Final = 32
 

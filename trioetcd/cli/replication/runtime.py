@@ -12,6 +12,7 @@ from typing import Any
 import click
 import trio
 
+from trioetcd.backup.archive import BackupError
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import Duration
 from trioetcd.cli.files.errors import explained
@@ -19,7 +20,6 @@ from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.client.blocks import background
 from trioetcd.config import LogConfig
 from trioetcd.log import make_logger, open_sink
-from trioetcd.standby.archive import BackupError
 from trioetcd.standby.promotion import PromotionFailed
 from trioetcd.standby.session import NotStandby
 from trioetcd.standby.source import Runtime

@@ -14,6 +14,7 @@ from typing import Any
 
 import click
 
+from trioetcd.backup.archive import format_time
 from trioetcd.cli.ctl.command import Invocation, connected, open_client, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_line
@@ -27,7 +28,6 @@ from trioetcd.client import Client
 from trioetcd.client.transport.endpoints import parse_endpoints
 from trioetcd.metrics.families import Row
 from trioetcd.standby import fence, resync
-from trioetcd.standby.archive import format_time
 from trioetcd.standby.forced_promotion import force_promotion
 from trioetcd.standby.promotion import Promotion
 from trioetcd.standby.replication import Follower

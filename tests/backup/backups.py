@@ -11,15 +11,15 @@ import trio
 from click.testing import CliRunner
 
 from tests.standby.rig import Pair
-from trioetcd.cli.replication.backup import backup
+from trioetcd.backup.archive import Archive, Generation, format_time
+from trioetcd.backup.job import Backup, BackupStatus
+from trioetcd.backup.recording import Schedule
+from trioetcd.backup.stores import Cipher, Store
+from trioetcd.backup.stores.directory import Directory
+from trioetcd.backup.stores.encryption import encrypt_to
+from trioetcd.cli.backup.commands import backup
 from trioetcd.client.blocks import background
 from trioetcd.slicing import run_to_completion
-from trioetcd.standby.archive import Archive, Generation, format_time
-from trioetcd.standby.backup import Backup, BackupStatus
-from trioetcd.standby.recording import Schedule
-from trioetcd.standby.stores import Cipher, Store
-from trioetcd.standby.stores.directory import Directory
-from trioetcd.standby.stores.encryption import encrypt_to
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs

@@ -15,11 +15,11 @@ from typing import Final, NamedTuple
 import trio
 
 from trioetcd.api import messages as m
+from trioetcd.backup.archive import BackupError, SourceHash, encode_record
+from trioetcd.backup.archive_writer import SEGMENT_BYTES, GenerationWriter
+from trioetcd.backup.clock import SteadyClock
 from trioetcd.client import Client, EtcdError
 from trioetcd.client.blocks import background
-from trioetcd.standby.archive import BackupError, SourceHash, encode_record
-from trioetcd.standby.archive_writer import SEGMENT_BYTES, GenerationWriter
-from trioetcd.standby.clock import SteadyClock
 from trioetcd.standby.replicator import Replicator
 from trioetcd.standby.snapshots import Position
 from trioetcd.standby.source import SCAN_SECONDS, Runtime, Source, is_permanent

@@ -37,8 +37,8 @@ from zlib import crc32
 
 import msgspec
 
+from trioetcd.backup.stores import Cipher, DecryptionFailed, Store
 from trioetcd.standby.snapshots import Position, read_position
-from trioetcd.standby.stores import Cipher, DecryptionFailed, Store
 from trioetcd.storage.changes import Changes, encode_changes
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 from trioetcd.storage.filesystem import TEMPORARY_SUFFIX

@@ -1,6 +1,6 @@
 """A continuous backup of the source during a simulated failover, with faults in its store, process and clock.
 
-    python -m tests.standby.backup_simulation --seed 100 --count 20
+    python -m tests.backup.simulation --seed 100 --count 20
 
 Every point that the backup restores must equal the model, and no time that it reports may be optimistic.
 """
@@ -18,19 +18,19 @@ from typing import Any
 
 import trio
 
+from tests.backup.backups import new_key
 from tests.harness.seeds import run_seeds
-from tests.standby.backups import new_key
 from tests.standby.history import History, keys_of
 from tests.standby.rig import Pair
 from tests.standby.simulation import Simulation, run_seed
+from trioetcd.backup.archive import Archive, BackupError, Generation
+from trioetcd.backup.job import Backup
+from trioetcd.backup.recording import Schedule
+from trioetcd.backup.restore import Point, Target, choose, inspect, restore
+from trioetcd.backup.stores.directory import Directory
+from trioetcd.backup.stores.encryption import decrypt_with, encrypt_to
+from trioetcd.backup.verification import verify
 from trioetcd.client.blocks import background
-from trioetcd.standby.archive import Archive, BackupError, Generation
-from trioetcd.standby.backup import Backup
-from trioetcd.standby.recording import Schedule
-from trioetcd.standby.restore import Point, Target, choose, inspect, restore
-from trioetcd.standby.stores.directory import Directory
-from trioetcd.standby.stores.encryption import decrypt_with, encrypt_to
-from trioetcd.standby.verification import verify
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.testing.member import START_OF_TIME
 

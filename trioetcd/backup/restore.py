@@ -7,8 +7,8 @@ from itertools import groupby, islice, pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from trioetcd.backup.archive import Archive, BackupError, Generation, MissingFile, SourceHash, format_time
 from trioetcd.slicing import run_to_completion
-from trioetcd.standby.archive import Archive, BackupError, Generation, MissingFile, SourceHash, format_time
 from trioetcd.standby.snapshots import drop_unfollowed
 from trioetcd.storage.changes import Changes, apply_changes
 from trioetcd.storage.engine import Engine

@@ -15,16 +15,16 @@ from random import Random
 import pytest
 import trio
 
+from tests.backup.backups import Backups, new_key
 from tests.harness.installs import conda_program
 from tests.harness.object_storage import BUCKET, Relay, client_environment, s3_server
 from tests.harness.servers import cluster_of, running
-from tests.standby.backups import Backups, new_key
 from tests.standby.rig import Pair, machine_of
+from trioetcd.backup.archive import BackupError
+from trioetcd.backup.stores import bucket
+from trioetcd.backup.stores.bucket import Bucket
 from trioetcd.client.blocks import background
-from trioetcd.standby.archive import BackupError
 from trioetcd.standby.snapshots import read_position
-from trioetcd.standby.stores import bucket
-from trioetcd.standby.stores.bucket import Bucket
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
 

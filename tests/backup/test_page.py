@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from tests.backup.backups import hash_of
 from tests.harness.installs import conda_program
 from tests.harness.object_storage import client_environment, s3_server
 from tests.harness.programs import program
@@ -18,10 +19,9 @@ from tests.harness.releases import earlier_command, extract_earlier_version
 from tests.harness.servers import cluster_of, free_ports, running
 from tests.harness.wire import Connection
 from tests.process.page import Page
-from tests.standby.backups import hash_of
 from tests.standby.test_standby_page import create_members, secure, urls
 from trioetcd.api import messages as m
-from trioetcd.cli.replication.backup import backup as backup_commands
+from trioetcd.cli.backup.commands import backup as backup_commands
 from trioetcd.client import EtcdError, blocking
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600), pytest.mark.slow]

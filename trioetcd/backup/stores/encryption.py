@@ -10,7 +10,7 @@ from typing import Any
 
 import pyrage
 
-from trioetcd.standby.stores import Cipher, DecryptionFailed
+from trioetcd.backup.stores import Cipher, DecryptionFailed
 
 
 def encrypt_to(public_keys: Sequence[str]) -> Cipher:

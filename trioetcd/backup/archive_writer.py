@@ -10,8 +10,7 @@ from typing import Final, Self
 
 import msgspec
 
-from trioetcd.log import Logger
-from trioetcd.standby.archive import (
+from trioetcd.backup.archive import (
     DIGEST,
     MANIFEST,
     Archive,
@@ -22,9 +21,10 @@ from trioetcd.standby.archive import (
     digest_line,
     generation_name,
 )
+from trioetcd.backup.stores import Cipher, Store
+from trioetcd.backup.stores.directory import Directory
+from trioetcd.log import Logger
 from trioetcd.standby.snapshots import Position
-from trioetcd.standby.stores import Cipher, Store
-from trioetcd.standby.stores.directory import Directory
 from trioetcd.storage.changes import Changes
 
 SEGMENT_BYTES: Final = 64 << 20

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from trioetcd.standby import restore
-from trioetcd.standby.archive import Archive, BackupError, Generation, MissingFile, generation_name
+from trioetcd.backup import restore
+from trioetcd.backup.archive import Archive, BackupError, Generation, MissingFile, generation_name
 
 
 class Verified(NamedTuple):

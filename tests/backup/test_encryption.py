@@ -12,11 +12,11 @@ import trio
 from click.testing import CliRunner
 from trio.testing import MockClock
 
-from tests.standby.backups import Backups, new_key
+from tests.backup.backups import Backups, new_key
 from tests.standby.rig import Pair, machine_of, start_from
-from trioetcd.cli.replication.backup import backup
-from trioetcd.standby.archive import BackupError
-from trioetcd.standby.stores.encryption import decrypt_with, encrypt_to
+from trioetcd.backup.archive import BackupError
+from trioetcd.backup.stores.encryption import decrypt_with, encrypt_to
+from trioetcd.cli.backup.commands import backup
 
 
 @pytest.fixture
@@ -142,6 +142,6 @@ def test_the_cli_suggests_installing_the_backup_extra_if_pyrage_is_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "pyrage", None)
-    monkeypatch.delitem(sys.modules, "trioetcd.standby.stores.encryption")
+    monkeypatch.delitem(sys.modules, "trioetcd.backup.stores.encryption")
     result = CliRunner().invoke(backup, ["verify", str(tmp_path), "--identity=key"], catch_exceptions=False)
     assert "needs pyrage: install trioetcd[backup]" in result.output

@@ -11,12 +11,12 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.standby.backups import Backups
+from tests.backup.backups import Backups
 from tests.standby.rig import Pair, machine_of
 from tests.standby.test_replication import limit_bandwidth
 from trioetcd.api import messages as m
+from trioetcd.backup import restore
 from trioetcd.client import put_op
-from trioetcd.standby import restore
 from trioetcd.standby.source import Source
 
 

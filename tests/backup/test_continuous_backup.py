@@ -12,12 +12,12 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.standby.backups import Backups
+from tests.backup.backups import Backups
 from tests.standby.rig import Pair, enable_auth, machine_of, random_write, replicated_state, start_from
 from trioetcd.api import messages as m
+from trioetcd.backup.archive import format_time
+from trioetcd.backup.restore import inspect
 from trioetcd.client import put_op
-from trioetcd.standby.archive import format_time
-from trioetcd.standby.restore import inspect
 from trioetcd.storage.filesystem import DirectoryInUse
 from trioetcd.storage.mvcc.store import MvccStore
 
@@ -176,7 +176,7 @@ async def test_restore_uses_the_previous_generation_if_the_newest_has_not_caught
 async def test_verify_fails_if_the_backup_is_older_than_max_age(
     autojump_clock: MockClock, archive: Backups, pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("trioetcd.cli.replication.backup.real_runtime", lambda: pair.runtime)
+    monkeypatch.setattr("trioetcd.cli.backup.commands.real_runtime", lambda: pair.runtime)
     async with archive.recording():
         await trio.sleep(6)  # an idle source is not stale
         archive.verify(0, "--max-age=5s")
@@ -187,7 +187,7 @@ async def test_verify_fails_if_the_backup_is_older_than_max_age(
         assert 31 <= archive.status().lag_seconds < 32
         assert "10.0.0.1:2379" in archive.status().problem
     monkeypatch.setattr(
-        "trioetcd.cli.replication.backup.real_runtime", lambda: pair.runtime._replace(wall_seconds=lambda: 0)
+        "trioetcd.cli.backup.commands.real_runtime", lambda: pair.runtime._replace(wall_seconds=lambda: 0)
     )
     assert "ends in the future" in archive.verify(1, "--max-age=1m")
 

@@ -21,16 +21,16 @@ from typing import Final, NamedTuple
 import trio
 
 from trioetcd.api.errors import Code
+from trioetcd.backup.archive import Archive, BackupError, Generation, Manifest, path_of
+from trioetcd.backup.archive_writer import GenerationWriter, delete_expired
+from trioetcd.backup.clock import SteadyClock
+from trioetcd.backup.recording import FENCED, RETRY_SECONDS, Progress, Recording, Schedule, is_fenced, retry
+from trioetcd.backup.stores import Cipher, Store
 from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
-from trioetcd.standby.archive import Archive, BackupError, Generation, Manifest, path_of
-from trioetcd.standby.archive_writer import GenerationWriter, delete_expired
-from trioetcd.standby.clock import SteadyClock
-from trioetcd.standby.recording import FENCED, RETRY_SECONDS, Progress, Recording, Schedule, is_fenced, retry
 from trioetcd.standby.replicator import FellBehind
 from trioetcd.standby.snapshots import Position, read_position
 from trioetcd.standby.source import Runtime, Source, is_permanent
-from trioetcd.standby.stores import Cipher, Store
 from trioetcd.storage.changes import Diverged
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 

@@ -1,6 +1,6 @@
 import pytest
 
-from tests.standby.backup_simulation import BackupSimulation
+from tests.backup.simulation import BackupSimulation
 from tests.standby.simulation import run_seed
 
 

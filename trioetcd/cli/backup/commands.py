@@ -12,6 +12,12 @@ from typing import Any, Final
 
 import click
 
+from trioetcd.backup import restore as restoring
+from trioetcd.backup import verification
+from trioetcd.backup.archive import Archive, BackupError, format_time
+from trioetcd.backup.job import Backup
+from trioetcd.backup.recording import Schedule
+from trioetcd.backup.stores import Cipher
 from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import CtlGroup
@@ -21,12 +27,6 @@ from trioetcd.cli.replication.runtime import PositiveDuration, explained_failure
 from trioetcd.cli.stores import identity_option, is_url, open_store, recipient_option
 from trioetcd.config import Url
 from trioetcd.metrics.families import Row
-from trioetcd.standby import restore as restoring
-from trioetcd.standby import verification
-from trioetcd.standby.archive import Archive, BackupError, format_time
-from trioetcd.standby.backup import Backup
-from trioetcd.standby.recording import Schedule
-from trioetcd.standby.stores import Cipher
 
 METRICS: Final = (
     Row(

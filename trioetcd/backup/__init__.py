@@ -1,0 +1,6 @@
+"""Continuous backup and point-in-time restore. This code runs outside the members, as a client.
+
+    source --> Replicator --> Recording --> GenerationWriter --> Store --> Generation --> restore, verification
+
+`job.py` schedules the snapshots, and `archive.py` defines the format. `trioetcd.standby` supplies the replicator.
+"""

@@ -1,0 +1,1 @@
+"""`trioetcd backup`: continuous backup and point-in-time restore."""
