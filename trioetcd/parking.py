@@ -7,6 +7,8 @@ from typing import Protocol
 import outcome
 import trio
 
+from trioetcd.hangups import client_has_hung_up
+
 
 class Signal:
     """A level-triggered wake-up: any number of tasks `set` it, one task waits for it."""
@@ -52,6 +54,10 @@ class Waiter(Protocol):
         """The number of calls in progress on the caller's connection, or 1 if that is unknown."""
         ...
 
+    def has_hung_up(self) -> bool:
+        """Return True if the client may be gone, so that its write must not be repeated (`hangups.py`)."""
+        ...
+
     def wake(self, value: object) -> None:
         """Deliver the result if the caller is still waiting."""
         ...
@@ -84,6 +90,9 @@ class Parked(Waiter):
             return self._early.unwrap()
         self._task = trio.lowlevel.current_task()
         return await trio.lowlevel.wait_task_rescheduled(self._abort)
+
+    def has_hung_up(self) -> bool:
+        return self._task is not None and client_has_hung_up(self._task)
 
     def wake(self, value: object) -> None:
         self._end(outcome.Value(value))

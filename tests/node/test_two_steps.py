@@ -88,6 +88,9 @@ class Heard:
         self.errors.append(error)
         self._end()
 
+    def has_hung_up(self) -> bool:
+        return False
+
     def note_slow(self, seconds: float) -> None:
         """Do nothing: these tests have no monitor."""
 

@@ -14,6 +14,7 @@ import trio
 from trioetcd.frontend.hosts import Table
 from trioetcd.frontend.limited import InlineHandler
 from trioetcd.frontend.metadata import inline_metadata
+from trioetcd.hangups import serving_client
 from trioetcd.net.http11 import BadRequest, HttpError, PendingResponse, Phase, Reaper, Request, ServerConnection
 from trioetcd.node.calls import ANYONE, CallContext
 
@@ -136,7 +137,7 @@ class Http1Session(Session):
 
     async def run(self) -> None:
         """Serve requests; the reaper enforces deadlines and notices clients that disconnect."""
-        with self._reaper.guard(self._connection) as self._scope:
+        with self._reaper.guard(self._connection) as self._scope, serving_client(self._connection.has_hung_up):
             await self._run()
 
     async def _run(self) -> None:

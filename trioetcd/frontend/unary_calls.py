@@ -142,6 +142,9 @@ class InlineCall(Waiter):
     def concurrent_calls(self) -> int:
         return 1
 
+    def has_hung_up(self) -> bool:
+        return False
+
     def respond(self, response: object) -> None:
         """Send the response. May be called before `begin` has returned."""
         raise NotImplementedError

@@ -196,6 +196,9 @@ class _HttpInlineCall(InlineCall):
         self._connection = connection
         self._headers = headers
 
+    def has_hung_up(self) -> bool:
+        return self._connection.has_hung_up()
+
     def respond(self, response: object) -> None:
         handler = self._handler
         data = encode(response)

@@ -24,6 +24,7 @@ from trioetcd.api.errors import ApiError
 from trioetcd.api.json_codec import encode_stream_error, encode_unary_error
 from trioetcd.frontend.metadata import TRACEPARENT, with_trace
 from trioetcd.frontend.response_headers import TEXT, Cors, Head
+from trioetcd.hangups import serving_client
 from trioetcd.net.http11 import ClientGone, Headers, Request, ServerConnection
 from trioetcd.node.calls import CallContext
 
@@ -137,7 +138,8 @@ def serve_unary(call: Callable[[bytes, CallContext], Awaitable[None]], *, bytes_
                 body += await wire.read()
         except ClientGone:
             if wire.closed_cleanly:
-                await call(bytes(body), context)
+                with serving_client(lambda: True):
+                    await call(bytes(body), context)
 
     return serve
 

@@ -17,6 +17,7 @@ from trioetcd.frontend.errors import message_bytes_max
 from trioetcd.node.calls import CallContext, TwoSteps
 from trioetcd.node.methods import Batched, Method, ServerStreaming, Unary, Watching
 from trioetcd.proxy.keep_alives import KeepAlives
+from trioetcd.proxy.pending_writes import PendingWrites
 from trioetcd.proxy.ranges import RangeCache
 from trioetcd.proxy.registry import Registry
 from trioetcd.proxy.upstream import RPC_BY_NAME, Upstream
@@ -50,6 +51,7 @@ class ProxyServices:
     ) -> None:
         self._upstream = upstream
         self._is_ordered = is_ordered
+        self._writes = PendingWrites(nursery)
         self.lease = _Leases()
         self.watches = Watches(
             upstream=upstream, nursery=nursery, fragment_bytes_max=message_bytes_max(max_request_bytes)
@@ -76,11 +78,14 @@ class ProxyServices:
         return None
 
     async def _forward(self, rpc: Rpc, request: object, context: CallContext) -> object:
-        try:
+        if METHODS[rpc.request].repeatable:
             return await self._upstream.call(rpc, request, context)
+        try:
+            with self._writes.guard():
+                return await self._upstream.call(rpc, request, context)
         finally:
             # A failed or cancelled write may still have been applied.
-            if not METHODS[rpc.request].repeatable and rpc.name != "LeaseGrant":
+            if rpc.name != "LeaseGrant":
                 self.cache.invalidate(request)
 
     async def range(self, request: m.RangeRequest, context: CallContext) -> m.RangeResponse:

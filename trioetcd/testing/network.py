@@ -291,6 +291,11 @@ class MemoryStream(trio.abc.HalfCloseableStream):
         pipe.wake()
         return data
 
+    def has_hung_up(self) -> bool:
+        """Return True if the peer's EOF or a reset has arrived."""
+        pipe = self._receives
+        return pipe.broken or (pipe.has_eof and not pipe.is_held)
+
     def _is_readable(self) -> bool:
         pipe = self._receives
         return self._closed or pipe.broken or (bool(pipe.data or pipe.has_eof) and not pipe.is_held)

@@ -9,6 +9,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.hangups import serving_client
 from trioetcd.node.consensus.in_flight import Batch
 from trioetcd.node.consensus.proposals import (
     BATCH_BYTES_MAX,
@@ -65,6 +66,9 @@ class Held:
     """A waiter without a task."""
 
     is_waiting = True
+
+    def has_hung_up(self) -> bool:
+        return False
 
     def wake(self, value: object) -> None:
         raise AssertionError("this waiter must not be woken")
@@ -305,6 +309,25 @@ async def test_a_batch_overtaken_by_a_later_batch_is_reproposed_only_if_the_lead
     proposals.enqueue(put(b"applied"), Parked())
     proposals.resolve(proposals.take_batch(TERM).id, [None])
     assert [batch.requests for batch in batches_of(proposals)] == [(put(b"overtaken"),)] * is_repeated
+
+
+@pytest.mark.parametrize(("seconds", "is_proposed"), [(0.001, True), (0.2, False)])
+async def test_a_request_that_waited_for_a_leader_is_dropped_if_its_client_has_hung_up(
+    mock_clock, seconds, is_proposed
+):
+    proposals = make_proposals()
+
+    async def submit():
+        with serving_client(lambda: True), pytest.raises(ApiError, match="request canceled"):
+            await proposals.submit(put(b"a"))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(submit)
+        await wait_all_tasks_blocked()
+        mock_clock.jump(seconds)
+        assert len(batches_of(proposals)) == is_proposed
+        proposals.note_applied_term(TERM + 1)
+    assert proposals.status() == (0, 0, 1)
 
 
 async def test_a_reproposed_request_keeps_its_deadline(mock_clock):

@@ -41,7 +41,7 @@ from trioetcd.net.http2 import (
     StreamOwner,
     StreamReset,
 )
-from trioetcd.net.sockets import InlineCalls, InlineReceiver, InlineStream, pace, wait_paced
+from trioetcd.net.sockets import InlineCalls, InlineReceiver, InlineStream, has_hung_up, pace, wait_paced
 from trioetcd.node.calls import ANYONE, CallContext
 from trioetcd.node.errors import is_fatal
 
@@ -213,6 +213,10 @@ class GrpcSession(Session, InlineReceiver):
 
     def _owners(self) -> Iterator[StreamOwner]:
         return (stream.owner for stream in list(self.connection.streams.values()) if stream.owner is not None)
+
+    def has_hung_up(self) -> bool:
+        """Return True if the client has disconnected. Its calls are canceled later if reading is paused or paced."""
+        return self._state is State.CLOSING or has_hung_up(self._stream)
 
     def finish(self) -> None:
         """Start a graceful shutdown."""

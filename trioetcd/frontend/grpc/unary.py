@@ -27,6 +27,7 @@ from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
 from trioetcd.frontend.metadata import TRACEPARENT
 from trioetcd.frontend.unary_calls import InlineCall, ObservedCall, UnaryRpc
+from trioetcd.hangups import serving_client
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http2 import ErrorCode, Stream, StreamOwner
 from trioetcd.node.calls import CallContext, Deferred
@@ -72,7 +73,7 @@ class UnaryMethod(MessageMethod):
     ) -> None:
         if owner.scope.cancel_called:  # before this task started
             return
-        with owner.scope:
+        with owner.scope, serving_client(session.has_hung_up):
             try:
                 if isinstance(message, Unfinished):
                     message = await self._finish_decoding(message.slices, size)
@@ -160,6 +161,9 @@ class _InlineCall(InlineCall, StreamOwner):
     @property
     def concurrent_calls(self) -> int:
         return len(self._session.connection.streams)
+
+    def has_hung_up(self) -> bool:
+        return self._session.has_hung_up()
 
     def wake(self, value: object) -> None:
         """Run the second step, postponing it if too much output is already queued."""

@@ -31,7 +31,7 @@ from trioetcd.net.http11.messages import (
 from trioetcd.net.http11.outgoing import Outgoing
 from trioetcd.net.http11.request_reader import RequestReader
 from trioetcd.net.http11.responses import CONTINUE, ONE_CHUNK, DateField, bad_request, prepare_head
-from trioetcd.net.sockets import InlineStream
+from trioetcd.net.sockets import InlineStream, has_hung_up
 
 _LINGER_SECONDS: Final = 0.5
 """How long a client that is still sending has to read its response before the connection is reset (as in Go)."""
@@ -372,6 +372,10 @@ class ServerConnection:
         if self._request is not None or self._detached:
             return Phase.BUSY
         return Phase.HEAD if not self.requests_served or self._reader.in_head or self._unread else Phase.IDLE
+
+    def has_hung_up(self) -> bool:
+        """Return True if the client is known to have closed the connection, or at least its sending side."""
+        return self._incoming.has_ended or has_hung_up(self._stream)
 
     def watch_disconnect(self, nursery: trio.Nursery, scope: trio.CancelScope) -> bool:
         """Arrange for `scope` to be canceled if the client disconnects during the current request.

@@ -29,7 +29,7 @@ from trioetcd.net.sockets.epoll_reader import EpollReader
 from trioetcd.net.sockets.inline import InlineCalls, InlineReceiver, InlineStream
 from trioetcd.net.sockets.pacing import pace, wait_paced
 from trioetcd.net.sockets.steps import begin_step, step_timeout
-from trioetcd.net.sockets.stream import LeanSocketStream, take_socket
+from trioetcd.net.sockets.stream import LeanSocketStream, has_hung_up, take_socket
 
 __all__ = [
     "BurstListener",
@@ -42,6 +42,7 @@ __all__ = [
     "accept",
     "begin_step",
     "connect",
+    "has_hung_up",
     "pace",
     "step_timeout",
     "take_socket",

@@ -116,6 +116,10 @@ class EpollReader:
         """Return True if enough requests are in progress to batch their responses."""
         return self._burst >= _GATHER_FROM or self._watched - len(self._waiting) + self.calls.count >= _GATHER_FROM
 
+    def has_ended(self, fd: int) -> bool:
+        """Return True if the socket has reported EOF or an error, even if data remains to be read."""
+        return fd in self._ended
+
     def mark_readable(self, fd: int) -> None:
         """Mark the socket as still readable after a read that filled its buffer."""
         self._ready.add(fd)

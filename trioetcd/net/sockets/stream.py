@@ -90,6 +90,17 @@ class LeanSocketStream(InlineStream):
         host = name[0].removeprefix("::ffff:")  # an IPv4 client of a dual-stack listener
         return f"[{host}]:{name[1]}" if ":" in host else f"{host}:{name[1]}"
 
+    def has_hung_up(self) -> bool:
+        """Return True if the remote side is known to have stopped sending. Nothing is consumed."""
+        if self._closed:
+            return True
+        if self._reader is not None:
+            return self._reader.has_ended(self._fd)
+        try:
+            return not socket.socket.recv(self._sock, 1, socket.MSG_PEEK)  # below TLS, whose peek would consume input
+        except OSError as error:
+            return not isinstance(error, BlockingIOError)
+
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         size = _RECEIVE_BYTES if max_bytes is None else operator.index(max_bytes)
         if size < 1:
@@ -289,6 +300,12 @@ class LeanSocketStream(InlineStream):
     def _raise_if_closed(self) -> None:
         if self._closed:
             raise trio.ClosedResourceError("this connection is closed")
+
+
+def has_hung_up(stream: trio.abc.Stream) -> bool:
+    """Call the stream's `has_hung_up`, which sockets and the simulated network have. Other streams cannot tell."""
+    check = getattr(stream, "has_hung_up", None)
+    return check is not None and bool(check())
 
 
 def take_socket(stream: trio.SocketStream) -> socket.socket:

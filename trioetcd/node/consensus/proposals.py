@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.proto_codec import encoded_size
+from trioetcd.hangups import HELD_SECONDS
 from trioetcd.metrics.durations import Histogram
 from trioetcd.node.consensus.gathering import gather
 from trioetcd.node.consensus.in_flight import Batch, InFlight
@@ -157,8 +158,11 @@ class Proposals:
         waiting = self._waiting
         taken: list[_Waiting] = []
         size_bytes = copies = 0
+        held_since = self._clock() - HELD_SECONDS
         while waiting and len(taken) < BATCH_REQUESTS_MAX:
-            request, encoded, waiter, _ = waiting[0]
+            request, encoded, waiter, submitted_at = waiting[0]
+            if submitted_at < held_since and waiter.has_hung_up():
+                waiter.fail(ApiError.of(ErrorKind.CANCELED))
             if not waiter.is_waiting:
                 waiting.popleft()
                 self._failed += 1  # etcd also counts cancelled requests as failed
@@ -225,6 +229,8 @@ class Proposals:
                 # A login may be applied twice, because no client ever receives the first token.
                 if self._in_flight.may_have_been_applied(batch) and not isinstance(request.op, TokenGranted):
                     self._fail(waiter, self._explain_timeout(submitted_at))
+                elif waiter.has_hung_up():
+                    self._fail(waiter, ApiError.of(ErrorKind.CANCELED))
                 else:
                     again.append((request, encode_request(request), waiter, submitted_at))
         self._waiting = deque(sorted([*again, *self._waiting], key=itemgetter(3)))

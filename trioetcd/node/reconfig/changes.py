@@ -30,7 +30,18 @@ Admit = Callable[[], None]
 class _Waiting:
     """A pending change. `based_on` is the membership version against which it was validated."""
 
-    __slots__ = ("admit", "based_on", "id", "is_promote", "is_proposed", "kind", "member", "parked", "ticks_left")
+    __slots__ = (
+        "admit",
+        "based_on",
+        "id",
+        "is_delayed",
+        "is_promote",
+        "is_proposed",
+        "kind",
+        "member",
+        "parked",
+        "ticks_left",
+    )
 
     def __init__(self, number: int, kind: ConfChangeType, member: Member, admit: Admit, *, is_promote: bool) -> None:
         self.id = number
@@ -41,6 +52,7 @@ class _Waiting:
         self.parked = Parked()
         self.based_on = 0
         self.is_proposed = False
+        self.is_delayed = False  # it has waited for a tick or an election
         self.ticks_left = 0
 
 
@@ -100,6 +112,9 @@ class Reconfiguration:
     def _is_still_valid(self, first: _Waiting) -> bool:
         """Return whether a change is still wanted, validating it again if the membership has changed."""
         based_on = self._machine.members.changed_at
+        is_due = first.ticks_left <= 0 or first.based_on != based_on
+        if first.is_delayed and is_due and first.parked.has_hung_up():
+            first.parked.fail(ApiError.of(ErrorKind.CANCELED))
         if first.based_on != based_on and first.parked.is_waiting:
             first.based_on, first.is_proposed = based_on, False
             try:
@@ -112,12 +127,14 @@ class Reconfiguration:
         """Advance the retry timer of the in-flight change."""
         if self._waiting:
             self._waiting[0].ticks_left -= 1
+            self._waiting[0].is_delayed = True
             self.is_due = True
 
     def note_leader(self) -> None:
         """Propose the in-flight change again, because it may have been lost with the previous leader."""
         if self._waiting:
             self._waiting[0].ticks_left = 0
+            self._waiting[0].is_delayed = True
             self.is_due = True
 
     # -- for the applier

@@ -19,6 +19,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
+from trioetcd.hangups import serving_client
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.calls import CallContext
 from trioetcd.node.service.kv import KvService
@@ -142,8 +143,8 @@ class KeyQueues:
         return header_of(own) if exists else None
 
     async def leave(self, place: QueueEntry, context: CallContext) -> None:
-        """Try to delete an abandoned call's key, shielded from cancellation."""
-        with trio.move_on_after(LEAVE_SECONDS, shield=True), suppress(ApiError):
+        """Try to delete an abandoned call's key, even though the call is cancelled or its client has hung up."""
+        with trio.move_on_after(LEAVE_SECONDS, shield=True), serving_client(lambda: False), suppress(ApiError):
             await self.delete(place.key, place.revision, context)
 
     async def delete(self, key: bytes, revision: int, context: CallContext) -> m.ResponseHeader:

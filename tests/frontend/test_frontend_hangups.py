@@ -1,0 +1,136 @@
+"""A delayed write is not proposed once its client has hung up, because it could overwrite that client's next write."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack, ExitStack
+
+import pytest
+import trio
+from wsproto.connection import Connection, ConnectionType
+from wsproto.events import CloseConnection, TextMessage
+
+from tests.proxy.rig import PROXY_URL, proxied, raw_client
+from tests.simulation.system import simulated_system
+from trioetcd.api import messages as m
+from trioetcd.node.calls import ANYONE
+from trioetcd.testing.cluster import MemoryCluster
+
+PUT = b'{"key":"aw==","value":"MQ=="}'
+
+
+def http(path, body, *fields, method=b"POST"):
+    lines = b"".join(field + b"\r\n" for field in fields)
+    return b"%b %b HTTP/1.1\r\nHost: a\r\n%bContent-Length: %d\r\n\r\n%b" % (method, path, lines, len(body), body)
+
+
+def sending(request, *, parts=1):
+    async def write(stream, go):
+        await stream.send_all(http(b"/v3/kv/put", b'{"key":"eA=="}'))  # caches the headers
+        await stream.receive_some()
+        await go.wait()
+        for part in (request[:-3], request[-3:]) if parts == 2 else (request,):
+            await stream.send_all(part)
+            await trio.sleep(0.001)
+        await trio.sleep_forever()
+
+    return write
+
+
+async def grpc(stream, go):
+    async with raw_client(stream) as client:
+        await go.wait()
+        await client.call(m.PutRequest(key=b"k", value=b"1"))
+        await trio.sleep_forever()
+
+
+async def websocket(stream, go):
+    upgrade = (b"Connection: Upgrade", b"Upgrade: websocket", b"Sec-WebSocket-Version: 13", b"Sec-WebSocket-Key: YQ==")
+    await stream.send_all(http(b"/v3/kv/put", b"", *upgrade, method=b"GET"))
+    assert b" 101 " in await stream.receive_some()
+    await go.wait()
+    protocol = Connection(ConnectionType.CLIENT)
+    await stream.send_all(protocol.send(TextMessage(PUT.decode())) + protocol.send(CloseConnection(1000)))
+    await trio.sleep_forever()
+
+
+WRITERS = {
+    "json": sending(http(b"/v3/kv/put", PUT)),
+    "json in two parts": sending(http(b"/v3/kv/put", PUT), parts=2),
+    "json with a timeout": sending(http(b"/v3/kv/put", PUT, b"Grpc-Timeout: 5S")),
+    "revoke": sending(http(b"/v3/lease/revoke", b'{"ID":"7"}')),
+    "member add": sending(http(b"/v3/cluster/member/add", b'{"peerURLs":["http://x:1"],"isLearner":true}')),
+    "v2": sending(http(b"/v2/keys/k?value=1", b"", method=b"PUT")),
+    "grpc": grpc,
+    "websocket": websocket,
+}
+
+
+def state_of(member):
+    machine = member.parts.machine
+    return machine.store.revision, machine.v2.index, machine.members.changed_at, member.parts.lessor.lease_ids()
+
+
+async def is_applied(writer, *, hangs_up, is_proxied=False):
+    """Write through a follower whose leader is frozen, kill the leader, and return whether the write took effect."""
+    async with MemoryCluster(3, enable_v2=True) as cluster, AsyncExitStack() as stack:
+        leader = await cluster.wait_leader()
+        await trio.sleep(6)
+        await leader.services.lease.lease_grant(m.LeaseGrantRequest(TTL=600, ID=7), ANYONE)
+        follower, other = cluster.others(leader)
+        url = follower.client_url
+        if is_proxied:
+            cluster.members = [follower, other, leader]  # the proxy prefers the first
+            await stack.enter_async_context(proxied(cluster))
+            url = PROXY_URL
+        async with trio.open_nursery() as nursery:
+            stream, go = await cluster.network.host("client").dial(url), trio.Event()
+            nursery.start_soon(WRITERS[writer], stream, go)
+            await trio.sleep(1)
+            before = state_of(follower)
+            cluster.network.pause(leader.config.name)
+            go.set()
+            await trio.sleep(0.06)
+            if hangs_up:
+                nursery.cancel_scope.cancel()
+            with trio.CancelScope(shield=True):
+                if hangs_up:
+                    await stream.aclose()
+                await leader.kill()
+                cluster.network.resume(leader.config.name)
+                await trio.sleep(4)
+            nursery.cancel_scope.cancel()
+        assert follower.parts.leadership.has_leader
+        return state_of(follower) != before
+
+
+@pytest.fixture(params=["epoll", "streams"])
+def system(request):
+    with ExitStack() as stack:
+        if request.param == "epoll":
+            stack.enter_context(simulated_system())
+        yield
+
+
+@pytest.mark.parametrize("writer", WRITERS)
+async def test_a_lost_write_is_not_repeated_after_its_client_hangs_up(autojump_clock, system, writer):
+    assert not await is_applied(writer, hangs_up=True)
+
+
+@pytest.mark.parametrize("writer", [name for name in WRITERS if name != "websocket"])
+async def test_a_lost_write_is_repeated_while_its_client_waits(autojump_clock, writer):
+    assert await is_applied(writer, hangs_up=False)
+
+
+@pytest.mark.parametrize("hangs_up", [False, True])
+@pytest.mark.parametrize("writer", ["json", "grpc"])
+async def test_the_proxy_cancels_a_write_whose_client_hangs_up(autojump_clock, writer, hangs_up):
+    assert await is_applied(writer, hangs_up=hangs_up, is_proxied=True) is not hangs_up
+
+
+async def test_a_client_that_half_closes_after_its_request_gets_the_response(autojump_clock, system):
+    async with MemoryCluster(3) as cluster:
+        follower = cluster.others(await cluster.wait_leader())[0]
+        stream = await cluster.network.host("client").dial(follower.client_url)
+        await stream.send_all(http(b"/v3/kv/put", PUT))
+        await stream.send_eof()
+        assert (await stream.receive_some()).startswith(b"HTTP/1.1 200 OK")
