@@ -10,12 +10,14 @@ from pathlib import Path
 
 from bench.clusters import KINDS
 from bench.go_generator import LINES, SCENARIOS, STANDARD_LINES
+from bench.work.traffic import LINES as WORK_LINES
 
 EXAMPLES = """examples:
     python -m bench workloads
     python -m bench workloads --fsync-ms 3 --objects 4000
     python -m bench workloads --servers HEAD~1,trioetcd --lines update,list
     python -m bench workloads --servers trioetcd --lines update --rounds 1 --profile
+    python -m bench work --servers HEAD,trioetcd --lines update-1 --profile
     python -m bench stress --scenarios kill,freeze --faults 10
 
 An error response or a lost event fails the benchmark.
@@ -50,11 +52,15 @@ def parse_arguments(benchmarks: Sequence[tuple[str, str]], arguments: Sequence[s
     given = vars(parser.parse_args(arguments))
     names = [name for name, _ in benchmarks]
     given["benchmarks"] = tuple(given["benchmarks"] or names)
-    known = {"benchmarks": names, "lines": LINES, "scenarios": SCENARIOS}
-    if not {"workloads", "stress", "load"}.issuperset(given["benchmarks"]):
+    lines = WORK_LINES if given["benchmarks"] == ("work",) else LINES
+    known = {"benchmarks": names, "lines": lines, "scenarios": SCENARIOS}
+    given["lines"] = given["lines"] or (lines if lines is WORK_LINES else STANDARD_LINES)
+    if not {"workloads", "work", "stress", "load"}.issuperset(given["benchmarks"]):
         known["servers"] = KINDS
-    if given["benchmarks"] != ("workloads",) and (given["fsync_ms"] or given["profile"]):
-        parser.error("--fsync-ms and --profile apply only to the `workloads` benchmark")
+    if given["fsync_ms"] and given["benchmarks"] != ("workloads",):
+        parser.error("--fsync-ms applies only to the `workloads` benchmark")
+    if given["profile"] and given["benchmarks"] not in (("workloads",), ("work",)):
+        parser.error("--profile applies only to the `workloads` and `work` benchmarks")
     for option, choices in known.items():
         if unknown := set(given[option]) - set(choices):
             parser.error(f"unknown {option}: {', '.join(sorted(unknown))}; choose from {', '.join(choices)}")
@@ -65,7 +71,7 @@ def parse_arguments(benchmarks: Sequence[tuple[str, str]], arguments: Sequence[s
         parser.error("--fsync-ms must be zero or positive")
     servers = dict.fromkeys(given.pop("servers"))
     given["kinds"] = tuple(sorted(servers, key=lambda name: (name != "etcd", name == "trioetcd")))
-    given["lines"] = tuple(line for line in LINES if line in given["lines"])
+    given["lines"] = tuple(line for line in lines if line in given["lines"])
     return Options(**given)
 
 
@@ -87,11 +93,19 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
     add("--json", type=Path, metavar="FILE", help="also write all results of this run to one file")
 
     add = parser.add_argument_group("options for `workloads`").add_argument
-    add("--lines", type=_names, default=STANDARD_LINES, help=f"any of {', '.join(LINES)} (default: all but compact)")
+    add(
+        "--lines",
+        type=_names,
+        help=f"any of {', '.join(LINES)} (default: all but compact); for `work`: {', '.join(WORK_LINES)}",
+    )
     add("--turns", type=int, default=3, help="alternating turns into which each measurement is divided (default: 3)")
     add("--objects", type=int, default=20_000, help="number of objects (default: 20,000)")
     add("--fsync-ms", type=float, default=0.0, help="latency to add to every fsync; requires strace")
-    add("--profile", action="store_true", help="write a py-spy profile of each member and line to DIR/profiles")
+    add(
+        "--profile",
+        action="store_true",
+        help="write a py-spy profile of each member and line to DIR/profiles; for `work`, list the costliest functions",
+    )
 
     add = parser.add_argument_group("options for `stress`").add_argument
     add("--scenarios", type=_names, default=SCENARIOS, help=f"any of {', '.join(SCENARIOS)} (default: all)")

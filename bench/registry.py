@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from bench import capacity, clients, fixtures, load, rewrite, standby, stress, workloads
 from bench.options import Options
+from bench.work import report as work
 
 
 class Benchmark(NamedTuple):
@@ -22,6 +23,7 @@ BENCHMARKS = (
     Benchmark(
         "workloads", "Kubernetes, registry and lock traffic over gRPC with TLS", workloads.measure, workloads.page
     ),
+    Benchmark("work", "bytecodes and system calls per request, counted instead of timed", work.measure, work.page),
     Benchmark("stress", "a bystander's latency and errors during failures and overload", stress.measure, stress.page),
     Benchmark("growth", "`workloads` at ten times the objects", workloads.measure_growth, workloads.page),
     Benchmark("clients", "the client library compared with other Python clients", clients.measure, clients.page),

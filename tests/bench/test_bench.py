@@ -130,7 +130,7 @@ def test_all_benchmarks_run_by_default_and_arguments_select_a_subset() -> None:
         (["--servers=nosuch"], "nosuch"),
         (["workloads", "--lines=nosuch"], "nosuch"),
         (["workloads", "--objects=0"], "must be positive"),
-        (["load", "--fsync-ms=3"], "apply only to"),
+        (["load", "--fsync-ms=3"], "applies only to"),
     ],
 )
 def test_invalid_arguments_are_rejected(arguments: list[str], error: str, capsys: pytest.CaptureFixture[str]) -> None:

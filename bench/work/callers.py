@@ -1,0 +1,151 @@
+"""Minimal gRPC and JSON clients. They are independent of the client library, so that its changes move no count."""
+
+from __future__ import annotations
+
+import json
+import math
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any, TypeVar
+
+import h2.connection
+import h2.events
+import h11
+import trio
+
+from trioetcd.api import proto_codec
+
+T = TypeVar("T")
+
+_WINDOW_BYTES = 1 << 30
+
+
+async def _dial(port: int, context: ssl.SSLContext, protocol: str) -> trio.SSLStream[trio.SocketStream]:
+    context.set_alpn_protocols([protocol])
+    socket = trio.socket.socket()
+    await socket.connect(("127.0.0.1", port))
+    stream = trio.SSLStream(trio.SocketStream(socket), context, server_hostname="127.0.0.1")
+    await stream.do_handshake()
+    return stream
+
+
+class Call:
+    """One gRPC stream."""
+
+    def __init__(self, channel: Channel, number: int) -> None:
+        self._channel, self._number = channel, number
+        self.events, self._received = trio.open_memory_channel[h2.events.Event](math.inf)
+        self._buffer = bytearray()
+
+    def send(self, message: object, *, is_last: bool = False) -> None:
+        data = proto_codec.encode(message)
+        self._channel.h2.send_data(self._number, b"\0" + len(data).to_bytes(4) + data, end_stream=is_last)
+        self._channel.flush()
+
+    async def receive(self, kind: type[T]) -> T:
+        while len(self._buffer) < (end := 5 + int.from_bytes(self._buffer[1:5])):
+            event = await self._received.receive()
+            if isinstance(event, h2.events.DataReceived):
+                self._buffer += event.data
+            elif not isinstance(event, h2.events.ResponseReceived):
+                raise ConnectionError(f"the call ended without a response: {event}")
+        message = proto_codec.decode(kind, bytes(self._buffer[5:end]))
+        del self._buffer[:end]
+        return message
+
+    def cancel(self) -> None:
+        self._channel.h2.reset_stream(self._number, 8)
+        self._channel.flush()
+
+
+class Channel:
+    """A gRPC connection that sends the headers and the bandwidth pings of etcd's Go client."""
+
+    def __init__(self, stream: trio.abc.Stream) -> None:
+        self._stream = stream
+        self._calls: dict[int, Call] = {}
+        self._has_output = trio.Event()
+        self._is_ping_pending = False
+        self.h2 = h2.connection.H2Connection()
+        self.h2.initiate_connection()
+        self.h2.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: _WINDOW_BYTES})
+        self.h2.increment_flow_control_window(_WINDOW_BYTES)
+
+    def open(self, method: str, *extra: tuple[str, str]) -> Call:
+        number = self.h2.get_next_available_stream_id()
+        target = [(":method", "POST"), (":scheme", "https"), (":path", f"/etcdserverpb.{method}"), (":authority", "m")]
+        fields = [("content-type", "application/grpc"), ("user-agent", "grpc-go/1.75.0"), ("te", "trailers")]
+        self.h2.send_headers(number, [*target, *fields, *extra, ("client-api-version", "3.7")])
+        call = self._calls[number] = Call(self, number)
+        return call
+
+    async def call(self, method: str, request: object, kind: type[T]) -> T:
+        # A deadline's remaining time differs from call to call, so header compression cannot index it.
+        call = self.open(method, ("grpc-timeout", f"{9_999_000 + len(self._calls) % 997}u"))
+        call.send(request, is_last=True)
+        return await call.receive(kind)
+
+    def flush(self) -> None:
+        self._has_output.set()
+
+    async def write(self) -> None:
+        while True:
+            await self._has_output.wait()
+            self._has_output = trio.Event()
+            if data := self.h2.data_to_send():
+                await self._stream.send_all(data)
+
+    async def read(self) -> None:
+        async for data in self._stream:
+            for event in self.h2.receive_data(data):
+                if isinstance(event, h2.events.PingAckReceived):
+                    self._is_ping_pending = False
+                elif isinstance(event, h2.events.DataReceived) and not self._is_ping_pending:
+                    self._is_ping_pending = True
+                    self.h2.increment_flow_control_window(event.flow_controlled_length or 1)
+                    self.h2.ping(bytes(8))
+                call = self._calls.get(getattr(event, "stream_id", 0))
+                if call and not isinstance(event, h2.events.WindowUpdated):
+                    call.events.send_nowait(event)
+            self.flush()
+
+
+@asynccontextmanager
+async def open_channel(port: int, context: ssl.SSLContext) -> AsyncIterator[Channel]:
+    async with await _dial(port, context, "h2") as stream, trio.open_nursery() as nursery:
+        channel = Channel(stream)
+        nursery.start_soon(channel.read)
+        nursery.start_soon(channel.write)
+        yield channel
+        nursery.cancel_scope.cancel()
+
+
+class JsonConnection:
+    """A keep-alive connection to the JSON API. Each request is sent in one piece."""
+
+    def __init__(self, stream: trio.abc.Stream) -> None:
+        self._stream = stream
+        self._h11 = h11.Connection(h11.CLIENT)
+
+    async def post(self, path: str, request: dict[str, Any]) -> Any:
+        body = json.dumps(request).encode()
+        headers = [("host", "127.0.0.1"), ("content-type", "application/json"), ("content-length", str(len(body)))]
+        events = (h11.Request(method="POST", target=path, headers=headers), h11.Data(body), h11.EndOfMessage())
+        await self._stream.send_all(b"".join(map(self._h11.send, events)))
+        response = b""
+        while not isinstance(event := self._h11.next_event(), h11.EndOfMessage):
+            if event is h11.NEED_DATA:
+                self._h11.receive_data(await self._stream.receive_some())
+            elif isinstance(event, h11.Data):
+                response += event.data
+            elif not isinstance(event, h11.Response) or event.status_code != 200:
+                raise ConnectionError(f"{path} failed: {event}")
+        self._h11.start_next_cycle()
+        return json.loads(response)
+
+
+@asynccontextmanager
+async def open_json(port: int, context: ssl.SSLContext) -> AsyncIterator[JsonConnection]:
+    async with await _dial(port, context, "http/1.1") as stream:
+        yield JsonConnection(stream)
