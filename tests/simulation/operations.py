@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from contextlib import closing, suppress
 from dataclasses import dataclass
@@ -347,6 +348,18 @@ class Operations(Faults):
                 await trio.sleep(self._random.uniform(0.5, 1) * interval_seconds)
             await trio.sleep_until(ends_at)
             self._cluster.network.transit.slow_links -= links
+
+    async def post_slowly(self, member: MemoryMember, seconds: float) -> None:
+        """Make a member send by POST over links of limited bandwidth, because the others cannot dial it."""
+        network, others = self._cluster.network, self._cluster.others(member)
+        for other in others:
+            network.block_dials(other.name, member.name)
+            network.limit_bandwidth(other.name, member.name, self._random.choice([2e4, 2e5]))
+            network.drop_connections(other.name, member.name)
+        await self._write_steadily(member, 12, seconds / 12)
+        for other in others:
+            network.block_dials(other.name, member.name, is_blocked=False)
+            network.limit_bandwidth(other.name, member.name, math.inf)
 
     async def stall_watchers(self, member: MemoryMember, seconds: float) -> None:
         hosts = ["proxy", *(one.name for one in self._cluster.members)]

@@ -20,7 +20,7 @@ DISRUPTIONS = (
     *("kill_all", "kill_during_io", "abort", "fail_sync", "fill_disk", "slow_down", "slow_engine", "freeze"),
     *("split", "cut_one_way", "drop", "slow_link", "move_leader", "add_member", "remove_member", "fall_behind"),
     *("update_members", "diverge", "stall_engine", "slow_slices", "garble", "exceed_quota", "raise_alarm"),
-    *("add_learner", "promote_learner", "lose_forwards", "fail_over"),
+    *("add_learner", "promote_learner", "lose_forwards", "fail_over", "post_slowly"),
 )
 _STORM_ONLY = ("jitter", "stop_clock", "rotate_leader", "need_snapshots", "stall_wal")
 KINDS = OUTAGES + HARMLESS + DISRUPTIONS + _STORM_ONLY

@@ -12,7 +12,7 @@ import trio
 from trioetcd.node.protocols import PeerStatus
 from trioetcd.peer.guarded import GuardedStream
 from trioetcd.peer.link import Link
-from trioetcd.peer.pipeline import WORKERS, Pipeline
+from trioetcd.peer.pipeline import Pipeline
 from trioetcd.peer.prober import Prober
 from trioetcd.peer.snapshot import SnapshotSender, SnapshotSlots
 from trioetcd.peer.stream import StreamKind, StreamReader, StreamWriter
@@ -51,7 +51,7 @@ class Peer:
             self.link.counters.sent_appends += 1
             writer = writers.get(_APPEND)
         writer = writer or writers.get(_MESSAGE)
-        if not (writer or self._pipeline).mailbox.put(message):
+        if not (self._pipeline if writer is None else writer.mailbox).put(message):
             self.link.counters.dropped_messages += 1
             return False
         if writer is None:
@@ -97,8 +97,7 @@ class Peer:
         """Maintain the connections until stopped or cancelled."""
         with self._scope:
             async with aclosing(self.link), trio.open_nursery() as nursery:
-                for _ in range(WORKERS):
-                    nursery.start_soon(self._pipeline.run_worker)
+                nursery.start_soon(self._pipeline.run)
                 nursery.start_soon(self._snapshots.run)
                 if self.is_member:
                     for kind in StreamKind:

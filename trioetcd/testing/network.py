@@ -32,6 +32,9 @@ class MemoryNetwork:
         self._listeners: dict[str, MemoryListener] = {}
         self._cut: set[tuple[str, str]] = set()
         self._paused: set[str] = set()
+        self._blocked_dials: set[tuple[str, str]] = set()
+        self._bytes_per_second: dict[tuple[str, str], float] = {}
+        self._busy_until: dict[tuple[str, str], float] = {}
         self._connections: list[_Connection] = []
         self._changed = trio.lowlevel.ParkingLot()
         self.dials = 0
@@ -53,6 +56,22 @@ class MemoryNetwork:
         """Undo all partitions and deliver the pending data."""
         self._cut.clear()
         self._deliver()
+
+    def block_dials(self, a: str, b: str, *, is_blocked: bool = True) -> None:
+        """Make new connections from host `a` to host `b` fail, as behind a firewall. Others are not affected."""
+        (self._blocked_dials.add if is_blocked else self._blocked_dials.discard)((a, b))
+
+    def limit_bandwidth(self, a: str, b: str, bytes_per_second: float) -> None:
+        """Limit each direction between two hosts. Their connections share it. `math.inf` removes the limit."""
+        self._bytes_per_second[a, b] = self._bytes_per_second[b, a] = bytes_per_second
+
+    def reserve(self, a: str, b: str, size_bytes: int) -> float | None:
+        """Queue bytes on the link from `a` to `b` and return their arrival time, or None if it has no limit."""
+        rate = self._bytes_per_second.get((a, b), math.inf)
+        if rate == math.inf:
+            return None
+        self._busy_until[a, b] = max(self._busy_until.get((a, b), -math.inf), trio.current_time()) + size_bytes / rate
+        return self._busy_until[a, b]
 
     def pause(self, name: str) -> None:
         """Hold all traffic to and from a host until `resume`."""
@@ -102,6 +121,8 @@ class MemoryNetwork:
             listener = self._listeners.get(url)
             if listener is None:
                 raise ConnectionRefusedError(f"no listener at {url}")
+            if (name, listener.host) in self._blocked_dials:
+                raise OSError(f"no route to {url}")
             if not (self.is_cut(name, listener.host) or self.is_cut(listener.host, name)):
                 break
             await self._changed.park()
@@ -211,6 +232,11 @@ class _Pipe:
         """True if delivery is currently blocked."""
         return self._network.is_cut(self._source, self._target)
 
+    async def wait_transmitted(self, size_bytes: int) -> None:
+        """Take as long as the link needs for that many bytes. Not a checkpoint if its bandwidth is unlimited."""
+        if (arrival := self._network.reserve(self._source, self._target, size_bytes)) is not None:
+            await trio.sleep_until(arrival)
+
     def wake(self) -> None:
         """Wake the tasks that wait at either end."""
         if self.changed:
@@ -282,10 +308,11 @@ class MemoryStream(trio.abc.HalfCloseableStream):
             await trio.lowlevel.checkpoint()
         while not self._is_readable():
             await pipe.changed.park()
+        size = len(pipe.data) if max_bytes is None else min(max_bytes, len(pipe.data))
+        await pipe.wait_transmitted(size)
         self._raise_if_closed()
         if pipe.broken:
             raise trio.BrokenResourceError("the connection was reset")
-        size = len(pipe.data) if max_bytes is None else max_bytes
         data = bytes(pipe.data[:size])
         del pipe.data[:size]
         pipe.wake()
