@@ -16,9 +16,12 @@ from trio.testing import MockClock
 from tests.node.faults import Faults
 from trioetcd.api import messages as m
 from trioetcd.node.consensus.snapshotting import IncomingSnapshot
+from trioetcd.peer.timeouts import DEFAULT_TIMEOUTS
 from trioetcd.raft.types import Message, MessageType, Snapshot, SnapshotMetadata
+from trioetcd.slicing.scheduling import run_slices
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.engine.transfer import write_engine
+from trioetcd.storage.machine import StateMachine
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.disk import CrashMode
 from trioetcd.testing.member import MemoryMember
@@ -42,6 +45,8 @@ async def fall_behind(cluster: MemoryCluster, behind: MemoryMember) -> None:
     """Isolate a member until the entries that it lacks are compacted, and drop the messages in flight."""
     cluster.isolate(behind)
     await put_many(cluster, 20)
+    if not all(peer.active for peer in behind.parts.driver._transport.status().peers):
+        await trio.sleep(DEFAULT_TIMEOUTS.dial_seconds)  # without streams, the entries wait in a POST until it fails
     for member in cluster.members:
         cluster.network.drop_connections(member.name, behind.name)
 
@@ -74,6 +79,31 @@ async def test_a_member_that_lags_too_far_catches_up_from_a_snapshot(autojump_cl
         await behind.stop()
         await behind.start()
         await cluster.wait_converged()
+
+
+async def test_an_install_does_not_wait_behind_large_reads(autojump_clock: MockClock, monkeypatch) -> None:
+    scan, turns = StateMachine.scan, []
+
+    def large_read():
+        while "done" not in turns:
+            turns.append("read")
+            yield
+
+    def scan_among_readers(machine, engine):
+        for _ in range(60):
+            readers.start_soon(run_slices, large_read())
+        for _ in range(20):
+            turns.append("install")
+            yield
+        turns.append("done")
+        return (yield from scan(machine, engine))
+
+    async with one_far_behind() as (cluster, _), trio.open_nursery() as readers:
+        monkeypatch.setattr(StateMachine, "scan", scan_among_readers)
+        cluster.heal()
+        await cluster.wait_converged()
+    assert turns.count("install") == 20
+    assert 10 <= turns.count("read") <= 30
 
 
 async def test_overwritten_log_entries_do_not_reappear_after_a_snapshot_and_a_restart(

@@ -219,9 +219,10 @@ class Processor:
         slice_lock, catch_up = scheduling._slice_lock, WatchResync._catch_up
 
         @asynccontextmanager
-        async def slow_lock() -> AsyncIterator[None]:
-            await trio.sleep(SLOW_SLICE_SECONDS)
-            async with slice_lock():
+        async def slow_lock(*lock: Any) -> AsyncIterator[None]:
+            if self.slow_slices:
+                await trio.sleep(SLOW_SLICE_SECONDS)
+            async with slice_lock(*lock):
                 yield
 
         async def slow_catch_up(resync: WatchResync) -> bool:
@@ -230,7 +231,7 @@ class Processor:
             return await catch_up(resync)
 
         with (
-            patch.object(scheduling, "_slice_lock", lambda: slow_lock() if self.slow_slices else slice_lock()),
+            patch.object(scheduling, "_slice_lock", slow_lock),
             patch.object(WatchResync, "_catch_up", slow_catch_up),
         ):
             yield

@@ -1,7 +1,8 @@
 """Runs large requests in slices so that they do not block the event loop.
 
-A fair lock allows only one slice per event loop iteration across all such requests, so other clients wait for at most
-one slice.
+A fair lock allows only one slice per event loop iteration across all such requests. The member's own work, such as
+installing a snapshot, has a second lock, so that its progress does not depend on the number of large requests. Other
+clients therefore wait for at most two slices.
 """
 
 from __future__ import annotations
@@ -14,15 +15,16 @@ import trio
 
 T = TypeVar("T")
 
-_lock: Final[trio.lowlevel.RunVar[trio.Lock]] = trio.lowlevel.RunVar("large request lock")
+_request_lock: Final[trio.lowlevel.RunVar[trio.Lock]] = trio.lowlevel.RunVar("large request lock")
+_priority_lock: Final[trio.lowlevel.RunVar[trio.Lock]] = trio.lowlevel.RunVar("priority slice lock")
 
 
-def _slice_lock() -> trio.Lock:
+def _slice_lock(lock: trio.lowlevel.RunVar[trio.Lock] = _request_lock) -> trio.Lock:
     try:
-        return _lock.get()
+        return lock.get()
     except LookupError:
-        _lock.set(trio.Lock())
-        return _lock.get()
+        lock.set(trio.Lock())
+        return lock.get()
 
 
 async def next_slice(slices: Iterator[T]) -> T | None:
@@ -37,11 +39,15 @@ async def run_as_slice(function: Callable[[], None]) -> None:
         function()
 
 
-async def run_slices(slices: Generator[Any, None, T]) -> T:
-    """Run a generator one slice per event loop iteration and return its result. Always closes the generator."""
+async def run_slices(slices: Generator[Any, None, T], *, has_priority: bool = False) -> T:
+    """Run a generator one slice per event loop iteration and return its result. Always closes the generator.
+
+    `has_priority` is for work that the member runs once on behalf of all clients. It does not queue behind requests.
+    """
+    lock = _priority_lock if has_priority else _request_lock
     with closing(slices):
         while True:
-            async with _slice_lock():
+            async with _slice_lock(lock):
                 try:
                     next(slices)
                 except StopIteration as end:

@@ -38,7 +38,7 @@ class WatchResync(CatchUpListener):
 
     async def _catch_up(self) -> bool:
         try:
-            return await run_slices(self._hub.catch_up_slices())
+            return await run_slices(self._hub.catch_up_slices(), has_priority=True)
         except EngineClosed:
             return True  # a snapshot replaced the store, so retry on the new one
 
@@ -62,11 +62,11 @@ class ProgressNotifier:
             task_status.started()
             while True:
                 await trio.sleep(self._interval_seconds * (1 + _JITTER * self._random.random()))
-                await run_slices(self._machine.watch_hub.notify_progress())
+                await run_slices(self._machine.watch_hub.notify_progress(), has_priority=True)
 
     async def _follow_compactions(self) -> None:
         revision = 0
         while True:
             await self._compactor.wait_compacted(revision + 1)
             revision = self._machine.store.compaction.finished_revision
-            await run_slices(self._machine.watch_hub.notify_progress(only_idle=False))
+            await run_slices(self._machine.watch_hub.notify_progress(only_idle=False), has_priority=True)

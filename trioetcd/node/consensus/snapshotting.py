@@ -291,7 +291,7 @@ class Snapshotter:
         self.is_installing = True
         self._log.info("applying snapshot", snapshot_index=index, applied_index=machine.applied.index)
         with closing(await _call(self._run_blocking, partial(folder.open_received, index))) as copy:
-            scanned = await run_slices(machine.scan(copy))
+            scanned = await run_slices(machine.scan(copy), has_priority=True)
             await self._write_behind.flush()
             async with self._engine_lock, self._write_behind.paused():
                 await self._run_blocking(machine.engine.settle)
