@@ -88,7 +88,8 @@ class BackgroundChecks:
 
     def _check_lease_timers(self, member: ThreadedMember) -> None:
         """Check the deadlines themselves, because the next election replaces them before most are due."""
-        parts, now = member.parts, trio.current_time()
+        parts, now = member.parts, member.parts.lessor._clock()
+        stalled_seconds = trio.current_time() - now
         lessor, applied = parts.lessor, parts.machine.applied
         is_current = applied.term == lessor._term == parts.leadership.term and lessor._leases is parts.machine.leases
         if not (is_current and member.is_leader and self._monitor.is_latest(applied)):
@@ -97,7 +98,7 @@ class BackgroundChecks:
         buckets = sorted(lessor._expiries._buckets.items(), reverse=True)
         checked_at = {lease: (bucket - 1) * _BUCKET_SECONDS for bucket, leases in buckets for lease in leases}
         for lease in parts.machine.leases.all.values():
-            earliest = self._model.promised_until.get(lease.id, 0) - 1e-6
+            earliest = self._model.promised_until.get(lease.id, 0) - stalled_seconds - 1e-6
             latest = now + lease.ttl_seconds + extension + 1e-6
             assert earliest <= lease.expires_at <= latest, (
                 f"a lease has the wrong deadline: {lease.id:x} at {lease.expires_at}, expected {earliest} to {latest}"

@@ -54,6 +54,7 @@ class _Start(NamedTuple):
     compacted: int  # the highest that any member has applied
     outcomes: int
     leases: frozenset[int]
+    pending_leases: frozenset[int]
     grants: int
     access_changes: int  # acknowledged so far
     auth_revision: int  # the highest that any member has applied
@@ -175,6 +176,9 @@ class Clients:
     def _start(self) -> _Start:
         machines = [member.parts.machine for member in self._cluster.running]
         stores = [machine.store for machine in machines]
+        leases = frozenset(self._model.leases)
+        # A single member serves its applied state. Grants and revocations that are only committed are still pending.
+        pending = [leases ^ one.leases.all.keys() for one in machines if len(one.members.members()) == 1]
         return _Start(
             time=trio.current_time(),
             revision=self.revision,
@@ -184,7 +188,8 @@ class Clients:
             access_changes=self._access_changes,
             auth_revision=max([0, *(machine.auth.revision for machine in machines)]),
             members_changed_at=max([0, *(machine.members.changed_at for machine in machines)]),
-            leases=frozenset(self._model.leases),
+            leases=leases,
+            pending_leases=frozenset().union(*pending),
             grants=self._model.grants,
         )
 
@@ -241,7 +246,8 @@ class Clients:
 
     def _check_lease(self, request: Any, start: _Start, response: Any) -> None:
         model = self._model
-        existed = response.ID in start.leases or model.grant_numbers.get(response.ID, 0) > start.grants
+        is_pending = response.ID in start.pending_leases
+        existed = response.ID in start.leases or is_pending or model.grant_numbers.get(response.ID, 0) > start.grants
         if isinstance(request, m.LeaseTimeToLiveRequest) and response.grantedTTL:
             assert response.grantedTTL == model.leases.get(request.ID, response.grantedTTL), (
                 f"LeaseTimeToLive returned the wrong granted TTL: {response}"
@@ -259,7 +265,9 @@ class Clients:
             model.promise(response.ID, start.time + response.TTL)
         else:
             is_regranted = model.grant_numbers.get(request.ID, 0) > start.grants
-            assert request.ID not in model.leases or is_regranted, f"a live lease was reported as gone: {request}"
+            assert request.ID not in model.leases or is_regranted or is_pending, (
+                f"a live lease was reported as gone: {request}"
+            )
 
     def _check_latency(self, request: object, route: Route, start: _Start, error: Exception | None) -> None:
         extra_seconds = 0.5 * isinstance(request, m.LeaseKeepAliveRequest)  # it may wait for a revocation

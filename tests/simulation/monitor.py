@@ -114,6 +114,7 @@ class Monitor:
         self._logs: defaultdict[int, DurableLog] = defaultdict(DurableLog)  # by member ID
         self._committed: list[Entry] = []
         self._commit_index = 0
+        self._visible_index = 0  # the highest that a member has applied, or has reported to another as committed
         self._leaders: dict[int, int] = {}  # by term
         self._votes: dict[tuple[int, int], int] = {}  # by voter and term
         self._forwarded: Counter[Transport] = Counter()  # the number of the last forwarded proposal
@@ -269,7 +270,7 @@ class Monitor:
     def _on_lessor_promoted(self, _: None, lessor: Lessor, __: int) -> None:
         """Another leader may have renewed a lease. Only checkpoints keep elections from extending it forever."""
         for lease in lessor._machine.leases.all.values():
-            actual = lease.expires_at - trio.current_time() - lessor._extension_seconds
+            actual = lease.expires_at - lessor._clock() - lessor._extension_seconds
             expected = lease.remaining_ttl_seconds or lease.ttl_seconds
             assert -1e-6 <= actual - expected <= len(lessor._machine.leases) / _SPREAD_RATE + 1e-6, (
                 f"a new leader gave a lease the wrong time: {actual} s, not {expected}"
@@ -337,6 +338,7 @@ class Monitor:
 
     def _on_applied(self, _: None, applier: Applier) -> None:
         machine, log = applier._machine, self._logs[applier._raw_node._core.id]
+        self._visible_index = max(self._visible_index, machine.applied.index)
         self._check_machine(machine, "in memory")
         pending = applier._raw_node._core.log.unstable.snapshot
         if pending is None or pending.metadata.index <= machine.applied.index:  # otherwise it may have the snapshot's
@@ -354,13 +356,17 @@ class Monitor:
         self._on_local_read(True, reads, needed)
 
     def _on_local_read(self, is_allowed: bool, reads: LinearizableReads, needed: int | None = None) -> None:
-        applied, needed = reads._applied.applied_index, len(self._committed) if needed is None else needed
+        if needed is None:  # no client can know of an entry that a single member has committed but not applied
+            needed = self._visible_index if len(reads._core._core.tracker.progress) == 1 else len(self._committed)
+        applied = reads._applied.applied_index
         assert not is_allowed or applied >= needed, f"a stale read was allowed: applied {applied}, committed {needed}"
 
     def _on_send(self, _: None, transport: Transport, messages: Sequence[Message]) -> None:
         sender = transport.local.member_id
         log = self._logs[sender]
         for message in messages:
+            commit = message.index if message.type is MessageType.READ_INDEX_RESP else message.commit
+            self._visible_index = max(self._visible_index, commit)
             if message.type is MessageType.VOTE_RESP and max(self._leaders, default=1) < message.term - 1:
                 self.election_repeated_at = trio.current_time()
             if message.type in (MessageType.VOTE, MessageType.PRE_VOTE):

@@ -56,7 +56,7 @@ BUGS = [
         "core.log.term_or_zero(core.log.committed) != core.term",
         "not core.log.term_or_zero(core.log.committed)",
     ),
-    Bug("sole-voter-reads-before-apply", "reads", " and (applied.applied_index >= self._core.commit_index)", ""),
+    Bug("sole-voter-reads-before-apply", "reads", "applied.applied_index >= self._core.shared_commit_index", "True"),
     Bug("half-is-a-commit-quorum", "quorum", "(len(acked) - 1) // 2", "len(acked) // 2"),
     # Repeated proposals
     Bug("forward-without-term", "forwarding", "core.id, core.term, 0, core.next_forward", "core.id, 0, 0, 0"),

@@ -302,7 +302,7 @@ class AssembledComponents(Components):
         return Lessor(
             machine=self.machine,
             leadership=self.leadership,
-            clock=trio.current_time,
+            clock=self.write_behind.unstalled_time,
             extension_seconds=self._config.election_timeout_ms / 1000,
             checkpoint_interval_seconds=self._config.lease_checkpoint_interval_seconds,
         )

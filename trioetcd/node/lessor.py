@@ -86,7 +86,7 @@ class LessorStatus(NamedTuple):
 
 
 class Lessor(LeaseListener):
-    """Tracks lease deadlines, in seconds on Trio's clock, while this member is the leader.
+    """Tracks lease deadlines, in seconds on `clock`, while this member is the leader.
 
     Leadership changes are detected lazily, whenever `term` is read.
     """

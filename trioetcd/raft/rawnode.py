@@ -75,6 +75,7 @@ class RawNode:
         self._accepted_term = 0  # the term when `_accepted` was returned
         self._accepted_last = _NO_ENTRY  # the last unstable entry at that time
         self._on_advance: list[Message] = []  # self-addressed messages to deliver in `advance`
+        self._commit_at_change = 0  # the commit index when the latest configuration change was applied
         self._advanced_to = 0  # index of the last committed entry or snapshot passed to `advance`
 
     # -- inputs -------------------------------------------------------------------------------------------------
@@ -128,6 +129,7 @@ class RawNode:
         change raises `RaftInvariantError`. If a newer snapshot has arrived, its configuration stays active and is
         returned.
         """
+        self._commit_at_change = self._core.log.committed
         return membership.apply_conf_change(self._core, as_v2(change))
 
     def read_index(self, context: bytes) -> None:
@@ -323,8 +325,10 @@ class RawNode:
         return self._core.ordered_term
 
     @property
-    def commit_index(self) -> int:
-        return self._core.log.committed
+    def shared_commit_index(self) -> int:
+        """The highest commit index that this leader can have sent to another member, even to one since removed."""
+        core = self._core
+        return core.log.committed if len(core.tracker.progress) > 1 else self._commit_at_change
 
     @property
     def last_index(self) -> int:

@@ -22,7 +22,7 @@ class Core:
 
     def __init__(self) -> None:
         self.asked: list[bytes] = []
-        self.commit_index = 0
+        self.shared_commit_index = 0
 
     def read_index(self, context: bytes) -> None:
         self.asked.append(context)

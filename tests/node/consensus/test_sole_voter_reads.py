@@ -44,3 +44,17 @@ async def test_a_sole_voter_never_reads_an_older_value_than_a_learner_has_return
         (seen,) = (await learner.client.get("key", serializable=True)).kvs
         assert seen.value == b"new"
         assert await voter.client.get_value("key") == b"new"
+
+
+async def test_a_single_member_first_applies_the_entries_that_a_removed_learner_may_have_seen(
+    autojump_clock, monkeypatch
+):
+    async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
+        voter, learner = await start_learner_and_stall_database(cluster, monkeypatch)
+        nursery.start_soon(voter.client.call, m.MemberRemoveRequest(ID=learner.id))
+        for key, value in (("filler", "y" * 300_000), ("key", "new")):  # the filler stalls the applier again
+            await trio.sleep(0.05)
+            nursery.start_soon(voter.client.put, key, value)
+        await cluster.wait_for(lambda: len(voter.parts.machine.members.members()) == 1, "the removal")
+        assert voter.parts.applier.applied_index < voter.parts.driver.status().commit
+        assert await voter.client.get_value("key") == b"new"

@@ -35,7 +35,7 @@ class ReadIndexSource(Protocol):
     """The part of `RawNode` that provides read indexes."""
 
     @property
-    def commit_index(self) -> int: ...
+    def shared_commit_index(self) -> int: ...
 
     def read_index(self, context: bytes) -> None:
         """Request a read index. Unless the request is lost, `confirm` receives a `ReadState` with this context."""
@@ -109,16 +109,17 @@ class LinearizableReads:
     def may_read_now(self) -> bool:
         """Return whether a local read is linearizable without a ReadIndex round.
 
-        This holds for a leader that is the only voter and has applied everything that it has committed. Otherwise a
-        learner may already have applied a later write, or its own promotion. The commit index is known only once an
-        entry from the current term is applied.
+        This holds for a leader that is the only voter and has applied everything that another member may know to be
+        committed. Otherwise a learner may already have applied a later write, or its own promotion. Without other
+        members, no client has seen an unapplied write, so reads and keep-alives continue while the database stalls. The
+        commit index is known only once an entry from the current term is applied.
         """
         leadership, applied = self._leadership, self._applied
         return (
             self._membership.is_only_voter
             and leadership.is_leader
             and applied.applied_term == leadership.term
-            and applied.applied_index >= self._core.commit_index
+            and applied.applied_index >= self._core.shared_commit_index
         )
 
     async def wait_linearizable(self) -> None:

@@ -10,6 +10,7 @@ slices, using half of the CPU, while the applier continues with later entries.
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final
@@ -33,6 +34,9 @@ PENDING_MAX: Final = 200
 HELD_BYTES_MAX: Final = 64 << 20
 """The limit on records that are held back because they must not reach the engine before a large deletion does."""
 
+STALL_SECONDS: Final = 0.5
+"""A wait for capacity is ordinary backpressure for this long, and a stall afterwards."""
+
 
 class WriteBehind(Flusher):
     """Buffers the state machine's writes while `run` is running. `observe` receives each write's duration."""
@@ -54,6 +58,8 @@ class WriteBehind(Flusher):
         self._may_be_due = Signal()
         self._waiters = trio.lowlevel.ParkingLot()  # woken after every slice; the writer hurries while there are any
         self._waiting = 0
+        self._stalls_at = math.inf  # when the current wait for capacity becomes a stall
+        self._stalled_seconds = 0.0  # total of the earlier stalls
         self._written_put_bytes = 0  # `counts.put_bytes` when the last completed write started
 
     def begin(self) -> None:
@@ -64,7 +70,17 @@ class WriteBehind(Flusher):
     async def wait_capacity(self) -> None:
         """Wait until another batch may be applied. Not a checkpoint if the buffer has capacity."""
         if not self._has_capacity():
+            self._stalls_at = trio.current_time() + STALL_SECONDS
             await self._wait_until(self._has_capacity)
+            self._stalled_seconds += max(trio.current_time() - self._stalls_at, 0)
+            self._stalls_at = math.inf
+
+    def unstalled_time(self) -> float:
+        """Return the time on a clock that stops while the database stalls the applier.
+
+        Leases use this clock, because keep-alives may have to wait for the applier.
+        """
+        return min(trio.current_time(), self._stalls_at) - self._stalled_seconds
 
     async def flush(self) -> None:
         """Wait until all changes applied before this call are written to the engine. This does not sync them."""
