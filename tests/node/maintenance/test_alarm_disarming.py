@@ -8,6 +8,8 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
 from trioetcd.node.maintenance.space_monitor import INTERVAL_SECONDS
+from trioetcd.storage.internal_ops import AlarmRaised
+from trioetcd.storage.requests import RaftRequest
 from trioetcd.testing.cluster import MemoryCluster
 
 QUOTA = 400_000
@@ -79,3 +81,12 @@ async def test_the_alarm_of_a_removed_member_stays_when_auto_disarm_is_off(autoj
         await exceed_quota(leaving)
         await cluster.remove_member(leaving, through=first.client)
         assert await remaining_alarms(first) == [leaving.id]
+
+
+async def test_the_alarm_of_a_member_of_the_cluster_that_a_snapshot_came_from_is_disarmed(autojump_clock):
+    async with MemoryCluster(1, quota_backend_bytes=QUOTA) as cluster:
+        (member,) = cluster.members
+        # A restore keeps the alarms, but replaces the members without recording the old ones as removed.
+        await member.parts.proposals.submit(RaftRequest(AlarmRaised(member_id=99, alarm=m.AlarmType.NOSPACE)))
+        assert member.parts.machine.alarms.no_space
+        assert await remaining_alarms(member) == []

@@ -1,6 +1,7 @@
 """Warns as the database approaches its quota, and disarms NOSPACE once there is space again.
 
-A member disarms its own alarm and those of removed members, but none that an operator raised to stop writes.
+A member disarms its own alarm and those whose member is gone, after a removal or a restore. It disarms none that an
+operator raised to stop writes.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ class SpaceMonitor:
     def _disarmable(self) -> list[int]:
         """Return the member IDs of the alarms that this member is responsible for."""
         raised = self._machine.alarms.raised_by_members(m.AlarmType.NOSPACE)
-        return [one for one in raised if one == self._member_id or self._machine.members.is_removed(one)]
+        return [one for one in raised if one == self._member_id or not self._machine.members.knows(one)]
 
     async def _warn(self, percent: int) -> None:
         reached = max((one for one in WARNING_PERCENTS if one <= percent), default=0)
