@@ -93,6 +93,7 @@ BANS = (
         owners=(
             *("cli/member/serve.py", "cli/proxy/gateway.py", "cli/proxy/grpc_proxy.py"),
             *("cli/member/config_command.py", "cli/commands.py", "cli/ctl/"),
+            "storage/engine/closed_copy.py",  # TMPDIR, for offline commands
         ),
     ),
     Ban("os.getenv", "the environment is read once, by the command"),

@@ -35,6 +35,11 @@ _FOREIGN_PARENT_ERRNOS: Final = syscalls.UNSUPPORTED_ERRNOS | {errno.EACCES, err
 """Errors from syncing a directory in which this user cannot have created anything, such as a container's root."""
 
 
+def is_media_error(error: OSError) -> bool:
+    """Return whether a failed read means a damaged or lost file, rather than a lack of resources or permission."""
+    return error.errno in (errno.EIO, errno.EBADMSG, errno.ENOENT) or error.strerror == "Structure needs cleaning"
+
+
 def how_to_free_space(path: Path) -> str:
     """Return the advice shown to an operator when the disk is full."""
     return (
@@ -293,16 +298,43 @@ def lock_directory(path: Path) -> Iterator[None]:
     """
     descriptor = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
     try:
-        try:
-            syscalls.lock_nowait(descriptor)
-        except BlockingIOError:
-            holder = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip()
-            raise DirectoryInUse(path, holder) from None
+        _lock(path, descriptor, shared=False)
         os.ftruncate(descriptor, 0)
         os.pwrite(descriptor, f"{os.getpid()}\n".encode("ascii"), 0)
         yield
     finally:
         os.close(descriptor)
+
+
+def _lock(path: Path, descriptor: int, *, shared: bool) -> None:
+    try:
+        syscalls.lock_nowait(descriptor, shared=shared)
+    except BlockingIOError:
+        try:
+            syscalls.lock_nowait(descriptor, shared=True)
+        except BlockingIOError:
+            raise DirectoryInUse(path, os.pread(descriptor, 32, 0).decode("ascii", "replace").strip()) from None
+        raise DirectoryInUse(path, "") from None  # a reader holds it, so the file names an earlier process
+
+
+class ReadOnlyFileSystem(OsFileSystem):
+    """For inspecting a stopped member, whose disk may be read-only, full or failing."""
+
+    def make_directory(self, path: Path, /) -> None:
+        """Do nothing, because a missing directory is listed as empty."""
+
+    def open(self, path: Path, /) -> OsFile:
+        return OsFile(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
+
+    @contextmanager
+    def lock(self, path: Path, /) -> Iterator[None]:
+        """Keep a member from starting. Without a lock file, as in a copy of a directory, none is running."""
+        if not self.exists(path / LOCK_FILE):
+            yield
+            return
+        with (path / LOCK_FILE).open("rb") as file:
+            _lock(path, file.fileno(), shared=True)
+            yield
 
 
 class UnsyncedFile(OsFile):

@@ -10,6 +10,7 @@ import click
 
 from trioetcd.config import ConfigError, StartRefused
 from trioetcd.storage.engine import EngineDamage
+from trioetcd.storage.engine.closed_copy import CopyFailed
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 from trioetcd.storage.etcd_files.raft_log import RaftLogDamage
 from trioetcd.storage.etcd_files.replay import EntryDamage
@@ -22,7 +23,7 @@ from trioetcd.storage.requests import MalformedProposal
 from trioetcd.storage.wal import WalDamage
 
 _EXPECTED: Final = (
-    *(ConfigError, StartRefused, DiskFailure),
+    *(ConfigError, StartRefused, DiskFailure, CopyFailed),
     *(WalDamage, EngineDamage, BackupDamage, MalformedContext, MalformedProposal),
     *(BoltDamage, EntryDamage, RaftLogDamage, SourceRefused, StateDamage),
 )

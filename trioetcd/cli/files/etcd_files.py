@@ -13,7 +13,7 @@ import click
 
 from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.new_member import create_member, new_member
-from trioetcd.cli.files.stopped import stopped_member
+from trioetcd.cli.files.stopped import stopped_member, suggesting_salvage
 from trioetcd.cli.output_file import output_file
 from trioetcd.config import LogConfig, MemberConfig
 from trioetcd.log import Logger, make_logger, open_sink
@@ -136,11 +136,32 @@ def export_files(paths: Sequence[Path], target: Path, *, wal_directory: Path | N
         write_snapshot(pairs, file)
 
 
+@explained()
+def salvage_files(paths: Sequence[Path], target: Path, *, wal_directory: Path | None) -> None:
+    """Write an etcd snapshot of the last consistent state in a damaged data directory, and report what it may lack."""
+    if target.exists():
+        raise FileExistsError(f"{target} already exists")
+    if len(paths) > 1 or paths[0].is_file():
+        raise click.ClickException("--salvage takes one data directory: salvage each, and use the highest revision")
+    member = stopped_member(paths[0], wal_directory)
+    with member.held(), member.open_salvaged_state() as (machine, log), output_file(target) as file:
+        write_snapshot(_retained_pairs(machine), file)
+        saved = f"Saved the state after entry {log.last_index}, at revision {machine.store.revision}."
+    for fault in log.faults:
+        click.echo(f"Warning: {fault}", err=True)
+    if log.is_complete:
+        click.echo(f"{saved} That is the end of this member's WAL.")
+        return
+    known = f" The WAL reached at least entry {log.last_seen}." if log.last_seen > log.last_index else ""
+    click.echo(f"{saved} Later writes may be missing, even acknowledged ones.{known}")
+    click.echo("Restore it with --bump-revision 1000000000 --mark-compacted, so that their revisions are not reused.")
+
+
 def _most_up_to_date(directories: Sequence[Path]) -> Path:
     cluster_ids, last_entries = {}, {}
     for directory in directories:
         member = stopped_member(directory)
-        with member.held():
+        with member.held(), suggesting_salvage(member):
             wal = member.read_log()
         cluster_ids[directory], last_entries[directory] = wal.cluster_id, (wal.last_term, wal.last_index)
     _require_one_cluster(cluster_ids)
@@ -162,14 +183,18 @@ def _pairs(source: Path, *, wal_directory: Path | None, check_hash: bool) -> Ite
     """Provide the engine's key-value pairs from a stopped member or a snapshot."""
     if source.is_dir():
         member = stopped_member(source, wal_directory)
-        with member.held(), member.open_newest_state() as machine:
-            machine.store.compaction.finish()  # on a copy of the database
-            yield machine.engine.range(b"", None)
+        with member.held(), suggesting_salvage(member), member.open_newest_state() as machine:
+            yield _retained_pairs(machine)
     elif is_former(source):
         yield _former_pairs(source, summarize(source, check_hash=check_hash))
     else:
         with open_source(source, check_hash=check_hash) as found:
             yield engine_pairs(found.database)
+
+
+def _retained_pairs(machine: StateMachine) -> Iterable[tuple[bytes, bytes]]:
+    machine.store.compaction.finish()  # on a copy of the database
+    return machine.engine.range(b"", None)
 
 
 def _former_pairs(source: Path, summary: BackupSummary) -> Iterator[tuple[bytes, bytes]]:

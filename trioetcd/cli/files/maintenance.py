@@ -16,6 +16,7 @@ from trioetcd.cli.files.waiting import when_free
 from trioetcd.config import LogConfig
 from trioetcd.config.version import API_VERSION
 from trioetcd.log import make_logger, open_sink
+from trioetcd.node.startup.inspection import StoppedMember
 from trioetcd.storage.engine.folder import LevelEngineFolder
 from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.machine import StateMachine
@@ -29,7 +30,8 @@ def defragment(data_dir: Path, *, wait_seconds: float) -> None:
     """Reclaim the disk space of compacted history."""
     log = make_logger(LogConfig(), sink=open_sink(LogConfig().outputs))
     folder = LevelEngineFolder(directory=data_dir / "member", filesystem=OsFileSystem(), log=log)
-    with when_free(stopped_member(data_dir).held, wait_seconds):
+    member = StoppedMember(data_dir=data_dir, wal_dir=None, filesystem=OsFileSystem(), log=log)  # locks exclusively
+    with when_free(member.held, wait_seconds):
         engine = folder.open(create=False)
         try:
             before = engine.size_bytes()

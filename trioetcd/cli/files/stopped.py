@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,14 +19,25 @@ from trioetcd.node.startup.force_new_cluster import members_at_end
 from trioetcd.node.startup.inspection import StoppedLog, StoppedMember
 from trioetcd.raft import decode_conf_change
 from trioetcd.raft.types import Entry, EntryType
-from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.storage.engine.closed_copy import CopyFailed
+from trioetcd.storage.filesystem import ReadOnlyFileSystem
 from trioetcd.storage.members import Member
 from trioetcd.storage.requests import decode_proposal
+from trioetcd.storage.wal import WalDamage
 
 
 def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> StoppedMember:
     log = make_logger(LogConfig(), sink=open_sink(LogConfig().outputs))
-    return StoppedMember(data_dir=data_dir, wal_dir=wal_dir, filesystem=OsFileSystem(), log=log)
+    return StoppedMember(data_dir=data_dir, wal_dir=wal_dir, filesystem=ReadOnlyFileSystem(), log=log)
+
+
+@contextmanager
+def suggesting_salvage(member: StoppedMember) -> Iterator[None]:
+    """Add the remedy to an error about a member's WAL."""
+    try:
+        yield
+    except WalDamage as damage:
+        raise click.ClickException(f"{damage}\n{member.how_to_salvage()}") from damage
 
 
 # -- check
@@ -37,14 +48,23 @@ def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> StoppedMember
 @click.option("--wal-dir", type=click.Path(path_type=Path), help="WAL directory, if outside the data directory.")
 @explained()
 def check(directory: Path, wal_dir: Path | None) -> None:
-    """Verify the files of the stopped member in DIRECTORY. Exits with 1 if any file is damaged."""
+    """Verify the files of the stopped member in DIRECTORY.
+
+    Exits with 1 if any file is damaged, and with 2 if the check itself failed. Nothing is written to DIRECTORY.
+    """
     member = stopped_member(directory, wal_dir)
-    is_intact = True
-    with member.held():
-        for finding in member.check():
-            is_intact = is_intact and not finding.fault
-            click.echo(f"{'DAMAGED' if finding.fault else 'ok':8}{finding.part:10}{finding.fault or finding.text}")
-    sys.exit(not is_intact)
+    faults = []
+    try:
+        with member.held():
+            for finding in member.check():
+                faults += [finding] if finding.fault else []
+                click.echo(f"{'DAMAGED' if finding.fault else 'ok':8}{finding.part:10}{finding.fault or finding.text}")
+    except (CopyFailed, OSError) as error:
+        click.echo(f"Error: the check could not be completed: {error}", err=True)
+        sys.exit(2)
+    if faults and all(finding.is_log_fault for finding in faults):
+        click.echo(member.how_to_salvage())
+    sys.exit(bool(faults))
 
 
 # -- recover
@@ -76,8 +96,9 @@ def recover(directories: Sequence[Path]) -> None:
 def _candidate(directory: Path, stack: ExitStack) -> _Candidate:
     member = stopped_member(directory)
     stack.enter_context(member.held())
-    log = member.read_log()
-    with member.open_state() as machine:
+    with suggesting_salvage(member):
+        log = member.read_log()
+    with member.open_state(log) as machine:
         return _Candidate(directory, log, members_at_end(log.contents, machine), machine.store.revision)
 
 

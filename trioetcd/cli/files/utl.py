@@ -232,15 +232,21 @@ def import_(sources: tuple[Path, ...], *, source_wal_dir: Path | None, skip_hash
 @click.argument("file", type=click.Path(path_type=Path))
 @click.option("--wal-dir", type=click.Path(path_type=Path), help="WAL directory, if outside the data directory.")
 @click.option("--skip-hash-check", is_flag=True, help="Accept a snapshot whose SHA-256 is missing or wrong.")
-def export(sources: tuple[Path, ...], file: Path, *, wal_dir: Path | None, skip_hash_check: bool) -> None:
+@click.option("--salvage", is_flag=True, help="Save the last consistent state of a damaged data directory.")
+def export(
+    sources: tuple[Path, ...], file: Path, *, wal_dir: Path | None, skip_hash_check: bool, salvage: bool
+) -> None:
     """Write a snapshot to FILE for `etcdutl snapshot restore`.
 
     SOURCE is a snapshot, or the data directories of a stopped trioetcd cluster. If several directories are given, the
     most up-to-date one is used.
     """
-    from trioetcd.cli.files.etcd_files import export_files  # noqa: PLC0415 # see above
+    from trioetcd.cli.files.etcd_files import export_files, salvage_files  # noqa: PLC0415 # see above
 
-    export_files(sources, file, wal_directory=wal_dir, skip_hash_check=skip_hash_check)
+    if salvage:
+        salvage_files(sources, file, wal_directory=wal_dir)
+    else:
+        export_files(sources, file, wal_directory=wal_dir, skip_hash_check=skip_hash_check)
 
 
 def member_flags(settings: dict[str, Any]) -> dict[str, str]:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+import shlex
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
@@ -12,15 +13,18 @@ import msgpack
 from trioetcd.config import StartRefused
 from trioetcd.log import Logger
 from trioetcd.node.startup.ownership import OWN_NAME, OWNER_FILE, check_not_truncated_by_etcd, check_owner, owner_of
-from trioetcd.raft.types import EntryType
+from trioetcd.raft.types import Entry, EntryType
 from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.engine.closed_copy import open_copy
-from trioetcd.storage.filesystem import FileSystem
+from trioetcd.storage.engine.folder import received_path
+from trioetcd.storage.engine.leveldb_files import CURRENT
+from trioetcd.storage.filesystem import FileSystem, is_media_error
 from trioetcd.storage.machine import Committed, StateMachine
 from trioetcd.storage.requests import decode_proposal
 from trioetcd.storage.snapshots import SnapshotFiles
 from trioetcd.storage.wal import WalContents, WalDamage, WalSnapshot, read_markers
 from trioetcd.storage.wal.reading import read_log
+from trioetcd.storage.wal.salvage import SalvagedLog
 
 
 class Finding(NamedTuple):
@@ -29,6 +33,7 @@ class Finding(NamedTuple):
     part: str
     text: str
     fault: str = ""
+    is_log_fault: bool = False
 
 
 class StoppedLog(NamedTuple):
@@ -86,28 +91,50 @@ class StoppedMember:
         return StoppedLog(member_id, cluster_id, start, contents)
 
     @contextmanager
-    def open_state(self) -> Iterator[StateMachine]:
-        """Open a copy of the database for the duration of the block. May raise `EngineDamage`."""
-        with open_copy(self.data_dir / "member" / "db") as engine:
+    def open_state(self, log: StoppedLog | None = None) -> Iterator[StateMachine]:
+        """Open a copy of the database for the duration of the block. May raise `EngineDamage` or `CopyFailed`.
+
+        With `log`, this is the database that the next start would use, which may be a snapshot that is being installed.
+        """
+        path = self.data_dir / "member" / "db"
+        if log is not None and self._filesystem.exists(
+            (received := received_path(path.parent, log.start.index)) / CURRENT
+        ):
+            path = received
+        with open_copy(path) as engine:
             yield StateMachine.open(engine=engine)
 
     @contextmanager
     def open_newest_state(self) -> Iterator[StateMachine]:
         """Open a copy of the database and replay the entire WAL, including uncommitted entries.
 
-        Membership changes are skipped. May raise `EngineDamage` or `WalDamage`.
+        Membership changes are skipped. May also raise `WalDamage`.
         """
-        entries = self.read_log().contents.entries
-        with self.open_state() as machine:
-            for entry in entries:
-                if entry.index > machine.applied.index:
-                    if machine.standby.status.is_installing:
-                        raise StartRefused("this standby member stopped during a resync: start it once to finish that")
-                    is_request = entry.type is EntryType.NORMAL and entry.data
-                    proposal = decode_proposal(entry.data) if is_request else None
-                    machine.apply([Committed(entry.index, entry.term, proposal)])
-            machine.durable_barrier()
+        log = self.read_log()
+        with self.open_state(log) as machine:
+            self._check_position(log, machine)
+            _replay(machine, log.contents.entries)
             yield machine
+
+    @contextmanager
+    def open_salvaged_state(self) -> Iterator[tuple[StateMachine, SalvagedLog]]:
+        """Like `open_newest_state`, but stop at the last state that the readable files establish.
+
+        If the database is damaged, the WAL is replayed from its first entry. Raises `StartRefused` if that is gone too.
+        """
+        with ExitStack() as stack:
+            database = _finding("database", lambda: self._check_database([]))
+            engine = stack.enter_context(open_copy(self.data_dir / "member" / "db", is_empty=bool(database.fault)))
+            machine = StateMachine.open(engine=engine)
+            log = SalvagedLog(self._filesystem, self._wal_dir, after=machine.applied.index)
+            _replay(machine, log)
+            if database.fault:
+                if not log.last_index:
+                    raise StartRefused(
+                        f"nothing can be salvaged: the WAL lacks its first entries, and {database.fault}"
+                    )
+                log.faults.insert(0, "the database is damaged, so the WAL was replayed from its first entry")
+            yield machine, log
 
     def check(self) -> Iterator[Finding]:
         """Read the WAL and the database in full, yielding a finding for each."""
@@ -128,22 +155,42 @@ class StoppedMember:
         return text
 
     def _check_database(self, logs: list[StoppedLog]) -> str:
-        with self.open_state() as machine:
+        with self.open_state(*logs) as machine:
             applied = machine.applied.index
             records = sum(1 for _ in machine.engine.range(b"", None))
             size_bytes, revision = machine.size_bytes(), machine.store.revision
-        for log in logs:
-            if not log.start.index <= applied <= log.last_index:
-                raise WalDamage(
-                    self._wal_dir,
-                    0,
-                    f"it has entries {log.start.index} to {log.last_index}, but the database is at {applied}",
-                )
+            for log in logs:
+                self._check_position(log, machine)
         return f"{records} records, {size_bytes / 1e6:,.1f} MB, revision {revision}, applied up to entry {applied}"
+
+    def _check_position(self, log: StoppedLog, machine: StateMachine) -> None:
+        if not log.start.index <= (applied := machine.applied.index) <= log.last_index:
+            what = f"it has entries {log.start.index} to {log.last_index}, but the database is at {applied}"
+            raise WalDamage(self._wal_dir, 0, what)
+
+    def how_to_salvage(self) -> str:
+        """Return the advice for a damaged WAL."""
+        separate = [] if self._wal_dir.is_relative_to(self.data_dir) else ["--wal-dir", str(self._wal_dir)]
+        command = shlex.join(["trioetcd", "utl", "export", "--salvage", *separate, str(self.data_dir), "salvaged.snap"])
+        return f"If no other member and no backup has this data, save what is still consistent: `{command}`"
+
+
+def _replay(machine: StateMachine, entries: Iterable[Entry]) -> None:
+    for entry in entries:
+        if entry.index > machine.applied.index:
+            if machine.standby.status.is_installing:
+                raise StartRefused("this standby member stopped during a resync: start it once to finish that")
+            is_request = entry.type is EntryType.NORMAL and entry.data
+            proposal = decode_proposal(entry.data) if is_request else None
+            machine.apply([Committed(entry.index, entry.term, proposal)])
+    machine.durable_barrier()
 
 
 def _finding(part: str, check: Callable[[], str]) -> Finding:
+    """Run a check. Errors that do not show damage, such as a lack of permission, are raised."""
     try:
         return Finding(part, check())
     except (EngineDamage, OSError, StartRefused, WalDamage) as error:
-        return Finding(part, "", str(error))
+        if isinstance(error, OSError) and not is_media_error(error):
+            raise
+        return Finding(part, "", str(error), is_log_fault=isinstance(error, WalDamage))

@@ -2,27 +2,88 @@
 
 from __future__ import annotations
 
+import errno
+import os
+import shutil
+import tempfile
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Final
 
-from trioetcd.storage.engine.errors import EngineDamage
+from trioetcd.storage.engine.errors import EngineDamage, EngineMissing
 from trioetcd.storage.engine.leveldb import LevelEngine
-from trioetcd.storage.engine.leveldb_files import copy_database, remove_engine
+from trioetcd.storage.engine.leveldb_check import manifest_of
+from trioetcd.storage.engine.leveldb_files import CURRENT, copy_database, data_bytes, refer_to_database
+from trioetcd.storage.engine.leveldb_log import LevelDamage
+from trioetcd.storage.engine.leveldb_table import table_path
+from trioetcd.storage.filesystem import is_media_error
 
 COPY_NAME: Final = "db.snap-copy"
 """Startup removes this directory if a killed process left it behind."""
 
+_SCRATCH_FOLDERS: Final = (Path("/tmp"), Path("/dev/shm"))  # noqa: S108 # only as parents for `mkdtemp`
+_SCRATCH_MARGIN_BYTES: Final = 64 << 20
+_OWN_ERRNOS: Final = (
+    *(errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS),
+    *(errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EPERM),
+)
+
+
+class CopyFailed(Exception):
+    """The temporary copy could not be made or used, which says nothing about the original."""
+
+    def __init__(self, path: Path, folder: Path, reason: str) -> None:
+        super().__init__(
+            f"cannot read {path} through temporary files in {folder}: {reason}. This does not indicate damage. Check "
+            "that this user can read the database, and set TMPDIR to a writable directory with free space"
+        )
+
 
 @contextmanager
-def open_copy(path: Path) -> Iterator[LevelEngine]:
-    """Open a temporary copy of the closed database at `path`. Raises the same errors as `LevelEngine.open`."""
+def open_copy(path: Path, *, is_empty: bool = False) -> Iterator[LevelEngine]:
+    """Open a private copy of the closed database at `path`, or an empty one in its place. `path` may be read-only.
+
+    The copy refers to the original's tables, so it starts small. It grows if LevelDB merges them, by at most the size
+    of the database. Raises `EngineDamage` or `CopyFailed`, also for a failure within the block.
+    """
+    folder = _scratch_folder(path)
+    with ExitStack() as stack:
+        try:
+            copy = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="trioetcd-", dir=folder))) / "db"
+        except OSError as error:
+            raise CopyFailed(path, folder, str(error)) from error
+        try:
+            engine = _open_at(copy, None if is_empty else path)
+            yield stack.enter_context(closing(engine))
+        except EngineDamage as damage:
+            if any(os.strerror(number) in damage.reason for number in _OWN_ERRNOS):  # LevelDB's errors are only text
+                raise CopyFailed(path, folder, damage.reason) from damage
+            raise EngineDamage(path, damage.reason.replace(str(copy), str(path))) from damage
+
+
+def _open_at(copy: Path, original: Path | None) -> LevelEngine:
     try:
-        with closing(copy_and_open(path)) as engine:
-            yield engine
-    finally:
-        remove_engine(path.with_name(COPY_NAME))
+        if original is not None:
+            if not (original / CURRENT).is_file():
+                raise EngineMissing(original)
+            refer_to_database(original, copy, [table_path(original, one) for one in manifest_of(original).table_sizes])
+        return LevelEngine.open(copy, create=original is None)
+    except LevelDamage as damage:
+        raise EngineDamage(copy, str(damage)) from damage
+    except OSError as error:
+        if is_media_error(error):
+            raise EngineDamage(copy, str(error)) from error
+        raise CopyFailed(original or copy, copy.parents[1], str(error)) from error
+
+
+def _scratch_folder(path: Path) -> Path:
+    """Return TMPDIR if it is set. Otherwise avoid a /tmp that is short of space, which may be the inspected disk."""
+    if chosen := os.environ.get("TMPDIR"):
+        return Path(chosen)
+    wanted_bytes = _SCRATCH_MARGIN_BYTES + (data_bytes(path) if os.access(path, os.R_OK) else 0)
+    usable = [folder for folder in _SCRATCH_FOLDERS if os.access(folder, os.W_OK)]
+    return max(usable, key=lambda one: min(shutil.disk_usage(one).free, wanted_bytes), default=_SCRATCH_FOLDERS[0])
 
 
 def copy_and_open(path: Path) -> LevelEngine:

@@ -179,7 +179,11 @@ class LevelEngineFolder:
             shutil.rmtree(path)
 
     def _received(self, index: int) -> Path:
-        return self._directory / f"db.snap-{index:016x}"
+        return received_path(self._directory, index)
+
+
+def received_path(directory: Path, index: int) -> Path:
+    return directory / f"db.snap-{index:016x}"
 
 
 def explain_unreadable(directory: Path) -> str:

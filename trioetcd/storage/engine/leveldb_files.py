@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -50,6 +50,19 @@ def copy_database(path: Path, copy: Path) -> None:
             shutil.copyfile(file, copy / file.name)
 
 
+def refer_to_database(path: Path, copy: Path, tables: Iterable[Path]) -> None:
+    """Create a copy on any file system, with symbolic links to `tables`, without writing to `path`.
+
+    Pass only the tables in the manifest. LevelDB may reuse the number of another one, and would write through its link.
+    """
+    copy.mkdir(mode=DIRECTORY_MODE)
+    for file in _files_of(path):
+        if file.name not in _NOT_COPIED and file.suffix not in _TABLE_SUFFIXES:
+            shutil.copyfile(file, copy / file.name)
+    for table in tables:
+        (copy / table.name).symlink_to(table.absolute())
+
+
 def try_link(source: Path, target: Path) -> bool:
     """Hard-link a file, and return whether the file system allowed it."""
     try:
@@ -91,7 +104,8 @@ def restrict_modes(path: Path) -> None:
     restrict_mode(path, DIRECTORY_MODE)
     for file in _files_of(path):
         with suppress(FileNotFoundError):  # LevelDB removes files in its own thread.
-            restrict_mode(file, FILE_MODE)
+            if not file.is_symlink():
+                restrict_mode(file, FILE_MODE)
 
 
 def _files_of(path: Path) -> list[Path]:

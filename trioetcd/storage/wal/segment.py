@@ -45,10 +45,15 @@ class TornTail(NamedTuple):
     size_bytes: int
 
 
+def present_segments(fs: FileSystem, directory: Path) -> list[SegmentName]:
+    """Return the segment names in order."""
+    matches = (_NAME.fullmatch(name) for name in fs.list_directory(directory))
+    return [SegmentName(int(match[1], 16), int(match[2], 16)) for match in matches if match]
+
+
 def list_segments(fs: FileSystem, directory: Path) -> list[SegmentName]:
     """Return the segment names in order. Raises `WalDamage` if the newest segment is missing."""
-    matches = (_NAME.fullmatch(name) for name in fs.list_directory(directory))
-    names = [SegmentName(int(match[1], 16), int(match[2], 16)) for match in matches if match]
+    names = present_segments(fs, directory)
     newest = read_newest(fs, directory)
     if newest > (names[-1].sequence if names else 0):
         last = f"the last is {names[-1]}" if names else "there is none"
