@@ -45,7 +45,7 @@ BANS = (
     Ban(
         "datetime.datetime.now",
         "the wall clock is passed in",
-        owners=("log/__init__.py", "cli/ctl/snapshot.py", "cli/proxy/grpc_proxy.py", "log/files.py"),
+        owners=("log/__init__.py", "cli/cert/", "cli/ctl/snapshot.py", "cli/proxy/grpc_proxy.py", "log/files.py"),
     ),
     Ban("datetime.datetime.utcnow", "the wall clock is passed in"),
     Ban("datetime.date.today", "the wall clock is passed in"),

@@ -34,6 +34,7 @@ class Page:
         self.environment = {
             **os.environ,
             **_VARIABLES,
+            "PATH": f"{program.parent}{os.pathsep}{os.environ['PATH']}",
             "ETCDCTL_ENDPOINTS": client,
             # Replaces the default ports for a member that is started without URL flags.
             "TRIOETCD_LISTEN_CLIENT_URLS": f"http://{client}",

@@ -1,9 +1,10 @@
-"""Runs the commands in docs/TLS.md, renewing a cluster's certificates while clients write."""
+"""Runs the commands in docs/TLS.md: three members get new certificates and a new CA while clients write."""
 
 from __future__ import annotations
 
 import re
 import shutil
+import socket
 import ssl
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,22 +18,40 @@ from trioetcd.client.blocking import Client, connect
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
+MEMBERS = ("m1", "m2", "m3")
+
 
 @pytest.fixture
 def page(tmp_path: Path) -> Iterator[Page]:
-    if shutil.which("openssl") is None:
-        pytest.skip("openssl is not installed: install Debian's openssl package")
     found = Page("TLS.md", tmp_path)
     yield found
     found.stop_all()
 
 
 def commands(page: Page) -> list[str]:
-    """Return the commands for three members, with client and peer TLS."""
+    """Return the commands for three members with mutual TLS, each with its own copy of the files."""
     secured = [page.blocks("Client connections")[0], page.blocks("Peer connections")[0]]
-    files = " ".join(re.findall(r"--\S+-(?:file|cn) \S+|--(?:cert|key)-file \S+", " ".join(secured)))
+    files = " ".join(re.findall(r"--\S+-(?:file|cn) \S+", " ".join(secured))) + " --trusted-ca-file certs/ca.pem"
     three = page.blocks("Three members", of="OPERATING.md")[:3]
-    return [f"{command.strip()} {files}".replace("http://", "https://") for command in three]
+    return [
+        f"{command.strip()} {files}".replace("http://", "https://")
+        .replace("certs/", f"{name}/")
+        .replace("/m1.", f"/{name}.")
+        for name, command in zip(MEMBERS, three, strict=True)
+    ]
+
+
+def presented(url: str, files: Path) -> str:
+    """Return a member's certificate, after a request with the client certificate in `files`."""
+    context = ssl.create_default_context(cafile=files / "ca.pem")
+    context.load_cert_chain(files / "app.pem", files / "app.key")
+    with (
+        socket.create_connection(("127.0.0.1", int(url.rpartition(":")[2])), timeout=60) as plain,
+        context.wrap_socket(plain, server_hostname="127.0.0.1") as secure,
+    ):
+        secure.sendall(b"GET /version HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
+        assert secure.recv(100).startswith(b"HTTP/1.1 200")
+        return ssl.DER_cert_to_PEM_cert(secure.getpeercert(binary_form=True))
 
 
 def is_served(client: Client) -> bool:
@@ -44,39 +63,67 @@ def is_served(client: Client) -> bool:
     return True
 
 
-def test_the_documented_certificate_renewal_does_not_interrupt_client_writes(page: Page) -> None:
+def test_renewal_and_ca_replacement_fail_no_request(page: Page) -> None:
     page.run(page.blocks("Creating certificates")[0])
+    page.run("trioetcd cert member m2.example.com --name m2; trioetcd cert member m3.example.com --name m3")
+    certs, client = page.folder / "certs", page.folder / "app"
+    for name in (*MEMBERS, "app", "previous"):
+        shutil.copytree(certs, page.folder / name, ignore=shutil.ignore_patterns("ca.key"))
     serving = commands(page)
-    tls = Tls(ca=page.folder / "ca.pem")
+    tls = Tls(ca=client / "ca.pem", cert=client / "app.pem", key=client / "app.key")
     urls = [re.findall(r"--listen-client-urls (\S+)", command)[0] for command in serving]
-    addresses = [("127.0.0.1", int(url.rpartition(":")[2])) for url in urls]
     for command in serving:
         page.start(command)
     with connect(urls, tls=tls) as standing:
-        page.wait_for(lambda: is_served(standing), "the first write to succeed")
+        for url in urls:
+            with connect([url], tls=tls) as one:
+                page.wait_for(lambda: is_served(one), "the member to serve requests")
 
         def write(key: str) -> None:
-            """Write over both an existing connection and a new one."""
+            """Write over an existing connection, and over a new one that has no other member to fail over to."""
             standing.put(f"standing/{key}", "x")
-            with connect(urls, tls=tls) as new:
+            with connect([urls[int(key) % 3]], tls=tls) as new:
                 new.put(f"new/{key}", "x")
 
+        def install(file: str) -> None:
+            """Replace a file on one host at a time, with writes to every member in between."""
+            for name in (*MEMBERS, "app"):
+                shutil.copy(certs / file.format(name), page.folder / "staged").replace(
+                    page.folder / name / file.format(name)
+                )
+                target = len(writer.acknowledged) + 4
+                page.wait_for(lambda target=target: len(writer.acknowledged) >= target or writer.failures, "writes")
+                assert writer.failures == []
+                for url in urls:
+                    presented(url, client)  # unlike the library, this does not retry
+
+        def renew(command: str) -> None:
+            before = {presented(url, client) for url in urls}
+            page.run(command)
+            install("{}.pem")
+            after = [presented(url, client) for url in urls]
+            assert after == [(certs / f"{name}.pem").read_text() for name in MEMBERS]
+            assert before.isdisjoint(after)
+
         with Writer(write) as writer:
-            shown = {ssl.get_server_certificate(address) for address in addresses}
-            page.run(page.blocks("Renewal")[0])
-            renewed = (page.folder / "member.pem").read_text()
-            assert renewed not in shown
-            page.wait_for(
-                lambda: {ssl.get_server_certificate(address) for address in addresses} == {renewed},
-                "every member to present the renewed certificate",
-            )
-            before = len(writer.acknowledged)
-            page.wait_for(lambda: len(writer.acknowledged) > before + 5, "more writes to succeed")
+            renew(page.blocks("Renewal")[0])
+            rotate, sign, retire = page.blocks("Replacing the CA")
+            page.run(rotate)
+            install("ca.pem")
+            renew(sign)
+            page.run(retire)
+            install("ca.pem")
         assert writer.failures == []
-        page.kill("m3")
-        page.start(serving[2])  # the members accept each other's new certificates
-        with connect(urls[2:], tls=tls) as restarted:
-            page.wait_for(lambda: is_served(restarted), "the restarted member to serve requests")
-            for kind in ("standing", "new"):
-                found = {pair.key.decode() for pair in restarted.get(f"{kind}/", prefix=True).kvs}
-                assert found >= {f"{kind}/{key}" for key in writer.acknowledged}
+    assert not any("rejected connection" in (page.folder / f"{name}.log").read_text() for name in MEMBERS)
+
+    shutil.copy(certs / "ca.pem", page.folder / "previous")
+    for url in urls:
+        with pytest.raises((ssl.SSLError, ConnectionError)):
+            presented(url, page.folder / "previous")
+    page.kill("m3")
+    page.start(serving[2])  # the members accept each other's new certificates
+    with connect(urls[2:], tls=tls) as restarted:
+        page.wait_for(lambda: is_served(restarted), "the restarted member to serve requests")
+        for kind in ("standing", "new"):
+            found = {pair.key.decode() for pair in restarted.get(f"{kind}/", prefix=True).kvs}
+            assert found >= {f"{kind}/{key}" for key in writer.acknowledged}

@@ -1,0 +1,1 @@
+"""`trioetcd cert`: a small certificate authority for a cluster and its clients."""

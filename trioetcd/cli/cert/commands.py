@@ -1,0 +1,247 @@
+"""The `trioetcd cert` commands."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import click
+from cryptography import x509
+from cryptography.x509.oid import NameOID
+
+from trioetcd.cli.cert.directory import CertificateDirectory, check_replaceable, load, replace
+from trioetcd.cli.cert.issuing import MEMBER_NAME, Period, is_authority, is_signed_by, new_authority, new_key
+from trioetcd.cli.ctl.output.tables import table
+from trioetcd.cli.ctl.output.terminal import escape_line
+from trioetcd.cli.files.errors import explained
+from trioetcd.net.tls.names import parse_address
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_CA_DAYS: Final = 3650
+_LEAF_DAYS: Final = 365
+_LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
+_FILE_NAME: Final = re.compile(r"\w[\w.@-]{0,199}", re.ASCII)
+_HOST_NAME: Final = re.compile(r"(\*\.)?(\w[\w-]{0,62}\.)*(?!\d+$)\w[\w-]{0,62}", re.ASCII)
+_COMMON_NAME_BYTES_MAX: Final = 64  # RFC 5280, appendix A
+
+_directory: Final = click.option(
+    "--dir",
+    "directory",
+    type=click.Path(file_okay=False, path_type=Path),
+    default="certs",
+    show_default=True,
+    callback=lambda _context, _option, path: CertificateDirectory(path),
+    help="Directory of the CA and the certificates.",
+)
+_name: Final = click.option("--name", help="Name of the files, without .pem and .key.")
+
+
+def _days(default: int) -> Callable[[F], F]:
+    return click.option(
+        "--days",
+        "period",
+        type=click.IntRange(1, 36_500),
+        default=default,
+        show_default=True,
+        callback=lambda _context, _option, days: Period(_now(), days),
+        help="Validity in days.",
+    )
+
+
+@click.group()
+def cert() -> None:
+    """Create, list and renew TLS certificates.
+
+    The files are in PEM format, and also work with etcd, etcdctl and curl. Only their owner can read the keys.
+    """
+
+
+@cert.command("ca")
+@_directory
+@_days(_CA_DAYS)
+@explained()
+def create_ca(directory: CertificateDirectory, period: Period) -> None:
+    """Create a certificate authority (CA).
+
+    Every member and client needs ca.pem. Keep ca.key secret: only these commands need it.
+    """
+    authority = new_authority(period)
+    directory.create("ca", *authority)
+    _report("Created", directory.ca_file, authority.certificate, period)
+
+
+@cert.command("member")
+@click.argument("hosts", nargs=-1, required=True)
+@_name
+@_directory
+@_days(_LEAF_DAYS)
+@explained()
+def create_member(hosts: Sequence[str], name: str | None, directory: CertificateDirectory, period: Period) -> None:
+    """Create a member's certificate and key.
+
+    HOSTS are the DNS names and IP addresses in the member's URLs; localhost is always included. The files are named
+    after the first one. Use them for both client and peer connections.
+
+    Start every member with --peer-cert-allowed-cn trioetcd-member. Otherwise a client's certificate is also accepted on
+    the peer port, where it bypasses all permissions.
+    """
+    names = list(dict.fromkeys(map(_general_name, (*hosts, *_LOOPBACK))))
+    name = _file_name(str(names[0].value).replace(":", "_").replace("*", "_") if name is None else name)
+    key = new_key()
+    certificate = directory.authority(period.now).issue_member(key.public_key(), names, period)
+    directory.create(name, certificate, key)
+    _report("Created", directory.path / f"{name}.pem", certificate, period)
+
+
+@cert.command("client")
+@click.argument("user")
+@_name
+@_directory
+@_days(_LEAF_DAYS)
+@explained()
+def create_client(user: str, name: str | None, directory: CertificateDirectory, period: Period) -> None:
+    """Create a client's certificate and key.
+
+    If members run with --client-cert-auth and authentication is enabled, the client has the permissions of USER.
+    """
+    if user == MEMBER_NAME:
+        raise click.UsageError(f"{MEMBER_NAME} is reserved for members; choose another user name")
+    if not user.isprintable() or not 0 < len(user.encode()) <= _COMMON_NAME_BYTES_MAX:
+        raise click.UsageError(f"invalid user {user!r}; expected 1 to {_COMMON_NAME_BYTES_MAX} bytes of printable text")
+    name = _file_name(user if name is None else name)
+    key = new_key()
+    certificate = directory.authority(period.now).issue_client(key.public_key(), user, period)
+    directory.create(name, certificate, key)
+    _report("Created", directory.path / f"{name}.pem", certificate, period)
+
+
+@cert.command("list")
+@_directory
+@explained()
+def list_certificates(directory: CertificateDirectory) -> None:
+    """List the certificates and when they expire."""
+    files = [*filter(Path.exists, [directory.ca_file]), *directory.certificate_files()]
+    if not files:
+        raise click.ClickException(f"{directory.path} contains no certificates; expected files named *.pem")
+    now = _now()
+    rows = [
+        [file.name, _common_name(one.subject), _hosts(one), _common_name(one.issuer), _expiry(one, now)]
+        for file in files
+        for one in load(file)
+    ]
+    click.echo(table(["file", "common name", "hosts", "signed by", "expires"], rows))
+
+
+@cert.command("renew")
+@click.argument("names", nargs=-1)
+@_directory
+@_days(_LEAF_DAYS)
+@explained()
+def renew(names: Sequence[str], directory: CertificateDirectory, period: Period) -> None:
+    """Renew member and client certificates.
+
+    Renews NAME.pem for each of NAMES, or else all certificates. The keys do not change, so install only the new .pem
+    files. Members load them without a restart.
+    """
+    authority, trusted = directory.authority(period.now), load(directory.ca_file)
+    files = [directory.path / f"{_file_name(name.removesuffix('.pem'))}.pem" for name in names]
+    leaves = {file: load(file)[0] for file in files or directory.certificate_files()}
+    if not leaves:
+        raise click.ClickException(f"{directory.path} contains no member or client certificates")
+    for file, old in leaves.items():
+        check_replaceable(file)
+        # Signing a file only because it is in the directory would make the cluster trust an unknown key.
+        if is_authority(old) or not is_signed_by(old, trusted):
+            raise click.ClickException(
+                f"{file} is not a member or client certificate signed by a CA in {directory.ca_file}; "
+                "move it away, or name the certificates to renew"
+            )
+    for file, old in leaves.items():
+        new = authority.renew(old, period)
+        replace(file, [new])
+        _report("Renewed", file, new, period)
+
+
+@cert.command("rotate-ca")
+@_directory
+@_days(_CA_DAYS)
+@explained()
+def rotate_ca(directory: CertificateDirectory, period: Period) -> None:
+    """Start replacing the CA.
+
+    Adds a new CA to ca.pem, and signs with it from now on. The previous key is kept as ca-previous.key.
+    """
+    authority = new_authority(period)
+    directory.add_authority(authority)
+    _report("Added a new CA to", directory.ca_file, authority.certificate, period)
+    click.echo("Install this file on every member and client, and then run `trioetcd cert renew`.")
+
+
+@cert.command("retire-ca")
+@_directory
+@explained()
+def retire_ca(directory: CertificateDirectory) -> None:
+    """Finish replacing the CA.
+
+    Removes all but the current CA from ca.pem, and deletes ca-previous.key. First install the renewed certificates on
+    every member and client.
+    """
+    for retired in directory.retire_authorities():
+        click.echo(escape_line(f"Removed {_common_name(retired.subject)} from {directory.ca_file}."))
+    click.echo(escape_line(f"Install {directory.ca_file} on every member and client."))
+
+
+def _now() -> datetime:
+    return datetime.now(UTC)
+
+
+def _file_name(name: str) -> str:
+    if name.lower() in ("ca", "ca-previous"):
+        raise click.UsageError(f"the file name {name!r} is reserved for the CA, which `cert rotate-ca` replaces")
+    if not _FILE_NAME.fullmatch(name):
+        raise click.UsageError(
+            f"{name!r} cannot be used as a file name; expected letters, digits and _.@- "
+            "(when creating a certificate, --name sets it)"
+        )
+    return name
+
+
+def _general_name(host: str) -> x509.GeneralName:
+    if (address := parse_address(host)) is not None:
+        if address.is_unspecified:
+            raise click.UsageError(f"{host} is only a listen address; expected the address that others connect to")
+        return x509.IPAddress(address)
+    name = host.lower().removesuffix(".")
+    if len(name) > 253 or not _HOST_NAME.fullmatch(name):
+        raise click.UsageError(
+            f"invalid host {host!r}; expected an IP address or an ASCII DNS name, without a scheme or port. "
+            "Separate hosts with spaces"
+        )
+    return x509.DNSName(name)
+
+
+def _report(action: str, file: Path, certificate: x509.Certificate, period: Period) -> None:
+    end = certificate.not_valid_after_utc
+    click.echo(escape_line(f"{action} {file}, valid until {end:%Y-%m-%d}."))
+    if end < period.end:
+        click.echo("Warning: the CA expires on that day; replace it with `trioetcd cert rotate-ca`.", err=True)
+
+
+def _common_name(name: x509.Name) -> str:
+    return ", ".join(str(one.value) for one in name.get_attributes_for_oid(NameOID.COMMON_NAME))
+
+
+def _hosts(certificate: x509.Certificate) -> str:
+    """List the subject alternative names. Loopback is implied unless there is no other."""
+    lists = (one.value for one in certificate.extensions if isinstance(one.value, x509.SubjectAlternativeName))
+    hosts = [str(name.value) for names in lists for name in names]
+    return " ".join([host for host in hosts if host not in _LOOPBACK] or hosts)
+
+
+def _expiry(certificate: x509.Certificate, now: datetime) -> str:
+    end = certificate.not_valid_after_utc
+    return f"{end:%Y-%m-%d} ({'EXPIRED' if end <= now else f'{(end - now).days} days'})"
