@@ -52,6 +52,7 @@ plugins:
 nav:
   - Overview: README.md
   - docs/INSTALLATION.md
+  - docs/TUTORIAL.md
   - Python:
       - docs/CLIENT.md
       - docs/RECIPES.md

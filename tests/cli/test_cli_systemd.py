@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import resource
 import shutil
 import signal
@@ -99,7 +100,7 @@ def test_a_real_systemd_starts_and_stops_the_unit() -> None:
     if os.geteuid() or not all(map(shutil.which, ("systemctl", "unshare", "curl", "ip"))):
         pytest.skip("needs root for namespaces, and systemd, unshare, curl and ip")
     unit = UNIT.read_text().replace("/usr/local/bin/trioetcd", f"{sys.executable} -m trioetcd")
-    unit = unit.replace("DynamicUser=yes", "DynamicUser=no")  # a dynamic user cannot reach the user instance's socket
+    unit = re.sub(r"^(User|Protect\w+|PrivateTmp)=.*", "", unit, flags=re.MULTILINE)  # these need the system instance
     namespaces = ["--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", "--cgroup"]
     done = subprocess.run(
         ["unshare", *namespaces, "bash", "-c", IN_A_NAMESPACE],

@@ -63,6 +63,13 @@ def promtool() -> str:
     return str(_installed("promtool", ["sh", "-c", script]) / "usr/bin/promtool")
 
 
+def prometheus_package() -> Path:
+    """Return a directory with the unpacked files of Debian's Prometheus, including promtool."""
+    require("apt-get")
+    script = "apt-get -qq download prometheus && (apt-get -qq download promtool 2>/dev/null || true)"
+    return _installed("prometheus", ["sh", "-c", f"{script} && for one in *.deb; do dpkg-deb -x $one .; done"])
+
+
 def _installed(name: str, command: list[str]) -> Path:
     folder = cache_folder() / name
     folder.mkdir(parents=True, exist_ok=True)

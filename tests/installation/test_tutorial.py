@@ -1,0 +1,116 @@
+"""Runs docs/TUTORIAL.md on three hosts; `hosts` lists the stand-ins. These tests need root and a package index."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.harness.installs import prometheus_package
+from tests.harness.namespaces import require_namespaces
+from tests.harness.servers import REPOSITORY
+from tests.harness.tiers import Unavailable, require
+from tests.installation.hosts import ADDRESSES, PYTHON, SHARED, Session, three_hosts
+from trioetcd import __version__
+
+pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(1200)]
+
+SDIST = f"trioetcd-{__version__}.tar.gz"
+PROGRAM_OUTPUT = "b'hello'\nother/ is not allowed\n"
+
+
+def blocks() -> Iterator[str]:
+    page = (REPOSITORY / "docs/TUTORIAL.md").read_text()
+    return iter(re.findall(r"^```sh\n(.*?)^```$", page, re.MULTILINE | re.DOTALL))
+
+
+@pytest.fixture(scope="module")
+def downloads(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The source distribution, and wheels of everything that building and installing it needs."""
+    require_namespaces()
+    for program in ("curl", "useradd", "nsenter"):
+        require(program)
+    probe = "import ensurepip, sys; assert sys.version_info >= (3, 11); print('%d.%d' % sys.version_info[:2])"
+    system = subprocess.run(["sh", "-c", f'{PYTHON} -c "{probe}"'], capture_output=True, text=True, check=False)
+    if system.returncode:
+        raise Unavailable(f"{PYTHON} must be 3.11 or newer and have Debian's python3-venv package")
+    folder = tmp_path_factory.mktemp("downloads")
+    build = ["uv", "--no-python-downloads", "build", "--quiet", "--sdist", "--python", sys.executable]
+    subprocess.run([sys.executable, "-m", *build, "--out-dir", folder, REPOSITORY], check=True)
+    pip = ["pip", "--python", PYTHON, "download", "--quiet", "--constraint", REPOSITORY / "constraints.txt"]
+    subprocess.run([sys.executable, "-m", *pip, "--dest", folder / "wheels", folder / SDIST, "hatchling"], check=True)
+    (folder / "wheels" / SDIST).unlink(missing_ok=True)
+    return folder
+
+
+@pytest.fixture
+def reader(downloads: Path, tmp_path: Path) -> Iterator[Session]:
+    """A shell in the unpacked source distribution, which stands in for the clone."""
+    shutil.copytree(downloads, tmp_path, dirs_exist_ok=True)
+    with three_hosts(tmp_path) as session:
+        session.run(f"tar -xf {SHARED / SDIST} && cd trioetcd-{__version__}")
+        yield session
+
+
+def follow_until_the_program_runs(reader: Session, steps: Iterator[str], *, instead_of_building: str = "") -> str:
+    """Run steps 1 to 6, and return the first status table."""
+    hosts = next(steps)
+    for number, address in enumerate(ADDRESSES, 1):
+        hosts = hosts.replace(f"=10.0.0.{number}\n", f"={address}\n")
+    reader.run(hosts)
+    assert reader.run(next(steps)).count("is ready") == 3
+    reader.run(next(steps))
+    building = next(steps)
+    reader.run(instead_of_building or building)
+    assert reader.run(next(steps)).count(__version__) == 3
+    assert reader.run(next(steps)).count("trioetcd-member") == 3
+    for _ in ("certificates", "settings", "start"):
+        reader.run(next(steps))
+    status = reader.run(next(steps))
+    assert [row["IS LEADER"] for row in rows(status)].count("true") == 1
+    assert "Authentication Enabled" in reader.run(next(steps))
+    assert reader.run(next(steps)) == PROGRAM_OUTPUT
+    return status
+
+
+def rows(table: str) -> list[dict[str, str]]:
+    head, *cells = ([cell.strip() for cell in line.split("│")] for line in table.splitlines() if "│" in line)
+    assert len(cells) == 3
+    return [dict(zip(head, row, strict=True)) for row in cells]
+
+
+def test_the_tutorial_works_as_written(reader: Session, tmp_path: Path, prometheus: Path) -> None:
+    shutil.copytree(prometheus, tmp_path / "prometheus", symlinks=True, ignore=shutil.ignore_patterns("*.deb", "share"))
+    steps = blocks()
+    before = rows(follow_until_the_program_runs(reader, steps))
+    reader.run(next(steps))
+    reader.repeat(next(steps), {})
+    reader.run(next(steps))
+    reader.repeat(next(steps), {"=> 1": 4})
+    killed = reader.run(next(steps))
+    assert killed.endswith(PROGRAM_OUTPUT)
+    after = rows(reader.repeat(next(steps), {"https://": 3}))
+    assert next(steps, None) is None
+    (leader,) = (row["ENDPOINT"] for row in after if row["IS LEADER"] == "true")
+    assert re.findall(r"Killing (\S+)", killed)[0] not in leader
+    assert int(after[0]["RAFT TERM"]) > int(before[0]["RAFT TERM"])
+
+    peer_port = "curl -sS --cacert certs/ca.pem --cert certs/{0}.pem --key certs/{0}.key https://$HOST2:2380/version"
+    assert "etcdserver" in reader.run(peer_port.format("$HOST1"))
+    assert reader.attempt(peer_port.format("app")).returncode != 0
+    assert "Permission denied" in reader.attempt("cat /etc/trioetcd/member.key").stderr
+
+
+def test_the_source_distribution_runs_the_tutorials_cluster(reader: Session) -> None:
+    follow_until_the_program_runs(reader, blocks(), instead_of_building=f"cp {SHARED / SDIST} . && PACKAGE={SDIST}")
+
+
+@pytest.fixture(scope="module")
+def prometheus() -> Path:
+    """Has module scope so that it is downloaded before the test enters its network namespace."""
+    return prometheus_package()
