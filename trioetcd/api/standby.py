@@ -69,3 +69,5 @@ class StandbyResponse:
     snapshot_chunks: int = int64(15)
     is_installing: bool = boolean(16)
     """INSTALL was applied, and the member must swap in the snapshot before it applies another entry."""
+    history: bytes = bytes_(30)
+    """The cluster's own history (`storage/history.py`). Not replicated, and only set in response to STATUS."""

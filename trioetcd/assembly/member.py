@@ -12,6 +12,7 @@ from trioetcd.config.version import MIN_CLUSTER_VERSION, SERVER_VERSION
 from trioetcd.frontend.clients import ClientFrontEnd
 from trioetcd.metrics import Durations, Metrics
 from trioetcd.net.sockets import BusyPoll, EpollReader
+from trioetcd.node.announcer import Announcer
 from trioetcd.node.background.auto_compaction import AutoCompactor
 from trioetcd.node.background.file_descriptors import DescriptorMonitor
 from trioetcd.node.background.lease_expiry import LeaseExpiry
@@ -110,6 +111,14 @@ class Assembly:
             election_timeout_seconds=config.election_timeout_ms / 1000,
             log=environment.log,
         )
+        self._announcer = Announcer(
+            machine=recovered.machine,
+            transport=self.transport,
+            leadership=components.leadership,
+            proposals=components.proposals,
+            secrets=environment.secrets,
+            log=environment.log,
+        )
         self._descriptors = DescriptorMonitor(log=environment.log)
         self.metrics_source = MemberMetricsSource(
             config=config,
@@ -176,6 +185,7 @@ class Assembly:
                 interval_seconds=progress_seconds,
                 random=environment.random,
             ).run,
+            self._announcer.run,
             VersionMonitor(
                 machine=machine, transport=self.transport, leadership=leadership, proposals=proposals, log=log
             ).run,

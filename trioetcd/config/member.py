@@ -36,7 +36,7 @@ REQUEST_BYTES_MAX: Final = 30_000_000
 
 ANY: Final = frozenset({"*"})
 
-_PEER_URL: Final = parse_url("http://localhost:2380")
+DEFAULT_PEER_URL: Final = parse_url("http://localhost:2380")
 _CLIENT_URL: Final = parse_url("http://localhost:2379")
 
 
@@ -73,8 +73,8 @@ class MemberConfig:
     wal_dir: Path | None = None
     listen_client_urls: tuple[Url, ...] = (_CLIENT_URL,)
     advertise_client_urls: tuple[Url, ...] = (_CLIENT_URL,)
-    listen_peer_urls: tuple[Url, ...] = (_PEER_URL,)
-    initial_advertise_peer_urls: tuple[Url, ...] = (_PEER_URL,)
+    listen_peer_urls: tuple[Url, ...] = (DEFAULT_PEER_URL,)
+    initial_advertise_peer_urls: tuple[Url, ...] = (DEFAULT_PEER_URL,)
     listen_client_http_urls: tuple[Url, ...] = ()
     """Separate URLs for non-gRPC requests. If empty, `listen_client_urls` serve them."""
     listen_metrics_urls: tuple[Url, ...] = ()

@@ -9,6 +9,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.raft.types import Message
+from trioetcd.storage.claims import Claim
 from trioetcd.storage.members import Member
 
 
@@ -22,7 +23,8 @@ class PeerInfo(NamedTuple):
 class PeerStatus(NamedTuple):
     """The state of the connection to one peer. Times are in seconds on Trio's clock.
 
-    `newest_request` is the highest request type number that the peer supports, or 0 before first contact.
+    `newest_request` is the highest request type number that the peer supports, or 0 before first contact. `claim` is
+    the peer's latest report of its history. Releases before 0.5.0 send none.
     """
 
     id: int
@@ -32,6 +34,7 @@ class PeerStatus(NamedTuple):
     rtt_seconds: float | None
     clock_difference_seconds: float | None
     newest_request: int = 0
+    claim: Claim | None = None
 
 
 class TransportStatus(NamedTuple):

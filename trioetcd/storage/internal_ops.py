@@ -9,7 +9,7 @@ from trioetcd.api.standby import StandbyRequest
 
 @message("trioetcd.storage.MemberAttributes")
 class MemberAttributes:
-    """Publishes a member's name and client URLs at startup."""
+    """Publishes a member's name and client URLs at startup. For member 0, see `lineage.py`."""
 
     member_id: int = uint64(1)
     name: str = string(2)

@@ -29,15 +29,18 @@ from trioetcd.storage.downgrade import Downgrade
 from trioetcd.storage.engine import Engine, Reader, View
 from trioetcd.storage.engine.buffered import BufferedEngine, WriteSlices
 from trioetcd.storage.growth import COPIES_MAX, LEASE_BYTES, copied_values, is_refused_when_full
+from trioetcd.storage.history import History
 from trioetcd.storage.internal_ops import (
     HistoryExpired,
     LeaseExpired,
     LeasesRemaining,
+    MemberAttributes,
     StandbyReset,
     StandbyUpdated,
     TokenGranted,
 )
 from trioetcd.storage.leases import NO_LEASE, Leases
+from trioetcd.storage.lineage import ANNOUNCER, Lineage
 from trioetcd.storage.members import Member, Membership, decode_member_context
 from trioetcd.storage.mvcc.cache import CACHE_BYTES_DEFAULT
 from trioetcd.storage.mvcc.counts import OpCounts
@@ -117,6 +120,7 @@ class StateMachine:
     downgrade: Downgrade
     v2: V2Store
     standby: Standby
+    history: Lineage
 
     def __init__(
         self, *, engine: Engine, slice_size: SliceSize = SLICE_SIZE, cache_bytes: int = CACHE_BYTES_DEFAULT
@@ -137,6 +141,7 @@ class StateMachine:
             LeasesRemaining: self._leases_remaining,
             HistoryExpired: self._compact,
             TokenGranted: self._grant_token,
+            MemberAttributes: self._set_attributes,
             StandbyUpdated: lambda op: self.standby.update(op, self, self._skip_revisions),
             StandbyReset: lambda op: self.standby.reset(op, self),
         }  # `_load` adds the handlers of each `Component`
@@ -336,6 +341,8 @@ class StateMachine:
             )
         if self.standby.status.is_installing:
             raise AssertionError(f"entry {index} cannot be applied before the standby has installed its snapshot")
+        if term != before.term:
+            self.history.end_branch(term=before.term, revision=self.store.revision)
         self.applied = make(AppliedPosition, (index, term, before.conf_state))
 
     def _run(self, request: RaftRequest) -> object:
@@ -448,6 +455,13 @@ class StateMachine:
         response.header = self._header()
         return response
 
+    def _set_attributes(self, request: MemberAttributes) -> None:
+        if request.member_id == ANNOUNCER:
+            index, term, _ = self.applied
+            self.history.announce(request, term=term, index=index, revision=self.store.revision)
+        else:
+            self.members.set_attributes(request.member_id, request.name, request.client_urls)
+
     def _header(self) -> m.ResponseHeader:
         return m.ResponseHeader(revision=self.store.revision)
 
@@ -475,6 +489,10 @@ class StateMachine:
         self._conf_state_bytes = msgpack.packb(self.applied.conf_state)
         self.durable_barrier()
         return self.applied
+
+    def read_history(self) -> History:
+        """Return the identity of the applied state."""
+        return self.history.record.history(term=self.applied.term, revision=self.store.revision)
 
     def view(self) -> tuple[AppliedPosition, View]:
         """Return a view of the engine for a snapshot, without compacted history. The caller closes it."""

@@ -21,7 +21,7 @@ import msgpack
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.raft.types import ConfChange, ConfChangeType, ConfChangeV2
 from trioetcd.storage.engine import Reader
-from trioetcd.storage.internal_ops import ClusterVersionSet, LearnerLimitSet, MemberAttributes
+from trioetcd.storage.internal_ops import ClusterVersionSet, LearnerLimitSet
 from trioetcd.storage.schema import (
     MEMBER_PREFIX,
     META_CLUSTER_VERSION,
@@ -140,7 +140,6 @@ class Membership(Component):
         self.learner_limit: int = _LEARNER_LIMIT_DEFAULT if limit is None else msgpack.unpackb(limit)
         self.changes = {
             LearnerLimitSet: self._set_learner_limit,
-            MemberAttributes: lambda one: self.set_attributes(one.member_id, one.name, one.client_urls),
             ClusterVersionSet: lambda one: self.set_cluster_version(one.version),
         }
 

@@ -10,6 +10,7 @@ from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
 from trioetcd.node.calls import CallContext
 from trioetcd.node.components import Components
 from trioetcd.node.service.headers import Headers
+from trioetcd.storage.history import encode_history
 from trioetcd.storage.internal_ops import StandbyReset, StandbyUpdated
 from trioetcd.storage.requests import RaftRequest
 from trioetcd.storage.standby import NOT_STANDBY
@@ -31,7 +32,8 @@ class StandbyService:
             await components.reads.wait_linearizable()
             components.authenticator.check_root(context)  # a new member may only now have learned that auth is enabled
         if request.action == Action.STATUS:
-            return replace(machine.standby.status, header=self._headers.current(), is_full=self._is_full)
+            header, history = self._headers.current(), encode_history(machine.read_history())
+            return replace(machine.standby.status, header=header, is_full=self._is_full, history=history)
         if not machine.standby.active and request.action != Action.DEMOTE:
             raise ApiError(*NOT_STANDBY)
         op: StandbyReset | StandbyUpdated

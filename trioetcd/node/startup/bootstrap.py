@@ -22,7 +22,9 @@ from itertools import takewhile
 import msgpack
 
 from trioetcd.config import MemberConfig, StartRefused, how_to_replace
+from trioetcd.config.member import DEFAULT_PEER_URL
 from trioetcd.log import Logger
+from trioetcd.node.announcer import draw_id
 from trioetcd.node.environment import Environment
 from trioetcd.node.protocols import PeerInfo
 from trioetcd.node.startup.force_new_cluster import must_remove_others, remove_others, write_note
@@ -31,6 +33,7 @@ from trioetcd.node.startup.ownership import check_not_truncated_by_etcd, check_o
 from trioetcd.raft import decode_conf_change, encode_conf_change
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
+from trioetcd.storage.claims import BOOTSTRAP_TERM
 from trioetcd.storage.engine import Engine, EngineDamage
 from trioetcd.storage.filesystem import (
     NO_SPACE_ERRNOS,
@@ -51,8 +54,6 @@ from trioetcd.storage.members import (
 from trioetcd.storage.requests import MalformedProposal
 from trioetcd.storage.snapshots import SnapshotFiles
 from trioetcd.storage.wal import WalContents, WalDamage, WalSnapshot, WriteAheadLog, read_markers
-
-BOOTSTRAP_TERM = 1  # as in etcd: the initial membership entries have term 1, and the first election starts term 2
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -150,7 +151,15 @@ def _recover(config: MemberConfig, environment: Environment, joining: Joining | 
     is_forced = found and must_remove_others(config, filesystem, log)
     if is_forced:
         _check_position(config, contents, snapshot, machine)
-        contents = remove_others(wal, contents, machine=machine, member_id=member_id, log=log)
+        contents = remove_others(
+            wal,
+            contents,
+            machine=machine,
+            member_id=member_id,
+            origin=draw_id(environment.secrets),
+            peer_urls=chosen_peer_urls(config),
+            log=log,
+        )
         write_note(config, filesystem)
     hard_state, raft_log = _log_of(config, contents, snapshot, machine)
     _tidy(environment, snapshot_files)
@@ -210,6 +219,12 @@ def has_log(config: MemberConfig, environment: Environment) -> bool:
         raise StartRefused(str(error)) from error
     except OSError as error:
         raise unusable_directory(config, error) from error
+
+
+def chosen_peer_urls(config: MemberConfig) -> tuple[str, ...]:
+    """Return the advertised peer URLs, or none if they are the default. A restart often omits that flag."""
+    urls = tuple(map(str, config.initial_advertise_peer_urls))
+    return () if config.initial_advertise_peer_urls == (DEFAULT_PEER_URL,) else urls
 
 
 def own_member(config: MemberConfig, members: Sequence[Member]) -> Member:

@@ -4,6 +4,9 @@ A committed removal entry is appended for every other member, so startup proceed
 same history. The entire local log is treated as committed. This may include unacknowledged writes, but preserves every
 acknowledged write that reached this member. (etcd discards entries not known to be committed.)
 
+The other members may in fact be running. The removals are therefore preceded by a new origin (`storage/history.py`), so
+that those members are refused as another cluster, instead of being told to stop.
+
 The flag takes effect only once, because leaving it in a unit file would otherwise remove new members on every restart.
 A marker file records that it was used, and starting without the flag deletes the marker.
 """
@@ -17,9 +20,11 @@ from trioetcd.log import Logger
 from trioetcd.raft import decode_conf_change, encode_conf_change
 from trioetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, HardState
 from trioetcd.storage.filesystem import FileSystem
+from trioetcd.storage.history import Cause
+from trioetcd.storage.lineage import Announcement
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import Member, Membership, encode_member_context
-from trioetcd.storage.requests import decode_proposal
+from trioetcd.storage.requests import Proposal, RaftRequest, decode_proposal, encode_proposal
 from trioetcd.storage.wal import WalContents, WriteAheadLog
 from trioetcd.storage.writes import PendingWrites
 
@@ -53,9 +58,19 @@ def write_note(config: MemberConfig, filesystem: FileSystem) -> None:
 
 
 def remove_others(
-    wal: WriteAheadLog, contents: WalContents, *, machine: StateMachine, member_id: int, log: Logger
+    wal: WriteAheadLog,
+    contents: WalContents,
+    *,
+    machine: StateMachine,
+    member_id: int,
+    origin: int,
+    peer_urls: tuple[str, ...],
+    log: Logger,
 ) -> WalContents:
-    """Durably append entries that remove all other members, and return the updated WAL contents."""
+    """Durably append entries that remove all other members, and return the updated WAL contents.
+
+    `peer_urls` replace this member's registered URLs, unless there are none.
+    """
     members = members_at_end(contents, machine)
     if member_id not in {one.id for one in members}:
         raise StartRefused(
@@ -70,9 +85,14 @@ def remove_others(
     if own.is_learner:  # promote first, because the last voter cannot be removed
         context = encode_member_context(own, is_promote=True)
         changes.insert(0, ConfChange(ConfChangeType.ADD_NODE, own.id, context))
-    entries = [
+    if peer_urls and set(peer_urls) != set(own.peer_urls):
+        moved = encode_member_context(own._replace(peer_urls=peer_urls))
+        changes.append(ConfChange(ConfChangeType.UPDATE_NODE, own.id, moved))
+    announcement = Announcement(term, origin, cause=Cause.FORCE, evicted=tuple(one.id for one in others))
+    announced = encode_proposal(Proposal(0, (RaftRequest(announcement.as_request()),)))
+    entries = [Entry(term, last_index + 1, EntryType.NORMAL, announced)] + [
         Entry(term, index, EntryType.CONF_CHANGE, encode_conf_change(change))
-        for index, change in enumerate(changes, last_index + 1)
+        for index, change in enumerate(changes, last_index + 2)
     ]
     hard_state = HardState(term=term, vote=contents.hard_state.vote, commit=last_index + len(entries))
     wal.append(hard_state, entries)
@@ -81,6 +101,8 @@ def remove_others(
         "forced a new single-member cluster: all other members were removed",
         member_id=f"{member_id:x}",
         removed=[f"{one.id:x} {one.name} {','.join(one.peer_urls)}" for one in others],
+        history=f"{origin:x}",
+        peer_urls=list(peer_urls or own.peer_urls),
         known_commit=contents.hard_state.commit,
         last_index=last_index,
     )

@@ -9,6 +9,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from hashlib import sha256
 from typing import Final, NamedTuple
 
 import msgpack
@@ -83,7 +84,7 @@ def restore(
         write_owner(filesystem, config.data_dir)
         lock_out_etcd(filesystem, config.data_dir)
         _receive(stream, engine_folder)
-        position, revision = _regroup(engine_folder, members, replay)
+        position, revision = _regroup(engine_folder, members, replay, is_seeded=identity is None)
         snapshots = SnapshotFiles(fs=filesystem, directory=config.snapshot_directory)
         snapshots.save(SnapshotMetadata(position.conf_state, position.index, position.term))
         wal = WriteAheadLog.create(
@@ -133,16 +134,26 @@ def _receive(stream: Iterable[bytes], engine_folder: EngineFolder) -> None:
 
 
 def _regroup(
-    engine_folder: EngineFolder, members: list[Member], replay: Callable[[StateMachine], None]
+    engine_folder: EngineFolder, members: list[Member], replay: Callable[[StateMachine], None], *, is_seeded: bool
 ) -> tuple[AppliedPosition, int]:
     engine = engine_folder.open(create=False)
     try:
         machine = StateMachine.open(engine=engine)
+        parent = machine.read_history()
         replay(machine)
-        return machine.regroup(members), machine.store.revision
+        position = machine.regroup(members)
+        machine.history.restart(parent, seed=_seed_of(machine) if is_seeded else 0, index=position.index)
+        machine.durable_barrier()
+        return position, machine.store.revision
     except _UNREADABLE as error:  # the checksums passed, so the snapshot was invalid when written
         raise StartRefused(
             f"the snapshot's content is not the state of a member ({type(error).__name__}: {error}): save a new one"
         ) from error
     finally:
         engine.close()
+
+
+def _seed_of(machine: StateMachine) -> int:
+    """Hash everything on which the members of a restored cluster must agree, whichever file it came from."""
+    state = msgpack.packb((machine.applied[:2], machine.store.revision, machine.digest()))
+    return int.from_bytes(sha256(state).digest()[:8], "big") or 1

@@ -3,7 +3,8 @@
 The buckets `key` (MVCC records), `meta`, `lease`, `alarm`, `auth`, `authUsers` and `authRoles` are imported. `cluster`,
 `members` and `members_removed` are skipped, because they do not apply to a new cluster.
 
-Databases written by trioetcd store v2 data in an extra `trioetcd` bucket, which etcd preserves but ignores.
+Databases written by trioetcd store v2 data in an extra `trioetcd` bucket, which etcd preserves but ignores. They
+store their history (`storage/history.py`) in another, which releases before 0.5.0 ignore as well.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ from trioetcd.storage.auth.records import Grant, Role, User, role_key, user_key
 from trioetcd.storage.auth.records import encode_record as encode_auth_record
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.raft_messages import StoredLease
+from trioetcd.storage.history import NO_HISTORY, History, cut, decode_history
+from trioetcd.storage.lineage import Record, encode_lineage
 from trioetcd.storage.mvcc.records import encode_record, encode_tombstone
 from trioetcd.storage.mvcc.revision import record_key, revision
 from trioetcd.storage.schema import (
@@ -29,6 +32,7 @@ from trioetcd.storage.schema import (
     LEASE_PREFIX,
     META_COMPACT_FINISHED,
     META_COMPACT_SCHEDULED,
+    META_HISTORY,
     POSITION,
     REVISION_PREFIX,
     id_key,
@@ -40,6 +44,8 @@ REVISION_BYTES: Final = RECORD_KEY.size
 _NUMBER: Final = Struct(">Q")
 
 OWN_BUCKET: Final = b"trioetcd"
+HISTORY_BUCKET: Final = b"trioetcd-history"
+HISTORY_KEY: Final = b"history"
 
 
 class StateDamage(Exception):
@@ -62,6 +68,23 @@ def position(database: BoltReader) -> Position:
     """Return the last applied entry. Its term is 0 in databases from before etcd 3.5."""
     meta = dict(database.items(b"meta"))
     return Position(_number(meta, b"consistent_index"), _number(meta, b"term"))
+
+
+def history_of(database: BoltReader) -> History:
+    """Return the history that trioetcd stored in a snapshot, if any. Raises `StateDamage`.
+
+    etcd may have restored the snapshot and continued from it, which shows in the member list that trioetcd leaves
+    empty. The branches then still describe the revisions of the original snapshot, but no later ones.
+    """
+    try:
+        history = decode_history(dict(database.items(HISTORY_BUCKET)).get(HISTORY_KEY, b""))
+    except ValueError as error:
+        raise StateDamage(str(error)) from error
+    if not history:
+        return NO_HISTORY
+    if next(database.items(b"members"), None) is None:
+        return history
+    return History(0, history.revision, cut(history.branches, history.revision))
 
 
 def engine_pairs(database: BoltReader) -> Iterator[tuple[bytes, bytes]]:
@@ -99,6 +122,8 @@ def _meta(database: BoltReader) -> Iterator[tuple[bytes, bytes]]:
         yield META_COMPACT_SCHEDULED, max(begun).to_bytes(8, "big", signed=True)
     if finished:
         yield META_COMPACT_FINISHED, main_revision(finished).to_bytes(8, "big", signed=True)
+    if history := history_of(database):  # closed, because the caller may change the data outside any log
+        yield META_HISTORY, encode_lineage(Record(branches=cut(history.branches, history.revision)))
     index, term = position(database)
     yield POSITION, msgpack.packb((index, term)) + msgpack.packb(ConfState())
 

@@ -15,10 +15,12 @@ from trioetcd.api.proto_codec import encode
 from trioetcd.storage.auth.records import decode_role, decode_user
 from trioetcd.storage.etcd_files.bolt_writer import BoltWriter
 from trioetcd.storage.etcd_files.raft_messages import StoredLease
-from trioetcd.storage.etcd_files.state import OWN_BUCKET, RECORD_KEY
+from trioetcd.storage.etcd_files.state import HISTORY_BUCKET, HISTORY_KEY, OWN_BUCKET, RECORD_KEY
+from trioetcd.storage.history import encode_history
+from trioetcd.storage.lineage import decode_lineage
 from trioetcd.storage.mvcc.etcd_records import etcd_records
 from trioetcd.storage.mvcc.records import encode_tombstone
-from trioetcd.storage.mvcc.revision import record_key, revision
+from trioetcd.storage.mvcc.revision import main_of, record_key, revision
 from trioetcd.storage.schema import (
     ALARM_PREFIX,
     AUTH_CONFIG,
@@ -28,6 +30,7 @@ from trioetcd.storage.schema import (
     LEASE_PREFIX,
     META_COMPACT_FINISHED,
     META_COMPACT_SCHEDULED,
+    META_HISTORY,
     POSITION,
     REVISION_PREFIX,
     V2_PREFIX,
@@ -52,7 +55,8 @@ def database_pages(pairs: Pairs, writer: BoltWriter) -> Iterator[bytes]:
     written = set()
     small: dict[bytes, dict[bytes, bytes]] = {name: {} for name in _SMALL_BUCKETS}
     small[b"meta"][b"storageVersion"] = _STORAGE_VERSION
-    for prefix, group in _groups(_with_current_revision(pairs)):
+    seen: dict[bytes, bytes] = {}
+    for prefix, group in _groups(_with_current_revision(pairs, seen)):
         if prefix in _LARGE_BUCKETS:
             name, translate = _LARGE_BUCKETS[prefix]
             yield from writer.bucket(name, translate(group))
@@ -60,6 +64,11 @@ def database_pages(pairs: Pairs, writer: BoltWriter) -> Iterator[bytes]:
         else:
             for name, key, value in _small_bucket_items(group):
                 small[name][key] = value
+    if META_HISTORY in seen:
+        (term,) = _NUMBER.unpack(small[b"meta"][b"term"])
+        newest = int.from_bytes(seen[REVISION_PREFIX], "big")
+        history = decode_lineage(seen[META_HISTORY]).history(term=term, revision=newest)
+        small[HISTORY_BUCKET] = {HISTORY_KEY: encode_history(history)}
     for name, found in small.items():
         yield from writer.bucket(name, sorted(found.items(), key=itemgetter(0)))
     for name in _REQUIRED_BUCKETS - written:
@@ -67,10 +76,11 @@ def database_pages(pairs: Pairs, writer: BoltWriter) -> Iterator[bytes]:
     yield writer.finish()
 
 
-def _with_current_revision(pairs: Pairs) -> Iterator[tuple[bytes, bytes]]:
+def _with_current_revision(pairs: Pairs, seen: dict[bytes, bytes]) -> Iterator[tuple[bytes, bytes]]:
     """Add a tombstone of the empty key if the compact revision is newer than every record.
 
     etcdutl takes a snapshot's revision from its last record. A tombstone at the compact revision is not hashed.
+    `seen` receives the stored history, and that revision under `REVISION_PREFIX`.
     """
     remaining, end = iter(pairs), prefix_end(REVISION_PREFIX)
     compacted, last = 0, b""
@@ -81,7 +91,11 @@ def _with_current_revision(pairs: Pairs) -> Iterator[tuple[bytes, bytes]]:
         last = pair[0]
         if last == META_COMPACT_SCHEDULED:
             compacted = int.from_bytes(pair[1], "big", signed=True)
+        elif last == META_HISTORY:
+            seen[last] = pair[1]
         yield pair
+    recorded = main_of(int.from_bytes(last[len(REVISION_PREFIX) :], "big")) if last.startswith(REVISION_PREFIX) else 1
+    seen[REVISION_PREFIX] = max(recorded, compacted).to_bytes(8, "big")
     if compacted > 1 and last < record_key(revision(compacted, 0)):
         yield record_key(revision(compacted, 0, tombstone=True)), encode_tombstone(compacted, b"")
     yield from remaining

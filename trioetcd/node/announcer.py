@@ -1,0 +1,106 @@
+"""Proposes the origin and each leader's branch.
+
+The origin must be drawn only once, or members would refuse each other. A member that ran an earlier release may have
+skipped its announcement. So a leader draws one only if it has applied the group's entire log in this process, or if
+every other member has applied all earlier terms and reports that it has none. A member that lacks the origin that
+another reports announces that one again.
+"""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Final
+
+import trio
+
+from trioetcd.api.errors import ApiError
+from trioetcd.log import Logger
+from trioetcd.node.consensus.proposals import Proposals
+from trioetcd.node.leadership import Leadership
+from trioetcd.node.protocols import Transport
+from trioetcd.storage.claims import BLANK, claim_of, contradiction
+from trioetcd.storage.history import Cause
+from trioetcd.storage.lineage import Announcement
+from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.requests import RaftRequest
+
+INTERVAL_SECONDS: Final = 1.0
+
+
+def draw_id(source: Random) -> int:
+    """Return a random origin or branch ID, which is never 0."""
+    return source.getrandbits(64) or 1
+
+
+class Announcer:
+    """Must be constructed before any entry is applied."""
+
+    def __init__(
+        self,
+        *,
+        machine: StateMachine,
+        transport: Transport,
+        leadership: Leadership,
+        proposals: Proposals,
+        secrets: Random,
+        log: Logger,
+    ) -> None:
+        self._machine = machine
+        self._transport = transport
+        self._leadership = leadership
+        self._proposals = proposals
+        self._secrets = secrets
+        self._log = log
+        # Installing a snapshot replaces this component, and the entries that it covers were applied elsewhere.
+        self._complete = machine.history if machine.applied.index == machine.history.record.seed_index else None
+        self._drawn = Announcement(term=0)  # repeated until it is applied, since an earlier attempt may still commit
+        self._opened_term = 0
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Check periodically and on every leader change, until cancelled."""
+        task_status.started()
+        while True:
+            changed = self._leadership.changed
+            announcement = self._next() if self._leadership.has_leader else None
+            if announcement is not None and await self._propose(announcement):
+                continue
+            with trio.move_on_after(INTERVAL_SECONDS):
+                await changed.wait()
+
+    def _next(self) -> Announcement | None:
+        term, lineage = self._leadership.term, self._machine.history
+        if self._drawn.term == term:
+            return self._drawn
+        origin = lineage.record.origin or self._missing_origin()
+        if self._leadership.is_leader and lineage.open_branch(term) is None:
+            cause = Cause.RESYNC if self._opened_term == term else Cause.ELECTION
+            self._opened_term = term
+            return Announcement(term, origin, draw_id(self._secrets), cause)
+        return Announcement(term, origin) if origin != lineage.record.origin else None
+
+    def _missing_origin(self) -> int:
+        """Return the origin that this member should announce, or 0 if it must wait."""
+        machine, leadership = self._machine, self._leadership
+        if machine.applied.term != leadership.term:  # an announcement may be waiting in the log
+            return 0
+        own = claim_of(machine, leadership.member_id)
+        reported = {peer.id: peer.claim for peer in self._transport.status().peers}
+        claims = [reported.get(one.id) for one in machine.members.members() if one.id != leadership.member_id]
+        for claim in claims:
+            if claim and claim.origin and own != BLANK and not contradiction(own, machine.history.record, claim):
+                return claim.origin
+        have_none = all(claim is not None and not claim.origin and claim.term == leadership.term for claim in claims)
+        is_first = have_none or self._complete is machine.history
+        return draw_id(self._secrets) if leadership.is_leader and is_first else 0
+
+    async def _propose(self, announcement: Announcement) -> bool:
+        self._drawn, before = announcement, self._machine.history.record.origin
+        try:
+            await self._proposals.submit(RaftRequest(announcement.as_request()), bounded=False)
+        except ApiError as error:
+            self._log.info("failed to announce the cluster's history; retrying", error=error.message)
+            return False
+        self._drawn = Announcement(term=0)
+        if (origin := self._machine.history.record.origin) != before:
+            self._log.info("set the identity of the cluster's history", history=f"{origin:x}")
+        return True

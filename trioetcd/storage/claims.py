@@ -1,0 +1,67 @@
+"""The claim that a member makes about its history on every peer request, and the rules for judging a peer's claim.
+
+A false alarm would cut a healthy member off, so every rule rests on applied entries, which Raft never revokes. A claim
+may therefore be arbitrarily old, and a member that lags is never mistaken for a foreign one.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from trioetcd.storage.history import Cause
+from trioetcd.storage.lineage import Record
+from trioetcd.storage.machine import StateMachine
+
+BOOTSTRAP_TERM: Final = 1
+"""As in etcd, the initial membership entries have term 1, and the first election starts term 2."""
+
+
+class Claim(NamedTuple):
+    """A member's origin and seed (`storage/lineage.py`), its last applied entry, and the branch of that entry's term.
+
+    All are 0 for a member that has no history of its own yet, and can therefore join any.
+    """
+
+    origin: int = 0
+    seed: int = 0
+    term: int = 0
+    applied: int = 0
+    branch: int = 0
+
+
+BLANK: Final = Claim()
+
+
+def claim_of(machine: StateMachine, member_id: int) -> Claim:
+    record, applied = machine.history.record, machine.applied
+    # A joining member replays the log from before its addition, which may lead through earlier origins.
+    is_added = machine.members.knows(member_id) or machine.members.is_removed(member_id)
+    if not is_added or (applied.term <= BOOTSTRAP_TERM and not (record.seed or record.origin)):
+        return BLANK
+    branch = machine.history.open_branch(applied.term)
+    elected = branch.id if branch is not None and branch.cause is Cause.ELECTION else 0
+    return Claim(record.origin, record.seed, applied.term, applied.index, elected)
+
+
+def contradiction(own: Claim, record: Record, theirs: Claim) -> str | None:
+    """Explain why a peer's history cannot be this member's, or return None if it can."""
+    if BLANK in (own, theirs):
+        return None
+    if own.seed != theirs.seed:
+        if own.seed and theirs.seed:
+            return "the two members were restored from different snapshots or with different options"
+        return f"{'this member' if own.seed else 'the peer'} was restored from a snapshot, and the other was not"
+    if 0 != own.origin != theirs.origin != 0:
+        return (
+            f"the peer has history {theirs.origin:x}, and this member has {own.origin:x}: one of them was wiped, "
+            "restored or started with --force-new-cluster"
+        )
+    entries = [(one.term, one.index) for one in record.branches if one.term] + [(own.term, own.applied)]
+    is_misordered = any(
+        (term < theirs.term and index >= theirs.applied) or (term > theirs.term and index <= theirs.applied)
+        for term, index in entries
+    )
+    elected = {one.term: one.id for one in record.branches if one.cause is Cause.ELECTION}
+    if is_misordered or theirs.branch not in (0, elected.get(theirs.term, theirs.branch)):
+        return "the two members have committed different entries: a majority was rolled back or restored again"
+    return None

@@ -1,0 +1,127 @@
+"""Maintains the identity of the history (`history.py`) as part of the replicated state.
+
+Earlier releases must be able to replay the log, so an `Announcement` is not a new type of entry. It travels as the
+attributes of member 0, which they ignore. A member that ran such a release therefore lacks some announcements. For that
+reason, this state is excluded from the members' hashes and never affects the result of a request.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from trioetcd.storage.engine import Reader
+from trioetcd.storage.history import BRANCHES_MAX, Branch, Cause, History, cut
+from trioetcd.storage.internal_ops import MemberAttributes
+from trioetcd.storage.requests import MalformedProposal
+from trioetcd.storage.schema import META_HISTORY
+from trioetcd.storage.state_component import Component
+from trioetcd.storage.writes import PendingWrites
+
+ANNOUNCER: Final = 0
+"""The member ID in the `MemberAttributes` that carry an announcement. No member has it."""
+
+
+class Announcement(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Sets the origin and opens a branch, unless they are 0. It takes effect only in `term`."""
+
+    term: int
+    origin: int = 0
+    branch: int = 0
+    cause: Cause = Cause.ELECTION
+    evicted: tuple[int, ...] = ()
+
+    def as_request(self) -> MemberAttributes:
+        return MemberAttributes(member_id=ANNOUNCER, name=msgspec.json.encode(self).decode())
+
+
+class Record(msgspec.Struct, frozen=True, array_like=True):
+    """The stored state."""
+
+    origin: int = 0
+    branches: tuple[Branch, ...] = ()
+    seed: int = 0
+    """A hash of the state from which this Raft group was restored, or 0."""
+    seed_index: int = 0
+    """The log index at which this Raft group was restored, or 0."""
+    evicted: tuple[int, ...] = ()
+    """The members that forced starts have removed. They may still be running as a cluster."""
+
+    def history(self, *, term: int, revision: int) -> History:
+        """Return the history of a store whose last applied entry has `term`."""
+        branches = self.branches
+        if branches and (last := branches[-1]).end is None and last.term != term:
+            # An earlier release applied the entry that ended the term, so the revision at that time is unknown.
+            branches = (*branches[:-1], replace(last, end=last.start))
+        return History(self.origin, revision, branches)
+
+
+def encode_lineage(record: Record) -> bytes:
+    return msgspec.msgpack.encode(record)
+
+
+def decode_lineage(data: bytes | None) -> Record:
+    return msgspec.msgpack.decode(data, type=Record) if data else Record()
+
+
+class Lineage(Component):
+    """The origin and the branches. `StateMachine.read_history` returns them as a `History`."""
+
+    def __init__(self, *, engine: Reader, writes: PendingWrites) -> None:
+        self._writes = writes
+        self.record = decode_lineage(engine.get(META_HISTORY))
+        self.changes = {}
+
+    def open_branch(self, term: int) -> Branch | None:
+        """Return the branch that is open in `term`, if any."""
+        last = self.record.branches[-1] if self.record.branches else None
+        return last if last is not None and last.end is None and last.term == term else None
+
+    def announce(self, request: MemberAttributes, *, term: int, index: int, revision: int) -> None:
+        try:
+            announced = msgspec.json.decode(request.name, type=Announcement)
+        except msgspec.DecodeError as error:
+            raise MalformedProposal(f"entry {index} has an invalid announcement: {error}") from error
+        if announced.term != term:  # its proposer is no longer the leader, or acted on outdated information
+            return
+        if announced.origin:
+            self.record = replace(self.record, origin=announced.origin)
+        if announced.cause is Cause.FORCE:
+            self.end_branch(term=term, revision=revision)
+            self.record = replace(self.record, evicted=(*self.record.evicted, *announced.evicted))
+            self._store(*self.record.branches, Branch(0, Cause.FORCE, revision, revision))
+        elif announced.branch and all(one.id != announced.branch for one in self.record.branches):
+            self.end_branch(term=term, revision=revision)
+            self._store(*self.record.branches, Branch(announced.branch, announced.cause, revision, None, term, index))
+        else:
+            self._store(*self.record.branches)
+
+    def end_branch(self, *, term: int, revision: int) -> None:
+        """Close the open branch, if any, after the last entry of `term`."""
+        if self.record.branches and self.record.branches[-1].end is None:
+            *earlier, last = self.record.history(term=term, revision=revision).branches
+            self._store(*earlier, replace(last, end=revision) if last.end is None else last)
+
+    def restart(self, parent: History, *, seed: int, index: int) -> None:
+        """Begin a new Raft group with the data of `parent`."""
+        revision = parent.revision
+        self.record = Record(seed=seed, seed_index=index)
+        self._store(*cut(parent.branches, revision), Branch(0, Cause.RESTORE, revision, revision))
+
+    def promote(self, source: History, revision: int) -> None:
+        """Record that this standby has parted from `source` at `revision`."""
+        still_open = [replace(one, start=revision) for one in self.record.branches if one.end is None]
+        self._store(*cut(source.branches, revision), Branch(0, Cause.PROMOTION, revision, revision), *still_open)
+
+    def forget(self) -> None:
+        """Drop all branches, because a resync replaces the data. The leader then opens a new one."""
+        self._store()
+
+    def _store(self, *branches: Branch) -> None:
+        self.record = replace(self.record, branches=branches[-BRANCHES_MAX:])
+        self._writes.put(META_HISTORY, encode_lineage(self.record))
+
+    def digest_items(self) -> list[object]:
+        return []
