@@ -174,7 +174,6 @@ async def test_a_put_does_not_get_the_late_result_of_the_previous_put(
 
         async def end_calls() -> None:
             first = await waiters.receive()
-            first.note_slow(7.0)
             first.fail(ApiError.of(ErrorKind.TIMEOUT))
             second = await waiters.receive()
             first.wake(m.PutResponse(header=m.ResponseHeader(revision=100)))

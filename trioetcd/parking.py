@@ -42,7 +42,7 @@ class Signal:
 
 
 class Waiter(Protocol):
-    """The recipient of one result: a task's `Parked`, or an `InlineCall` (`frontend/unary_calls.py`)."""
+    """The recipient of one result: a task's `Parked`, or a `UnaryCall` (`frontend/unary_calls.py`)."""
 
     __slots__ = ()
 
@@ -64,10 +64,6 @@ class Waiter(Protocol):
 
     def fail(self, error: Exception) -> None:
         """Deliver an error if the caller is still waiting."""
-        ...
-
-    def note_slow(self, seconds: float) -> None:
-        """Record that the wait exceeded the slow request threshold. Called before the result is delivered."""
         ...
 
 
@@ -99,9 +95,6 @@ class Parked(Waiter):
 
     def fail(self, error: Exception) -> None:
         self._end(outcome.Error(error))
-
-    def note_slow(self, seconds: float) -> None:
-        """Do nothing, because calls that run in a task are timed by that task."""
 
     def _end(self, result: outcome.Outcome[object]) -> None:
         if not self.is_waiting:

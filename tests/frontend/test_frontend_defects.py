@@ -115,7 +115,7 @@ async def fail_second_step(protocol: str, error: Exception, *, waits: bool) -> N
             await client.ended.wait()
         else:
             async with aclosing(ClientConnection(await server.dial(), host="server")) as http:
-                await http.request("POST", "/v3/kv/put", body=b"{}")  # only cached headers are served inline
+                await http.request("POST", "/v3/kv/put", body=b"{")  # only cached headers are served inline
                 with pytest.raises((ServerGone, trio.BrokenResourceError)):
                     await http.request("POST", "/v3/kv/put", body=b"{}")
         if isinstance(error, EngineDamage):

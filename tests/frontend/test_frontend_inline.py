@@ -17,8 +17,8 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.services import RPCS
 from trioetcd.frontend import ClientListener, build_routes
+from trioetcd.frontend.handlers import Handler
 from trioetcd.frontend.hosts import Table, guard_hosts
-from trioetcd.frontend.limited import Handler
 from trioetcd.frontend.response_headers import Cors
 from trioetcd.log import null_logger
 from trioetcd.metrics import RpcCalls
@@ -108,7 +108,7 @@ class SteppedLease(FakeLease):
     def begin_keep_alive(self, request: m.LeaseKeepAliveRequest, _: CallContext, waiter: Waiter) -> bool:
         if request.ID == WAITS:
             raise WouldBlock("as the test says")
-        self.begun += 1
+        self.begun += not isinstance(waiter, Parked)
         if request.ID < 0:
             raise ApiError.of(ErrorKind.NO_LEADER)
         waiter.wake(5)
@@ -347,11 +347,10 @@ async def test_an_unexpected_exception_while_starting_a_fast_path_call_stops_the
     "field",
     [
         b"Grpc-Timeout: 5S",
-        b"Grpc-Metadata-Hasleader: true",
         b"Grpc-Metadata-X-Bin: YQ==",
     ],
 )
-async def test_requests_with_grpc_timeout_or_metadata_headers_bypass_the_inline_fast_path(field: bytes) -> None:
+async def test_requests_with_a_timeout_or_binary_metadata_bypass_the_inline_fast_path(field: bytes) -> None:
     async with running() as server:
         client = await server.client()
         for _ in range(3):

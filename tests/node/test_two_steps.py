@@ -91,9 +91,6 @@ class Heard:
     def has_hung_up(self) -> bool:
         return False
 
-    def note_slow(self, seconds: float) -> None:
-        """Do nothing: these tests have no monitor."""
-
     def _end(self) -> None:
         self.is_waiting = False
         self.came.set()

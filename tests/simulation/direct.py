@@ -28,8 +28,8 @@ from trioetcd.client.errors import Unavailable, error_of
 from trioetcd.client.transport.channel import AuthSession, Channel, Credentials
 from trioetcd.client.transport.links import Links
 from trioetcd.client.transport.methods import METHODS, Method
-from trioetcd.frontend.unary_calls import InlineCall, UnaryRpc
-from trioetcd.node.calls import CallContext, Deferred
+from trioetcd.frontend.unary_calls import UnaryCall, UnaryRpc
+from trioetcd.node.calls import CallContext
 from trioetcd.parking import Parked
 from trioetcd.peer.framing import decode_frame, encode_frame
 from trioetcd.peer.headers import read_headers
@@ -133,7 +133,7 @@ async def renew_together(member: ThreadedMember, lease_ids: list[int], token: st
     if member.serves_clients:
         rpc = member.unary_rpc(_RPCS[METHODS[m.LeaseKeepAliveRequest].grpc_path])
         with suppress(ApiError, Unavailable):
-            return await _Call(rpc, None, context).run(member, partial(rpc._method.serve, requests, context))
+            return await _Call(rpc, None, context).run(member, partial(rpc.method.serve, requests, context))
     return []
 
 
@@ -159,7 +159,7 @@ class _DirectLink:
             raise error_of(error.code, error.message) from error
 
 
-class _Call(InlineCall):
+class _Call(UnaryCall):
     """A call whose task, if it needs one, belongs to the member and ends with it."""
 
     def __init__(self, rpc: UnaryRpc, request: object, context: CallContext) -> None:
@@ -173,13 +173,16 @@ class _Call(InlineCall):
         self._member = member
         member.calls[self] = None
         try:
-            if not (tries_inline and self.begin()):
+            if tries_inline:
+                self.start()
+            else:
                 self.is_waiting = False
-                self.respond_later(Deferred(serve))
+                self._start_task(serve)
             return await self._result.wait()
         finally:
             member.calls.pop(self, None)
-            self.abandon()
+            if self.is_waiting:
+                self.abandon()
             self._scope.cancel()
 
     def disconnect(self) -> None:
@@ -194,11 +197,14 @@ class _Call(InlineCall):
     def refuse(self, error: ApiError) -> None:
         self._result.fail(error)
 
-    def respond_later(self, deferred: Deferred) -> None:
-        if self._member.serves_peers:
-            self._member.parts.driver._transport._nursery.start_soon(self._serve, deferred.resume)
+    def respond_later(self) -> None:
+        self._start_task(self.resume)
 
-    async def _serve(self, call: Callable[[], Awaitable[object]]) -> None:
+    def _start_task(self, call: Callable[[], Awaitable[object]]) -> None:
+        if self._member.serves_peers:
+            self._member.parts.driver._transport._nursery.start_soon(self._serve_in_task, call)
+
+    async def _serve_in_task(self, call: Callable[[], Awaitable[object]]) -> None:
         with self._scope:
             try:
                 self.respond(await call())

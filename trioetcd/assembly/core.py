@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections import Counter
 from typing import Final
 
@@ -182,7 +181,6 @@ class AssembledComponents(Components):
             timeout_seconds=self._config.request_timeout_seconds,
             probe_seconds=self._config.election_timeout_ms / 1000,
             request_bytes_max=self._config.max_request_bytes,
-            slow_seconds=self._config.slow_request_seconds or math.inf,
             explain_timeout=TimeoutExplainer(
                 leadership=self.leadership,
                 transport=self._transport,
@@ -295,7 +293,6 @@ class AssembledComponents(Components):
             next_id=self._ids.next,
             membership=self.membership,
             timeout_seconds=self._config.request_timeout_seconds,
-            slow_seconds=self._config.slow_request_seconds or math.inf,
         )
 
     def _make_lessor(self) -> Lessor:

@@ -11,8 +11,8 @@ from typing import Final, NamedTuple, Protocol
 
 import trio
 
+from trioetcd.frontend.handlers import InlineHandler
 from trioetcd.frontend.hosts import Table
-from trioetcd.frontend.limited import InlineHandler
 from trioetcd.frontend.metadata import inline_metadata
 from trioetcd.hangups import serving_client
 from trioetcd.net.http11 import BadRequest, HttpError, PendingResponse, Phase, Reaper, Request, ServerConnection
@@ -100,7 +100,7 @@ class FirstBytes(Session):
 
 
 class _InlineRoute(NamedTuple):
-    """The handler and token for a request line and headers, cached with those headers."""
+    """The handler and metadata for a request line and headers, cached with those headers."""
 
     handler: InlineHandler | None = None
     metadata: CallContext = ANYONE

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final, Protocol
 
-from trioetcd.frontend.limited import Handler, InlineHandler
+from trioetcd.frontend.handlers import Handler, InlineHandler
 from trioetcd.frontend.response_headers import TEXT, Cors
 from trioetcd.frontend.routes import Fixed
 from trioetcd.net.http11 import Request

@@ -1,4 +1,4 @@
-"""Handler interfaces, and a limit on concurrent JSON gateway calls.
+"""A limit on concurrent JSON gateway calls.
 
 `--max-concurrent-streams` applies to one HTTP/2 connection. etcd's JSON gateway uses a single such connection, so the
 flag limits all gateway calls combined, and it does the same here. Other endpoints, such as health and metrics, are
@@ -7,38 +7,11 @@ exempt.
 
 from __future__ import annotations
 
-from typing import Protocol
-
 import trio
 
-from trioetcd.net.http11 import PendingResponse, Request, ServerConnection
+from trioetcd.frontend.handlers import Handler
+from trioetcd.net.http11 import Request, ServerConnection
 from trioetcd.node.calls import CallContext
-
-
-class Handler(Protocol):
-    """Handles HTTP requests in the connection's task."""
-
-    @property
-    def is_stream(self) -> bool:
-        """True if the response streams until the client closes it."""
-        ...
-
-    async def handle(self, connection: ServerConnection, request: Request, anonymous: CallContext) -> None:
-        """Send the complete response."""
-        ...
-
-
-class InlineHandler(Protocol):
-    """Starts a request without a task, as `UnaryHandler` does. The service sends the response once it is ready."""
-
-    def begin(
-        self, connection: ServerConnection, request: Request, body: bytes, context: CallContext, /
-    ) -> PendingResponse | None:
-        """Start a call that has no metadata other than a token. Return None if `Handler.handle` must be used.
-
-        The request object is shared, so the body is passed separately.
-        """
-        ...
 
 
 class LimitedHandler:

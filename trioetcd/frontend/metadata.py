@@ -19,15 +19,14 @@ _TIMEOUT_BYTES_MAX: Final = 64  # allows leading zeros while staying below Pytho
 
 
 def inline_metadata(headers: Headers) -> CallContext | None:
-    """Return the context for an inline call, or None if the headers contain metadata other than a token."""
+    """Return the context for an inline call, or None if the call needs a task for its timeout or binary metadata."""
     if b"-bin" in b" ".join(headers):  # binary metadata needs validation
         return None
     try:
         has_deadline = checked_timeout(headers) is not None
     except ApiError:
         return None
-    metadata = call_context(headers, ANYONE)
-    return None if has_deadline or metadata.require_leader else metadata
+    return None if has_deadline else with_trace(call_context(headers, ANYONE), headers.get(TRACEPARENT))
 
 
 def call_context(headers: Headers, anonymous: CallContext) -> CallContext:
@@ -40,11 +39,8 @@ def call_context(headers: Headers, anonymous: CallContext) -> CallContext:
     require_leader = headers.get(b"grpc-metadata-hasleader") == b"true"
     if token is None and not require_leader:
         return anonymous
-    return CallContext(
-        token=None if token is None else token.decode("latin-1").strip(" \t").removeprefix("Bearer "),
-        require_leader=require_leader,
-        remote=anonymous.remote,
-    )
+    text = None if token is None else token.decode("latin-1").strip(" \t").removeprefix("Bearer ")
+    return anonymous.with_metadata(CallContext(token=text, require_leader=require_leader))
 
 
 def with_trace(context: CallContext, traceparent: bytes | None) -> CallContext:

@@ -9,7 +9,8 @@ import trio
 
 from trioetcd.api.services import RPCS, Rpc
 from trioetcd.frontend.errors import message_bytes_max
-from trioetcd.frontend.limited import Handler, InlineHandler, LimitedHandler
+from trioetcd.frontend.handlers import Handler, InlineHandler
+from trioetcd.frontend.limited import LimitedHandler
 from trioetcd.frontend.member import FrontendMember
 from trioetcd.frontend.pages import get_pages, metrics_page
 from trioetcd.frontend.paths import BadPathError, clean_path, decode_path, location, redirect_body

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from http import HTTPStatus
-from typing import Final
+from typing import Final, Generic, TypeVar
 
 import trio
 
@@ -16,14 +16,16 @@ from trioetcd.api.services import Rpc
 from trioetcd.frontend.errors import message_bytes_max, message_too_large
 from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
-from trioetcd.frontend.metadata import TRACEPARENT, call_context, checked_timeout
+from trioetcd.frontend.metadata import TRACEPARENT, call_context, checked_timeout, with_trace
 from trioetcd.frontend.response_headers import GRPC_JSON, JSON, Cors, Head
-from trioetcd.frontend.unary_calls import InlineCall, ObservedCall, UnaryRpc
+from trioetcd.frontend.unary_calls import UnaryCall, UnaryRpc
 from trioetcd.metrics import RpcCalls
-from trioetcd.net.http11 import BadBody, BodyTooLarge, Headers, Request, ServerConnection, StartedCall
-from trioetcd.node.calls import CallContext, Deferred
+from trioetcd.net.http11 import BadBody, BodyTooLarge, Headers, Request, ServerConnection
+from trioetcd.node.calls import CallContext
 from trioetcd.slicing.scheduling import next_slice
 from trioetcd.storage.engine import EngineClosed
+
+HandlerT = TypeVar("HandlerT")
 
 OVERSIZED_BODY_BYTES_MAX: Final = 32 << 20
 """A body up to this size is read even if its message is too large; etcd reads bodies of any size."""
@@ -65,7 +67,6 @@ class UnaryHandler:
         self.request_class = rpc.request
         self.head = Head(cors, 200, GRPC_JSON)
         self.errors = errors
-        self._inline_class = _ObservedInlineCall if self.rpc.is_observed else _HttpInlineCall
         self._max_request_bytes = max_request_bytes
         self._message_bytes_max = message_bytes_max(max_request_bytes)
         # Base64 makes JSON a third larger than protobuf. Oversized bodies are still read up to this limit, so that the
@@ -74,21 +75,11 @@ class UnaryHandler:
 
     async def handle(self, connection: ServerConnection, request: Request, anonymous: CallContext) -> None:
         """Serve one request. Disconnect errors from `ServerConnection` propagate."""
-        headers = request.headers
-        if request.started_call is not None:
-            await self._resume(connection, request, request.started_call)
-            return
         try:
-            timeout = checked_timeout(headers)
-            body = request.body
-            if body is None:
-                body = await connection.read_body(self._body_bytes_max)
-            message = await self._decode(body)
-            self._calls.received_bytes += len(body)
-            context = call_context(headers, anonymous)
-            if self.rpc.is_observed and (traceparent := headers.get(TRACEPARENT)) is not None:
-                context = context._replace(traceparent=traceparent.decode("latin-1"))
-            response = await self.rpc.call(message, context, timeout)
+            if request.started_call is not None:
+                response = await request.started_call.resume()
+            else:
+                response = await self._call(connection, request, anonymous)
         except (JsonError, BadBody) as error:
             await self._send_error(connection, request, ApiError(Code.INVALID_ARGUMENT, str(error)))
         except ApiError as error:
@@ -98,14 +89,16 @@ class UnaryHandler:
         else:
             await self._respond(connection, request, response)
 
-    async def _resume(self, connection: ServerConnection, request: Request, call: StartedCall) -> None:
-        """Finish a long-running call that started inline."""
-        try:
-            response = await call.resume()
-        except ApiError as error:
-            await self._send_error(connection, request, error)
-        else:
-            await self._respond(connection, request, response)
+    async def _call(self, connection: ServerConnection, request: Request, anonymous: CallContext) -> object:
+        headers = request.headers
+        timeout = checked_timeout(headers)
+        body = request.body
+        if body is None:
+            body = await connection.read_body(self._body_bytes_max)
+        message = await self._decode(body)
+        self._calls.received_bytes += len(body)
+        context = with_trace(call_context(headers, anonymous), headers.get(TRACEPARENT))
+        return await self.rpc.call(message, context, timeout)
 
     async def _respond(self, connection: ServerConnection, request: Request, response: object) -> None:
         head = self.head.prepared(request.headers)
@@ -135,7 +128,7 @@ class UnaryHandler:
 
     def begin(
         self, connection: ServerConnection, request: Request, body: bytes, context: CallContext
-    ) -> InlineCall | None:
+    ) -> UnaryCall | None:
         """Start a call inline. Return None if `handle` must be used instead."""
         if len(body) > self._message_bytes_max:
             return None
@@ -146,10 +139,9 @@ class UnaryHandler:
             return None
         if message is None:
             return None
-        call = self._inline_class(self, connection, request.headers, message, context)
-        if not call.begin():
-            return None
         self._calls.received_bytes += len(body)
+        call = _JsonCall(self.rpc, message, context, self, connection, request.headers)
+        call.start()
         return call
 
     async def call_and_discard(self, body: bytes, context: CallContext) -> None:
@@ -178,20 +170,21 @@ class UnaryHandler:
         await connection.respond_prepared(head, encode_unary_error(error))
 
 
-class _HttpInlineCall(InlineCall):
-    """An inline call over HTTP/1.1. The connection's task only takes over for long-running calls."""
+class HttpCall(UnaryCall, Generic[HandlerT]):
+    """A call that starts inline on an HTTP/1.1 connection. Subclasses format its response."""
 
     __slots__ = ("_connection", "_handler", "_headers")
 
     def __init__(
         self,
-        handler: UnaryHandler,
-        connection: ServerConnection,
-        headers: Headers,
+        rpc: UnaryRpc,
         message: object,
         context: CallContext,
+        handler: HandlerT,
+        connection: ServerConnection,
+        headers: Headers,
     ) -> None:
-        InlineCall.__init__(self, handler.rpc, message, context)  # faster than `super()`
+        UnaryCall.__init__(self, rpc, message, context)  # faster than `super()`
         self._handler = handler
         self._connection = connection
         self._headers = headers
@@ -199,26 +192,22 @@ class _HttpInlineCall(InlineCall):
     def has_hung_up(self) -> bool:
         return self._connection.has_hung_up()
 
-    def respond(self, response: object) -> None:
-        handler = self._handler
-        data = encode(response)
-        handler.rpc.calls.sent_bytes += len(data)
-        self._connection.respond_inline(handler.head.prepared(self._headers), data)
-
-    def respond_later(self, deferred: Deferred) -> None:
-        """Wake the connection's task, which calls `handle`."""
-        self._connection.return_inline(deferred)
+    def respond_later(self) -> None:
+        """Wake the connection's task, which calls the handler's `handle`."""
+        self._connection.return_inline(self)
 
     def abort(self, error: Exception) -> None:
         self._connection.abort_inline(error)
 
+
+class _JsonCall(HttpCall[UnaryHandler]):
+    __slots__ = ()
+
+    def respond(self, response: object) -> None:
+        data = encode(response)
+        self._rpc.calls.sent_bytes += len(data)
+        self._connection.respond_inline(self._handler.head.prepared(self._headers), data)
+
     def refuse(self, error: ApiError) -> None:
         head = self._handler.errors.of(error).prepared(self._headers)
         self._connection.respond_inline(head, encode_unary_error(error))
-
-
-class _ObservedInlineCall(ObservedCall, _HttpInlineCall):
-    """An inline call that a monitor observes."""
-
-    def find_traceparent(self) -> bytes | None:
-        return self._headers.get(TRACEPARENT)

@@ -11,6 +11,7 @@ runs like a unary call, usually inline, and only the response is formatted as a 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Awaitable
 from typing import Any, Protocol
 
 from trioetcd.api.errors import ApiError, Code
@@ -33,8 +34,8 @@ from trioetcd.frontend.pump import StreamRpc
 from trioetcd.frontend.response_headers import GRPC_JSON, Cors, Head
 from trioetcd.frontend.stream_calls import has_one_response_per_request
 from trioetcd.frontend.stream_encoding import is_large, json_line, prepare_json_line
-from trioetcd.frontend.unary_calls import InlineCall, UnaryRpc
-from trioetcd.frontend.v3_http import ErrorHeaders
+from trioetcd.frontend.unary_calls import UnaryCall, UnaryRpc
+from trioetcd.frontend.v3_http import ErrorHeaders, HttpCall
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http11 import BadBody, ClientGone, Headers, Request, ServerConnection
 from trioetcd.node.calls import CallContext
@@ -220,57 +221,47 @@ class StreamHandler:
         except ApiError as error:
             await lines.refuse(error)
             return
-        if self._unary_rpc is not None and (message := self._only_request(request)) is not None:
-            self._count_request(request.body or b"")
-            await self._serve_single(self._unary_rpc, message, context, connection, request)
+        if request.started_call is not None:
+            await self._respond_once(request.started_call.resume(), connection, request)
+        elif self._unary_rpc is not None and (message := await self._read_only(connection, request)) is not None:
+            await self._respond_once(self._unary_rpc.call(message, context), connection, request)
         elif not await self.serve(lines, context, timeout):
             raise ClientGone(f"the client of {self._rpc.name} closed the connection")
 
     @property
     def is_inline(self) -> bool:
         """True if the RPC can be served by `begin`."""
-        rpc = self._unary_rpc
-        return rpc is not None and rpc.steps is not None and not rpc.is_observed
+        return self._unary_rpc is not None and self._unary_rpc.steps is not None
 
     def begin(
         self, connection: ServerConnection, request: Request, body: bytes, context: CallContext
-    ) -> InlineCall | None:
+    ) -> UnaryCall | None:
         """Start a call inline. Return None if `handle` must be used instead."""
         assert self._unary_rpc is not None, "begin requires an inline handler"
-        message = self._decode_only(body)
-        if message is None:
+        if not _may_be_single(request.headers, len(body)) or (message := self._decode_only(body)) is None:
             return None
-        call = _SingleResponseCall(self, self._unary_rpc, connection, request.headers, message, context)
-        if not call.begin():
-            return None
-        self._count_request(body)
+        call = _SingleResponseCall(self._unary_rpc, message, context, self, connection, request.headers)
+        call.start()
         return call
 
-    def _count_request(self, body: bytes) -> None:
-        self._calls.received_bytes += len(body)
-        self._calls.stream_messages_received += 1
-
-    def _only_request(self, request: Request) -> object | None:
-        """Return the stream's only request. Return None if more may follow or it needs a timeout or a leader."""
-        headers = request.headers
-        if request.body is None or b"grpc-timeout" in headers or b"grpc-metadata-hasleader" in headers:
+    async def _read_only(self, connection: ServerConnection, request: Request) -> object | None:
+        """Return the stream's only request, however its bytes arrive. Otherwise leave the body to be read again."""
+        if not _may_be_single(request.headers, request.body_bytes if request.body is None else len(request.body)):
             return None
+        request.body = await connection.read_body(LONG_BYTES)
         return self._decode_only(request.body)
 
     def _decode_only(self, body: bytes) -> object | None:
-        """Decode `body` if it is exactly one short message, and return None otherwise."""
-        return decode_single(self._rpc.request, body) if len(body) <= LONG_BYTES else None
+        """Decode and count `body` if it is exactly one message, and return None otherwise."""
+        message: object = decode_single(self._rpc.request, body)
+        if message is not None:
+            self._calls.received_bytes += len(body)
+            self._calls.stream_messages_received += 1
+        return message
 
-    async def _serve_single(
-        self,
-        unary_rpc: UnaryRpc,
-        message: object,
-        context: CallContext,
-        connection: ServerConnection,
-        request: Request,
-    ) -> None:
+    async def _respond_once(self, call: Awaitable[object], connection: ServerConnection, request: Request) -> None:
         try:
-            response = await unary_rpc.call(message, context)
+            response = await call
         except ApiError as error:
             head, line = self.encode_error(error)
         else:
@@ -294,31 +285,20 @@ class StreamHandler:
         return await self._stream_rpc.serve(wire, context, timeout)
 
 
-class _SingleResponseCall(InlineCall):
-    """An inline call whose response is a single-line stream."""
+def _may_be_single(headers: Headers, body_bytes: int | None) -> bool:
+    """Return True for a short body of known length, unless the stream needs a timeout or a leader."""
+    is_short = body_bytes is not None and body_bytes <= LONG_BYTES
+    return is_short and b"grpc-timeout" not in headers and b"grpc-metadata-hasleader" not in headers
 
-    __slots__ = ("_connection", "_handler", "_headers")
 
-    def __init__(
-        self,
-        handler: StreamHandler,
-        rpc: UnaryRpc,
-        connection: ServerConnection,
-        headers: Headers,
-        message: object,
-        context: CallContext,
-    ) -> None:
-        super().__init__(rpc, message, context)
-        self._handler = handler
-        self._connection = connection
-        self._headers = headers
+class _SingleResponseCall(HttpCall[StreamHandler]):
+    """A call whose response is a single-line stream."""
+
+    __slots__ = ()
 
     def respond(self, response: object) -> None:
         head, line = self._handler.encode_response(response)
         self._connection.respond_inline_as_stream(head.prepared(self._headers), line)
-
-    def abort(self, error: Exception) -> None:
-        self._connection.abort_inline(error)
 
     def refuse(self, error: ApiError) -> None:
         head, line = self._handler.encode_error(error)

@@ -53,6 +53,8 @@ CallStart = tuple[float, str]
 class CallMonitor(Protocol):
     """Observes individual calls for logging, auditing and tracing."""
 
+    slow_seconds: float
+
     def start(self, context: Any) -> CallStart:
         """Capture the state that `ended` and `stream_ended` need, before the call can change it."""
         ...
@@ -72,7 +74,7 @@ class CallMonitor(Protocol):
         ...
 
     def note_slow(self, rpc: Rpc, message: Any, context: Any, seconds: float) -> None:
-        """Report that an inline call exceeded the slow request threshold."""
+        """Report that a call which is not observed took longer than `slow_seconds`."""
         ...
 
 

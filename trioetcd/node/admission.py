@@ -10,7 +10,7 @@ health checks, peers, locks and elections, call the services directly.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from typing import Final
 
 import trio
@@ -69,43 +69,51 @@ class Admission:
                 return self._unary(rule, method)
 
     def protect_steps(self, rpc: Rpc, steps: TwoSteps) -> TwoSteps:
-        """Wrap an inline call in the checks. `WouldBlock` makes the caller fall back to the async method.
+        """Wrap a two-step call in the checks. `WouldBlock` makes the caller fall back to the async method.
 
         Reads are authorized in their second step, atomically with building the response.
         """
         rule, begin = RULES.get(rpc.grpc_path), steps.begin
-        is_decided_before = rule not in (Rule.READ, Rule.APPLY)
-        authenticator, leadership, membership = self._authenticator, self._leadership, self._membership
 
         def begin_admitted(request: object, context: CallContext, waiter: Waiter) -> bool:
-            if membership.is_learner or (context.require_leader and not leadership.has_leader):
-                raise WouldBlock("admission cannot be checked inline")
-            if authenticator.machine.auth.enabled:
-                if not authenticator.is_known(context):
-                    raise WouldBlock("the entry that grants the token is not applied here yet")
-                if is_decided_before:
-                    self._check_rule(rule, request, context)
+            self._check(rule, request, context)
             return begin(request, context, waiter)
 
-        def refuse(_: object, __: CallContext, ___: Waiter) -> bool:
-            raise WouldBlock("an RPC without a rule is refused by `protect`")
-
-        if rule is None:
-            return TwoSteps(refuse, steps.finish)
         return TwoSteps(begin_admitted, steps.finish)
+
+    def _check(self, rule: Rule | None, request: object, context: CallContext, *, has_waited: bool = False) -> None:
+        """Admit a call, or raise `ApiError`. Unless `has_waited`, raise `WouldBlock` if waiting may help."""
+        if self._membership.is_learner and not _learner_serves(request):
+            raise ApiError.of(ErrorKind.NOT_SUPPORTED_FOR_LEARNER)
+        if context.require_leader and not self._leadership.has_leader:
+            raise ApiError.of(ErrorKind.NO_LEADER) if has_waited else WouldBlock("an election may be in progress")
+        if rule is None:
+            raise ApiError.of(ErrorKind.PERMISSION_DENIED)
+        if self._authenticator.machine.auth.enabled and rule is not Rule.OPEN:
+            if isinstance(request, m.MemberAddRequest):
+                peer_urls_of(request)  # as in etcd. All other errors are revealed only to authorized callers.
+            if not has_waited and not self._authenticator.is_known(context):
+                raise WouldBlock("the entry that grants the token is not applied here yet")
+            self._check_rule(rule, request, context)
+
+    async def _admit(self, rule: Rule | None, request: object, context: CallContext) -> None:
+        """Like `_check`, but wait if necessary."""
+        with suppress(WouldBlock):
+            self._check(rule, request, context)
+            return
+        if context.require_leader:
+            await self._wait_for_election()
+        await self._authenticator.wait_known(context)
+        self._check(rule, request, context, has_waited=True)
 
     def _unary(self, rule: Rule | None, method: Unary) -> Unary:
         authenticator = self._authenticator
 
         async def admitted(request: object, context: CallContext) -> object:
-            await self._check_member(request, context)
-            if rule is not None and (rule is Rule.OPEN or not authenticator.is_on()):
-                return await method.serve(request, context)
-            if isinstance(request, m.MemberAddRequest):
-                peer_urls_of(request)  # as in etcd. All other errors are revealed only to authorized callers.
-            await self._check_caller(rule, request, context)
+            await self._admit(rule, request, context)
+            is_checked_after = rule is Rule.READ and authenticator.is_on()
             response = await method.serve(request, context)
-            if rule is Rule.READ:
+            if is_checked_after:
                 authenticator.check(context, request)
             return response
 
@@ -113,8 +121,7 @@ class Admission:
 
     def _batched(self, rule: Rule | None, method: Batched) -> Batched:
         async def admitted(requests: Sequence[object], context: CallContext) -> Sequence[object]:
-            await self._check_member(requests[0], context)
-            await self._check_caller(rule, requests[0], context)
+            await self._admit(rule, requests[0], context)
             if self._authenticator.is_on():
                 requests = requests[: await self._count_permitted(rule, requests, context)]
             return await method.serve(requests, context)
@@ -134,8 +141,7 @@ class Admission:
 
     def _stream(self, rule: Rule | None, method: ServerStreaming) -> ServerStreaming:
         async def admitted(request: object, context: CallContext) -> AsyncGenerator[object, None]:
-            await self._check_member(request, context)
-            await self._check_caller(rule, request, context)
+            await self._admit(rule, request, context)
             async with aclosing(method.serve(request, context)) as responses:
                 async for response in responses:
                     yield response
@@ -145,19 +151,11 @@ class Admission:
     def _watching(self, rule: Rule | None, method: Watching) -> Watching:
         @asynccontextmanager
         async def admitted(context: CallContext) -> AsyncIterator[OpenWatch]:
-            await self._check_member(None, context)
-            await self._check_caller(rule, None, context)
+            await self._admit(rule, None, context)
             async with method.serve(context) as session:
                 yield session
 
         return Watching(admitted)
-
-    async def _check_member(self, request: object, context: CallContext) -> None:
-        """Refuse calls that a learner does not serve, and calls that require a leader while there is none."""
-        if self._membership.is_learner and not _learner_serves(request):
-            raise ApiError.of(ErrorKind.NOT_SUPPORTED_FOR_LEARNER)
-        if context.require_leader and not self._leadership.has_leader:
-            await self._wait_for_election()
 
     async def _wait_for_election(self) -> None:
         """Wait briefly for a new leader, because kube-apiserver discards its watch cache on "no leader"."""
@@ -165,12 +163,6 @@ class Admission:
         with trio.move_on_at(leadership.lost_at + self._election_seconds_max):
             while not leadership.has_leader:
                 await leadership.changed.wait()
-            return
-        raise ApiError.of(ErrorKind.NO_LEADER)
-
-    async def _check_caller(self, rule: Rule | None, request: object, context: CallContext) -> None:
-        await self._authenticator.wait_known(context)
-        self._check_rule(rule, request, context)
 
     def _check_rule(self, rule: Rule | None, request: object, context: CallContext) -> None:
         """Enforce the rules that can be checked before calling the service."""
@@ -181,5 +173,3 @@ class Admission:
             authenticator.check_root(context)
         elif rule is Rule.BEFORE:
             authenticator.check(context, request)
-        elif rule is None:
-            raise ApiError.of(ErrorKind.PERMISSION_DENIED)

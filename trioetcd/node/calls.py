@@ -23,26 +23,26 @@ class CallContext(NamedTuple):
     Attributes:
         token: The raw authentication token.
         require_leader: Whether the call has `hasleader` metadata.
+        traceparent: The W3C trace context.
         remote: The client's address, for logging.
         user: The user resolved at the start of a long-running call. Set only by services.
         certificate_user: The client certificate's name, used if there is no token. gRPC only, as in etcd.
         encoding: The response's wire encoding, which lets a range return pre-encoded key-values.
-        traceparent: The W3C trace context. Set only when tracing is enabled.
         http_certificate_user: The certificate name of an HTTP/1.1 client. Used only by the v2 API.
     """
 
     token: str | None = None
     require_leader: bool = False
+    traceparent: str | None = None
     remote: str = ""
     user: str | None = None
     certificate_user: str | None = None
     encoding: Encoding | None = None
-    traceparent: str | None = None
     http_certificate_user: str | None = None
 
     def with_metadata(self, metadata: CallContext) -> CallContext:
-        """Return a copy with the `token` and `require_leader` of `metadata`. Faster than `_replace`."""
-        return tuple.__new__(CallContext, metadata[:2] + self[2:])
+        """Return a copy with the `token`, `require_leader` and `traceparent` of `metadata`. Faster than `_replace`."""
+        return tuple.__new__(CallContext, metadata[:3] + self[3:])
 
     def __repr__(self) -> str:
         """Omit the token, which is a credential."""

@@ -42,21 +42,17 @@ class Call:
         self.connection = connection
         self.body = body
         self.abandoned = 0
-        self.is_waiting = True
 
     def answer(self, body: bytes | None = None) -> None:
         """Respond with `body`, or echo the request body by default."""
-        self.is_waiting = False
         self.connection.respond_inline(HEAD, self.body if body is None else body)
 
     def give_back(self) -> None:
         """Hand the request back to the connection's task."""
-        self.is_waiting = False
-        self.connection.return_inline("begun")
+        self.connection.return_inline(self)
 
     def abandon(self) -> None:
         self.abandoned += 1
-        self.is_waiting = False
 
 
 class Rig:
@@ -103,8 +99,9 @@ class Rig:
     async def serve(self) -> None:
         try:
             with self.scope, self.reaper.guard(self.connection):
-                while await self.connection.next_request(self.begin) is not None:
-                    body = await self.connection.read_body(1 << 20)
+                while (request := await self.connection.next_request(self.begin)) is not None:
+                    started = request.started_call
+                    body = await self.connection.read_body(1 << 20) if started is None else started.body
                     await self.handling.wait()
                     await self.connection.respond_prepared(HEAD, b"long:" + body)
         except BadRequest as error:

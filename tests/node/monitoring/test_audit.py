@@ -20,7 +20,7 @@ from trioetcd.api import json_codec
 from trioetcd.api import messages as m
 from trioetcd.api.standby import StandbyRequest
 from trioetcd.client.transport.methods import METHODS
-from trioetcd.frontend.grpc.unary import _InlineCall
+from trioetcd.frontend.grpc.unary import _GrpcCall
 from trioetcd.net.http2 import ErrorCode, frames
 from trioetcd.net.http11 import ClientConnection
 from trioetcd.testing.cluster import MemoryCluster
@@ -98,9 +98,9 @@ async def test_an_applied_transaction_is_recorded_in_full_even_if_its_response_i
 async def test_an_applied_write_is_recorded_even_if_the_client_cancels_before_the_response(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    respond_later = _InlineCall.respond_later
+    respond_later = _GrpcCall.respond_later
 
-    def cancel_before_the_task_runs(call: _InlineCall, *arguments: Any) -> None:
+    def cancel_before_the_task_runs(call: _GrpcCall, *arguments: Any) -> None:
         respond_later(call, *arguments)
         session = call._session
         for stream_id in list(session.connection.streams):
@@ -112,7 +112,7 @@ async def test_an_applied_write_is_recorded_even_if_the_client_cancels_before_th
             await server.call_as_root(puts([b"a%d-%d" % (number, key) for key in range(128)]))
         token, revision = await log_in(member, "root", "rpw"), member.parts.machine.store.revision
         member.audit.clear()
-        monkeypatch.setattr(_InlineCall, "respond_later", cancel_before_the_task_runs)
+        monkeypatch.setattr(_GrpcCall, "respond_later", cancel_before_the_task_runs)
         async with raw_client(await server.dial()) as client:
             with trio.move_on_after(1):  # the server considers the call canceled and never responds
                 await client.call(m.DeleteRangeRequest(b"a", b"b", prev_kv=True), token)

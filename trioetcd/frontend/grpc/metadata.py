@@ -8,6 +8,7 @@ from typing import Final
 
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.frontend.grpc.status import internal
+from trioetcd.frontend.metadata import TRACEPARENT, with_trace
 from trioetcd.metrics import UNKNOWN_VERSION
 from trioetcd.net.http2 import RequestHeaders, Stream, decode_string
 from trioetcd.node.calls import ANYONE, CallContext
@@ -18,15 +19,15 @@ _UNIT_SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1
 
 
 def context_of(head: RequestHeaders) -> CallContext:
-    """Return the call's token and leader requirement, or `ANYONE` if it has neither."""
+    """Return the call's token, leader requirement and trace context, or `ANYONE` if it has none."""
     token = head.first(b"token")
     if token is None:
         token = head.first(b"authorization")
     require_leader = head.first(b"hasleader") == b"true"
     if token is None and not require_leader:
-        return ANYONE
+        return with_trace(ANYONE, head.first(TRACEPARENT))
     text = None if token is None else token.decode("latin-1").strip(" \t").removeprefix("Bearer ")
-    return CallContext(token=text, require_leader=require_leader)
+    return with_trace(CallContext(token=text, require_leader=require_leader), head.first(TRACEPARENT))
 
 
 def client_version_of(head: RequestHeaders) -> str:

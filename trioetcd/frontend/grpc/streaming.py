@@ -20,7 +20,6 @@ from trioetcd.frontend.grpc.session import GrpcSession, Method
 from trioetcd.frontend.grpc.status import HEAD, OK, STOPPED, internal, trailers, trailers_only
 from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
-from trioetcd.frontend.metadata import TRACEPARENT, with_trace
 from trioetcd.frontend.pump import StreamRpc, Wire
 from trioetcd.frontend.stream_encoding import is_large, prepare_protobuf, protobuf
 from trioetcd.metrics import RpcCalls
@@ -89,7 +88,7 @@ class StreamMethod(Method):
             except ApiError as error:
                 await wire.fail(error)
                 return
-            await self._serve(wire, with_trace(context, stream.head.first(TRACEPARENT)), timeout)
+            await self._serve(wire, context, timeout)
         if wire.is_stopped:
             await wire.fail(STOPPED)
 

@@ -7,6 +7,7 @@ produces the result sends the response.
 from __future__ import annotations
 
 import math
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
@@ -25,12 +26,11 @@ from trioetcd.frontend.grpc.session import GrpcSession
 from trioetcd.frontend.grpc.status import HEAD, OK, internal
 from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
-from trioetcd.frontend.metadata import TRACEPARENT
-from trioetcd.frontend.unary_calls import InlineCall, ObservedCall, UnaryRpc
+from trioetcd.frontend.unary_calls import UnaryCall, UnaryRpc
 from trioetcd.hangups import serving_client
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http2 import ErrorCode, Stream, StreamOwner
-from trioetcd.node.calls import CallContext, Deferred
+from trioetcd.node.calls import CallContext
 from trioetcd.slicing import Slices, Unfinished, first_slice
 from trioetcd.slicing.scheduling import next_slice, run_slices
 from trioetcd.storage.engine import EngineClosed
@@ -46,7 +46,6 @@ class UnaryMethod(MessageMethod):
         super().__init__(message_bytes_max(max_request_bytes))
         self.rpc = UnaryRpc(rpc=rpc, services=services, calls=calls)
         self._request_class = rpc.request
-        self._inline_class = _ObservedInlineCall if self.rpc.is_observed else _InlineCall
 
     def serve(self, session: GrpcSession, stream: Stream, context: CallContext, data: bytes) -> None:
         try:
@@ -57,41 +56,41 @@ class UnaryMethod(MessageMethod):
         except ProtoError as error:
             session.refuse(stream, _undecodable(error))
             return
-        if type(message) is not Unfinished:
-            self.rpc.calls.received_bytes += len(data)
-            call = self._inline_class(self.rpc, message, context, session, stream)
-            if call.begin():
-                if call.is_waiting:  # false if the result was available immediately
-                    stream.owner = call
-                    session.inline_calls.count += 1
-                return
-        stream.owner = owner = TaskCall()
-        session.tasks.start(partial(self._call, session, stream, owner, message, len(data), context))
-
-    async def _call(
-        self, session: GrpcSession, stream: Stream, owner: TaskCall, message: object, size: int, context: CallContext
-    ) -> None:
-        if owner.scope.cancel_called:  # before this task started
+        if isinstance(message, Unfinished):
+            _start_task(self.rpc, session, stream, partial(self._decode_and_call, message.slices, len(data), context))
             return
-        with owner.scope, serving_client(session.has_hung_up):
-            try:
-                if isinstance(message, Unfinished):
-                    message = await self._finish_decoding(message.slices, size)
-                if self.rpc.is_observed and (traceparent := stream.head.first(TRACEPARENT)) is not None:
-                    context = context._replace(traceparent=traceparent.decode("latin-1"))
-                response = await self.rpc.call(message, context, timeout_seconds(stream))
-                await _respond_any(self.rpc, session, stream, response, owner)
-            except ApiError as error:
-                session.refuse(stream, error)
+        self.rpc.calls.received_bytes += len(data)
+        call = _GrpcCall(self.rpc, message, context, session, stream)
+        call.start()
+        if call.is_waiting:  # false if the result was available immediately
+            stream.owner = call
+            session.inline_calls.count += 1
 
-    async def _finish_decoding(self, slices: Slices[object], size: int) -> object:
+    async def _decode_and_call(
+        self, slices: Slices[object], size: int, context: CallContext, timeout: float | None
+    ) -> object:
         try:
             message = await decode_large(slices)
         except ProtoError as error:
             raise _undecodable(error) from error
         self.rpc.calls.received_bytes += size
-        await trio.lowlevel.checkpoint_if_cancelled()
-        return message
+        return await self.rpc.call(message, context, timeout)
+
+
+def _start_task(
+    rpc: UnaryRpc, session: GrpcSession, stream: Stream, call: Callable[[float | None], Awaitable[object]]
+) -> None:
+    """Await `call(timeout_seconds)` in a new task and respond. It is called even if canceled, so that it is counted."""
+
+    async def serve_call() -> None:
+        with owner.scope, serving_client(session.has_hung_up):
+            try:
+                await _respond_any(rpc, session, stream, await call(timeout_seconds(stream)), owner)
+            except ApiError as error:
+                session.refuse(stream, error)
+
+    stream.owner = owner = TaskCall()
+    session.tasks.start(serve_call)
 
 
 def _undecodable(error: ProtoError) -> ApiError:
@@ -143,8 +142,8 @@ async def _respond_any(rpc: UnaryRpc, session: GrpcSession, stream: Stream, resp
     session.flush()
 
 
-class _InlineCall(InlineCall, StreamOwner):
-    """A call without a task."""
+class _GrpcCall(UnaryCall, StreamOwner):
+    """A call that starts inline. It owns its stream until it responds or a task takes over."""
 
     __slots__ = ("_expires", "_session", "_stream")
 
@@ -153,7 +152,7 @@ class _InlineCall(InlineCall, StreamOwner):
     def __init__(
         self, rpc: UnaryRpc, message: object, context: CallContext, session: GrpcSession, stream: Stream
     ) -> None:
-        InlineCall.__init__(self, rpc, message, context)  # faster than `super()`
+        UnaryCall.__init__(self, rpc, message, context)  # faster than `super()`
         self._session = session
         self._stream = stream
         self._expires: float | None = None
@@ -171,25 +170,15 @@ class _InlineCall(InlineCall, StreamOwner):
         if not session.connection.outgoing_bytes or not session.backpressure.postpones_response(
             partial(self.wake, value)
         ):
-            InlineCall.wake(self, value)
+            UnaryCall.wake(self, value)
 
     def respond(self, response: object) -> None:
         self._release()
         _respond(self._rpc, self._session, self._stream, encode(response))
 
-    def respond_later(self, deferred: Deferred) -> None:
+    def respond_later(self) -> None:
         self._release()
-        self._stream.owner = owner = TaskCall()
-        self._session.tasks.start(partial(self._resume, deferred, owner))
-
-    async def _resume(self, deferred: Deferred, owner: TaskCall) -> None:
-        """Finish the call even if it was canceled, because its write was applied and `resume` must report it."""
-        with owner.scope:
-            try:
-                response = await deferred.resume()
-                await _respond_any(self._rpc, self._session, self._stream, response, owner)
-            except ApiError as error:
-                self._session.refuse(self._stream, error)
+        _start_task(self._rpc, self._session, self._stream, self.resume)
 
     def abort(self, error: Exception) -> None:
         self._release()
@@ -220,10 +209,3 @@ class _InlineCall(InlineCall, StreamOwner):
         if self._stream.owner is self:  # false if the result arrived during the first step
             self._stream.owner = None
             self._session.inline_calls.count -= 1
-
-
-class _ObservedInlineCall(ObservedCall, _InlineCall):
-    """An inline call that a monitor observes."""
-
-    def find_traceparent(self) -> bytes | None:
-        return self._stream.head.first(TRACEPARENT)

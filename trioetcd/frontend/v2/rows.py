@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from http import HTTPStatus
 
-from trioetcd.frontend.limited import Handler
+from trioetcd.frontend.handlers import Handler
 from trioetcd.frontend.response_headers import JSON, Cors
 from trioetcd.frontend.routes import Route
 from trioetcd.frontend.v2 import auth, keys, members

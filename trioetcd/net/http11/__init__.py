@@ -28,7 +28,8 @@ from trioetcd.net.http11.messages import (
 )
 from trioetcd.net.http11.reaper import Reaper
 from trioetcd.net.http11.responses import DateField, prepare_head
-from trioetcd.net.http11.server import PendingResponse, Phase, ServerConnection
+from trioetcd.net.http11.server import PendingResponse, ServerConnection
+from trioetcd.net.http11.states import Phase
 
 __all__ = [
     "BadBody",

@@ -79,6 +79,9 @@ class StartedCall(Protocol):
 
     def resume(self) -> Awaitable[object]: ...
 
+    def abandon(self) -> None:
+        """Discard the call, unless it was resumed, because the connection is closing."""
+
 
 class Request:
     """A request, with as much of its body as has arrived.
@@ -91,6 +94,7 @@ class Request:
         "body",
         "body_bytes",
         "complete",
+        "continue_sent",
         "headers",
         "keep_alive",
         "method",
@@ -123,6 +127,7 @@ class Request:
         self.body: bytes | None = None
         self.parts: list[bytes] = []  # unconsumed body data, from at most one read
         self.complete = False  # the last byte of the body has arrived
+        self.continue_sent = False
         self.started_call: StartedCall | None = None  # for the connection's task to finish
         self.route: object = None  # the application's, derived only from the request line and headers
 
@@ -139,6 +144,7 @@ class Request:
         request.body = body
         request.parts = []
         request.complete = body is not None
+        request.continue_sent = False
         request.started_call = None
         request.route = None
         return request

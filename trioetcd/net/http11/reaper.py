@@ -10,7 +10,8 @@ from typing import Final
 
 import trio
 
-from trioetcd.net.http11.server import Phase, ServerConnection
+from trioetcd.net.http11.server import ServerConnection
+from trioetcd.net.http11.states import Phase
 from trioetcd.net.sockets import pace
 
 _SWEEP_SECONDS: Final = 0.25

@@ -6,13 +6,14 @@ shared `Reaper` enforces timeouts and detects disconnects.
 Simple requests are served inline, without waking the connection's task: they are offered to the `begin` callback of
 `next_request` as soon as they arrive. If the callback accepts one, the task that produces the result calls
 `respond_inline`. Reading continues in the meantime to detect a disconnect, but further requests wait for the response.
+
+`states.py` has the table of states.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from enum import Enum
 from typing import Final, Protocol
 
 import trio
@@ -31,6 +32,7 @@ from trioetcd.net.http11.messages import (
 from trioetcd.net.http11.outgoing import Outgoing
 from trioetcd.net.http11.request_reader import RequestReader
 from trioetcd.net.http11.responses import CONTINUE, ONE_CHUNK, DateField, bad_request, prepare_head
+from trioetcd.net.http11.states import TRANSITIONS, Event, Phase, State
 from trioetcd.net.sockets import InlineStream, has_hung_up
 
 _LINGER_SECONDS: Final = 0.5
@@ -44,11 +46,6 @@ _HALF_CLOSE_SECONDS: Final = 0.25
 
 class PendingResponse(Protocol):
     """The response to a request that `begin` accepted. Its owner calls `respond_inline` once, unless abandoned."""
-
-    @property
-    def is_waiting(self) -> bool:
-        """True until the response has been sent."""
-        ...
 
     def abandon(self) -> None:
         """Discard the response because the connection is closing."""
@@ -64,14 +61,6 @@ The request object is cached and shared, so the body is passed separately. A mem
 
 def _begin_nothing(_: Request, __: bytes) -> None:
     return None
-
-
-class Phase(Enum):
-    """The state of a connection."""
-
-    IDLE = "idle"  # between requests
-    HEAD = "head"  # waiting for complete headers
-    BUSY = "busy"  # a handler is running
 
 
 class ServerConnection:
@@ -100,19 +89,14 @@ class ServerConnection:
         self._incoming = Incoming(stream, reader=self._reader, limits=self.limits)
         self._date = date or DateField()
         self._outgoing = Outgoing(stream, date=self._date)
-        self._request: Request | None = None  # the request being handled
-        self._body = b""  # the body of an inline request, whose `_request` is shared
-        self._unread: Request | None = None  # a finished request whose body is still arriving
-        self._continue_sent = False
-        self._last = False  # close after the current request
-        self._detached = False
-        # State of inline requests:
         self._shared_stream = stream if isinstance(stream, InlineStream) and stream.is_shared else None
         self._begin: Begin = _begin_nothing
-        self._call: PendingResponse | None = None  # the pending response to `_request`
-        self._responded: trio.Event | None = None  # set while the task waits for `_call`
-        self._error: Exception | None = None
-        self._returned = False  # `_request` was started inline, and the task must finish it
+        self._state: State = "ready"  # changed only through `TRANSITIONS`
+        self._last = False  # close after the current request
+        self._request: Request | None = None  # None when ready, detached or done
+        self._call: PendingResponse | None = None  # present when pending
+        self._responded: trio.Event | None = None  # present while the task waits for `_call`
+        self._error: Exception | None = None  # raised by `aclose`
 
     def when_active(self, call: Callable[[], None]) -> None:
         """Schedule `call` for when data arrives or the connection's task has handled a request."""
@@ -131,27 +115,26 @@ class ServerConnection:
         If the stream has a shared reader, simple requests are offered to `begin` first. Raises BadRequest for malformed
         input; pass the error to `refuse` and close the connection.
         """
-        assert self._request is None, "respond to the current request before reading the next"
-        while not self._last or self._returned:
+        while not self._last or self._state == "returned":
             if self._on_activity is not None:
                 self._note_activity()
-            if self._returned:
-                self._returned = False
+            if self._state == "returned":
+                self._state = TRANSITIONS[self._state]["take"]
                 return self._request
-            if self._unread is not None:
-                if not await self._incoming.skip_body(self._unread):
+            if self._state == "skipping":
+                if not await self._incoming.skip_body(self._current_request()):
                     return None
-                self._unread = None
+                self._state, self._request = TRANSITIONS[self._state]["skip"], None
+            assert self._state == "ready", "respond to the current request before reading the next"
             request = self._reader.take()
             if request is not None:
-                self._request = request
-                self._continue_sent = False
+                self._state, self._request = TRANSITIONS[self._state]["take"], request
                 self.requests_served += 1
                 return request
             if await self._incoming.stop_watch():
                 continue  # that task's last read may have completed a request
             if begin is not None and self._shared_stream is not None:
-                if not await self._serve_inline(self._shared_stream, begin) and not self._returned:
+                if not await self._serve_inline(self._shared_stream, begin):
                     return None
             elif not await self._incoming.receive():
                 return None
@@ -188,47 +171,47 @@ class ServerConnection:
         await self._incoming.wait_end()
 
     async def _send_continue(self, request: Request) -> None:
-        if not self._continue_sent and request.expects_continue:
-            self._continue_sent = True
+        if not request.continue_sent and request.expects_continue:
+            request.continue_sent = True
             await self._outgoing.send(CONTINUE)
 
     # -- inline requests
 
     async def _serve_inline(self, stream: InlineStream, begin: Begin) -> bool:
-        """Serve requests inline until one needs this task. Return False at EOF."""
+        """Serve requests inline until one needs this task. Return False at EOF, unless a call was returned."""
         self._begin = begin
         await self._incoming.receive_inline(stream, self)
         has_ended = self._incoming.has_ended
-        if self._call is not None:
+        if self._state == "pending":
             self._responded = trio.Event()
             with trio.move_on_after(_HALF_CLOSE_SECONDS if has_ended else math.inf):
                 await self._responded.wait()
             self._responded = None
         if has_ended or self._last:
             await stream.finish_sending()  # flush here, because closing has a short timeout
-        return not has_ended
+        return not has_ended or self._state == "returned"
 
     def data_received(self, data: bytes) -> bool:
         """Try to start a request inline. Return True if the connection's task must take over."""
         stream = self._shared_stream
         assert stream is not None, "inline calls require a reader"
-        if self._on_activity is not None and data:
-            self._note_activity()
         if not data:
             self._incoming.has_ended = True
             return True
-        is_free = self._request is None and not self._last and not stream.unsent
+        if self._on_activity is not None:
+            self._note_activity()
+        is_free = self._state == "ready" and not self._last and not stream.unsent
         if is_free and (known := self._reader.take_known(data)) is not None:
-            self._request, self._body = request, body = known
-            call = self._begin(request, body)
+            self._state = TRANSITIONS[self._state]["offer"]
+            self._request, body = known
+            call = self._begin(self._request, body)
             if call is not None:
                 self.requests_served += 1
-                if not call.is_waiting:
-                    return self._returned
-                self._call = call
-                stream.calls.count += 1
+                if self._state == "starting":
+                    self._state, self._call = TRANSITIONS[self._state]["wait"], call
+                    stream.calls.count += 1
                 return False
-            self._request, self._body = None, b""
+            self._state, self._request = TRANSITIONS[self._state]["decline"], None
         self._reader.feed(data)
         return True
 
@@ -237,45 +220,43 @@ class ServerConnection:
         stream = self._shared_stream
         assert stream is not None, "inline calls require a reader"
         stream.send_or_buffer(self._encode(head, body) if self._last or not body else self._date.response(head, body))
-        self._request = None
-        self._end_inline(stream)
+        self._end_inline(stream, "respond", None)
 
     def respond_inline_as_stream(self, head: bytes, data: bytes) -> None:
         """Like `respond_inline`, but send a chunked response with a single chunk."""
         stream = self._shared_stream
         assert stream is not None, "inline calls require a reader"
         stream.send_or_buffer(self._encode_stream(head, data))
-        self._end_inline(stream)
+        self._end_inline(stream, "respond", None)
 
     def return_inline(self, started_call: StartedCall) -> None:
         """Hand an inline request back to the connection's task, for a response that takes long to produce.
 
-        `next_request` returns the request with its `started_call` attribute set to the given value.
+        `next_request` returns the request without its body, and with `started_call` set to the given value.
         """
         stream = self._shared_stream
         assert stream is not None, "inline calls require a reader"
-        self._request = self._current_request().again(len(self._body), self._body)
-        self._request.started_call = started_call
-        self._returned = True
-        self._end_inline(stream)
+        request = self._current_request().again(0, b"")
+        request.started_call = started_call
+        self._end_inline(stream, "return", request)
 
     def abort_inline(self, error: Exception) -> None:
         """Stop serving because an inline request failed unexpectedly. `aclose` raises `error`."""
         stream = self._shared_stream
         assert stream is not None, "inline calls require a reader"
-        self._error, self._last, self._request = error, True, None
-        self._end_inline(stream)
-        stream.stop_receiving()
+        self._error, self._last = error, True
+        self._end_inline(stream, "stop", None)
 
-    def _end_inline(self, stream: InlineStream) -> None:
-        self._body = b""
+    def _end_inline(self, stream: InlineStream, event: Event, request: Request | None) -> None:
+        self._state, self._request = TRANSITIONS[self._state][event], request
         if self._call is not None:  # None if `begin` has not returned yet
             self._call = None
             stream.calls.count -= 1
             if self._responded is not None:
                 self._responded.set()
-            elif self._last or self._returned:
-                stream.stop_receiving()
+                return
+        if self._last or request is not None:
+            stream.stop_receiving()
 
     # -- responses
 
@@ -285,14 +266,21 @@ class ServerConnection:
 
     async def respond_prepared(self, head: bytes, body: bytes) -> None:
         """Like `respond`, but with headers encoded by `prepare_head`."""
-        await self._outgoing.send_last(self._encode(head, body))
+        data = self._encode(head, body)
+        self._end_request()
+        await self._outgoing.send_last(data)
+
+    def _end_request(self) -> None:
+        if self._current_request().complete:
+            self._state, self._request = TRANSITIONS[self._state]["respond"], None
+        else:
+            self._state = TRANSITIONS[self._state]["respond early"]
 
     def _encode(self, head: bytes, body: bytes) -> bytes:
         request = self._current_request()
         is_usual = request.keep_alive and request.complete and not self._last and not request.version_1_0
         if not is_usual:
             head += self._connection_field(request)
-        self._request = None
         if not body and head.startswith(_NO_CONTENT):  # no Content-Length (RFC 9110 section 8.6)
             return b"%bDate: %b\r\n\r\n" % (head, self._date.value())
         response = self._date.response(head, body)
@@ -308,7 +296,9 @@ class ServerConnection:
 
     async def respond_as_stream(self, head: bytes, data: bytes) -> None:
         """Send a single-chunk response in one write. The request must be complete."""
-        await self._outgoing.send_last(self._encode_stream(head, data))
+        response = self._encode_stream(head, data)
+        self._end_request()
+        await self._outgoing.send_last(response)
 
     def _encode_stream(self, head: bytes, data: bytes) -> bytes:
         request = self._current_request()
@@ -316,7 +306,6 @@ class ServerConnection:
             request.keep_alive = False  # HTTP/1.0 delimits the body by closing the connection
         if not request.keep_alive:
             head += self._connection_field(request)
-        self._request = None
         if request.version_1_0:
             return b"%bDate: %b\r\n\r\n%b" % (head, self._date.value(), data)
         return ONE_CHUNK % (head, self._date.value(), len(data), data)
@@ -340,22 +329,19 @@ class ServerConnection:
     async def end_stream(self) -> None:
         request = self._current_request()
         if not (request.keep_alive and request.complete):
-            self._connection_field(request)
             self._last = True
-        self._request = None
+        self._end_request()
         await self._outgoing.end_stream()
 
     async def refuse(self, error: BadRequest) -> None:
         """Reject a malformed request as Go's server does. The connection cannot be reused."""
-        self._request = None
-        self._last = True
+        self._stop()
         await self._outgoing.send(bad_request(error, date=self._date.value()))
 
     def _connection_field(self, request: Request) -> bytes:
         """Decide whether to keep the connection open, and return the matching Connection header."""
         if not request.complete:
-            self._unread = request
-            promised = request.expects_continue and not self._continue_sent
+            promised = request.expects_continue and not request.continue_sent
             if promised or (request.body_bytes or 0) > self.limits.unread_bytes_max or self._reader.error is not None:
                 self._last = True
         if not request.keep_alive:
@@ -369,9 +355,9 @@ class ServerConnection:
     @property
     def phase(self) -> Phase:
         """The connection's state. A new connection starts in `Phase.HEAD`."""
-        if self._request is not None or self._detached:
-            return Phase.BUSY
-        return Phase.HEAD if not self.requests_served or self._reader.in_head or self._unread else Phase.IDLE
+        if self._state == "ready":
+            return Phase.HEAD if not self.requests_served or self._reader.in_head else Phase.IDLE
+        return Phase.HEAD if self._state in ("skipping", "done") else Phase.BUSY
 
     def has_hung_up(self) -> bool:
         """Return True if the client is known to have closed the connection, or at least its sending side."""
@@ -402,20 +388,23 @@ class ServerConnection:
     def hijack(self) -> tuple[trio.abc.Stream, bytes]:
         """Release the stream, and return it with any data received after the current request."""
         self._current_request()
-        self._request = None
-        self._detached = True
-        self._last = True
+        self._state, self._request, self._last = TRANSITIONS[self._state]["detach"], None, True
         return self._stream, self._reader.leftover
+
+    def _stop(self) -> None:
+        self._state, self._request, self._last = TRANSITIONS[self._state]["stop"], None, True
 
     async def aclose(self) -> None:
         """Close the connection. If the client is still sending, linger briefly so that it can read the response."""
-        if self._call is not None:
-            self._call.abandon()
-            self._call = None
-            if self._shared_stream is not None:
-                self._shared_stream.calls.count -= 1
+        state, request, call, self._call = self._state, self._request, self._call, None
+        self._stop()
         try:
-            if self._unread is not None and not self._incoming.has_ended:
+            if call is not None and self._shared_stream is not None:
+                self._shared_stream.calls.count -= 1
+                call.abandon()
+            elif request is not None and request.started_call is not None:
+                request.started_call.abandon()
+            elif state == "skipping" and not self._incoming.has_ended:
                 await self._linger()
         finally:
             self._begin = _begin_nothing  # break the reference cycle

@@ -13,7 +13,7 @@ class StreamOwner:
     """Base class of calls in progress. `Stream.owner` receives the events of its stream, and ignores them by default.
 
     The subclasses are in `frontend/grpc/`: `_PartialRequest` in `message_method.py` gathers a unary request,
-    `_InlineCall` in `unary.py` awaits its result, and `GrpcWire` in `streaming.py` carries a streaming call.
+    `_GrpcCall` in `unary.py` awaits its result, and `GrpcWire` in `streaming.py` carries a streaming call.
     """
 
     __slots__ = ()

@@ -9,7 +9,6 @@ Timeouts need no cancel scope per request: requests are kept in arrival order, a
 
 from __future__ import annotations
 
-import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from operator import itemgetter
@@ -78,7 +77,6 @@ class Proposals:
         probe_seconds: float,
         request_bytes_max: int,
         explain_timeout: Callable[[float], ApiError],
-        slow_seconds: float = math.inf,
     ) -> None:
         self._next_id = next_id
         self._work = work  # wakes `RaftDriver.run`, which calls `take_batch`
@@ -88,7 +86,6 @@ class Proposals:
         self._request_bytes_max = request_bytes_max
         self._checked_bytes_min = request_bytes_max // 2
         self._explain_timeout = explain_timeout
-        self._slow_seconds = slow_seconds
         self._waiting: deque[_Waiting] = deque()
         self._waiting_max = WAITING_REQUESTS_MAX
         self._in_flight = InFlight()
@@ -192,12 +189,8 @@ class Proposals:
         batch = self._in_flight.pop(batch_id)
         if batch is None or not batch.waiters:
             return
-        waited = self._clock() - batch.submitted_at[0]
-        self.durations.observe(waited)
+        self.durations.observe(self._clock() - batch.submitted_at[0])
         waiter: Waiter  # editors cannot infer it through `zip`
-        if waited > self._slow_seconds:
-            for waiter, submitted_at in zip(batch.waiters, batch.submitted_at, strict=True):
-                self._note_slow(waiter, submitted_at)
         for waiter, result in zip(batch.waiters, results, strict=True):
             if not waiter.is_waiting:
                 self._failed += 1
@@ -205,11 +198,6 @@ class Proposals:
                 waiter.fail(result)
             else:
                 waiter.wake(result)
-
-    def _note_slow(self, waiter: Waiter, submitted_at: float) -> None:
-        waited = self._clock() - submitted_at
-        if waiter.is_waiting and waited > self._slow_seconds:
-            waiter.note_slow(waited)
 
     def note_applied_term(self, term: int) -> None:
         """Repeat the batches of earlier terms. Call this after resolving all entries up to one of `term`."""
@@ -250,7 +238,6 @@ class Proposals:
             if submitted_at > overdue:
                 break
             self._waiting.popleft()
-            self._note_slow(waiter, submitted_at)
             self._fail(waiter, ApiError.of(ErrorKind.PROPOSAL_DEADLINE))
 
     def _expire_in_flight(self, overdue: float) -> None:
@@ -259,7 +246,6 @@ class Proposals:
                 if submitted_at > overdue:
                     break  # keep the batch for its newer requests; failures are counted when it is removed
                 if waiter.is_waiting:
-                    self._note_slow(waiter, submitted_at)
                     waiter.fail(self._explain_timeout(submitted_at))
             else:
                 if batch.waiters or batch.proposed_at <= overdue:

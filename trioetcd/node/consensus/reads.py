@@ -7,7 +7,6 @@ queued in between (etcd issue 20418).
 
 from __future__ import annotations
 
-import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -89,7 +88,6 @@ class LinearizableReads:
         next_id: Callable[[], int],
         membership: SoleVoter,
         timeout_seconds: float,
-        slow_seconds: float = math.inf,
     ) -> None:
         self._core = core
         self._leadership = leadership
@@ -97,7 +95,6 @@ class LinearizableReads:
         self._next_id = next_id
         self._membership = membership
         self._timeout_seconds = timeout_seconds
-        self._slow_seconds = slow_seconds
         self._now = trio.lowlevel.current_clock().current_time
         self._waiting: _Reads = deque()
         self._due = Signal()
@@ -185,9 +182,7 @@ class LinearizableReads:
     def _serve(self, reads: _Reads) -> None:
         started = self._now()
         while reads:
-            waiter, arrived_at = reads.popleft()
-            if started - arrived_at > self._slow_seconds and waiter.is_waiting:
-                waiter.note_slow(started - arrived_at)
+            waiter, _ = reads.popleft()
             waiter.wake(None)
             if len(reads) % _READS_PER_CLOCK_CHECK == 0 and self._now() > started + _SLICE_SECONDS:
                 self._waiting.extendleft(reversed(reads))  # the next round serves these first
@@ -216,7 +211,6 @@ class LinearizableReads:
         while reads and reads[0][1] + self._timeout_seconds <= now:
             waiter, _ = reads.popleft()
             if waiter.is_waiting:
-                waiter.note_slow(self._timeout_seconds)
                 waiter.fail(ApiError.of(ErrorKind.TIMEOUT))
 
     def status(self) -> ReadsStatus:

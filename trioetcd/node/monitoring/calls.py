@@ -1,8 +1,7 @@
 """Logs slow calls and reports completed calls to observers.
 
-Inline calls normally bypass the monitor, and the component they waited on reports them if they were slow. Calls that
-run in a task are always timed. Enabling an observer (`--metrics=extensive`, `--audit-log` or tracing) routes all the
-calls that it observes through the monitor.
+Front ends report a call only if it is slow, or if an observer (`--metrics=extensive`, `--audit-log` or tracing) wants
+its RPC.
 """
 
 from __future__ import annotations
@@ -77,7 +76,7 @@ class CallMonitor:
     ) -> None:
         self.clock: Final = clock
         self._log = log
-        self._slow_seconds = slow_seconds or float("inf")
+        self.slow_seconds = slow_seconds or float("inf")
         self._work = work
         self._user_of = user_of
         self._observers = tuple(observers)
@@ -100,7 +99,7 @@ class CallMonitor:
         """Report a finished unary call."""
         start_time, user = started
         seconds = self.clock() - start_time
-        if seconds > self._slow_seconds and rpc.name not in _WAITING:
+        if seconds > self.slow_seconds:
             self.note_slow(rpc, message, context, seconds)
         if self._observers:
             self._notify(
@@ -120,7 +119,7 @@ class CallMonitor:
 
     def note_slow(self, rpc: Rpc, message: object, context: CallContext, seconds: float) -> None:
         """Log a slow call, at most once per second per RPC."""
-        if (held_back := self._throttle.admit(rpc.grpc_path)) is None:
+        if rpc.name in _WAITING or (held_back := self._throttle.admit(rpc.grpc_path)) is None:
             return
         self._log.warning(
             "slow request",
