@@ -40,10 +40,10 @@ format: .venv/ready-to-develop ## Format the code and apply automatic lint fixes
 check: lint test ## Run lint and test. Do this before each commit.
 
 simulate: .venv/ready-to-develop ## Simulate clusters under random faults for a minute. See docs/TESTING.md.
-	PYTHONHASHSEED=0 $(BIN)/python -m tests.simulation $(ARGS)
+	$(BIN)/python -m tests simulation $(ARGS)
 
 mutants: .venv/ready-to-develop ## Check that the simulator finds each planted bug.
-	$(BIN)/python -m tests.simulation.mutants $(ARGS)
+	$(BIN)/python -m tests mutants $(ARGS)
 
 bench: .venv/ready-to-develop ## Compare trioetcd with etcd on realistic workloads. Requires Go.
 	$(BIN)/python -m bench workloads

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.tiers import DEFERRED, QUICK_VARIABLE, Unavailable
+from tests.harness.tiers import DEFERRED, EXPECTED_SKIPS, QUICK_VARIABLE, Unavailable
 from trioetcd.testing.simulation import seeded_scheduler
 
 _PASSED_KEY = "trioetcd/passed-in-quick-run"
@@ -135,6 +135,25 @@ def pytest_runtest_call() -> Generator[None]:
         while isinstance(unavailable, ExceptionGroup):
             unavailable = unavailable.exceptions[0]
         raise unavailable from None
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    return _fail_unexpected_skip((yield))
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    return _fail_unexpected_skip((yield))
+
+
+def _fail_unexpected_skip(report):
+    """In CI, a missing program or privilege must not hide a test behind a green run."""
+    if os.environ.get("CI") and report.skipped and isinstance(report.longrepr, tuple):
+        reason = report.longrepr[2].removeprefix("Skipped: ")
+        if reason not in EXPECTED_SKIPS:
+            report.outcome, report.longrepr = "failed", f"CI is set, so this test may not be skipped: {reason}"
+    return report
 
 
 def pytest_report_teststatus(report: pytest.TestReport) -> tuple[str, str, str] | None:

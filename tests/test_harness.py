@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 
+from tests.__main__ import RUNNERS
 from tests.harness.servers import REPOSITORY
 
 SAMPLE = """
@@ -42,17 +45,22 @@ def test_each_test_runs_in_either_the_quick_or_the_remaining_tier(tmp_path: Path
     (tmp_path / "test_sample.py").write_text(SAMPLE)
     (tmp_path / "pytest.ini").touch()
 
-    def run(tier: str) -> tuple[set[str], str]:
-        command = [sys.executable, "-m", "pytest", "-rps", "--numprocesses=1", tier, tmp_path]
-        output = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=True).stdout
-        return set(re.findall(r"PASSED .*::test_(\S+)", output)), output
+    def run(tier: str, ci: str = "") -> tuple[set[str], str]:
+        command = [sys.executable, "-m", "pytest", "-rpsf", "--numprocesses=1", tier, tmp_path]
+        environment = os.environ | {"CI": ci}
+        done = subprocess.run(command, cwd=REPOSITORY, env=environment, capture_output=True, text=True, check=False)
+        assert done.returncode == ("FAILED" in done.stdout), done.stdout
+        return set(re.findall(r"PASSED .*::test_(\S+)", done.stdout)), done.stdout
 
-    passed, output = run("--quick")
+    passed, output = run("--quick", ci="true")
     assert passed == {"plain", "seeded[0]"}
     assert "6 deferred" in output
     passed, output = run("--remaining")
     assert passed == {"external", "fixture", "async", "slow", "seeded[1]"}
     assert "no-such-program is not installed" in output
+    assert "FAILED" not in output
+    _, output = run("--remaining", ci="true")
+    assert re.findall(r"FAILED .*::test_(\S+)", output) == ["missing"]
 
 
 def importers(folder: str, module_pattern: str) -> list[Path]:
@@ -67,3 +75,10 @@ def test_benchmarks_and_the_harness_import_only_the_harness_from_the_tests_packa
 
 def test_only_benchmark_tests_import_the_benchmarks() -> None:
     assert {path.parent for path in importers("tests", r"bench\b")} == {REPOSITORY / "tests/bench"}
+
+
+def test_every_long_run_exists_and_is_documented() -> None:
+    page = (REPOSITORY / "docs/TESTING.md").read_text()
+    assert [name for name, (module, _) in RUNNERS.items() if not find_spec(module) or f"| `{name}" not in page] == []
+    command = [sys.executable, "-m", "tests", "wal", "--seed=0", "--count=1"]
+    assert b"Seeds 0 to 0 passed" in subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=True).stdout

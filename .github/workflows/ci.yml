@@ -21,4 +21,8 @@ jobs:
           fetch-depth: 0 # the compatibility tests extract earlier releases from the history
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: apt-get update && apt-get install --yes python3-venv
+      - uses: mamba-org/setup-micromamba@v2 # for kube-apiserver, SeaweedFS and age
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: bash .ci/run

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import fcntl
 import hashlib
+import json
 import os
 import shutil
 import subprocess
@@ -71,6 +72,13 @@ def program(name: str) -> Path:
         if not path.exists():
             _build(go, wanted, path)
     return path
+
+
+def module_folder(name: str) -> Path:
+    """Return the source of a Go module that etcd depends on, downloading it if necessary."""
+    command = [require("go"), "mod", "download", "-json", name]
+    done = subprocess.run(command, cwd=GO_MODULES / "go", capture_output=True, check=True, timeout=BUILD_SECONDS_MAX)
+    return Path(json.loads(done.stdout)["Dir"])
 
 
 def _build(go: str, wanted: Program, path: Path) -> None:

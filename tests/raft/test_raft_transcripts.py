@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.programs import module_folder
 from tests.raft.traces.__main__ import main
 from tests.raft.traces.runner import check, compare, rewrite, transcripts
 from tests.raft.traces.transcript import Case, parse, without_log
@@ -67,3 +68,10 @@ def test_rewrite_flag_records_the_actual_output(tmp_path: Path, monkeypatch: pyt
     monkeypatch.setattr("sys.argv", ["traces", "--rewrite", str(path)])
     assert main() == 0
     assert path.read_text() == SPOILED.replace("Lost", "Won")
+
+
+@pytest.mark.parametrize("folder", ["testdata", "confchange/testdata", "quorum/testdata"])
+def test_the_core_reproduces_the_transcripts_of_etcds_raft_library(folder: str) -> None:
+    paths = list(transcripts([module_folder("go.etcd.io/raft/v3") / folder]))
+    assert paths
+    assert [failure for failure in map(check, paths) if failure is not None] == []

@@ -1,0 +1,38 @@
+"""Runs a long randomized test: `python -m tests NAME [OPTIONS]`. `python -m tests NAME --help` lists its options."""
+# ruff: noqa: T201
+
+from __future__ import annotations
+
+import os
+import sys
+
+RUNNERS = {
+    "simulation": ("tests.simulation", "whole clusters under random faults, on virtual time"),
+    "coverage": ("tests.simulation.line_coverage", "the simulation, with a check of its line coverage"),
+    "mutants": ("tests.simulation.mutants", "planted bugs that the randomized tests must find"),
+    "standby": ("tests.standby.simulation", "failover and failback between two simulated clusters"),
+    "backup": ("tests.backup.simulation", "a simulated continuous backup and its restores"),
+    "raft": ("tests.raft.simulate", "the Raft core on its own"),
+    "engine": ("tests.storage.model", "the storage stack on real LevelDB"),
+    "state": ("tests.storage.state_model", "the state machine and its sliced work"),
+    "wal": ("tests.storage.wal_model", "the WAL and the snapshot files"),
+    "members": ("tests.node.reconfig.members_model", "membership changes"),
+    "accounts": ("tests.node.auth.accounts_model", "users, roles and tokens"),
+    "faults": ("tests.process.fault_run", "real members under faults, checked for linearizability"),
+    "soak": ("tests.process.soak", "real members under a long, varied load"),
+    "leases": ("tests.process.many_leases", "10,000 leases on distant real members"),
+    "fuzz": ("tests.fuzz", "one parser, with atheris"),
+}
+
+
+def main(arguments: list[str]) -> int:
+    if arguments and arguments[0] in RUNNERS:
+        # A seed repeats a run only if the order of sets is fixed too, which must happen before Python starts.
+        command = [sys.executable, "-m", RUNNERS[arguments[0]][0], *arguments[1:]]
+        os.execve(sys.executable, command, {"PYTHONHASHSEED": "0"} | dict(os.environ))
+    print(__doc__, "", *(f"  {name:12}{what}" for name, (_, what) in RUNNERS.items()), sep="\n")
+    return 0 if arguments in ([], ["--help"], ["-h"]) else 2
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
