@@ -4,11 +4,13 @@
 #   docker run --publish 2379:2379 --volume trioetcd:/var/lib/trioetcd trioetcd:0.5.0
 # Pass flags after the image name, or set variables with --env or --env-file:
 #   docker run --env ETCD_QUOTA_BACKEND_BYTES=8589934592 trioetcd:0.5.0 serve --name m1
-FROM python:3.12-slim AS build
+# --build-arg BASE=IMAGE selects another base image, which needs glibc, useradd, and Python 3.11 to 3.14 with venv.
+ARG BASE=python:3.12-slim
+FROM $BASE AS build
 COPY . /source
-RUN python -m venv /opt/trioetcd && /opt/trioetcd/bin/pip install --no-cache-dir --constraint /source/constraints.txt "/source[backup]"
+RUN python3 -m venv /opt/trioetcd && /opt/trioetcd/bin/pip install --no-cache-dir --constraint /source/constraints.txt "/source[backup]"
 
-FROM python:3.12-slim
+FROM $BASE
 COPY --from=build /opt/trioetcd /opt/trioetcd
 RUN useradd --uid 65532 --no-create-home trioetcd && install --directory --owner 65532 --mode 0700 /var/lib/trioetcd
 RUN for name in etcd etcdctl etcdutl; do ln -s /opt/trioetcd/bin/trioetcd /usr/local/bin/$name; done

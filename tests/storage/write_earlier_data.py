@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 from zipfile import ZIP_LZMA, ZipFile
 
-ARCHIVES = {release: Path(__file__).with_name(f"earlier_data_{release}.zip") for release in ("0.1.0", "0.3.0")}
+ARCHIVES = {release: Path(__file__).with_name(f"earlier_data_{release}.zip") for release in ("0.1.0", "0.3.0", "0.4.0")}
 SEGMENT_BYTES = 8192
 SECONDS_UNTIL_PURGE = 60
 PASSWORD = "secret"
