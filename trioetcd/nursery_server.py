@@ -9,7 +9,8 @@
 
 Each level outlives the levels inside it. A graceful shutdown transfers leadership, drains the clients, and then cancels
 the other levels from the inside out. An exception in a connection's task closes only that connection, unless it means
-that storage or Raft has failed (`node/errors.py`). An exception in any other task stops the member.
+that storage or Raft has failed (`node/errors.py`). Every other task has a role that decides what its exceptions do
+(`node/supervisor.py`).
 
 The `assembly` package constructs the objects whose tasks run here.
 """
@@ -30,6 +31,7 @@ from trioetcd.node.maintenance.corruption import refuse_corrupt_start
 from trioetcd.node.monitoring.member_view import MemberView
 from trioetcd.node.startup.bootstrap import Recovered, recover
 from trioetcd.node.startup.preflight import Listeners, check_environment, listening
+from trioetcd.node.supervisor import Role
 from trioetcd.parking import cancel_at
 from trioetcd.peer.bootstrapping import fetch_peer_members, probe_cluster
 
@@ -87,6 +89,7 @@ class _Tree:
         self._log = environment.log
         self._member = Assembly(config, environment, recovered)
         self._components = self._member.components
+        self._supervisor = self._member.supervisor
 
     async def run(self, stop: trio.Event, task_status: trio.TaskStatus[MemberView]) -> None:
         """Run the task tree, then close the WAL thread and the socket reader."""
@@ -102,27 +105,29 @@ class _Tree:
     ) -> None:
         """Start the nurseries from the outside in, and stop them in reverse order."""
         config, network, member, components = self._config, self._environment.network, self._member, self._components
+        start, start_soon = self._supervisor.start, self._supervisor.start_soon
         async with (
             listening(self._environment.peer_network or network, config.listen_peer_urls) as peer_listeners,
             listening(network, config.listen_client_urls) as client_listeners,
             listening(network, config.listen_client_http_urls) as http_listeners,
+            self._supervisor.supervising(self._hand_over),
             trio.open_nursery() as core,
         ):
             if member.reader is not None:
-                await core.start(member.reader.run)
-            await core.start(components.driver.run, run_in_wal_thread)
-            core.start_soon(components.reads.run, components.driver.flush)
-            core.start_soon(components.commit_notices.run, components.driver.flush)
-            await core.start(components.write_behind.run)
-            await core.start(components.applier.run)
-            await core.start(components.snapshotter.run)
-            await core.start(self._tick)
+                await start(core, Role.ESSENTIAL, member.reader.run)
+            await start(core, Role.RAFT, components.driver.run, run_in_wal_thread)
+            start_soon(core, Role.ESSENTIAL, components.reads.run, components.driver.flush)
+            start_soon(core, Role.RAFT, components.commit_notices.run, components.driver.flush)
+            await start(core, Role.ESSENTIAL, components.write_behind.run)
+            await start(core, Role.ESSENTIAL, components.applier.run)
+            await start(core, Role.ESSENTIAL, components.snapshotter.run)
+            await start(core, Role.RAFT, self._tick)
             async with trio.open_nursery() as peers:
                 await self._start_peers(peers, peer_listeners)
-                peers.start_soon(self._advance_first_election)
+                start_soon(peers, Role.ESSENTIAL, self._advance_first_election)
                 async with trio.open_nursery() as background:
-                    for run in member.make_background_tasks():
-                        await background.start(run)
+                    for role, run in member.make_background_tasks():
+                        await start(background, role, run)
                     if config.listen_metrics_urls:
                         await self._serve_metrics(background)
                     await self._serve_clients(client_listeners, http_listeners, stop, task_status)
@@ -158,9 +163,9 @@ class _Tree:
 
     async def _start_peers(self, nursery: trio.Nursery, listeners: Listeners) -> None:
         """Start the listener before the transport, because a dialed peer may connect back immediately."""
-        await nursery.start(self._member.make_peer_listener(listeners).run)
+        await self._supervisor.start(nursery, Role.RAFT, self._member.make_peer_listener(listeners).run)
         self._components.membership.changed()
-        await nursery.start(self._member.transport.run)
+        await self._supervisor.start(nursery, Role.RAFT, self._member.transport.run)
         self._log.info("serving peers", urls=join_urls(self._config.listen_peer_urls))
 
     async def _serve_clients(
@@ -179,7 +184,7 @@ class _Tree:
         served = self._member.front_end.make_listeners(listeners, http_listeners)
         async with trio.open_nursery() as clients:
             for listener in served:
-                await clients.start(listener.run)
+                await self._supervisor.start(clients, Role.ESSENTIAL, listener.run)
             if is_servable:
                 self._log.info("ready to serve client requests", urls=join_urls(self._config.listen_client_urls))
                 self._environment.notify("READY=1")
@@ -204,7 +209,7 @@ class _Tree:
         """Start the metrics and health listener. It runs in the background nursery so probes work while draining."""
         urls = self._config.listen_metrics_urls
         listener = self._member.front_end.make_metrics_listener(await self._environment.network.listen(urls))
-        await nursery.start(listener.run)
+        await self._supervisor.start(nursery, Role.ESSENTIAL, listener.run)
         self._log.info("serving metrics", urls=join_urls(urls))
 
     async def _wait_for_end(self, stop: trio.Event) -> None:

@@ -121,7 +121,7 @@ def test_real_etcd_exports_each_of_our_metric_families_with_the_same_type(tmp_pa
     with running(ours, old):
         use_labeled_families(ours)
         use_labeled_families(old)
-        unverified = types_of(ours) - types_of(old)
+        unverified = {family for family in types_of(ours) - types_of(old) if not family[0].startswith("trioetcd_")}
 
     flags = ["--snapshot-count=5", "--snapshot-catchup-entries=1", "--max-request-bytes=1024"]
     *founders, late = members = cluster_of("newest-etcd", tmp_path / "new", count=3, extra=flags)

@@ -35,6 +35,7 @@ from trioetcd.node.leadership import Leadership
 from trioetcd.node.lease_primary import LeasePrimary
 from trioetcd.node.lessor import Lessor
 from trioetcd.node.maintenance.defragment import Defragmenter
+from trioetcd.node.maintenance.disk_space import DiskSpace
 from trioetcd.node.maintenance.downgrade import Downgrades
 from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.membership import MembershipView
@@ -90,6 +91,7 @@ class AssembledComponents(Components):
             initial_peers=recovered.initial_peers,
             joins_as_learner=recovered.joins_as_learner,
         )
+        self.disk_space = DiskSpace(config=config, environment=environment)
         self.task_times = TaskTimes()
         self.corruption_checks = Counter()
         self.compactor = Compactor(
@@ -244,6 +246,7 @@ class AssembledComponents(Components):
             observe=durations.defragment.observe,
             log=self._environment.log,
             quota_bytes=self._config.quota_bytes,
+            free_bytes=self.disk_space.free_bytes,
         )
 
     def _make_applier(self) -> Applier:

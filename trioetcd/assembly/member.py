@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from functools import partial
 
 from trioetcd.assembly.core import AssembledComponents
@@ -14,6 +13,7 @@ from trioetcd.metrics import Durations, Metrics
 from trioetcd.net.sockets import BusyPoll, EpollReader
 from trioetcd.node.announcer import Announcer
 from trioetcd.node.background.auto_compaction import AutoCompactor
+from trioetcd.node.background.directories import DirectoryMonitor
 from trioetcd.node.background.file_descriptors import DescriptorMonitor
 from trioetcd.node.background.lease_expiry import LeaseExpiry
 from trioetcd.node.background.publish import Publisher
@@ -32,6 +32,7 @@ from trioetcd.node.monitoring.overview import ClusterOverview, MemberOverview
 from trioetcd.node.peer_handler import PeerHandler
 from trioetcd.node.startup.bootstrap import Recovered
 from trioetcd.node.startup.preflight import Listeners
+from trioetcd.node.supervisor import Role, Run, Supervisor
 from trioetcd.node.v2.services import V2Services
 from trioetcd.peer.hashes import HashFetcher
 from trioetcd.peer.headers import PeerIdentity
@@ -41,9 +42,6 @@ from trioetcd.peer.metrics import follower_stats, peer_metrics
 from trioetcd.peer.overviews import OverviewFetcher
 from trioetcd.peer.timeouts import PeerTimeouts
 from trioetcd.peer.transport import Transport
-
-Run = Callable[..., Awaitable[None]]
-"""A component's `run` method, suitable for `nursery.start`."""
 
 
 def make_hash_fetcher(config: MemberConfig, environment: Environment, recovered: Recovered) -> HashFetcher:
@@ -57,7 +55,10 @@ class Assembly:
         self._config = config
         self._environment = environment
         self._recovered = recovered
-        self._peer_handler = PeerHandler(self, log=environment.log)
+        self.supervisor = Supervisor(
+            data_dir=config.data_dir, contains_defects=environment.contains_defects, log=environment.log
+        )
+        self._peer_handler = PeerHandler(self, supervisor=self.supervisor, log=environment.log)
         self.reader = EpollReader.create(
             busy_poll=BusyPoll(
                 stopwatch=environment.stopwatch,
@@ -165,31 +166,56 @@ class Assembly:
         await self.components.reads.wait_linearizable()
         await self.components.compactor.wait_compacted(self.components.machine.store.compact_revision)
 
-    def make_background_tasks(self) -> list[Run]:
-        """Return the background tasks in startup order. Add a new monitor here."""
+    def make_background_tasks(self) -> list[tuple[Role, Run]]:
+        """Return the background tasks in startup order."""
+        essential = [(Role.ESSENTIAL, run) for run in self._make_essential_tasks()]
+        return [(Role.ADVISORY, run) for run in self._make_advisory_tasks()] + essential
+
+    def _make_essential_tasks(self) -> list[Run]:
+        """Return the tasks that requests wait for, or that a guarantee depends on."""
+        components, log = self.components, self._environment.log
+        return [
+            components.compactor.run,
+            components.leaderless.run,
+            partial(components.quota.run, self._wait_current),
+            WatchResync(machine=components.machine).run,
+            ProgressNotifier(
+                machine=components.machine,
+                compactor=components.compactor,
+                interval_seconds=self._config.watch_progress_notify_interval_seconds,
+                random=self._environment.random,
+            ).run,
+            LeaseExpiry(
+                lessor=components.lessor, leadership=components.leadership, proposals=components.proposals, log=log
+            ).run,
+            self._lease_forwarder.run,
+            self.publisher.run,
+            self._v2.keys.run,
+            self._v2.expiry.run,
+        ]
+
+    def _make_advisory_tasks(self) -> list[Run]:
+        """Return the monitors and cleanups, which are restarted after an error. Add a new monitor here."""
         config, environment, recovered, components = self._config, self._environment, self._recovered, self.components
         machine, leadership, proposals = components.machine, components.leadership, components.proposals
         run_blocking, log = environment.run_blocking, environment.log
-        progress_seconds = config.watch_progress_notify_interval_seconds
         runs: list[Run] = [
             components.task_times.run,
             components.fast_failover.run,
-            components.compactor.run,
             components.defragmenter.run,
-            components.leaderless.run,
-            partial(components.quota.run, self._wait_current),
-            WatchResync(machine=machine).run,
-            ProgressNotifier(
+            components.disk_space.run,
+            self._descriptors.run,
+            DirectoryMonitor(
+                config=config,
+                environment=environment,
+                wal=recovered.wal,
                 machine=machine,
-                compactor=components.compactor,
-                interval_seconds=progress_seconds,
-                random=environment.random,
+                snapshotter=components.snapshotter,
             ).run,
             self._announcer.run,
             VersionMonitor(
                 machine=machine, transport=self.transport, leadership=leadership, proposals=proposals, log=log
             ).run,
-            LeaseExpiry(lessor=components.lessor, leadership=leadership, proposals=proposals, log=log).run,
             Purge(
                 wal=recovered.wal,
                 snapshots=recovered.snapshot_files,
@@ -233,8 +259,6 @@ class Assembly:
             for after_compactions, interval_seconds in intervals.items()
             if interval_seconds is not None
         )
-        runs += [self._lease_forwarder.run, self.publisher.run, self._descriptors.run]
-        runs += [self._v2.keys.run, self._v2.expiry.run]
         tracer = self._observers.tracer
         if tracer is not None and config.tracing is not None:
             from trioetcd.node.monitoring.collector import Collector  # noqa: PLC0415 # tracing is optional

@@ -211,6 +211,10 @@ def _network(network: NetworkMetrics, member_id: int) -> Iterator[Metric]:
 
 def _process(process: ProcessMetrics) -> Iterator[Metric]:
     yield from _gauges(PROCESS_GAUGES, process)
+    if free := process.disk_free_bytes:
+        labels, required = ("directory",), process.disk_required_bytes
+        yield _gauge("trioetcd_disk_free_bytes", "Free space on the disk of the data or WAL directory.", labels, free)
+        yield _gauge("trioetcd_disk_required_bytes", "Free space needed to keep working.", labels, required)
 
 
 def _gauges(rows: Iterable[Row], values: object) -> Iterator[Metric]:

@@ -29,6 +29,7 @@ from trioetcd.node.leadership import Leadership
 from trioetcd.node.lease_primary import LeasePrimary
 from trioetcd.node.lessor import Lessor
 from trioetcd.node.maintenance.defragment import Defragmenter
+from trioetcd.node.maintenance.disk_space import DiskSpace
 from trioetcd.node.maintenance.downgrade import Downgrades
 from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.membership import MembershipView
@@ -65,6 +66,7 @@ class Components:
     snapshotter: Snapshotter
     compactor: Compactor
     defragmenter: Defragmenter
+    disk_space: DiskSpace
     quota: Quota
     engine_lock: trio.Lock
     # Leases and auth

@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 import trio
 
@@ -20,10 +20,12 @@ from trioetcd.log import Logger
 from trioetcd.node.diagnostics.profiling import SampleStacks
 from trioetcd.slicing import SLICE_SIZE, SliceSize
 from trioetcd.storage.engine.folder import EngineFolder
-from trioetcd.storage.filesystem import FileSystem
+from trioetcd.storage.filesystem import FileIdentity, FileSystem
 from trioetcd.storage.wal.segment import SEGMENT_BYTES
 
 __all__ = ["Dialer", "Environment", "Network"]
+
+T = TypeVar("T")
 
 RunBlocking = Callable[[Callable[[], None]], Awaitable[None]]
 """Runs a blocking function outside the event loop. Cancellation waits until the function has returned."""
@@ -102,7 +104,17 @@ class Environment:
     """Reserves a thread for WAL writes. If None, they use `run_blocking`."""
     free_bytes: Callable[[Path], int | None] = _unknown
     """Returns the free space on the disk of an existing path, or None if unknown. Blocks, and may raise `OSError`."""
+    identify: Callable[[Path], FileIdentity | None] = _unknown
+    """Returns the identity of a path, or None if it is missing or unknown. Blocks, and may raise `OSError`."""
+    run_probe: RunBlocking | None = None
+    """Like `run_blocking`, for functions that change nothing, so that cancellation need not wait for them."""
     wal_segment_bytes: int = SEGMENT_BYTES
     """The segment size for a new WAL."""
     slice_size: SliceSize = SLICE_SIZE
     """How much of a large request to process before yielding to the event loop."""
+
+    async def probe(self, read: Callable[[], T]) -> T:
+        """Return the result of a blocking function that only inspects the disk."""
+        results: list[T] = []
+        await (self.run_probe or self.run_blocking)(lambda: results.append(read()))
+        return results[0]

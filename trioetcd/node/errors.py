@@ -1,8 +1,8 @@
 """The errors that stop a member even when they are raised while serving a connection.
 
 Each connection's task is an error boundary: an unexpected exception is logged and closes that connection. Otherwise a
-client that retries a request that triggers a bug would stop one member after another. The tasks that change the log and
-the state have no such boundary, so any exception in them stops the member.
+client that retries a request that triggers a bug would stop one member after another. `supervisor.py` has the rules for
+the other tasks.
 """
 
 from __future__ import annotations
@@ -11,10 +11,13 @@ from typing import Final
 
 from trioetcd.raft.errors import RaftInvariantError
 from trioetcd.storage.engine import EngineDamage
-from trioetcd.storage.filesystem import DiskFailure
+from trioetcd.storage.filesystem import DiskFailure, FilesLost
 from trioetcd.storage.wal.record import WalDamage
 
-_FATAL: Final = (DiskFailure, EngineDamage, WalDamage, RaftInvariantError)
+STORAGE_FAILURES: Final = (DiskFailure, EngineDamage, FilesLost, WalDamage)
+"""Each of these has a one-line message that names the file, the cause and the remedy."""
+
+_FATAL: Final = (*STORAGE_FAILURES, RaftInvariantError)
 
 
 def is_fatal(error: Exception) -> bool:

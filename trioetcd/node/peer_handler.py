@@ -2,20 +2,44 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Protocol
+from collections.abc import Iterator, Sequence
+from typing import Final, Protocol
 
 from trioetcd.api import messages as m
+from trioetcd.api.errors import ApiError, Code
 from trioetcd.log import Logger
 from trioetcd.node.components import Components
 from trioetcd.node.consensus.snapshotting import IncomingSnapshot, OutgoingSnapshot
 from trioetcd.node.maintenance.hashing import hash_keys
+from trioetcd.node.supervisor import Supervisor
 from trioetcd.raft.types import Message
+from trioetcd.storage.engine import EngineDamage
+from trioetcd.storage.engine.transfer import TransferDamage
 from trioetcd.storage.members import Member
+
+_STOPPING: Final = "the member is stopping after a storage failure"
+"""Its state may be inconsistent then, so no peer may read it."""
 
 
 class HasComponents(Protocol):
     components: Components
+
+
+class _SupervisedSnapshot:
+    """Reports damage that a transfer finds, which the transport would treat as a reason to retry."""
+
+    def __init__(self, snapshot: OutgoingSnapshot, supervisor: Supervisor) -> None:
+        self.message = snapshot.message
+        self.close = snapshot.close
+        self._snapshot = snapshot
+        self._supervisor = supervisor
+
+    def chunks(self) -> Iterator[bytes]:
+        try:
+            yield from self._snapshot.chunks()
+        except EngineDamage as damage:
+            self._supervisor.fail(damage)
+            raise
 
 
 class PeerHandler:
@@ -25,8 +49,9 @@ class PeerHandler:
     the handler is constructed.
     """
 
-    def __init__(self, member: HasComponents, *, log: Logger) -> None:
+    def __init__(self, member: HasComponents, *, supervisor: Supervisor, log: Logger) -> None:
         self._member = member
+        self._supervisor = supervisor
         self._log = log
 
     def process(self, messages: Sequence[Message]) -> None:
@@ -55,8 +80,10 @@ class PeerHandler:
         self._log.warning("a peer reports that this member was removed from the cluster", peer_id=f"{member_id:x}")
         self._member.components.membership.removed.set()
 
-    def open_snapshot(self, message: Message) -> OutgoingSnapshot:
-        return self._member.components.snapshotter.open_outgoing(message)
+    def open_snapshot(self, message: Message) -> _SupervisedSnapshot:
+        if self._supervisor.failure is not None:
+            raise TransferDamage(_STOPPING)
+        return _SupervisedSnapshot(self._member.components.snapshotter.open_outgoing(message), self._supervisor)
 
     def receive_snapshot(self, message: Message) -> IncomingSnapshot:
         return self._member.components.snapshotter.open_incoming(message)
@@ -68,7 +95,13 @@ class PeerHandler:
         return await self._member.components.promotion.promote(member_id)
 
     async def hash_kv(self, revision: int) -> m.HashKVResponse:
-        found = await hash_keys(self._member.components.machine, revision)
+        if self._supervisor.failure is not None:
+            raise ApiError(Code.UNAVAILABLE, _STOPPING)
+        try:
+            found = await hash_keys(self._member.components.machine, revision)
+        except EngineDamage as damage:  # the peer listener must survive it to hand over leadership
+            self._supervisor.fail(damage)
+            raise ApiError(Code.UNAVAILABLE, _STOPPING) from damage
         header = m.ResponseHeader(revision=self._member.components.machine.store.revision)
         return m.HashKVResponse(header=header, hash=found.hash, compact_revision=found.compact_revision)
 

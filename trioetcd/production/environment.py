@@ -46,9 +46,13 @@ def production_environment(config: MemberConfig, *, log: Logger) -> Environment:
     async def run_blocking(work: Callable[[], None]) -> None:
         await trio.to_thread.run_sync(work, limiter=limiter)
 
+    async def run_probe(work: Callable[[], None]) -> None:
+        await trio.to_thread.run_sync(work, limiter=limiter, abandon_on_cancel=True)
+
     return Environment(
         filesystem=filesystem,
         free_bytes=filesystem.free_bytes,
+        identify=filesystem.identify,
         engine_folder=LevelEngineFolder(filesystem=filesystem, directory=config.data_dir / "member", log=log),
         network=TcpNetwork(tls=tls.clients, shares_ports=config.socket_reuse_port),
         peer_network=TcpNetwork(tls=tls.peers, shares_ports=config.socket_reuse_port),
@@ -58,6 +62,7 @@ def production_environment(config: MemberConfig, *, log: Logger) -> Environment:
         wall_seconds=time.time,
         stopwatch=time.perf_counter,
         run_blocking=run_blocking,
+        run_probe=run_probe,
         open_wal_thread=open_wal_thread,
         read_file=Path.read_bytes,
         log=log,

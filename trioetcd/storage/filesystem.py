@@ -20,8 +20,9 @@ import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
+from trioetcd.config import how_to_replace
 from trioetcd.storage import syscalls
 
 DIRECTORY_MODE: Final = 0o700
@@ -31,6 +32,8 @@ TEMPORARY_SUFFIX: Final = ".tmp"
 """The suffix of temporary files, which are safe to delete after a crash."""
 
 NO_SPACE_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
+NO_DESCRIPTOR_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE})
+_MISSING_ERRNOS: Final = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ESTALE})
 _FOREIGN_PARENT_ERRNOS: Final = syscalls.UNSUPPORTED_ERRNOS | {errno.EACCES, errno.EPERM, errno.EROFS}
 """Errors from syncing a directory in which this user cannot have created anything, such as a container's root."""
 
@@ -54,6 +57,27 @@ def how_to_grant_access() -> str:
     return f"if the files were written by another user, such as root, run `chown -R {owner}` on the data directory"
 
 
+def how_to_fix(number: int | None, path: Path) -> str | None:
+    """Return the advice for an error number that leaves the data intact, or None for any other error."""
+    if number in NO_SPACE_ERRNOS:
+        return how_to_free_space(path)
+    if number in NO_DESCRIPTOR_ERRNOS:
+        limit = "ulimit -n, or LimitNOFILE for systemd" if number == errno.EMFILE else "sysctl fs.file-max"
+        return f"raise the limit on open files ({limit}), then start the member again"
+    if number == errno.EROFS:
+        return "check the kernel log for disk errors, mount the file system read-write, then start the member again"
+    if number in (errno.EACCES, errno.EPERM):
+        return how_to_grant_access()
+    return None
+
+
+def _how_to_put_back() -> str:
+    return (
+        "if it was moved or unmounted, put it back before you start the member again; if it is lost, restore a backup "
+        f"or, {how_to_replace('MEMBER')}"
+    )
+
+
 def restrict_mode(path: Path, mode: int) -> None:
     """Set a file's mode if possible. Only its owner may, and on a volume shared by a group that can be another user."""
     try:
@@ -70,13 +94,29 @@ class DiskFailure(Exception):
     """
 
     def __init__(self, path: Path, action: str, cause: OSError) -> None:
-        hint = how_to_free_space(path) if cause.errno in NO_SPACE_ERRNOS else "check the disk"
-        if isinstance(cause, PermissionError):
-            hint = how_to_grant_access()
+        hint = how_to_fix(cause.errno, path) or "check the disk, then start the member again"
+        if cause.errno in _MISSING_ERRNOS:
+            hint = _how_to_put_back()
         super().__init__(f"{action} {path} failed: {cause.strerror or cause}; writes have stopped; {hint}")
         self.path = path
         self.action = action
         self.cause = cause
+
+
+class FilesLost(Exception):
+    """A file or directory that a running member uses has disappeared, or is no longer the one that it opened."""
+
+    def __init__(self, path: Path, *, is_replaced: bool) -> None:
+        what = "was replaced or unmounted" if is_replaced else "was deleted, moved or unmounted"
+        super().__init__(f"{path} {what} while the member was running; {_how_to_put_back()}")
+        self.path = path
+
+
+class FileIdentity(NamedTuple):
+    """Distinguishes a file or directory from any other that exists at the same time."""
+
+    device: int
+    inode: int
 
 
 class DirectoryInUse(Exception):
@@ -287,6 +327,16 @@ class OsFileSystem:
         """Return the space that this user can still allocate on the disk of `path`, or None if it reports no size."""
         usage = shutil.disk_usage(path)
         return usage.free if usage.total else None  # many FUSE file systems report zeros
+
+    def identify(self, path: Path, /) -> FileIdentity | None:
+        """Return the identity of a file or directory, or None if it does not exist."""
+        try:
+            status = path.stat()
+        except OSError as error:
+            if error.errno in _MISSING_ERRNOS:
+                return None
+            raise
+        return FileIdentity(status.st_dev, status.st_ino)
 
 
 @contextmanager

@@ -17,7 +17,7 @@ from functools import cache
 from pathlib import Path
 from random import Random
 
-from trioetcd.storage.filesystem import DirectoryInUse
+from trioetcd.storage.filesystem import DirectoryInUse, FileIdentity
 from trioetcd.testing.disk_content import CrashMode, Inode, NameChange, surviving_names
 
 __all__ = ["CrashMode", "MemoryFile", "MemoryFileSystem"]
@@ -115,6 +115,12 @@ class MemoryFileSystem:
         if self.capacity_bytes is None:
             return None
         return max(self.capacity_bytes - sum(len(inode.live) for inode in set(self._names.values())), 0)
+
+    def identify(self, path: Path, /) -> FileIdentity | None:
+        """Return the identity of a file or directory, or None if it does not exist."""
+        if path in self._names:
+            return FileIdentity(0, id(self._names[path]))
+        return FileIdentity(0, 0) if path in self._directories else None
 
     # -- fault injection
 

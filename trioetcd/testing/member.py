@@ -261,6 +261,7 @@ class MemoryMember:
         return Environment(
             filesystem=self.filesystem,
             free_bytes=self.filesystem.free_bytes,
+            identify=self.filesystem.identify,
             engine_folder=self.engines,
             network=_Listening(self._network.host(self.name)),
             dialer=self._network.host(self.name),
@@ -269,6 +270,7 @@ class MemoryMember:
             wall_seconds=self._wall_seconds,
             stopwatch=self._stopwatch,
             run_blocking=self._run_blocking,
+            run_probe=_run_probe,
             open_wal_thread=lambda: nullcontext(self._run_in_wal_thread),
             read_file=Path.read_bytes,
             log=self._log,
@@ -368,6 +370,12 @@ def open_client(
     """Call `trioetcd.client.connect` on a simulated network, from a host named `client`."""
     dial = partial(_dial, network.host("client"))
     return connect(endpoints, open_stream=dial, random=random, **{"retry_seconds": 0.0} | options)
+
+
+async def _run_probe(work: Callable[[], None]) -> None:
+    """Run without the disk's latency, because the kernel caches what probes read."""
+    await trio.lowlevel.checkpoint()
+    work()
 
 
 async def _dial(host: MemoryHost, endpoint: Endpoint) -> trio.abc.Stream:

@@ -39,7 +39,7 @@ from trioetcd.production.clock import PlainClock
 _START_ERRNOS: Final = frozenset(
     {
         *(errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.EACCES, errno.EPERM, errno.EROFS),
-        *(errno.ENOSPC, errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG),
+        *(errno.ENOSPC, errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG, errno.EMFILE, errno.ENFILE),
     }
 )
 
@@ -203,12 +203,12 @@ def _leaves(error: BaseException) -> Iterator[BaseException]:
 
 def _expected_failure(error: BaseException, config: MemberConfig, progress: _Progress) -> str | None:
     """Return the message for an expected failure, or None if the error needs a traceback."""
-    from trioetcd.raft import LogLost  # noqa: PLC0415 # only failures need it
-    from trioetcd.storage.filesystem import DiskFailure  # noqa: PLC0415 # as above
+    from trioetcd.node.errors import STORAGE_FAILURES  # noqa: PLC0415 # only failures need it
+    from trioetcd.raft import LogLost  # noqa: PLC0415 # as above
 
     if isinstance(error, LogLost):
         return f"{error}; {how_to_replace(config.name, map(str, config.initial_advertise_peer_urls))}"
-    if isinstance(error, ConfigError | StartRefused | DiskFailure):
+    if isinstance(error, (ConfigError, StartRefused, *STORAGE_FAILURES)):
         return str(error)
     if isinstance(error, OSError) and error.errno in _START_ERRNOS and not progress.is_up:
         return f"cannot start: {error.strerror or error}"

@@ -37,11 +37,15 @@ class Purge:
         self._max_snapshots = max_snapshots
         self._run_blocking = run_blocking
         self._log = log
+        self._untracked: list[str] = []  # segments that the WAL has given up, until they are deleted
 
     async def purge_once(self) -> None:
-        """Delete excess files now. File system errors propagate and stop the member."""
-        if self._max_wals > 0 and (names := self._wal.untrack_oldest(self._max_wals)):
+        """Delete excess files now. After an `OSError`, the next call continues."""
+        if self._max_wals > 0:
+            self._untracked += self._wal.untrack_oldest(self._max_wals)
+        if names := self._untracked:
             await self._run_blocking(partial(self._wal.remove, names))
+            self._untracked = []
             self._note("write-ahead log", names, self._max_wals)
         if self._max_snapshots > 0:
             removed: list[str] = []

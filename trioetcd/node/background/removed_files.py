@@ -32,7 +32,12 @@ class RemovedFiles:
         task_status.started()
         while True:
             await trio.sleep(INTERVAL_SECONDS)
-            async with self._write_behind.paused():
-                close = self._machine.engine.release_removed()
-            if close is not None:
-                await self._run_blocking(close)
+            await release_removed(self._machine, self._write_behind, self._run_blocking)
+
+
+async def release_removed(machine: StateMachine, write_behind: WriteBehind, run_blocking: RunBlocking) -> None:
+    """Free the space of the files that the engine has deleted."""
+    async with write_behind.paused():
+        close = machine.engine.release_removed()
+    if close is not None:
+        await run_blocking(close)

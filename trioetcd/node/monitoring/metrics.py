@@ -140,8 +140,11 @@ class MemberMetricsSource:
 
     def process_metrics(self) -> ProcessMetrics:
         descriptors = self._descriptors.status()
+        disks = self._components.disk_space.last.items()
         return ProcessMetrics(
             descriptors_used=descriptors.used,
             descriptors_limit=descriptors.limit,
             wal_written_bytes=self._recovered.wal.status().written_bytes,
+            disk_free_bytes={(name,): space.free_bytes for name, space in disks},
+            disk_required_bytes={(name,): space.required_bytes for name, space in disks},
         )

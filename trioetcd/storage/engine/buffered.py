@@ -10,10 +10,11 @@ of the accepted batches, and a crash loses only a suffix, which the write-ahead 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from itertools import islice
 from typing import Final, Protocol, Self
 
-from trioetcd.storage.engine.protocol import Batch, Engine, LargeBatch, Reader, TidySlices, View
+from trioetcd.storage.engine.protocol import Batch, Engine, LargeBatch, Reader, Rewriting, TidySlices, View
 
 WriteSlices = Iterator[Callable[[], None] | None]
 """Work in slices. A slice that yields a function has blocking I/O to do: run it in a thread before the next slice."""
@@ -43,6 +44,7 @@ class BufferedEngine:
         self._active: dict[bytes, bytes | None] = {}
         self._in_flight: dict[bytes, bytes | None] = {}
         self._buffered_bytes = 0
+        self._base_bytes = 0  # as last measured
 
     @property
     def flusher(self) -> Flusher | None:
@@ -105,7 +107,13 @@ class BufferedEngine:
         return self.base.large_batch()
 
     def size_bytes(self) -> int:
-        return self.base.size_bytes() + self._buffered_bytes
+        """Return the size on disk plus the buffer. While the files cannot be listed, use their last known size."""
+        with suppress(OSError):  # `tidy` lists them too, and reports the error
+            self._base_bytes = self.base.size_bytes()
+        return self._base_bytes + self._buffered_bytes
+
+    def rewrite_bytes(self, kept_bytes: int | None = None, /) -> int:
+        return self.base.rewrite_bytes(kept_bytes) if isinstance(self.base, Rewriting) else 0
 
     def range_bytes(self, start: bytes, end: bytes, /) -> int:
         return self.base.range_bytes(start, end)

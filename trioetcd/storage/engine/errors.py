@@ -5,18 +5,29 @@ from __future__ import annotations
 import errno
 import os
 from pathlib import Path
+from typing import Final
 
 from trioetcd.config import how_to_replace
-from trioetcd.storage.filesystem import how_to_grant_access
+from trioetcd.storage.filesystem import how_to_fix
+
+_HARMLESS_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.ENFILE, errno.EMFILE, errno.EROFS, errno.EACCES)
+"""ENFILE precedes EMFILE because its text contains the other's."""
 
 
 class EngineDamage(Exception):
-    """The database is corrupt, or an I/O error occurred. The member must stop."""
+    """The database is corrupt, or an I/O error occurred. The member must stop.
+
+    `errno` is set if the cause leaves the data intact, such as a full disk.
+    """
 
     def __init__(self, path: Path, reason: str) -> None:
+        # LevelDB reports errors only as text.
+        self.errno = next((number for number in _HARMLESS_ERRNOS if os.strerror(number) in reason), None)
         advice = f"Check the disk; or, {how_to_replace('MEMBER')}"
-        if os.strerror(errno.EACCES) in reason:  # LevelDB reports errors only as text
-            advice = f"Check the permissions: {how_to_grant_access()}"
+        if self.errno is not None:
+            advice = f"To continue, {how_to_fix(self.errno, path)}"
+        if self.errno == errno.EACCES:
+            advice = f"Check the permissions: {how_to_fix(self.errno, path)}"
         super().__init__(f"database {path} failed: {reason}. It was not modified. {advice}")
         self.path = path
         self.reason = reason
@@ -37,4 +48,4 @@ class EngineClosed(Exception):
 
 
 class TidyingFailed(Exception):
-    """`Engine.tidy` failed without harming the database. A later call tries again."""
+    """`Engine.tidy` or `Engine.compact` failed without harming the database. A later call tries again."""

@@ -29,6 +29,7 @@ from typing import Final, Protocol
 
 from trioetcd.log import Logger
 from trioetcd.storage.engine.closed_copy import COPY_NAME, copy_and_open
+from trioetcd.storage.engine.errors import EngineDamage
 from trioetcd.storage.engine.leveldb import LevelEngine
 from trioetcd.storage.engine.leveldb_check import check_tables, manifest_of
 from trioetcd.storage.engine.leveldb_files import CURRENT, empty_engine, remove_engine, try_link
@@ -116,7 +117,11 @@ class LevelEngineFolder:
         path = self._received(index)
         part = path.with_name(f"{path.name}.{next(self._receivers)}")
         remove_engine(part)
-        return _AtomicReceiver(part=part, path=path, filesystem=self._filesystem, naming=self._naming)
+        try:
+            return _AtomicReceiver(part=part, path=path, filesystem=self._filesystem, naming=self._naming)
+        except (EngineDamage, OSError):  # the leader retries, and each attempt would leave a directory behind
+            shutil.rmtree(part, ignore_errors=True)
+            raise
 
     def has_received(self, index: int) -> bool:
         """Check for CURRENT, which exists at this path only while the engine is complete."""

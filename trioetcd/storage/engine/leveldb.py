@@ -52,6 +52,7 @@ from trioetcd.storage.engine.leveldb_files import (
     bookkeeping_bytes,
     copy_database,
     data_bytes,
+    has_less_free,
     prepare_new,
     restrict_modes,
 )
@@ -68,6 +69,7 @@ _CACHE_BYTES: Final = 8 << 20  # only compressed blocks are cached
 # A merge starts a new table where its output would overlap ten tables of the level below. That cut separates metadata
 # from revisions (see `schema.POSITION`), so ten tables must be well below the 100 MB of level 2.
 _TABLE_BYTES: Final = 4 << 20
+_MERGE_BYTES: Final = 14 * _TABLE_BYTES  # below level 0: two tables, and the twelve that they can overlap
 _BLOOM_BITS: Final = 10  # 1 % false positives
 MAX_OPEN_FILES: Final = 1000  # LevelDB maps up to 1,000 tables, and a mapped table needs no file descriptor
 _LAST: Final = b"\xff" * 16
@@ -159,7 +161,7 @@ class LevelEngine:
         """Return False if a write could flush the memtable during a manual merge. The usage includes the cache."""
         if not self._is_merging:
             return True
-        return int(self._database.get_property(b"leveldb.approximate-memory-usage")) < self._write_buffer_bytes
+        return self._main.memory_bytes() < self._write_buffer_bytes
 
     def barrier(self) -> Callable[[], None]:
         """Return a function that makes earlier writes durable. If it fails, all later writes fail too."""
@@ -188,6 +190,20 @@ class LevelEngine:
     def range_bytes(self, start: bytes, end: bytes, /) -> int:
         return int(self._reader.database.approximate_size(start, end))
 
+    def rewrite_bytes(self, kept_bytes: int | None = None, /) -> int:
+        """Return the output of the largest flush or merge, because each frees its input before the next starts.
+
+        All of level 0 is merged in one step, because metadata makes each of its tables span the whole key range.
+        """
+        reader = self._reader
+        flush_bytes, sizes = reader.memory_bytes(), [sum(level) for level in reader.levels()]
+        merge_bytes = max(flush_bytes + sum(sizes[:2]), min(flush_bytes + sum(sizes), _MERGE_BYTES))
+        if kept_bytes is not None:  # a table may be merged before the deletions for a part of it arrive
+            merge_bytes = min(merge_bytes, kept_bytes + _TABLE_BYTES)
+        if reader.is_in_use:  # a view keeps the input of every merge
+            return flush_bytes + merge_bytes * max(sum(map(bool, sizes)), 1)
+        return max(flush_bytes, merge_bytes)
+
     def compact(self, start: bytes | None = None, end: bytes | None = None, /) -> None:
         """Compact a key range. May run in a thread, concurrently with reads and writes.
 
@@ -195,6 +211,7 @@ class LevelEngine:
         force that rewrite, this deletes nonexistent keys at the ends of the range and at the start of each table in it.
         The ends are not enough, because a merge drops a tombstone as soon as no deeper table's range contains it.
         """
+        self._bookkeeping_bytes()  # without a free descriptor, the merge would fail and so would every later write
         try:
             # Ensure that the log is not empty before flushing, because recovery treats an empty older log as lost.
             self._delete_unused(start or b"")
@@ -270,19 +287,28 @@ class LevelEngine:
         self._main.review_views()
         if self._copy is not None and not self._copy.is_in_use:
             return iter([self._discard_copy])
-        try:
-            size_bytes = bookkeeping_bytes(self._path)
-        except OSError as error:  # such as having no file descriptor left, which must not stop the member
-            raise TidyingFailed(f"cannot list {self._path}: {error}") from error
+        size_bytes = self._bookkeeping_bytes()
         limit_bytes = BOOKKEEPING_BYTES + self.range_bytes(b"", _LAST) // _DATA_PER_BOOKKEEPING_BYTE
         is_overdue = size_bytes > _OVERDUE_FACTOR * limit_bytes
         if is_overdue and self._copy is not None:
             self._copy.close_views()
         elif size_bytes > max(limit_bytes, self._reopen_after_bytes) and (is_overdue or not is_busy):
             self._reopen_after_bytes = size_bytes + limit_bytes // 4
-            return self._reopen(is_overdue=is_overdue)
+            return self._if_it_fits(self._reopen(is_overdue=is_overdue))
         # LevelDB deletes the tables that a closed view pinned only after its next flush, and the member may be idle.
-        return iter([self.flush]) if self._main.has_unpinned() else None
+        return self._if_it_fits(iter([self.flush])) if self._main.has_unpinned() else None
+
+    def _if_it_fits(self, slices: TidySlices) -> TidySlices:
+        """Refuse work that starts with a flush, if that could fill the disk and so fail all later writes."""
+        if has_less_free(self._path, needed_bytes := self.rewrite_bytes()):
+            raise TidyingFailed(f"flushing {self._path} needs {needed_bytes} bytes of free disk space")
+        return slices
+
+    def _bookkeeping_bytes(self) -> int:
+        try:
+            return bookkeeping_bytes(self._path)
+        except OSError as error:
+            raise TidyingFailed(f"cannot list {self._path}: {error}") from error
 
     def _reopen(self, *, is_overdue: bool) -> TidySlices:
         """Close and open the database, while a copy with the same contents serves reads."""
@@ -303,7 +329,7 @@ class LevelEngine:
     def _make_copy(self) -> None:
         path = self._path.with_name(self._path.name + _COPY_SUFFIX)
         try:
-            copy_database(self._path, path)
+            copy_database(self._path, path, reserve_bytes=self._write_buffer_bytes)
             database = _open_database(path, create=False, write_buffer_bytes=self._write_buffer_bytes)
         except (EngineDamage, OSError) as error:  # also if reads started a merge, which deleted a table meanwhile
             shutil.rmtree(path, ignore_errors=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 from collections.abc import Callable, Iterable
@@ -41,12 +42,17 @@ def _size_bytes(path: Path, is_counted: Callable[[str], bool]) -> int:
     return blocks * BLOCK_BYTES
 
 
-def copy_database(path: Path, copy: Path) -> None:
-    """Replace `copy` with a temporary copy of a database. Tables are immutable, so they are hard-linked if possible."""
+def copy_database(path: Path, copy: Path, *, reserve_bytes: int = 0) -> None:
+    """Replace `copy` with a temporary copy of a database. Tables are immutable, so they are hard-linked if possible.
+
+    Raises ENOSPC instead of copying a table that would leave less than `reserve_bytes` free.
+    """
     shutil.rmtree(copy, ignore_errors=True)
     copy.mkdir(mode=DIRECTORY_MODE)
     for file in _files_of(path):
         if file.name not in _NOT_COPIED and not (file.suffix in _TABLE_SUFFIXES and try_link(file, copy / file.name)):
+            if file.suffix in _TABLE_SUFFIXES and has_less_free(copy, file.stat().st_size + reserve_bytes):
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(copy))
             shutil.copyfile(file, copy / file.name)
 
 
@@ -61,6 +67,12 @@ def refer_to_database(path: Path, copy: Path, tables: Iterable[Path]) -> None:
             shutil.copyfile(file, copy / file.name)
     for table in tables:
         (copy / table.name).symlink_to(table.absolute())
+
+
+def has_less_free(path: Path, size_bytes: int) -> bool:
+    """Return whether the disk of `path` is known to have less free space than this."""
+    free_bytes = OsFileSystem().free_bytes(path)
+    return free_bytes is not None and free_bytes < size_bytes
 
 
 def try_link(source: Path, target: Path) -> bool:

@@ -83,14 +83,21 @@ class LevelReader:
         described: bytes = self.database.get_property(b"leveldb.sstables")
         return {int(number): int(size_bytes) for number, size_bytes in _LIVE_TABLE.findall(described)}
 
+    def levels(self) -> list[list[int]]:
+        """Return the sizes of the tables in each level."""
+        described: bytes = self.database.get_property(b"leveldb.sstables")
+        return [[int(size) for _, size in _LIVE_TABLE.findall(level)] for level in _LEVEL_START.split(described)[1:]]
+
     def is_merge_due(self) -> bool:
         """Return whether a level has reached its limit, so that LevelDB is merging it or is about to."""
-        described: bytes = self.database.get_property(b"leveldb.sstables")
-        _, first, *deeper, _ = (_LIVE_TABLE.findall(level) for level in _LEVEL_START.split(described))
+        first, *deeper, _ = self.levels()
         return len(first) >= _LEVEL_0_TABLES or any(
-            sum(int(size_bytes) for _, size_bytes in tables) >= limit_bytes
-            for tables, limit_bytes in zip(deeper, _LEVEL_BYTES, strict=True)
+            sum(sizes) >= limit_bytes for sizes, limit_bytes in zip(deeper, _LEVEL_BYTES, strict=True)
         )
+
+    def memory_bytes(self) -> int:
+        """Return the size of the memtables and the block cache."""
+        return int(self.database.get_property(b"leveldb.approximate-memory-usage"))
 
     def table_starts(self) -> list[bytes]:
         """Return each table's first key. It is only a hint, because LevelDB's escaping of keys is ambiguous."""

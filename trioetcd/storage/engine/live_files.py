@@ -4,7 +4,8 @@
   writeback while the table is still growing.
 - LevelDB 1.22 deletes files while holding the mutex that reads and writes need, and dropping a file's last reference
   frees its page cache and its blocks. After a large merge, that blocks the event loop for hundreds of milliseconds.
-  This module holds a reference to every file, which a thread releases after LevelDB has deleted it.
+  This module holds a reference to every file, which a thread releases after LevelDB has deleted it. That delays
+  freeing the space, so a nearly full disk does without it.
 
 A large database has more tables than the process has descriptors to spare, so each reference is an inaccessible
 mapping of one page. The `mmap` module cannot create it, because it keeps a descriptor for each mapping.
@@ -21,11 +22,15 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from trioetcd.storage.engine.leveldb_files import has_less_free
 from trioetcd.storage.write_back import begin_writing
 
 CHECK_INTERVAL_BYTES: Final = 128 << 10  # bytes written between checks; 20 to 40 ms under load
 HELD_MAX: Final = 20_000
 """Enough for 80 GB of tables, and well below Linux's default limit of 65,530 mappings. The newest files are held."""
+
+FREE_BYTES_MIN: Final = 256 << 20
+"""No file is held below this much free space. It is more than merges write between two releases."""
 
 _PROT_NONE: Final = 0
 _MAP_FAILED: Final = -1
@@ -84,6 +89,9 @@ class LiveFiles:
         File timestamps have a resolution of about 4 ms, so the directory is listed twice per mtime to catch changes
         within the same tick.
         """
+        if has_less_free(self._directory, FREE_BYTES_MIN):
+            self._names, self._is_settled = [], False
+            return
         changed_ns = self._directory.stat().st_mtime_ns
         if self._is_settled and changed_ns == self._changed_ns:
             return

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
-from typing import Protocol, Self
+from typing import Protocol, Self, runtime_checkable
 
 Batch = Collection[tuple[bytes, bytes | None]]
 """(key, value) pairs to write in order. A value of None deletes the key."""
@@ -94,7 +94,8 @@ class Engine(Reader, Protocol):
     def compact(self, start: bytes | None = None, end: bytes | None = None, /) -> None:
         """Reclaim disk space from deleted and overwritten keys in [start, end).
 
-        May block for a long time, and delay concurrent writes. Only one call at a time may run.
+        May block for a long time, and delay concurrent writes. Only one call at a time may run. May raise
+        `TidyingFailed`.
         """
         ...
 
@@ -123,4 +124,16 @@ class Engine(Reader, Protocol):
 
     def close(self) -> None:
         """Close the engine without syncing. May be called more than once."""
+        ...
+
+
+@runtime_checkable
+class Rewriting(Protocol):
+    """An engine that needs free disk space for `compact`."""
+
+    def rewrite_bytes(self, kept_bytes: int | None = None, /) -> int:
+        """Estimate the most space that `compact` takes temporarily.
+
+        Pass `kept_bytes` for a compaction of all keys, which keeps at most that much data.
+        """
         ...

@@ -19,11 +19,12 @@ concurrently, except for `untrack_oldest` and `remove`, which purge old segments
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from trioetcd.raft.types import Entry, HardState
-from trioetcd.storage.filesystem import TEMPORARY_SUFFIX, DiskFailure, File, FileSystem
+from trioetcd.storage.filesystem import NO_DESCRIPTOR_ERRNOS, TEMPORARY_SUFFIX, DiskFailure, File, FileSystem
 from trioetcd.storage.wal.newest import write_newest
 from trioetcd.storage.wal.reading import WalContents, read_log
 from trioetcd.storage.wal.record import (
@@ -98,6 +99,8 @@ class WriteAheadLog:
         # `_position` to `_ahead` are zero padding. While `_new` is set, `_file` is still the previous segment.
         self._new: _NewSegment | None = None
         self._file: File | None = None
+        self.open_path = directory
+        """The path of the segment that is open for writing."""
         self._position = 0
         self._durable = 0
         self._ahead = 0
@@ -233,13 +236,19 @@ class WriteAheadLog:
         return [str(name) for name in given_up]
 
     def remove(self, names: Sequence[str]) -> None:
-        """Durably delete segments returned by `untrack_oldest`. May run in a thread concurrently with other methods."""
-        try:
-            for name in names:  # Oldest first, so that a crash leaves no gap.
+        """Durably delete segments returned by `untrack_oldest`. May run in a thread concurrently with other methods.
+
+        After an `OSError`, repeat the call before removing any newer segments. A failed fsync raises `DiskFailure`.
+        """
+        for name in names:  # Oldest first, so that a crash leaves no gap.
+            with suppress(FileNotFoundError):  # an earlier call or an operator has deleted it
                 self._fs.unlink(self._directory / name)
+            try:
                 self._fs.sync_directory(self._directory)
-        except OSError as error:
-            raise self._fail("purging", error) from error
+            except OSError as error:
+                if error.errno in NO_DESCRIPTOR_ERRNOS:  # the directory was not opened, so no fsync has failed
+                    raise
+                raise self._fail("purging", error) from error
 
     def close(self) -> None:
         """Close the WAL without syncing. Unsynced records may be lost."""
@@ -324,6 +333,7 @@ class WriteAheadLog:
             raise self._fail("creating", error) from error
         self.close()
         self._file, self._new, self._durable = file, None, len(data)
+        self.open_path = self._directory / str(name)
 
     def _write_atomically(self, name: SegmentName, data: bytes) -> File:
         target = self._directory / str(name)
@@ -351,6 +361,7 @@ class WriteAheadLog:
             self._create_segment()
             return
         file = self._file = self._fs.open(reader.path)
+        self.open_path = reader.path
         # After a failed fsync, the page cache can hold clean pages that never reached the disk, so a successful read
         # does not prove durability. Rewrite everything not known to be synced, and zero out the torn tail.
         # The torn record's header is erased last: if this write is torn too, data without a header looks corrupt.
