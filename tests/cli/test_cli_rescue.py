@@ -249,3 +249,11 @@ def test_a_member_cannot_start_during_an_inspection_and_blames_no_stale_process(
         OsFileSystem().lock(data).__enter__()
     with OsFileSystem().lock(data):
         assert f"in use by process {os.getpid()}" in run("check", data).output
+
+
+def test_offline_defragmentation_refuses_to_fill_the_disk(data, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(OsFileSystem, "free_bytes", lambda *_: 1000)
+        result = run("utl", "defrag", "--data-dir", data)
+    assert (result.exit_code, "of free space" in result.output) == (1, True)
+    assert run("utl", "defrag", "--data-dir", data).exit_code == 0

@@ -18,6 +18,8 @@ from trioetcd.config.version import API_VERSION
 from trioetcd.log import make_logger, open_sink
 from trioetcd.node.startup.inspection import StoppedMember
 from trioetcd.storage.engine.folder import LevelEngineFolder
+from trioetcd.storage.engine.leveldb_files import has_less_free
+from trioetcd.storage.engine.protocol import Rewriting
 from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.machine import StateMachine
 
@@ -36,6 +38,12 @@ def defragment(data_dir: Path, *, wait_seconds: float) -> None:
         try:
             before = engine.size_bytes()
             log.info("defragmenting", data_dir=str(data_dir), size_bytes=before)
+            assert isinstance(engine, Rewriting), "LevelDB rewrites its files"
+            if has_less_free(data_dir / "member", needed := engine.rewrite_bytes()):
+                raise click.ClickException(
+                    f"defragmenting needs up to {needed / 1e6:,.0f} MB of free space in {data_dir}: free that much, or "
+                    "start the member, which reclaims space in smaller steps"
+                )
             StateMachine.open(engine=engine).store.compaction.finish()
             engine.compact()
             log.info("defragmented", data_dir=str(data_dir), size_bytes_before=before, size_bytes=engine.size_bytes())

@@ -24,10 +24,6 @@ COPY_NAME: Final = "db.snap-copy"
 
 _SCRATCH_FOLDERS: Final = (Path("/tmp"), Path("/dev/shm"))  # noqa: S108 # only as parents for `mkdtemp`
 _SCRATCH_MARGIN_BYTES: Final = 64 << 20
-_OWN_ERRNOS: Final = (
-    *(errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS),
-    *(errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EPERM),
-)
 
 
 class CopyFailed(Exception):
@@ -57,7 +53,7 @@ def open_copy(path: Path, *, is_empty: bool = False) -> Iterator[LevelEngine]:
             engine = _open_at(copy, None if is_empty else path)
             yield stack.enter_context(closing(engine))
         except EngineDamage as damage:
-            if any(os.strerror(number) in damage.reason for number in _OWN_ERRNOS):  # LevelDB's errors are only text
+            if damage.errno is not None or os.strerror(errno.ENOMEM) in damage.reason:
                 raise CopyFailed(path, folder, damage.reason) from damage
             raise EngineDamage(path, damage.reason.replace(str(copy), str(path))) from damage
 
