@@ -8,7 +8,6 @@ from itertools import product
 import pytest
 import trio
 import trio.testing
-from wsproto.connection import CLIENT, SERVER
 
 from trioetcd.node.protocols import PeerInfo
 from trioetcd.peer.errors import PeerFailure
@@ -74,13 +73,13 @@ BAD_FRAMES = [
     (b"\x82\x03\x92\x01\xc0", "received a damaged frame"),
     (b"\x82\x00", "received a damaged frame"),
     (b"\x82" + bytes([len(HEARTBEAT_FRAME) + 1]) + HEARTBEAT_FRAME + b"\0", "received a damaged frame"),
-    (b"\x81\x04text", "TextMessage"),
-    (b"\x02\x01a", "expected CONTINUATION"),  # the first of several fragments
-    (b"\x82\x81mask" + HEARTBEAT_FRAME, "unexpected masked frame"),
-    (b"\x89\x00", "Ping"),  # a ping
-    (b"\x88\x02\x03\xe8", "CloseConnection"),  # a close
-    (b"\xc2\x01a", "Reserved bit"),  # compressed, which was not negotiated
-    (b"\x82\x7f" + b"\xff" * 8, "non-zero MSB"),
+    (b"\x81\x04text", "got text"),
+    (b"\x02\x01a", "expected a continuation"),  # the first of several fragments
+    (b"\x82\x81mask" + HEARTBEAT_FRAME, "masked WebSocket frame"),
+    (b"\x89\x00", "got ping"),
+    (b"\x88\x02\x03\xe8", "got close"),
+    (b"\xc2\x01a", "reserved bit"),  # compressed, which was not negotiated
+    (b"\x82\x7f" + b"\xff" * 8, "larger than the limit"),
 ]
 
 
@@ -167,13 +166,13 @@ async def test_a_stream_that_breaks_at_any_byte_reconnects(autojump_clock, clust
 async def test_frames_of_any_size_survive_fragmentation(size, piece_bytes) -> None:
     ours, theirs = trio.testing.memory_stream_pair()
     guard = {"receive_seconds": 5, "send_seconds": 5}
-    reader = FrameStream(GuardedStream(ours, **guard), side=CLIENT, response_headers={}, received=b"")
+    reader = FrameStream(GuardedStream(ours, **guard), response_headers={}, received=b"")
     wire = bytearray()
     sent = [bytes([number]) * size for number in range(3)]
 
     async def write() -> None:
         ours_too, wire_end = trio.testing.memory_stream_pair()
-        writer = FrameStream(GuardedStream(ours_too, **guard), side=SERVER, response_headers={}, received=b"")
+        writer = FrameStream(GuardedStream(ours_too, **guard), response_headers={}, received=b"")
         for frame in sent:
             await writer.send(frame)
         await ours_too.send_eof()
@@ -200,7 +199,7 @@ async def test_a_frame_over_the_size_limit_is_rejected_before_it_is_fully_receiv
     stream = GuardedStream(ours, receive_seconds=5, send_seconds=5)
     await theirs.send_all(b"\x82\x7f" + (1 << 40).to_bytes(8, "big") + bytes(100_001))
     with pytest.raises(PeerFailure, match="limit of 100000 bytes"):
-        await FrameStream(stream, side=CLIENT, response_headers={}, received=b"").receive()
+        await FrameStream(stream, response_headers={}, received=b"").receive()
 
 
 async def test_frames_that_arrive_with_the_handshake_are_not_lost(autojump_clock, cluster, nursery, make) -> None:

@@ -94,9 +94,12 @@ class StreamReader:
             remote_peer_id=f"{link.peer_id:x}",
         )
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(frames.watch_silence, link.timeouts.io_seconds)
-            while True:
-                self._deliver(await frames.receive())
+            nursery.start_soon(self._deliver_all, frames)  # a new task resumes through fewer coroutines
+            await frames.watch_silence(link.timeouts.io_seconds)
+
+    async def _deliver_all(self, frames: FrameStream) -> None:
+        while True:
+            self._deliver(await frames.receive())
 
     def _deliver(self, frames: Sequence[bytes]) -> None:
         """Deliver the messages of these frames together, so that they share one Raft round."""
@@ -159,10 +162,8 @@ class StreamWriter:
         self.is_due, self.waits_since = False, math.inf
         if frames is None:
             return
-        while not (self._rest or self._in_flight) and (
-            batch := self.mailbox.take_nowait(bytes_target=FRAME_BYTES_TARGET)
-        ):
-            self._send(frames, batch)
+        while self.mailbox.waiting and not (self._rest or self._in_flight):
+            self._send(frames, self.mailbox.take_nowait(bytes_target=FRAME_BYTES_TARGET))
 
     def _send(self, frames: FrameStream, batch: Sequence[Message]) -> None:
         """Send `batch` as one frame, tracking it as in flight if the write is incomplete."""

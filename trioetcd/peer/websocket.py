@@ -3,8 +3,8 @@
 The obvious design is trio-websocket's `send_message` and `get_message`. They pass each message through a lock, a reader
 task and a channel, so a Raft round can neither send without yielding nor take all received frames together. In paired
 `bench workloads` runs, that version had 0.74 to 0.84 of this one's write throughput. So trio-websocket performs only
-the handshake, and the stream's own tasks then drive its protocol library, wsproto. A message that is not binary ends
-the stream.
+the handshake, and the stream's own tasks then read and write the frames (`websocket_frames.py`). Only the server
+sends.
 
 A stream is closed without a closing handshake, so that a dead peer cannot delay it. Library errors and connections
 that end during the handshake are reported as `PeerFailure`.
@@ -12,7 +12,6 @@ that end during the handshake are reported as `PeerFailure`.
 
 from __future__ import annotations
 
-import math
 import re
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
@@ -21,13 +20,12 @@ import trio
 from trio_websocket import ConnectionRejected, WebSocketConnection
 from trio_websocket import wrap_client_stream as _wrap_client_stream
 from trio_websocket import wrap_server_stream as _wrap_server_stream
-from wsproto.connection import CLIENT, SERVER, Connection, ConnectionState, ConnectionType
-from wsproto.events import BytesMessage
 
 from trioetcd.net.http11 import HeaderList, Headers
 from trioetcd.peer.errors import PeerFailure, PeerRefused
 from trioetcd.peer.framing import FRAME_BYTES_MAX
 from trioetcd.peer.guarded import GuardedStream
+from trioetcd.peer.websocket_frames import MessageReader, binary_message
 
 _HANDSHAKE_EXTRA_SECONDS: Final = 2.0
 """The whole handshake may take this much longer than one read or write, whose own timeout gives a clearer error."""
@@ -39,7 +37,6 @@ _HEAD_END: Final = b"\r\n\r\n"
 _HANDSHAKE_BYTES_MAX: Final = 64 * 1024
 """Maximum handshake size, including an error body. h11 limits the headers to a quarter of this."""
 _OPENING: Final = re.compile(rb"GET |HTTP/1\.\d 101\b")
-_OPEN: Final = ConnectionState.OPEN
 
 _T = TypeVar("_T")
 
@@ -52,24 +49,18 @@ class FrameStream:
         received: Data that was already read past the end of the handshake.
     """
 
-    def __init__(
-        self, stream: GuardedStream, *, response_headers: Headers, received: bytes, side: ConnectionType
-    ) -> None:
+    def __init__(self, stream: GuardedStream, *, response_headers: Headers, received: bytes) -> None:
         self.response_headers = response_headers
         self._stream = stream
-        self._connection = Connection(side, trailing_data=received)
-        self._partial = bytearray()  # the start of a message that has not fully arrived
-        self._failure: PeerFailure | None = None  # raised after the frames that preceded it are returned
-        self._early = self._take_frames()
+        self._reader = MessageReader(message_bytes_max=FRAME_BYTES_MAX)
+        self._early = self._reader.feed(received)
 
     async def send(self, frame: bytes) -> None:
         await self.send_rest(self.send_nowait(frame))
 
     def send_nowait(self, frame: bytes) -> bytes | memoryview:
         """Send without blocking and return the unsent bytes, which must go to `send_rest` before the next frame."""
-        if self._connection.state is not _OPEN:
-            raise PeerFailure("the other side closed the WebSocket")
-        data = self._connection.send(BytesMessage(frame))
+        data = binary_message(frame)
         try:
             sent = self._stream.send_nowait(data)
         except _LOST as error:
@@ -84,43 +75,24 @@ class FrameStream:
             raise _failure(error, self._stream) from error
 
     async def receive(self) -> list[bytes]:
-        """Wait for at least one frame, and return all that have arrived."""
-        frames, self._early = self._early, []
+        """Wait for at least one frame, and return all that have arrived. Only `watch_silence` limits the wait."""
+        stream, frames, self._early = self._stream, self._early, []
         while not frames:
-            if self._failure is not None:
-                raise self._failure
+            if self._reader.problem:  # raised only after the frames that preceded it were returned
+                raise PeerFailure(self._reader.problem)
             try:
-                data = await self._stream.receive_some(_RECEIVE_BYTES)
+                data = await stream.below.receive_some(_RECEIVE_BYTES)
             except _LOST as error:
-                raise _failure(error, self._stream) from error
+                raise _failure(error, stream) from error
             if not data:
                 raise PeerFailure("the other side closed the connection")
-            self._connection.receive_data(data)
-            frames = self._take_frames()
-        return frames
-
-    def _take_frames(self) -> list[bytes]:
-        frames = []
-        for event in self._connection.events():
-            if not isinstance(event, BytesMessage):
-                self._failure = PeerFailure(f"expected a binary WebSocket message, got {event!r:.200}")
-                break
-            if len(self._partial) + len(event.data) > FRAME_BYTES_MAX:
-                self._failure = PeerFailure(f"a frame is larger than the limit of {FRAME_BYTES_MAX} bytes")
-                break
-            if not event.message_finished:
-                self._partial += event.data
-            elif self._partial:
-                frames.append(b"".join((self._partial, event.data)))
-                self._partial.clear()
-            else:
-                frames.append(bytes(event.data))
+            stream.received_at = trio.current_time()
+            frames = self._reader.feed(bytes(data))
         return frames
 
     async def watch_silence(self, seconds: float) -> None:
-        """Raise `PeerFailure` after `seconds` without data. This replaces the stream's per-read timeout."""
+        """Raise `PeerFailure` after `seconds` without data."""
         stream = self._stream
-        stream.receive_seconds = math.inf
         # Use an absolute deadline: a tiny remaining duration could be lost to float rounding and loop forever.
         while (deadline := stream.received_at + seconds) > trio.current_time():  # noqa: ASYNC110 # cheaper than an event per frame
             await trio.sleep_until(deadline)
@@ -149,7 +121,7 @@ async def run_client_stream(stream: GuardedStream, *, host: str, target: str, he
         )
         return connection
 
-    await _run(stream, open_client, CLIENT, use)
+    await _run(stream, open_client, use)
 
 
 async def run_server_stream(stream: GuardedStream, *, headers: HeaderList, use: Use) -> None:
@@ -160,13 +132,13 @@ async def run_server_stream(stream: GuardedStream, *, headers: HeaderList, use: 
         connection: WebSocketConnection = await request.accept(extra_headers=list(headers))
         return connection
 
-    await _run(stream, open_server, SERVER, use)
+    await _run(stream, open_server, use)
 
 
-async def _run(stream: GuardedStream, open_connection: Open, side: ConnectionType, use: Use) -> None:
+async def _run(stream: GuardedStream, open_connection: Open, use: Use) -> None:
     failure: PeerFailure | None = None
     try:
-        frames = await _handshake(stream, open_connection, side)
+        frames = await _handshake(stream, open_connection)
         await use(frames)
     except* PeerFailure as group:
         failure = _first(group, PeerFailure)
@@ -176,7 +148,7 @@ async def _run(stream: GuardedStream, open_connection: Open, side: ConnectionTyp
         raise failure
 
 
-async def _handshake(stream: GuardedStream, open_connection: Open, side: ConnectionType) -> FrameStream:
+async def _handshake(stream: GuardedStream, open_connection: Open) -> FrameStream:
     """Perform the handshake with trio-websocket, then take over the connection."""
     lent = _HandshakeStream(stream)
     failure: PeerFailure | None = None
@@ -196,7 +168,7 @@ async def _handshake(stream: GuardedStream, open_connection: Open, side: Connect
         failure = PeerFailure("the WebSocket handshake failed: the headers do not end with CR LF CR LF")
     if failure is not None:
         raise failure
-    return FrameStream(stream, response_headers=fields, received=lent.beyond, side=side)
+    return FrameStream(stream, response_headers=fields, received=lent.beyond)
 
 
 class _HandshakeStream(trio.abc.HalfCloseableStream):
