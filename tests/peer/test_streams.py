@@ -1,10 +1,9 @@
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 import trio
 import trio.testing
+from msgspec.structs import replace
 
 from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.node.protocols import PeerInfo
@@ -13,6 +12,10 @@ from trioetcd.peer.stream import STREAM_QUEUE_CAPACITY, StreamKind
 from trioetcd.peer.timeouts import DEFAULT_TIMEOUTS, HEARTBEAT_SECONDS
 from trioetcd.peer.transport import DELAY_SECONDS
 from trioetcd.raft.types import Entry, Message, MessageType
+
+
+def as_received(message):
+    return replace(message, may_wait=False)  # the hint is not sent
 
 
 async def test_messages_arrive_in_order_and_a_burst_is_batched_into_one_frame(autojump_clock, cluster, make) -> None:
@@ -68,7 +71,7 @@ async def test_a_commit_index_update_is_sent_after_a_short_delay_if_no_append_fo
     one, two = await cluster.pair()
     begin = trio.current_time()
     one.transport.send([make.commit(1)])
-    assert await two.handler.wait_received(1) == [make.commit(1)]
+    assert await two.handler.wait_received(1) == [as_received(make.commit(1))]
     assert DELAY_SECONDS <= trio.current_time() - begin < 2 * DELAY_SECONDS
 
 
@@ -289,7 +292,10 @@ async def test_each_commit_restarts_the_delay_before_a_commit_index_update_is_se
     await trio.testing.wait_all_tasks_blocked()
     assert two.handler.received == [make.app(index) for index in range(1, 20)]
     await trio.sleep(DELAY_SECONDS * 0.2)
-    assert await two.handler.wait_received(20) == [*(make.app(index) for index in range(1, 20)), make.commit(19)]
+    assert await two.handler.wait_received(20) == [
+        *(make.app(index) for index in range(1, 20)),
+        as_received(make.commit(19)),
+    ]
 
 
 async def test_each_peer_has_a_separate_delay_timer_for_commit_index_updates(autojump_clock, cluster, make) -> None:
@@ -368,7 +374,7 @@ async def test_a_commit_index_update_is_not_replaced_by_an_append_from_a_later_t
     one, two = await cluster.pair()
     later = replace(make.app(2), term=2)
     one.transport.send([make.commit(1), later])
-    assert await two.handler.wait_received(2) == [make.commit(1), later]
+    assert await two.handler.wait_received(2) == [as_received(make.commit(1)), later]
 
 
 async def test_an_active_peer_becomes_inactive_after_the_read_timeout(autojump_clock, cluster) -> None:

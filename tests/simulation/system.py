@@ -13,7 +13,6 @@ import socket
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager
-from dataclasses import replace
 from functools import cache
 from itertools import count
 from random import Random
@@ -23,6 +22,7 @@ from unittest.mock import patch
 
 import bcrypt
 import trio
+from msgspec.structs import replace
 
 from tests.simulation.member import ThreadedMember
 from trioetcd.net.sockets import LeanSocketStream

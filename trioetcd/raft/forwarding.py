@@ -14,7 +14,7 @@ lower numbers continues from there. A leader that sends 0 does not check numbers
 
 from __future__ import annotations
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from trioetcd.raft.core import Core
 from trioetcd.raft.errors import ProposalDropped

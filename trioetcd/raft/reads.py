@@ -11,7 +11,7 @@ Otherwise the leader sends heartbeats. Only heartbeats to the members that confi
 
 from __future__ import annotations
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from trioetcd.raft.config import ReadOnlyOption
 from trioetcd.raft.core import Core

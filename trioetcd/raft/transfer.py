@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from trioetcd.raft.config import ReadOnlyOption
 from trioetcd.raft.core import Core

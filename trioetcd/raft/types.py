@@ -6,9 +6,10 @@ numbers follow etcd's `raftpb`.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Final, NamedTuple
+
+import msgspec
 
 NO_NODE: Final = 0
 """The placeholder member ID for "no leader" and "no vote"."""
@@ -160,15 +161,14 @@ LOCAL_MESSAGES: Final = frozenset(
 """Messages that a core accepts only from its own member."""
 
 
-@dataclass(slots=True)
-class Message:
+class Message(msgspec.Struct):
     """A message between members, or between the core and its local storage threads.
 
     `context` carries a ReadIndex request ID or the campaign type. `responses` is used only in messages to the storage
     threads, which deliver them when the work is done. `may_wait` is a local hint that the message is not urgent and is
     superseded by a later message with the same type, term and recipient.
 
-    Hot paths construct messages with positional arguments, which are faster than keywords.
+    A write creates about twenty messages, and a `Struct` is constructed several times faster than a dataclass.
     """
 
     type: MessageType
@@ -185,7 +185,7 @@ class Message:
     reject_hint: int = 0
     context: bytes = b""
     responses: tuple[Message, ...] = ()
-    may_wait: bool = field(default=False, compare=False)
+    may_wait: bool = False
 
 
 class ConfChangeType(IntEnum):

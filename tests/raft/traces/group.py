@@ -6,8 +6,9 @@ import random
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
 from typing import TypedDict
+
+from msgspec.structs import replace
 
 from tests.raft.traces import describe
 from trioetcd.raft import (

@@ -14,11 +14,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
 import trio
+from msgspec.structs import replace
 
 from trioetcd.log import Logger
 from trioetcd.metrics import Durations
