@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from contextlib import suppress
 from typing import Any
 
@@ -89,14 +90,15 @@ def test_a_corrupt_proposal_either_decodes_or_raises_a_malformed_proposal_error(
         ([1, [[99, "", 0, []]]], "operation 99 is unknown"),
         ([1, [[4, "", 0, [1, 2]]]], "CompactionRequest has"),
         ([1, [[4, "", 0, [1]]]], "CompactionRequest has"),
-        ([1, [[9, "", 0, [1, "n", "url"]]]], "client_urls is"),
-        ([1, [[3, "", 0, [[1], [], []]]]], "compare is 1"),
-        ([1, [[1, "", 0, ["k", b"", 0, False, False, False]]]], "key is 'k'"),
-        ([1, [[1, "", 0, [b"k", b"", False, False, False, False]]]], "lease is False"),
-        ([1, [[1, "", 0, [b"k", b"", 0, 0, False, False]]]], "prev_kv is 0"),
-        ([1, [[6, "", 0, b"1"]]], "not a message"),
-        (["1", []], "its ID is"),
-        ([1, [[4, b"", 0, [1, False]]]], "user name"),
+        ([1, [[9, "", 0, [1, "n", "url"]]]], r"MemberAttributes has .*got `str` - at `\$\[2\]`"),
+        ([1, [[3, "", 0, [[1], [], []]]]], "TxnRequest has .*Expected `array`, got `int`"),
+        ([1, [[1, "", 0, ["k", b"", 0, False, False, False]]]], "PutRequest has .*Expected `bytes`, got `str`"),
+        ([1, [[1, "", 0, [b"k", b"", False, False, False, False]]]], "Expected `int`, got `bool`"),
+        ([1, [[1, "", 0, [b"k", b"", 0, 0, False, False]]]], "Expected `bool`, got `int`"),
+        ([1, [[6, "", 0, b"1"]]], "LeaseRevokeRequest has .*Expected `array`"),
+        (["1", []], "Expected `int`, got `str`"),
+        ([1, [[4, b"", 0, [1, False]]]], "Expected `str`, got `bytes`"),
+        ([1, [[3, "", 0, [[], [[None, None, None, [[], 1, []]]], []]]]], "TxnRequest has .*got `int`"),
         (5, "cannot be read"),
     ],
 )
@@ -132,3 +134,13 @@ def test_a_put_is_encoded_as_in_earlier_releases(key_bytes: int, value_bytes: in
     assert encode_request(RaftRequest(m.PutRequest(key=key, value=value))) == packed
     (decoded,) = decode_proposal(join_proposal(1, [packed])).requests
     assert decoded == RaftRequest(m.PutRequest(key=key, value=value))
+
+
+def test_a_forged_request_count_allocates_nothing() -> None:
+    tracemalloc.start()
+    try:
+        with pytest.raises(MalformedProposal):
+            decode_proposal(b"\x92\x01\xdd\x10\x00\x00\x00")
+        assert tracemalloc.get_traced_memory()[1] < 100_000
+    finally:
+        tracemalloc.stop()

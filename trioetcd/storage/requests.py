@@ -11,7 +11,9 @@ lengths by the input size, checks every type and never executes the data.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import cache
+from types import GenericAlias
 from typing import Any, Final, NamedTuple
 
 import msgpack
@@ -19,7 +21,7 @@ import msgspec
 
 from trioetcd.api import messages as m
 from trioetcd.api.compiled import Compiled
-from trioetcd.api.schema import FieldSpec, WireType, fields_of
+from trioetcd.api.schema import FieldSpec, WireType, contains_itself, fields_of
 from trioetcd.raft.types import make
 from trioetcd.storage.internal_ops import (
     AlarmEnded,
@@ -95,7 +97,6 @@ _PYTHON_TYPES: Final[dict[WireType, type]] = {
     WireType.UINT32: int,
     WireType.ENUM: int,
     WireType.BOOL: bool,
-    WireType.MESSAGE: tuple,
 }
 
 
@@ -121,7 +122,7 @@ class Proposal(NamedTuple):
 # -- encoding
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-"""Produces the same bytes as `msgpack` in a third of the time. For decoding, msgspec is no faster."""
+"""Produces the same bytes as `msgpack` in a third of the time."""
 _array_header: Final = msgpack.Packer().pack_array_header
 
 
@@ -181,59 +182,68 @@ def decode_proposal(data: bytes, as_id: int | None = None) -> Proposal:
     if len(data) > PROPOSAL_BYTES_MAX:
         raise MalformedProposal(f"an entry of {len(data)} bytes exceeds the limit of {PROPOSAL_BYTES_MAX}")
     try:
-        number, requests = msgpack.unpackb(data, use_list=False)
-        if type(number) is not int:
-            raise TypeError(f"its ID is {number!r}")
-        return make(Proposal, (number if as_id is None else as_id, _decode_requests(requests)))
-    except (ValueError, TypeError, RecursionError, msgpack.UnpackException) as error:
+        number, requests = _decode_envelope(data)
+        return make(Proposal, (number if as_id is None else as_id, tuple(map(_decode_request, requests))))
+    except (msgspec.DecodeError, ValueError, RecursionError) as error:
         raise MalformedProposal(f"an entry of {len(data)} bytes cannot be read: {error}") from error
 
 
-def _decode_requests(requests: Any) -> tuple[RaftRequest, ...]:
-    decoded: list[RaftRequest] = []
-    for number, username, auth_revision, fields in requests:
-        if type(username) is not str or type(auth_revision) is not int:
-            raise TypeError(f"user name {username!r} and auth revision {auth_revision!r} must be str and int")
-        cls = _OPERATIONS.get(number)
-        if cls is None:
-            raise ValueError(f"operation {number!r} is unknown: a newer version of this program wrote it")
-        if type(fields) is not tuple:
-            raise _wrong(cls, "the request", fields, "a message")
-        decoded.append(make(RaftRequest, (_DECODERS[cls](fields), username, auth_revision)))
-    return tuple(decoded)
+def _decode_request(request: tuple[int, str, int, msgspec.Raw]) -> RaftRequest:
+    number, username, auth_revision, fields = request
+    cls = _OPERATIONS.get(number)
+    if cls is None:
+        raise ValueError(f"operation {number!r} is unknown: a newer version of this program wrote it")
+    try:
+        return make(RaftRequest, (_DECODERS[cls](_fields_decoder(cls)(fields)), username, auth_revision))
+    except msgspec.ValidationError as error:
+        raise ValueError(f"{cls.__name__} has an invalid field: {error}") from error
 
 
-def _wrong(cls: type, name: str, value: object, expected: str) -> TypeError:
-    return TypeError(f"{cls.__name__} has an invalid field: {name} is {value!r:.200}, not {expected}")
+@cache
+def _fields_decoder(cls: type) -> Callable[[msgspec.Raw], Any]:
+    """Return a function that decodes a message's fields into a tuple, and checks their number and types."""
+    return msgspec.msgpack.Decoder(_shape_of(cls)).decode
+
+
+def _shape_of(cls: type) -> Any:
+    return GenericAlias(tuple, tuple(map(_field_shape, fields_of(cls))))
+
+
+def _field_shape(spec: FieldSpec) -> Any:
+    if _is_recursive(spec):
+        return msgspec.Raw
+    shape = _PYTHON_TYPES[spec.wire_type] if spec.message is None else _shape_of(spec.message())
+    return GenericAlias(list, shape) if spec.repeated else shape | None if spec.presence else shape
+
+
+def _is_recursive(spec: FieldSpec) -> bool:
+    """A shape cannot contain itself, so a nested transaction stays encoded until its own decoder runs."""
+    return spec.message is not None and not spec.repeated and contains_itself(spec.message())
 
 
 def _decoder_source(cls: type) -> Iterator[str]:
-    """Yield the source lines of a decoder function, `run(fields) -> message`."""
+    """Yield the source lines of a function that builds a message from its checked fields."""
     specs = fields_of(cls)
     yield "def run(fields):"
-    yield f"    if len(fields) != {len(specs)}: raise wrong(cls, 'it', fields, '{len(specs)} fields')"
     yield "    message = new(cls)"
-    for index, spec in enumerate(specs):
-        yield f"    v = fields[{index}]"
-        if spec.repeated:
-            yield f"    if type(v) is not tuple: raise wrong(cls, {spec.name!r}, v, 'a list')"
-            yield f"    message.{spec.name} = items = []"
-            yield "    for v in v:"
-            yield from (f"        {line}" for line in (*_value_source(spec), "items.append(v)"))
+    yield f"    [{', '.join(spec.name if spec.message else f'message.{spec.name}' for spec in specs)}] = fields"
+    for spec in specs:
+        if spec.message is None:
             continue
-        if spec.presence:
-            yield "    if v is not None:"
-        yield from (("        " if spec.presence else "    ") + line for line in _value_source(spec))
-        yield f"    message.{spec.name} = v"
+        name, run = spec.name, f"run_{spec.message().__name__}"
+        if spec.repeated:
+            yield f"    message.{name} = [*map({run}, {name})]"
+        elif _is_recursive(spec):
+            yield f"    message.{name} = None if {name} == nil else {run}(fields_decoder(class_of_{name})({name}))"
+        else:
+            yield f"    message.{name} = None if {name} is None else {run}({name})"
     yield "    return message"
 
 
-def _value_source(spec: FieldSpec) -> Iterator[str]:
-    """Yield source lines that type-check and decode the variable `v`."""
-    expected = _PYTHON_TYPES[spec.wire_type].__name__
-    yield f"if type(v) is not {expected}: raise wrong(cls, {spec.name!r}, v, {spec.wire_type.value!r})"
-    if spec.message is not None:
-        yield f"v = run_{spec.message().__name__}(v)"
-
-
-_DECODERS: Final = Compiled("log decoder", _decoder_source, {"new": object.__new__, "wrong": _wrong})
+_decode_envelope: Final = msgspec.msgpack.Decoder(tuple[int, list[tuple[int, str, int, msgspec.Raw]]]).decode
+_DECODERS: Final = Compiled(
+    "log decoder",
+    _decoder_source,
+    {"new": object.__new__, "nil": msgspec.Raw(_encode(None)), "fields_decoder": _fields_decoder},
+    lambda cls: {f"class_of_{spec.name}": spec.message() for spec in fields_of(cls) if spec.message},
+)
