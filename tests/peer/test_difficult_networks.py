@@ -66,7 +66,8 @@ async def test_both_members_log_a_warning_when_a_proxy_drops_websocket_upgrades(
     dialing = [e["reason"] for e in warnings if e["member"] == 1]
     assert len(dialing) == 3, "the dialing member must log one proxy warning per minute"
     assert "status 426" in dialing[0]
-    assert {(e["peer_id"], e["status"]) for e in warnings if e["member"] == 2} == {("1", 426)}
+    reported = {(e["peer_id"], e.get("status"), "cannot connect" in e["event"]) for e in warnings if e["member"] == 2}
+    assert reported == {("1", 426, False), ("1", None, True)}
 
 
 async def test_a_peer_cannot_flood_the_log_by_varying_its_error_responses(autojump_clock, cluster, nursery) -> None:

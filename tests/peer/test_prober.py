@@ -61,7 +61,7 @@ async def test_an_invalid_probe_response_raises_a_peer_failure_error(body: bytes
         async def request(self, *_: object, **__: object) -> SimpleNamespace:
             return SimpleNamespace(status=200, body=body)
 
-    prober = Prober(link=SimpleNamespace(), wall_clock=lambda: 0.0)
+    prober = Prober(link=SimpleNamespace(headers=[]), wall_clock=lambda: 0.0, close_writers=list)
     with pytest.raises(PeerFailure, match="invalid probe response"):
         await prober._probe(Connection())
 
@@ -73,8 +73,8 @@ async def test_round_trip_time_smoothing_dampens_a_single_slow_probe(autojump_cl
             return SimpleNamespace(status=200, body=b'{"Now":"1970-01-01T00:00:00Z"}')
 
     delays = [0.008, 0.808, 0.108]
-    link = SimpleNamespace(rtt_seconds=None, counters=SimpleNamespace(round_trips=RoundTrips()))
-    prober = Prober(link=link, wall_clock=lambda: 0.0)
+    link = SimpleNamespace(headers=[], rtt_seconds=None, counters=SimpleNamespace(round_trips=RoundTrips()))
+    prober = Prober(link=link, wall_clock=lambda: 0.0, close_writers=list)
     while delays:
         await prober._probe(Connection())
     assert link.rtt_seconds == pytest.approx(0.108)

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.node.protocols import PeerInfo
 from trioetcd.peer.errors import PeerFailure, PeerGone
+from trioetcd.peer.prober import RECONNECT_SECONDS
 from trioetcd.peer.stream import STREAM_QUEUE_CAPACITY, StreamKind
 from trioetcd.peer.timeouts import DEFAULT_TIMEOUTS, HEARTBEAT_SECONDS
 from trioetcd.peer.transport import DELAY_SECONDS
@@ -79,8 +80,8 @@ async def test_an_idle_stream_is_kept_alive(autojump_clock, cluster) -> None:
     await cluster.pair()
     await trio.sleep(5)  # until the probers, which started before the other member listened, have connected too
     dials = cluster.network.dials
-    await trio.sleep(600)
-    assert cluster.network.dials == dials
+    await trio.sleep(10 * RECONNECT_SECONDS)
+    assert cluster.network.dials == dials + 2 * 10, "only the two probers may reconnect"
     assert len(cluster.messages(1, "became active")) == len(cluster.messages(2, "became active")) == 1
     assert not cluster.messages(1, "inactive")
 

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import os
+import select
 import signal
+import socket
 import subprocess
 import sys
 from collections import Counter
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from pathlib import Path
 from random import Random
 
 import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.harness.servers import free_ports
+from tests.harness.servers import free_ports, lone_member, running
 from trioetcd.log import null_logger
 from trioetcd.proxy.gateway import Endpoint, Gateway
 
@@ -25,6 +29,7 @@ class Members:
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.down: set[str] = set()
+        self.frozen: set[str] = set()
         self.served: Counter[str] = Counter()
         self._nursery = nursery
 
@@ -38,6 +43,8 @@ class Members:
 
     async def _serve(self, host: str, stream: trio.StapledStream) -> None:  # type: ignore[type-arg]
         self.served[host] += 1
+        while host in self.frozen:
+            await trio.sleep(0.1)
         with suppress(trio.BrokenResourceError):  # the gateway's probe, which closes immediately
             await stream.send_all(host.encode())
             while data := await stream.receive_some(10):
@@ -93,6 +100,76 @@ async def test_a_down_member_is_skipped_until_the_retry_delay_has_passed(autojum
         await trio.sleep(61)
         assert {(await talk(under_test))[:1] for _ in range(6)} == {b"a", b"b", b"c"}
         nursery.cancel_scope.cancel()
+
+
+async def open_connection(nursery: trio.Nursery, under_test: Gateway) -> tuple[bytes, trio.abc.Stream]:
+    client, accepted = trio.testing.memory_stream_pair()
+    nursery.start_soon(under_test._serve, accepted)
+    return bytes(await client.receive_some(1)), client
+
+
+async def is_open(client: trio.abc.Stream) -> bool:
+    with trio.move_on_after(0.01):
+        return await client.receive_some(1) != b""
+    return True
+
+
+async def test_a_frozen_member_loses_its_connections_until_it_responds_again(autojump_clock: MockClock) -> None:
+    async with trio.open_nursery() as nursery:
+        members = Members(nursery)
+        under_test = gateway(members)
+        await nursery.start(under_test.run, [])
+        clients = dict([await open_connection(nursery, under_test) for _ in ENDPOINTS])
+        members.frozen = {"a"}
+        await trio.sleep(4.1)
+        assert [await is_open(clients[name]) for name in (b"a", b"b", b"c")] == [False, True, True]
+        assert {(await talk(under_test))[:1] for _ in range(6)} == {b"b", b"c"}
+        members.frozen = set()
+        await trio.sleep(2)
+        assert {(await talk(under_test))[:1] for _ in range(6)} == {b"a", b"b", b"c"}
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("case", ["brief pause", "all frozen", "others down", "only new connections wait"])
+async def test_connections_stay_open_if_closing_them_would_not_help(case: str, autojump_clock: MockClock) -> None:
+    async with trio.open_nursery() as nursery:
+        members = Members(nursery)
+        under_test = gateway(members)
+        await nursery.start(under_test.run, [])
+        client = dict([await open_connection(nursery, under_test) for _ in ENDPOINTS])[b"a"]
+        await trio.sleep(0.9)
+        members.frozen = {"a", "b", "c"} if case == "all frozen" else {"a"}
+        members.down = {"b", "c"} if case == "others down" else set()
+        for _ in range(2 if case == "brief pause" else 20):
+            if case == "only new connections wait":
+                await client.send_all(b"x")
+                assert await client.receive_some(1) == b"x"
+            await trio.sleep(1)
+        members.frozen = set()
+        await trio.sleep(10)
+        assert await is_open(client)
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_the_gateway_closes_the_connections_of_a_stopped_process(tmp_path: Path) -> None:
+    members = [lone_member("trioetcd", tmp_path / name) for name in "ab"]
+    (port,) = free_ports(1)
+    endpoints = ",".join(member.client_url for member in members)
+    command = [sys.executable, "-m", "trioetcd", "gateway", "start", f"--endpoints={endpoints}"]
+    command.append(f"--listen-addr=127.0.0.1:{port}")
+    with running(*members), subprocess.Popen(command, stderr=subprocess.PIPE) as process, ExitStack() as stack:
+        stack.callback(process.kill)
+        assert b"ready to proxy client requests" in process.stderr.readline()
+        clients = [stack.enter_context(socket.create_connection(("127.0.0.1", port), timeout=60)) for _ in members]
+        os.kill(members[0].pid, signal.SIGSTOP)
+        stack.callback(os.kill, members[0].pid, signal.SIGCONT)
+        line = process.stderr.readline().decode()
+        assert "does not respond" in line
+        assert f"127.0.0.1:{members[0].address[1]}" in line
+        (closed,), _, _ = select.select(clients, [], [], 60)
+        assert closed.recv(1) == b""
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
     POST /raft                              one frame of pipeline messages; returns 204
     GET  /raft/stream/{append,message}/ID   a WebSocket that carries messages to the requesting member
     POST /raft/snapshot                     a full snapshot (see `snapshot`); returns 204 once it is stored
-    GET  /raft/probing                      `{"OK":true,"Now":"..."}`
+    GET  /raft/probing                      the time, and whether the requester is reachable (see `prober`)
     GET  /version                           server and cluster versions
     GET  /members                           the member list (see `members`)
     POST /members/promote/ID                promote a learner; leader only (see `promotion`)
@@ -59,7 +59,7 @@ from trioetcd.peer.leases import (
 )
 from trioetcd.peer.members import encode_members
 from trioetcd.peer.overviews import OVERVIEW_PATH
-from trioetcd.peer.prober import format_time
+from trioetcd.peer.prober import probe_response
 from trioetcd.peer.promotion import PROMOTE_PATH, handle_promotion
 from trioetcd.peer.protocols import RaftHandler
 from trioetcd.peer.snapshot import SnapshotReceiver
@@ -324,9 +324,12 @@ class PeerListener:
                 peer.link.counters.snapshots_not_received += not is_received
         return Reply(204) if refusal is None else self._refused(exchange.request, refusal, headers.from_)
 
-    async def _probing(self, _: Exchange) -> Reply:
-        body = json.dumps({"OK": True, "Now": format_time(self._wall_clock())}, separators=(",", ":"))
-        return Reply(200, body.encode() + b"\n", (_JSON,))
+    async def _probing(self, exchange: Exchange) -> Reply:
+        try:
+            peer = self._transport.peer(read_id(exchange.request.headers.get(b"x-server-from", b"0"), "X-Server-From"))
+        except BadHeader as error:
+            return Reply(400, f"{error}\n".encode())
+        return Reply(200, probe_response(self._wall_clock(), None if peer is None else peer.link), (_JSON,))
 
     async def _version(self, _: Exchange) -> Reply:
         versions = {"etcdserver": self._local.version, "etcdcluster": self._handler.cluster_version() or "not_decided"}

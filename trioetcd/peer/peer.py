@@ -35,7 +35,7 @@ class Peer:
         self._writers: dict[StreamKind, StreamWriter] = {}
         self._pipeline = Pipeline(link=link)
         self._snapshots = SnapshotSender(link=link, slots=slots)
-        self._prober = Prober(link=link, wall_clock=wall_clock)
+        self._prober = Prober(link=link, wall_clock=wall_clock, close_writers=self._close_writers)
         self._scope = trio.CancelScope()
 
     def send(self, message: Message, due: list[StreamWriter]) -> bool:
@@ -53,6 +53,7 @@ class Peer:
         writer = writer or writers.get(_MESSAGE)
         if not (self._pipeline if writer is None else writer.mailbox).put(message):
             self.link.counters.dropped_messages += 1
+            self.link.counters.sent_failures += 1
             return False
         if writer is None:
             return True
@@ -78,6 +79,7 @@ class Peer:
     def _send_snapshot(self, message: Message) -> bool:
         if not self._snapshots.mailbox.put(message):
             self.link.counters.dropped_messages += 1
+            self.link.counters.sent_failures += 1
             self.link.handler.report_snapshot(self.link.peer_id, ok=False)
         return True
 
@@ -107,6 +109,9 @@ class Peer:
     def stop(self) -> None:
         """Disconnect from the peer and discard its queued messages."""
         self._scope.cancel()
+        self._close_writers()
+
+    def _close_writers(self) -> None:
         for writer in self._writers.values():
             writer.stop()
 

@@ -103,6 +103,8 @@ class Activity:
         self._live: set[str] = set()
         self._outage: Outage | None = None
         self.active_since: float | None = None
+        self.failure: str | None = None
+        """Why the last attempt failed, while no stream is open."""
 
     @property
     def is_active(self) -> bool:
@@ -113,7 +115,7 @@ class Activity:
         self._live.add(channel)
         if self.active_since is None:
             self.active_since = trio.current_time()
-            self._outage = None
+            self._outage = self.failure = None
             self._log.info(f"the connection with peer {self._peer_id:x} became active", peer_id=f"{self._peer_id:x}")
 
     def down(self, channel: str, reason: str) -> None:
@@ -121,6 +123,7 @@ class Activity:
         self._live.discard(channel)
         if self._live:
             return
+        self.failure = reason
         if self.active_since is not None:
             self.active_since = None
             self._counters.disconnections += 1

@@ -2,11 +2,15 @@
 
 The gateway does not inspect the traffic, so TLS passes through. An unreachable member is skipped, and probed every
 `retry_seconds` until it accepts connections again.
+
+The kernel accepts connections even for a frozen process, so the gateway also checks that each member responds. It
+connects and immediately sends EOF, after which a running server closes the connection. This needs no certificate.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from random import Random
 from typing import Final, NamedTuple
 
@@ -17,6 +21,10 @@ from trioetcd.net.sockets import step_timeout
 
 _CHUNK_BYTES: Final = 65_536
 _DIAL_SECONDS: Final = 5.0
+_CHECK_INTERVAL_SECONDS: Final = 1.0
+_CHECK_SECONDS: Final = 1.5
+_MISSES_MAX: Final = 2
+"""One missed check proves nothing, because the gateway itself may have been paused."""
 _UNWEIGHTED_PROBABILITY: Final = 0.01
 """Probability of choosing a zero-weight endpoint over weighted ones. RFC 2782 requires it to be very small."""
 
@@ -37,6 +45,16 @@ Dial = Callable[[str, int], Awaitable[trio.abc.HalfCloseableStream]]
 """Connects to host and port; raises `OSError`."""
 
 
+class _Traffic:
+    """The connections to one member, and the evidence that it responds."""
+
+    def __init__(self) -> None:
+        self.relays: set[trio.CancelScope] = set()
+        self.has_received = False  # on any connection, since the current check began
+        self.misses = 0  # consecutive checks without a response
+        self.is_frozen = False
+
+
 class Gateway:
     """Distributes connections round-robin, or by SRV weight."""
 
@@ -49,6 +67,7 @@ class Gateway:
         self._random = random
         self._log = log
         self._failed: set[Endpoint] = set()
+        self._traffic = {endpoint: _Traffic() for endpoint in endpoints}
         self._turn = 0
 
     async def run(
@@ -60,6 +79,8 @@ class Gateway:
         """Serve until cancelled, which also closes all connections."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._probe_failed)
+            if len(self._traffic) > 1:  # otherwise clients have no other member to go to
+                nursery.start_soon(self._detect_frozen)
             for listener in listeners:
                 nursery.start_soon(trio.serve_listeners, self._serve, [listener])
             self._log.info("ready to proxy client requests", endpoints=[str(one) for one in self._endpoints])
@@ -71,13 +92,14 @@ class Gateway:
                 member = await self._connect(endpoint)
                 if member is not None:
                     async with member:
-                        await _relay(client, member)
+                        await _relay(client, member, self._traffic[endpoint])
                     return
             self._log.warning("closed a connection because no endpoint is reachable")
 
     def pick(self) -> Endpoint | None:
         """Choose the endpoint for the next connection; return None if all are unreachable."""
         alive = [one for one in self._endpoints if one not in self._failed]
+        alive = [one for one in alive if not self._traffic[one].is_frozen] or alive
         best = min((one.priority for one in alive), default=0)
         weighted = [one for one in alive if one.priority == best and one.weight]
         unweighted = [one for one in alive if one.priority == best and not one.weight]
@@ -99,6 +121,7 @@ class Gateway:
             return None
         if endpoint in self._failed:
             self._failed.discard(endpoint)
+            self._traffic[endpoint].misses = 0
             self._log.info("activated endpoint", address=str(endpoint))
         return member
 
@@ -110,20 +133,71 @@ class Gateway:
                 if member is not None:
                     await trio.aclose_forcefully(member)
 
+    async def _detect_frozen(self) -> None:
+        while True:
+            responsive: set[Endpoint] = set()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(trio.sleep, _CHECK_INTERVAL_SECONDS)
+                for endpoint, traffic in self._traffic.items():
+                    if traffic.relays or endpoint not in self._failed:
+                        nursery.start_soon(self._check, endpoint, responsive)
+            for endpoint, traffic in self._traffic.items():
+                if traffic.is_frozen and endpoint in responsive:
+                    traffic.is_frozen = False
+                    self._log.info("activated endpoint", address=str(endpoint))
+                elif traffic.misses >= _MISSES_MAX and responsive - self._failed:
+                    self._abandon(endpoint, traffic)
 
-async def _relay(one: trio.abc.HalfCloseableStream, other: trio.abc.HalfCloseableStream) -> None:
-    """Copy in both directions until both reach EOF or either connection breaks."""
-    async with trio.open_nursery() as nursery:
-        for source, target in ((one, other), (other, one)):
-            nursery.start_soon(_copy, source, target, nursery.cancel_scope)
+    async def _check(self, endpoint: Endpoint, responsive: set[Endpoint]) -> None:
+        traffic = self._traffic[endpoint]
+        traffic.has_received = False
+        with trio.move_on_after(_CHECK_SECONDS):
+            try:
+                member = await self._dial(endpoint.host, endpoint.port)
+            except ConnectionRefusedError:  # it is down, or is shutting down and closes its connections itself
+                traffic.misses = 0
+                return
+            except OSError as error:
+                self._log.debug("failed to check an endpoint", address=str(endpoint), error=str(error))
+            else:
+                async with member:
+                    with suppress(trio.BrokenResourceError):  # a reset is also a response
+                        await member.send_eof()
+                        await member.receive_some(1)
+                traffic.has_received = True
+        traffic.misses = 0 if traffic.has_received else traffic.misses + 1
+        if traffic.has_received:
+            responsive.add(endpoint)
+
+    def _abandon(self, endpoint: Endpoint, traffic: _Traffic) -> None:
+        if not traffic.is_frozen:
+            traffic.is_frozen = True
+            self._log.warning(
+                "an endpoint does not respond; closing its connections",
+                address=str(endpoint),
+                connections=len(traffic.relays),
+            )
+        for scope in traffic.relays:
+            scope.cancel()
 
 
-async def _copy(
-    source: trio.abc.HalfCloseableStream, target: trio.abc.HalfCloseableStream, scope: trio.CancelScope
-) -> None:
+async def _relay(client: trio.abc.HalfCloseableStream, member: trio.abc.HalfCloseableStream, traffic: _Traffic) -> None:
+    """Copy in both directions until both reach EOF, either connection breaks, or the member is abandoned."""
+
+    async def copy(source: trio.abc.HalfCloseableStream, target: trio.abc.HalfCloseableStream) -> None:
+        try:
+            while data := await source.receive_some(_CHUNK_BYTES):
+                traffic.has_received |= source is member
+                await target.send_all(data)
+            await target.send_eof()
+        except trio.BrokenResourceError:
+            scope.cancel()
+
+    traffic.relays.add(scope := trio.CancelScope())
     try:
-        while data := await source.receive_some(_CHUNK_BYTES):
-            await target.send_all(data)
-        await target.send_eof()
-    except trio.BrokenResourceError:
-        scope.cancel()
+        with scope:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(copy, client, member)
+                nursery.start_soon(copy, member, client)
+    finally:
+        traffic.relays.remove(scope)
