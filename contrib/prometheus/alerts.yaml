@@ -1,7 +1,66 @@
-# Alerts for continuous backups and standby clusters. Add this file to `rule_files` in the Prometheus configuration.
-# The two Down alerts expect scrape jobs named trioetcd-backup and trioetcd-replicator. If you run no backup, delete its
-# group, because TrioetcdBackupDown also fires when the job has no targets.
+# Alerts for members, continuous backups and standby clusters. Add this file to `rule_files` in the Prometheus
+# configuration. The Down alerts expect scrape jobs named trioetcd, trioetcd-backup and trioetcd-replicator. If you run no
+# backup, delete its group, because TrioetcdBackupDown also fires when the job has no targets.
 groups:
+  - name: trioetcd-members
+    rules:
+      - alert: TrioetcdMemberDown
+        expr: up{job="trioetcd"} == 0
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: The member is not running. Its log gives the reason.
+      - alert: TrioetcdNoLeader
+        expr: etcd_server_has_leader{job="trioetcd"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The member cannot reach a majority of the cluster, so it serves no writes.
+      - alert: TrioetcdPeerDisconnected
+        expr: etcd_network_active_peers{job="trioetcd"} == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The member cannot connect to peer {{ $labels.Remote }}. Its log gives the reason.
+      - alert: TrioetcdAlarm
+        expr: etcd_debugging_server_alarms{job="trioetcd"} == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The cluster rejects writes because of a {{ $labels.alarm_type }} alarm.
+      - alert: TrioetcdQuotaNearlyFull
+        expr: etcd_mvcc_db_total_size_in_use_in_bytes{job="trioetcd"} / (etcd_server_quota_backend_bytes > 0) > 0.85
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The database is at 85% of its quota. Compact, delete keys, or raise --quota-backend-bytes.
+      - alert: TrioetcdDiskNearlyFull
+        expr: trioetcd_disk_free_bytes < trioetcd_disk_required_bytes
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The disk is nearly full, and the member exits when it is. Free some space.
+
+  # The thresholds shrink for short-lived certificates, which are routinely close to their expiry.
+  - name: trioetcd-certificates
+    rules:
+      - alert: TrioetcdCertificateExpiresSoon
+        expr: >-
+          trioetcd_certificate_expiry_timestamp_seconds - time()
+          < clamp_max(trioetcd_certificate_lifetime_seconds / 5, 30 * 86400)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A certificate or CRL expires within 30 days. The member's log names it.
+      - alert: TrioetcdCertificateExpiryImminent
+        expr: >-
+          trioetcd_certificate_expiry_timestamp_seconds{kind=~"certificate|ca"} - time()
+          < clamp_max(trioetcd_certificate_lifetime_seconds / 20, 7 * 86400)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The certificate {{ $labels.name }} expires within a week, and new connections will then fail.
+
   - name: trioetcd-backup
     rules:
       - alert: TrioetcdBackupDown

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import trustme
@@ -46,6 +47,12 @@ class Certificates:
         for server in servers:
             server.command = [*(part.replace("http://", "https://") for part in server.command), *self._flags]
             server.tls = self.context
+
+
+def issue_for_days(ca: trustme.CA, stem: Path, *, name: str, days: tuple[float, float]) -> tuple[Path, Path]:
+    """Write a certificate for localhost and its key. `days` is its validity period, relative to now."""
+    start, end = (datetime.now(UTC) + timedelta(days=one) for one in days)
+    return _write(ca.issue_cert("localhost", "127.0.0.1", common_name=name, not_before=start, not_after=end), stem)
 
 
 def _write(leaf: trustme.LeafCert, stem: Path) -> tuple[Path, Path]:

@@ -20,13 +20,15 @@ class Firewalled(trio.abc.Stream):
         return await trio.sleep_forever() if self._blocked[0] else data
 
     async def send_all(self, data) -> None:
-        await (trio.lowlevel.checkpoint() if self._blocked[0] else self._below.send_all(data))
+        if not self._blocked[0]:
+            await self._below.send_all(data)
 
     async def wait_send_all_might_not_block(self) -> None:
         await trio.lowlevel.checkpoint()
 
     async def aclose(self) -> None:
-        await (trio.lowlevel.checkpoint() if self._blocked[0] else self._below.aclose())
+        if not self._blocked[0]:
+            await self._below.aclose()
 
 
 async def test_a_member_behind_a_firewall_logs_the_cause_and_still_sends(autojump_clock, cluster, make) -> None:

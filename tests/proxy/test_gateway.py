@@ -43,7 +43,7 @@ class Members:
 
     async def _serve(self, host: str, stream: trio.StapledStream) -> None:  # type: ignore[type-arg]
         self.served[host] += 1
-        while host in self.frozen:
+        while host in self.frozen:  # noqa: ASYNC110 # virtual time
             await trio.sleep(0.1)
         with suppress(trio.BrokenResourceError):  # the gateway's probe, which closes immediately
             await stream.send_all(host.encode())

@@ -52,7 +52,9 @@ CASES = [
 
 
 def rules() -> list[dict[str, str]]:
-    return [rule for group in yaml.safe_load(RULES.read_text())["groups"] for rule in group["rules"]]
+    """Return the rules for backups and standbys. tests/metrics/test_member_alerts.py checks the others."""
+    groups = yaml.safe_load(RULES.read_text())["groups"]
+    return [rule for group in groups if group["name"].endswith(("backup", "standby")) for rule in group["rules"]]
 
 
 def test_the_rules_use_only_exported_metrics() -> None:

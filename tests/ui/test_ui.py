@@ -13,7 +13,9 @@ from pathlib import Path
 
 import pytest
 import trio
+import trustme
 
+from tests.harness.certificates import issue_for_days
 from tests.harness.servers import Server, cluster_of, running
 from tests.process.client import Refused, b64, call, everything, put
 from tests.ui.browser import Page, browsing, chromium
@@ -342,3 +344,17 @@ async def test_a_user_can_log_in_and_cannot_edit_read_only_keys(cluster: list[Se
         assert await page.value("document.querySelector('.key button.main').hidden")
         await page.click("document.querySelector('#logout')")
         await page.wait("document.querySelector('#password')")
+
+
+async def test_the_ui_warns_about_a_certificate_that_expires_soon(tmp_path) -> None:
+    executable = chromium()
+    certificate, key = issue_for_days(trustme.CA(), tmp_path / "peer", name=HOSTILE, days=(-300, 10.6))
+    (server,) = cluster_of("trioetcd", tmp_path, count=1, extra=["--enable-ui"])
+    server.command = [*server.command, f"--peer-cert-file={certificate}", f"--peer-key-file={key}"]
+    with running(server):
+        async with browsing(executable, tmp_path / "profile") as page:
+            await page.look()
+            await page.open(f"http://127.0.0.1:{server.client_port}/ui")
+            text = await page.wait("document.querySelector('.notice.warn')?.textContent")
+            assert text == f"The certificate “{HOSTILE}” in {certificate} on m1 expires in 10 d 14 h. Renew it."
+            assert "Certificates10 d left" in await page.value("document.querySelector('.member').textContent")

@@ -13,6 +13,7 @@ from trioetcd.metrics import Durations, Metrics
 from trioetcd.net.sockets import BusyPoll, EpollReader
 from trioetcd.node.announcer import Announcer
 from trioetcd.node.background.auto_compaction import AutoCompactor
+from trioetcd.node.background.certificates import CertificateMonitor
 from trioetcd.node.background.directories import DirectoryMonitor
 from trioetcd.node.background.file_descriptors import DescriptorMonitor
 from trioetcd.node.background.lease_expiry import LeaseExpiry
@@ -121,6 +122,9 @@ class Assembly:
             log=environment.log,
         )
         self._descriptors = DescriptorMonitor(log=environment.log)
+        self._certificates = CertificateMonitor(
+            read=environment.certificate_expiries, wall_seconds=environment.wall_seconds, log=environment.log
+        )
         self.metrics_source = MemberMetricsSource(
             config=config,
             recovered=recovered,
@@ -128,6 +132,7 @@ class Assembly:
             peers=partial(peer_metrics, self.transport),
             wall_seconds=environment.wall_seconds,
             descriptors=self._descriptors,
+            certificates=self._certificates,
         )
         metrics = Metrics(source=self.metrics_source, durations=durations)
         self._observers = Observers(config=config, environment=environment, components=components, metrics=metrics)
@@ -205,6 +210,7 @@ class Assembly:
             components.defragmenter.run,
             components.disk_space.run,
             self._descriptors.run,
+            self._certificates.run,
             DirectoryMonitor(
                 config=config,
                 environment=environment,

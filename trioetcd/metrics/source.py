@@ -123,6 +123,8 @@ class ProcessMetrics(NamedTuple):
     descriptors_used: int = 0
     descriptors_limit: int = 0
     wal_written_bytes: int = 0
+    certificate_expiries: Series = _EMPTY
+    certificate_lifetimes_seconds: Series = _EMPTY
     disk_free_bytes: Series = _EMPTY
     disk_required_bytes: Series = _EMPTY
 

@@ -17,6 +17,7 @@ import trio
 
 from trioetcd.config import Url
 from trioetcd.log import Logger
+from trioetcd.net.tls.expiry import Expiry
 from trioetcd.node.diagnostics.profiling import SampleStacks
 from trioetcd.slicing import SLICE_SIZE, SliceSize
 from trioetcd.storage.engine.folder import EngineFolder
@@ -60,6 +61,10 @@ def _unknown(path: Path) -> None:
     """Return None. By default, nothing is known about the disk."""
 
 
+def _no_certificates(now: float) -> Sequence[Expiry]:  # noqa: ARG001 # the signature is fixed
+    return ()
+
+
 async def _resolve_nothing(host: str) -> frozenset[str]:
     """Return no addresses. By default, hosts are compared only by name."""
     await trio.lowlevel.checkpoint()
@@ -89,6 +94,8 @@ class Environment:
     """Sends `READY=1` and `STOPPING=1` to the supervisor of the process, as in sd_notify(3)."""
     resolve: Callable[[str], Awaitable[frozenset[str]]] = _resolve_nothing
     """Resolves a host name to its addresses, or raises `OSError`."""
+    certificate_expiries: Callable[[float], Sequence[Expiry]] = _no_certificates
+    """Takes the current Unix time, and returns the validity periods of the TLS certificates and CRLs in use."""
     write_audit: Callable[[bytes], None] | None = None
     """Writes one audit log line and may raise `OSError`. None disables the audit log."""
     peer_network: Network | None = None

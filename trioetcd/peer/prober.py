@@ -1,8 +1,8 @@
 """Probes a peer every four seconds, for its round-trip time, its clock, and faults that the streams do not reveal.
 
-The response is `{"OK":true,"Now":"..."}`. If the peer cannot open streams to the requester, it adds `"Unreachable"` with
-the reason. A firewall may have cut those streams without closing them, and writing to them would lose messages until
-TCP gives up. The requester therefore closes them, and falls back to the pipeline.
+The response is `{"OK":true,"Now":"..."}`. If the peer cannot open streams to the requester, it adds `"Unreachable"`
+with the reason. A firewall may have cut those streams without closing them, and writing to them would lose messages
+until TCP gives up. The requester therefore closes them, and falls back to the pipeline.
 """
 
 from __future__ import annotations

@@ -12,6 +12,7 @@ from trioetcd.config import MemberConfig, Url
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.log import Logger
 from trioetcd.net.tls.client import TlsClient
+from trioetcd.net.tls.expiry import Expiry
 from trioetcd.net.tls.server import TlsServer
 from trioetcd.node.startup.ownership import CERTIFICATES, check_owner
 from trioetcd.peer.timeouts import PeerTimeouts
@@ -24,6 +25,11 @@ class MemberTls(NamedTuple):
     clients: TlsServer | None
     peers: TlsServer | None
     dialling: TlsClient | None
+
+    def expiries(self, now: float) -> list[Expiry]:
+        """Return the validity periods of all endpoints, without duplicates."""
+        found = [one for server in (self.clients, self.peers) if server is not None for one in server.expiries(now)]
+        return list(dict.fromkeys(found + ([] if self.dialling is None else self.dialling.expiries())))
 
 
 def member_tls(

@@ -67,6 +67,7 @@ def production_environment(config: MemberConfig, *, log: Logger) -> Environment:
         read_file=Path.read_bytes,
         log=log,
         resolve=resolve,
+        certificate_expiries=tls.expiries,
         is_processor_scarce=is_processor_scarce,
         sample_stacks=Profiler().sample,
         command_line=tuple(sys.argv),

@@ -44,6 +44,9 @@ class Certificate(NamedTuple):
     usages: frozenset[str]
     extensions: Mapping[bytes, bytes] = {}
     """The DER-encoded value of each extension, by object identifier."""
+    serial: bytes = b""
+    validity: bytes = b""
+    """The DER-encoded start and end of the validity period."""
 
     def items(self, oid: bytes) -> list[tuple[int, bytes]]:
         """Return the elements of an extension whose value is a sequence. Raises `ValueError` if it is malformed."""
@@ -58,7 +61,7 @@ def parse_certificate(der: bytes) -> Certificate:
     """Parse a DER certificate. Raises `TlsFailure` if a field is malformed."""
     try:
         fields = [field for field in elements(first(first(der))) if field[0] != _VERSION]
-        _serial, _algorithm, (_, issuer), _validity, (_, subject), _key, *optional = fields
+        (_, serial), _algorithm, (_, issuer), (_, validity), (_, subject), _key, *optional = fields
         extensions = _extensions(dict(optional).get(_EXTENSIONS))
         names, usages = _items(extensions, SUBJECT_ALT_NAME), _items(extensions, _EXTENDED_KEY_USAGE)
         return Certificate(
@@ -69,6 +72,8 @@ def parse_certificate(der: bytes) -> Certificate:
             addresses=tuple(_address(value) for tag, value in names if tag == _IP_ADDRESS),
             usages=frozenset(_USAGES.get(oid, "other") for _, oid in usages),
             extensions=extensions,
+            serial=serial,
+            validity=validity,
         )
     except ValueError as error:
         raise TlsFailure(f"the certificate cannot be read: {error}") from error

@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import trio
 
 from trioetcd.config.tls import TlsConfig
 from trioetcd.log import Logger
 from trioetcd.net.sockets import begin_step, take_socket
+from trioetcd.net.tls.expiry import Expiry, file_expiries
 from trioetcd.net.tls.files import BadFile, ReadFile
 from trioetcd.net.tls.handshake import Handshake, SecureStream
 from trioetcd.net.tls.names import allowlist_violation
 from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.net.tls.reloading import Reloaded
 from trioetcd.net.tls.session import TlsSession
+
+if TYPE_CHECKING:
+    from trioetcd.net.tls.openssl import Context
 
 
 class TlsClient:
@@ -28,9 +34,21 @@ class TlsClient:
 
         self._config = config
         self._log = log
-        pair = config.dialling or config.own or ()
-        files = [*pair, *filter(None, (config.trusted_ca,))]
-        self._context = Reloaded(files, lambda: client_context(config, read=read), note_failure=self._note_bad_file)
+        pair = config.dialling or config.own
+
+        def load() -> Context:
+            once = cache(read)
+            context = client_context(config, read=once)
+            self._loaded = file_expiries("peer", pair, config.trusted_ca, once)
+            return context
+
+        files = [*(pair or ()), *filter(None, (config.trusted_ca,))]
+        self._context = Reloaded(files, load, note_failure=self._note_bad_file)
+
+    def expiries(self) -> list[Expiry]:
+        """Reload any changed file, and return the periods of the files in use."""
+        self._context.current()
+        return self._loaded
 
     async def secure(self, stream: trio.SocketStream, *, host: str) -> SecureStream:
         """Run the handshake with the member `host`. On failure, closes the connection and raises `OSError`."""

@@ -10,7 +10,7 @@ import codecs
 import re
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from trioetcd.config.errors import ConfigError
 from trioetcd.config.tls import NamedFile
@@ -54,8 +54,15 @@ def read_key(file: NamedFile, read: ReadFile) -> str:
     return block + "\n"
 
 
-def read_revoked(file: NamedFile, read: ReadFile) -> frozenset[int]:
-    """Return the serial numbers revoked by one DER CRL or by any number of PEM CRLs. Raises `BadFile`."""
+class Revocations(NamedTuple):
+    """The revoked serial numbers, and the period (in Unix time) of each CRL that names its next update."""
+
+    serial_numbers: frozenset[int] = frozenset()
+    periods: tuple[tuple[float, float], ...] = ()
+
+
+def read_revoked(file: NamedFile, read: ReadFile) -> Revocations:
+    """Read one DER CRL or any number of PEM CRLs. Raises `BadFile`."""
     from cryptography import x509  # noqa: PLC0415 # slow to import, and not needed without TLS
 
     content = _read(file, read)
@@ -66,7 +73,15 @@ def read_revoked(file: NamedFile, read: ReadFile) -> frozenset[int]:
         raise BadFile(f"{file} contains no CRL; expected DER or a PEM block BEGIN X509 CRL")
     try:
         lists = [x509.load_pem_x509_crl((_BEGIN_CRL + block).encode()) for block in blocks]
-        return frozenset(entry.serial_number for crl in lists or [x509.load_der_x509_crl(content)] for entry in crl)
+        lists = lists or [x509.load_der_x509_crl(content)]
+        return Revocations(
+            frozenset(entry.serial_number for crl in lists for entry in crl),
+            tuple(
+                (crl.last_update_utc.timestamp(), end.timestamp())
+                for crl in lists
+                if (end := crl.next_update_utc) is not None
+            ),
+        )
     except (ValueError, x509.InvalidVersion) as error:
         raise BadFile(f"{file} contains a CRL that cannot be read: {error}") from error
 

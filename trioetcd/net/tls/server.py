@@ -3,21 +3,26 @@
 from __future__ import annotations
 
 import socket
+from functools import cache
 from pathlib import Path
-from typing import Final, Literal
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 from trioetcd.config.tls import TlsConfig
 from trioetcd.log import Logger, Throttle
 from trioetcd.net.sockets import EpollReader, step_timeout, take_socket
-from trioetcd.net.tls.files import BadFile, ReadFile, read_revoked
+from trioetcd.net.tls.expiry import Endpoint, Expiry, PresentedCertificates, file_expiries
+from trioetcd.net.tls.files import BadFile, ReadFile, Revocations, read_revoked
 from trioetcd.net.tls.handshake import Handshake, SecureStream
 from trioetcd.net.tls.names import allowlist_violation
 from trioetcd.net.tls.peer_address import may_connect_from
 from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.net.tls.reloading import Reloaded
 from trioetcd.net.tls.session import TlsSession
+
+if TYPE_CHECKING:
+    from trioetcd.net.tls.openssl import Context
 
 HANDSHAKE_SECONDS: Final = 10.0
 """The handshake deadline, measured from when the connection is accepted."""
@@ -39,7 +44,7 @@ class TlsServer:
         self,
         config: TlsConfig,
         *,
-        endpoint: Literal["client", "peer"],
+        endpoint: Endpoint,
         log: Logger,
         read: ReadFile = Path.read_bytes,
         handshake_seconds: float = HANDSHAKE_SECONDS,
@@ -49,22 +54,28 @@ class TlsServer:
 
         assert config.own is not None, "a listener needs a certificate"
         self._config = config
-        self._endpoint = endpoint
+        self._endpoint: Endpoint = endpoint
         self._log = log
         self._throttle = Throttle(interval_seconds=_LOG_SECONDS, clock=trio.current_time)
         self.handshake_seconds = handshake_seconds
         self._limiter = trio.CapacityLimiter(HANDSHAKES_MAX)
         self._cpu_lock = trio.Lock()  # one handshake step per scheduler iteration, so requests run in between
-        # Both contexts are built up front, so that both remain available if a file is corrupted later.
+        self._presented = PresentedCertificates(endpoint)
+
+        def load() -> dict[tuple[str, ...], Context]:
+            # Both contexts are built up front, so that both remain available if a file is corrupted later.
+            once = cache(read)
+            contexts = {alpn: server_context(config, protocols=alpn, read=once) for alpn in (HTTP1, HTTP1_OR_2)}
+            self._loaded = file_expiries(endpoint, config.own, config.trusted_ca, once)
+            return contexts
+
         self._contexts = Reloaded(
-            [*config.own, *filter(None, [config.trusted_ca])],
-            lambda: {alpn: server_context(config, protocols=alpn, read=read) for alpn in (HTTP1, HTTP1_OR_2)},
-            note_failure=self._note_bad_file,
+            [*config.own, *filter(None, [config.trusted_ca])], load, note_failure=self._note_bad_file
         )
         # Reloaded separately, so that a bad certificate file cannot delay a revocation.
         self._revoked = Reloaded(
             [*filter(None, [config.revoked])],
-            lambda: frozenset() if config.revoked is None else read_revoked(config.revoked, read),
+            lambda: Revocations() if config.revoked is None else read_revoked(config.revoked, read),
             note_failure=self._note_bad_file,
         )
         has_rules = config.allowed_names or config.allowed_hostnames or config.revoked
@@ -74,6 +85,16 @@ class TlsServer:
                 "do not restrict who connects; set a trusted CA file",
                 endpoint=endpoint,
             )
+
+    def expiries(self, now: float) -> list[Expiry]:
+        """Reload any changed file. Return the periods of the files in use and the most urgent client certificate."""
+        self._contexts.current()
+        file = self._config.revoked
+        lists = [
+            Expiry(self._endpoint, "crl", str(file and file.path), "", "", start, end)
+            for start, end in self._revoked.current().periods
+        ]
+        return [*self._loaded, *lists, *self._presented.most_urgent(now)]
 
     async def secure(
         self, stream: trio.SocketStream, *, protocols: tuple[str, ...] = HTTP1, reader: EpollReader | None = None
@@ -127,8 +148,9 @@ class TlsServer:
             raise TlsFailure(f"client certificate authentication failed: {violation}")
         if config.checks_address and not await may_connect_from(certificate, remote):
             raise TlsFailure(f"the certificate does not match the peer's address {remote}: {certificate}")
-        if revoked := self._revoked.current().intersection(session.serial_numbers):
+        if revoked := self._revoked.current().serial_numbers.intersection(session.serial_numbers):
             raise TlsFailure(f"certificate serial {min(revoked):x} revoked: {certificate}")
+        session.presented = self._presented.note(certificate, remote)
         return (certificate.common_name or None) if config.client_cert_auth else None
 
     def _note_refused(self, remote: str, error: OSError) -> None:

@@ -24,6 +24,8 @@ class TlsSession(Protocol):
     """The remote side's certificate, if this package verified it."""
     serial_numbers: Sequence[int] = ()
     """The serial numbers of `certificate` and of the certificates sent with it."""
+    presented: object = None
+    """Keeps the listener's record of `certificate` alive for as long as the connection."""
     is_ended: bool = False
     """Whether the remote side has finished sending."""
 

@@ -9,6 +9,8 @@ from trioetcd.api import messages as m
 from trioetcd.config import MemberConfig
 from trioetcd.metrics import NetworkMetrics, PeerMetrics, ProcessMetrics, ServerMetrics, StoreMetrics
 from trioetcd.metrics.source import StandbyMetrics
+from trioetcd.net.tls.expiry import Expiry
+from trioetcd.node.background.certificates import CertificateMonitor
 from trioetcd.node.background.file_descriptors import DescriptorMonitor
 from trioetcd.node.components import Components
 from trioetcd.node.startup.bootstrap import Recovered
@@ -25,6 +27,7 @@ class MemberMetricsSource:
         components: Components,
         peers: Callable[[], tuple[PeerMetrics, ...]],
         descriptors: DescriptorMonitor,
+        certificates: CertificateMonitor,
         wall_seconds: Callable[[], float],
     ) -> None:
         self._features: dict[tuple[str, ...], bool] = {
@@ -40,6 +43,7 @@ class MemberMetricsSource:
         self._peers = peers
         self._wall_seconds = wall_seconds
         self._descriptors = descriptors
+        self.certificates = certificates
         self._health_successes = self._health_failures = 0
         self._heartbeat_send_failures = 0
 
@@ -141,7 +145,14 @@ class MemberMetricsSource:
     def process_metrics(self) -> ProcessMetrics:
         descriptors = self._descriptors.status()
         disks = self._components.disk_space.last.items()
+        # Metrics need no login, so they do not name clients. Among equal labels, the earliest expiry comes last.
+        certificates: dict[tuple[str, ...], Expiry] = {
+            (one.endpoint, one.kind, *(("", "") if one.kind == "presented" else (one.name, one.serial))): one
+            for one in sorted(self.certificates.expiries, key=lambda one: -one.expires_at)
+        }
         return ProcessMetrics(
+            certificate_expiries={labels: one.expires_at for labels, one in certificates.items()},
+            certificate_lifetimes_seconds={labels: one.lifetime_seconds for labels, one in certificates.items()},
             descriptors_used=descriptors.used,
             descriptors_limit=descriptors.limit,
             wal_written_bytes=self._recovered.wal.status().written_bytes,

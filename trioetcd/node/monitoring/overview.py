@@ -81,6 +81,7 @@ class MemberOverview:
             "database_in_use_bytes": store.size_in_use_bytes,
             "quota_bytes": server.quota_bytes,
             "standby": None if server.standby is None else server.standby._asdict(),
+            "certificate": self._metrics_source.certificates.most_urgent(),
             "counts": {
                 "requests": self._metrics.rpcs.started_count,
                 "writes": store.puts + store.deletes,

@@ -1,7 +1,7 @@
 // The application shell: routing, cluster status, login and theme.
 
 import { ApiError, login, logout } from "./api.js";
-import { ClusterView, standbyNotice, summary } from "./cluster.js";
+import { ClusterView, certificateNotice, standbyNotice, summary } from "./cluster.js";
 import { h, setText } from "./dom.js";
 import { KeysView } from "./keys.js";
 import { LeasesView } from "./leases.js";
@@ -58,6 +58,7 @@ function notice(id, kind, text, links = []) {
     shown?.remove();
     notices.delete(id);
   } else if (shown) {
+    shown.className = `notice ${kind}`;
     setText(shown.firstChild, text);
   } else {
     const element = h("p", { class: `notice ${kind}` }, h("span", {}, text), ...links.map(([name, href]) => h("a", { href }, name)));
@@ -90,6 +91,7 @@ function onOverview(cluster, error) {
     notice(name, raised ? "bad" : null, ALARMS[name]);
   }
   notice("standby", ...standbyNotice(cluster));
+  notice("certificate", ...certificateNotice(cluster));
   views.cluster.update(cluster);
   views.keys.update(cluster);
 }

@@ -146,6 +146,7 @@ class Card {
     if (overview.standby || this.facts["Standby lag"]) this.fact("Standby lag", standbyLag(overview.standby));
     this.fact("Watchers", count(overview.watchers));
     this.fact("Pending writes", count(overview.proposals_pending));
+    if (overview.certificate) this.fact("Certificates", timeLeft(overview.certificate));
     const used = overview.database_in_use_bytes ?? overview.database_bytes; // members before 0.3.0 report only the latter
     const part = overview.quota_bytes ? used / overview.quota_bytes : 0;
     this.part.style.width = `${Math.min(100, 100 * part)}%`;
@@ -180,4 +181,18 @@ export function standbyNotice(cluster) {
   if (!standby) return [null, ""];
   if (standby.error) return ["bad", `This standby has stopped replicating: ${standby.error}`];
   return ["warn", "This cluster is a standby. It rejects writes and linearizable reads until it is promoted."];
+}
+
+const timeLeft = ({ seconds_left }) => (seconds_left > 0 ? `${duration(seconds_left).split(" ", 2).join(" ")} left` : "expired");
+
+/** Return the severity and text of the banner about the most urgent certificate. The severity is null if none is due. */
+export function certificateNotice(cluster) {
+  const due = cluster.members.filter((member) => member.overview?.certificate?.is_due);
+  const [member] = due.sort((a, b) => a.overview.certificate.seconds_left - b.overview.certificate.seconds_left);
+  if (!member) return [null, ""];
+  const { kind, endpoint, name, source, seconds_left } = member.overview.certificate;
+  const what = kind === "presented"
+    ? `The certificate “${name}” of a ${endpoint} of ${member.name} at ${source || "a Unix socket"}`
+    : `The ${{ ca: "CA certificate", crl: "CRL" }[kind] ?? kind} ${name && `“${name}” `}in ${source} on ${member.name}`;
+  return seconds_left > 0 ? ["warn", `${what} expires in ${duration(seconds_left)}. Renew it.`] : ["bad", `${what} has expired. Renew it.`];
 }

@@ -1,0 +1,115 @@
+"""The shipped Prometheus rules for members and certificates, evaluated by promtool."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import time
+import urllib.request
+from pathlib import Path
+
+import pytest
+import trustme
+import yaml
+
+from tests.harness.certificates import issue_for_days
+from tests.harness.installs import promtool
+from tests.harness.servers import REPOSITORY, lone_member, running
+
+RULES = REPOSITORY / "contrib/prometheus/alerts.yaml"
+DAY = 86_400
+UP, LEADER, PEERS, ALARMS, USED, QUOTA = (
+    f'{name}{{job="trioetcd"}}'
+    for name in (
+        *("up", "etcd_server_has_leader", "etcd_network_active_peers", "etcd_debugging_server_alarms"),
+        *("etcd_mvcc_db_total_size_in_use_in_bytes", "etcd_server_quota_backend_bytes"),
+    )
+)
+
+
+def certificate(*, left_days: float, lifetime_days: float = 365, kind: str = "certificate") -> dict[str, str]:
+    return {
+        f'trioetcd_certificate_expiry_timestamp_seconds{{kind="{kind}"}}': f"{round(1200 + left_days * DAY)}x20",
+        f'trioetcd_certificate_lifetime_seconds{{kind="{kind}"}}': f"{round(lifetime_days * DAY)}x20",
+    }
+
+
+# Each series has one sample per minute, and the rules are checked in minute 20.
+HEALTHY = {
+    'up{job="trioetcd-backup"}': "1x20",
+    **dict.fromkeys((UP, LEADER, PEERS), "1x20"),
+    USED: "80x20",
+    QUOTA: "100x20",
+    "trioetcd_disk_free_bytes": "200x20",
+    "trioetcd_disk_required_bytes": "100x20",
+    **certificate(left_days=31),
+}
+CASES = [
+    ("", {}),
+    ("", {UP: "1x17 0x2", LEADER: "1x19 0", PEERS: "1x17 0x2"}),  # a restart
+    ("", {QUOTA: "0x20"}),
+    ("", certificate(left_days=0.3, lifetime_days=1)),
+    ("MemberDown", {UP: "1x10 0x9"}),
+    ("NoLeader", {LEADER: "1x10 0x9"}),
+    ("PeerDisconnected", {PEERS: "0x20"}),
+    ("Alarm", {ALARMS: "1x20"}),
+    ("QuotaNearlyFull", {USED: "90x20"}),
+    ("DiskNearlyFull", {"trioetcd_disk_free_bytes": "99x20"}),
+    ("CertificateExpiresSoon", certificate(left_days=29)),
+    ("CertificateExpiresSoon", certificate(left_days=0.1, lifetime_days=1)),
+    ("CertificateExpiresSoon", certificate(left_days=1, kind="presented")),
+    ("CertificateExpiresSoon", certificate(left_days=1, kind="crl")),
+    ("CertificateExpiresSoon CertificateExpiryImminent", certificate(left_days=6)),
+    ("CertificateExpiresSoon CertificateExpiryImminent", certificate(left_days=6, lifetime_days=3650, kind="ca")),
+]
+
+
+def rules() -> list[dict[str, str]]:
+    groups = yaml.safe_load(RULES.read_text())["groups"]
+    return [rule for group in groups if not group["name"].endswith(("backup", "standby")) for rule in group["rules"]]
+
+
+def check(cases: list[tuple[str, dict[str, str]]], folder: Path) -> None:
+    tests = [
+        {
+            "name": f"{names} {changed}",
+            "interval": "1m",
+            "input_series": [{"series": key, "values": text} for key, text in (HEALTHY | changed).items()],
+            "promql_expr_test": [
+                {
+                    "expr": 'group by (alertname) (ALERTS{alertstate="firing"})',
+                    "eval_time": "20m",
+                    "exp_samples": [{"labels": f'{{alertname="Trioetcd{one}"}}', "value": 1} for one in names.split()],
+                }
+            ],
+        }
+        for names, changed in cases
+    ]
+    (folder / "cases.yaml").write_text(yaml.safe_dump({"rule_files": [str(RULES)], "tests": tests}))
+    command = [promtool(), "test", "rules", "cases.yaml"]
+    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_each_fault_fires_its_alert_and_no_other(tmp_path: Path) -> None:
+    assert {rule["alert"] for rule in rules()} == {f"Trioetcd{one}" for names, _ in CASES for one in names.split()}
+    check(CASES, tmp_path)
+
+
+def test_the_rules_use_only_defined_metrics() -> None:
+    source = (REPOSITORY / "trioetcd/metrics/families.py").read_text()
+    used = {name for rule in rules() for name in re.findall(r"\w*etcd_\w+", rule["expr"])}
+    assert {name for name in used if f'"{name}"' not in source} == set()
+
+
+@pytest.mark.process
+def test_the_metrics_of_a_real_member_fire_the_alert_before_its_certificate_expires(tmp_path: Path) -> None:
+    promtool()
+    file, key = issue_for_days(trustme.CA(), tmp_path / "peer", name="m1", days=(-345, 20))
+    member = lone_member("trioetcd", tmp_path, extra=[f"--peer-cert-file={file}", f"--peer-key-file={key}"])
+    with running(member), urllib.request.urlopen(f"{member.client_url}/metrics", timeout=60) as response:
+        samples = re.findall(r"^(trioetcd_certificate_\S+) (\S+)$", response.read().decode(), re.MULTILINE)
+    assert "a certificate expires soon" in member.log_tail()
+    # promtool's clock starts at zero.
+    series = {name: f"{float(value) - (time.time() if 'timestamp' in name else 0):.0f}x20" for name, value in samples}
+    check([("CertificateExpiresSoon", series)], tmp_path)
