@@ -226,3 +226,20 @@ def test_losing_a_lease_does_not_interrupt_calls_in_other_threads(etcd: MemorySe
 def test_client_errors_can_be_pickled_between_processes(error: Exception) -> None:
     copy = pickle.loads(pickle.dumps(error))
     assert (type(copy), str(copy), vars(copy)) == (type(error), str(error), vars(error))
+
+
+@pytest.mark.parametrize("together", [False, True], ids=["backlog", "one-revision"])
+@for_each_client
+async def test_next_response_returns_the_events_that_iteration_has_buffered(
+    flavor: Flavor, etcd: MemoryServer, together: bool
+) -> None:
+    async def read(client) -> list[bytes]:
+        async with client.watch("k", prefix=True) as watch, client.watch("end") as end:
+            for keys in [["k1", "k2"]] if together else [["k1"], ["k2"]]:
+                await client.txn(success=[put_op(key, "") for key in keys])
+            await client.put("end")
+            await anext(end)  # the watches share a stream, so the earlier responses have arrived
+            return [(await anext(watch)).key, *(event.key for event in (await watch.next_response()).events)]
+
+    async with flavor.connect(etcd.endpoints) as client:
+        assert await flavor.within(20, client, read) == [b"k1", b"k2"]

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 from trioetcd import client as etcd
 from trioetcd.api import messages as m
 from trioetcd.client.core.scan import Scan
-from trioetcd.client.recipes.mirror import Mirror, open_mirror
+from trioetcd.client.recipes.mirror import Follower, Mirror
 from trioetcd.testing.cluster import MemoryCluster
 
 pytestmark = pytest.mark.usefixtures("transport")
@@ -104,11 +104,11 @@ async def test_a_mirror_survives_a_compaction_during_the_initial_range_scan(auto
             return page
 
         request = m.RangeRequest(key=b"c/", range_end=b"c0")
-        async with open_mirror(
+        async with Follower(
             random=Random(1),
             read=lambda: Scan(get=get, request=request, page_size=2),
             watch=lambda revision: client.watch("c/", prefix=True, start_revision=revision),
-        ) as mirror:
+        ).open() as mirror:
             assert dict(mirror) == {b"c/0": b"2", b"c/1": b"1", b"c/2": b"1"}
 
 

@@ -57,7 +57,8 @@ from trioetcd.client.recipes.barrier import Barrier
 from trioetcd.client.recipes.election import Election, Leadership, Observation
 from trioetcd.client.recipes.lock import Lock
 from trioetcd.client.recipes.mirror import Mirror
-from trioetcd.client.recipes.queue import Queue
+from trioetcd.client.recipes.named_lock import NamedLock
+from trioetcd.client.recipes.queue import Claim, Queue
 from trioetcd.client.recipes.registration import Registration
 from trioetcd.client.recipes.transaction import Transaction
 from trioetcd.client.transport.endpoints import Endpoint, OpenStream
@@ -67,6 +68,7 @@ __all__ = [
     "FROM_KEY",
     "AuthFailed",
     "Barrier",
+    "Claim",
     "Client",
     "Compacted",
     "DeadlineExceeded",
@@ -88,6 +90,7 @@ __all__ = [
     "LockTimeout",
     "MemberNotFound",
     "Mirror",
+    "NamedLock",
     "NoSpace",
     "NotFound",
     "Observation",

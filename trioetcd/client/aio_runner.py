@@ -3,21 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, asynccontextmanager, suppress
 from functools import partial
-from typing import Any, TypeVar
+from types import TracebackType
+from typing import Any, Final, Self, TypeVar
 
 import trio
 
 from trioetcd import client as core
-from trioetcd.client.facade import BaseRunner, LeaseFacade, LossFacade, MirrorFacade, Stream
+from trioetcd.client.blocks import CLEANUP_SECONDS
+from trioetcd.client.facade import BaseRunner, Hold, LeaseFacade, LossFacade, MirrorFacade, NamedLockFacade, Stream
 from trioetcd.client.recipes.mirror import Contents
 from trioetcd.client.recipes.transaction import Attempts
 from trioetcd.client.thread import Handle, Held, Result, TrioThread, Work
 
 T = TypeVar("T")
 R = TypeVar("R")
+
+_ANYIO_MESSAGE: Final = "Cancelled via cancel scope"
 
 
 class Runner(BaseRunner):
@@ -37,17 +42,14 @@ class Runner(BaseRunner):
         work.start()
         try:
             await _wait_any(work.result)
-        except asyncio.CancelledError:
+        except asyncio.CancelledError as first:
             work.cancel()
-            while not work.result.is_done:
-                with suppress(asyncio.CancelledError):  # a repeated cancellation; the first is delivered below
-                    await _wait_any(work.result)
-            if work.result.is_cancelled:
-                raise
-            if work.result.error is not None and any(held.interrupted.is_done for held in self._enclosing_blocks()):
-                raise  # the block then raises its own error, which is the likely cause
-            task = _current_task()
-            asyncio.get_running_loop().call_soon(_cancel_again, task, task.cancelling())
+            cancellations = [first, *await _wait_uncancelled(work.result)]
+            is_interrupted = any(held.interrupted.is_done for held in self._enclosing_blocks())
+            # An interrupted block raises its own error, which is the likely cause of the function's error.
+            if work.result.is_cancelled or (work.result.error is not None and is_interrupted):
+                raise cancellations[-1] from None
+            _defer(cancellations)
         return work.result.get()
 
     @asynccontextmanager
@@ -60,6 +62,7 @@ class Runner(BaseRunner):
         task = _current_task()
         earlier_cancellations = task.cancelling()
         may_cancel, has_cancelled, has_failed = True, False, True
+        is_cancelled = False
 
         def cancel_block() -> None:
             nonlocal may_cancel, has_cancelled
@@ -76,14 +79,40 @@ class Runner(BaseRunner):
             has_failed = False
         except asyncio.CancelledError:
             if not has_cancelled or task.cancelling() > earlier_cancellations + 1:
-                raise  # cancelled from outside
+                is_cancelled = True  # from outside
+                raise
         finally:
             may_cancel = False
             if has_cancelled:
                 task.uncancel()
-            held.leave(has_failed=has_failed)
-            await _wait_any(held.result)
+            await self.leave(held, has_failed=has_failed, is_cancelled=is_cancelled)
         held.result.get()
+
+    async def enter(self, held: Held[Any]) -> None:
+        """Enter a context that does not cancel the caller, and stays entered until `leave`."""
+        self.check_blocks()
+        held.start()
+        try:
+            await _wait_any(held.value, held.result)
+        except asyncio.CancelledError:
+            await self.leave(held, has_failed=True, is_cancelled=True)
+            raise
+        held.entered()
+
+    @staticmethod
+    async def leave(held: Held[Any], *, has_failed: bool, is_cancelled: bool = False) -> None:
+        """Exit a context. A cancelled caller waits only briefly, and the Trio thread completes the exit."""
+        held.leave(has_failed=has_failed)
+        cancellations = []
+        if not is_cancelled:
+            try:
+                await _wait_any(held.result)
+            except asyncio.CancelledError as cancellation:
+                cancellations.append(cancellation)
+        if is_cancelled or cancellations:
+            cancellations += await _wait_uncancelled(held.result, CLEANUP_SECONDS)
+        if cancellations:
+            raise cancellations[-1]
 
     @asynccontextmanager
     async def block(
@@ -120,11 +149,18 @@ async def open_client(
 ) -> AsyncIterator[R]:
     """Enter a context that yields a Trio client in a new thread, and yield the client in a facade."""
     runner = Runner(TrioThread())
+    held = None
     try:
         async with runner.hold(context(), outlives_others=True) as held:
             yield facade(runner, Handle(held.entered()))
     finally:
-        await asyncio.to_thread(runner.thread.stop)
+        # Even a cancelled caller waits: the process may exit next, before the thread has revoked its leases.
+        cancellations = [] if held is None else await _wait_uncancelled(held.result)
+        runner.thread.request_stop()
+        cancellations += await _wait_uncancelled(runner.thread.stopped)
+        runner.thread.stop()
+        if cancellations:
+            raise cancellations[-1]
 
 
 def _current_task() -> asyncio.Task[Any]:
@@ -139,11 +175,22 @@ async def _deliver_cancellation() -> None:
         await asyncio.sleep(0)
 
 
-def _cancel_again(task: asyncio.Task[Any], requests: int) -> None:
+def _defer(cancellations: list[asyncio.CancelledError]) -> None:
+    """Cancel the current task again at its next await.
+
+    anyio repeats its own cancellations for as long as they apply. Repeating one here could cancel a shielded scope.
+    """
+    messages = [next(iter(cancellation.args), None) for cancellation in cancellations]
+    if native := [message for message in messages if not str(message).startswith(_ANYIO_MESSAGE)]:
+        task = _current_task()
+        asyncio.get_running_loop().call_soon(_cancel_again, task, task.cancelling(), native[0])
+
+
+def _cancel_again(task: asyncio.Task[Any], requests: int, message: object) -> None:
     """Deliver a deferred cancellation, unless its `asyncio.timeout` block has since exited."""
     if task.cancelling() >= requests:
         task.uncancel()
-        task.cancel()
+        task.cancel(message)
 
 
 def _scheduler() -> Callable[[Callable[[], None]], None]:
@@ -161,6 +208,23 @@ async def _wait_any(*results: Result[Any]) -> None:
     done = asyncio.Event()
     with Result.notifying(results, partial(_scheduler(), done.set)):
         await done.wait()
+
+
+async def _wait_uncancelled(result: Result[Any], seconds: float = math.inf) -> list[asyncio.CancelledError]:
+    """Wait for a result, for at most `seconds`. Return the distinct cancellations that arrived, in order."""
+    done = asyncio.Event()
+    timer = None if seconds == math.inf else asyncio.get_running_loop().call_later(seconds, done.set)
+    cancellations: dict[str, asyncio.CancelledError] = {}  # anyio repeats a cancellation in every loop iteration
+    with Result.notifying([result], partial(_scheduler(), done.set)):
+        while not done.is_set():
+            try:
+                await done.wait()
+            except asyncio.CancelledError as cancellation:
+                cancellations.pop(str(cancellation), None)
+                cancellations[str(cancellation)] = cancellation
+    if timer is not None:
+        timer.cancel()
+    return [*cancellations.values()]
 
 
 class Items(Stream[Runner, T], AsyncIterator[T]):
@@ -188,6 +252,42 @@ class LeaseBase(LeaseFacade[Runner]):
     def lost(self) -> Loss:
         """An event that is set if the lease is lost."""
         return Loss(self.runner, self._handle)
+
+
+class NamedLockBase(NamedLockFacade[Runner], AsyncContextDecorator):
+    async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:  # noqa: FBT001, FBT002
+        self._refuse_reentry()
+        attempt = self._inner.attempt(blocking=blocking, timeout=timeout)
+        held = Held(self.runner.thread, attempt.hold())
+        with suppress(core.LockTimeout), self._acquiring(attempt):
+            await self.runner.enter(held)
+            self._keep(Hold(attempt, held))
+            return True
+        return False
+
+    async def release(self) -> None:
+        with self._releasing(is_block=False) as hold:
+            if hold is not None:
+                await self.runner.leave(hold.held, has_failed=False)
+                hold.held.result.get()
+
+    async def _enter(self) -> Handle[Any]:
+        self._refuse_reentry()
+        attempt = self._inner.attempt()
+        block = self.runner.hold(attempt.hold())
+        with self._acquiring(attempt):
+            held = await block.__aenter__()
+            self._keep(Hold(attempt, held, block))
+        return Handle(held.entered(), block=held)
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool | None:
+        with self._releasing(is_block=True) as hold:
+            return hold is not None and bool(await hold.block.__aexit__(kind, error, traceback))
+
+    def _recreate_cm(self) -> Self:
+        return type(self)(self.runner, self._derive(core.NamedLock.copy))
 
 
 class MirrorBase(MirrorFacade[Runner]):

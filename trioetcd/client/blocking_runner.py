@@ -6,21 +6,37 @@ import threading
 import warnings
 import weakref
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, ContextDecorator, contextmanager, suppress
 from copy import copy
 from functools import partial
-from typing import Any, NoReturn, TypeVar
+from types import TracebackType
+from typing import Any, Final, NoReturn, Self, TypeVar
 
 import trio
 
 from trioetcd import client as core
-from trioetcd.client.facade import BaseRunner, Facade, LeaseFacade, LossFacade, MirrorFacade, Stream
+from trioetcd.client.blocks import CLEANUP_SECONDS
+from trioetcd.client.facade import (
+    BaseRunner,
+    Entry,
+    Facade,
+    Hold,
+    LeaseFacade,
+    LossFacade,
+    MirrorFacade,
+    NamedLockFacade,
+    Stream,
+)
+from trioetcd.client.recipes.mirror import Follower
 from trioetcd.client.recipes.transaction import Attempts
 from trioetcd.client.thread import Handle, Held, Result, TrioThread, Work, wait_any
 
 T = TypeVar("T")
 R = TypeVar("R")
 ClientT = TypeVar("ClientT", bound="ClientBase")
+
+_RELOAD_SECONDS: Final = 2.0
+"""How long the first read of a mirror in a forked child waits for a server, before it uses the parent's contents."""
 
 
 class Runner(BaseRunner):
@@ -30,6 +46,7 @@ class Runner(BaseRunner):
         """Without a `thread`, start one that belongs to the runner."""
         super().__init__(_start_thread() if thread is None else Handle(thread))
         self.seconds = seconds
+        self._deadline: float | None = None  # on the thread's clock; shared by the calls of one `transact`
         self._deferred: list[BaseException] = []  # shared with the copies made by `within`
 
     def within(self, seconds: float | None) -> Runner:
@@ -61,10 +78,16 @@ class Runner(BaseRunner):
 
         An interrupt such as Ctrl-C cancels the function. If it completes anyway, its result is passed to `keep`.
         """
+        self.refuse_own_thread()
         work = Work(self.thread, function)
         try:
-            if not self._start_and_wait(work, work.result) and work.result.is_cancelled:
-                self._raise_cancelled()
+            if not self._start_and_wait(work, work.result):
+                work.cancel()
+                wait_any([work.result])
+                if work.result.is_cancelled:
+                    self._raise_cancelled()
+            if work.result.error is not None:
+                self.check_blocks()  # an interrupted block is the likely cause
             return work.result.get()
         except BaseException:
             _cancel_and_wait(work)
@@ -73,83 +96,148 @@ class Runner(BaseRunner):
             raise
 
     @contextmanager
-    def hold(self, context: AbstractAsyncContextManager[T]) -> Iterator[Held[T]]:
-        """Keep an async context entered during the block."""
-        thread = self.thread
-        held = Held(thread, context)
-        has_failed = True
+    def hold(
+        self, context: AbstractAsyncContextManager[T], *, commits: bool = False, outlives_others: bool = False
+    ) -> Iterator[Held[T]]:
+        """Keep an async context entered during the block. See `leave` for `commits`."""
+        held = Held(self.thread, context, outlives_others=outlives_others)
         try:
-            if not self._start_and_wait(held, held.value):
-                self._raise_cancelled()
-            held.entered()
+            self.enter(held)
             with self._inside(held):
                 yield held
-            if thread.is_gone:
-                return  # after a fork, the lock or lease belongs to the parent process
-            self.check_blocks()
-            has_failed = False
-        finally:
-            if not thread.is_gone:
-                held.leave(has_failed=has_failed)
-                wait_any([held.result])
-        held.result.get()
+            if not held.thread.is_gone:
+                self.check_blocks()
+        except BaseException as error:
+            # A finalizer that closes a generator may have interrupted code whose locks the Trio thread needs.
+            is_hurried = isinstance(error, GeneratorExit | TimeoutError) and not outlives_others
+            self.abandon(held, CLEANUP_SECONDS if is_hurried else self.seconds)
+            raise
+        self.leave(held, commits=commits)
+
+    def enter(self, held: Held[Any]) -> None:
+        """Enter a context. If this raises, call `abandon`."""
+        self.refuse_own_thread()
+        if not self._start_and_wait(held, held.value):
+            self._raise_cancelled()
+        if held.result.error is not None:
+            self.check_blocks()  # an interrupted block is the likely cause
+        held.entered()
+
+    def leave(self, held: Held[Any], *, commits: bool = False) -> None:
+        """Exit a context, and raise its error.
+
+        After the timeout, the exit continues in the background. That is only an error if the exit `commits` a change.
+        """
+        if self._exit(held, self.seconds, has_failed=False):
+            held.result.get()
+        elif not held.thread.is_gone:
+            held.raise_if_lost()
+            if commits:
+                self._raise_cancelled()
+
+    def abandon(self, held: Held[Any], seconds: float | None) -> None:
+        """Exit a context whose block has failed, or cancel entering it."""
+        self._exit(held, seconds, has_failed=True)
 
     @contextmanager
     def block(
-        self, context: Callable[[], AbstractAsyncContextManager[T]], facade: Callable[[Runner, Handle[T]], R]
+        self,
+        context: Callable[[], AbstractAsyncContextManager[T]],
+        facade: Callable[[Runner, Handle[T]], R],
+        *,
+        commits: bool = False,
     ) -> Iterator[R]:
         """Like `hold`, but yield the context's value in a facade."""
+        with self.hold(context(), commits=commits) as held:
+            yield facade(self, Handle(held.entered(), block=held))
 
-        def reopen() -> Handle[T]:
-            again = Held(self.thread, context())
+    @contextmanager
+    def mirror(
+        self,
+        follower: Callable[[], Follower],
+        facade: Callable[[Runner, Handle[core.Mirror]], R],
+    ) -> Iterator[R]:
+        """Like `block`, for a mirror, which continues in a forked child."""
+        reopened: list[Held[core.Mirror]] = []
+
+        def reopen() -> Handle[core.Mirror]:
+            if has_exited:
+                return Handle(held.entered().closed_copy())
+            seconds = _RELOAD_SECONDS if self.seconds is None else min(self.seconds, _RELOAD_SECONDS)
+            self.refuse_own_thread()
+            again = Held(self.thread, follower().resume(held.entered(), seconds))
+            reopened.append(again)
             return Handle(again.enter(), block=again)
 
-        with self.hold(context()) as held:
-            yield facade(self, Handle(held.entered(), recreate=reopen, block=held))
+        has_exited = False
+        try:
+            with self.hold(follower().open()) as held:
+                yield facade(self, Handle(held.entered(), recreate=reopen, block=held))
+        finally:
+            has_exited = True
+            for again in reopened:
+                self.abandon(again, CLEANUP_SECONDS)
 
     def transact(
         self, attempts: Attempts, function: Callable[[R], T], facade: Callable[[Runner, Handle[core.Transaction]], R]
     ) -> T:
-        """Run the loop of `Client.transact` in the caller's thread."""
+        """Run the loop of `Client.transact` in the caller's thread. The timeout covers all attempts."""
+        runner = copy(self)
+        if self.seconds is not None:
+            runner._deadline = self.thread.loop.clock.current_time() + self.seconds  # noqa: SLF001 # the same class
         while True:
             transaction = attempts.begin()
             try:
-                result = function(facade(self, Handle(transaction)))
+                result = function(facade(runner, Handle(transaction)))
             except* core.Compacted:  # the read revision was compacted; concurrent reads raise a group
                 pass
             else:
-                if self.run(partial(attempts.commit, transaction)):
+                if runner.run(partial(attempts.commit, transaction)):
                     return result
+
+    def refuse_own_thread(self) -> None:
+        if self.thread.is_current:
+            raise RuntimeError(
+                "a finalizer or a logging handler cannot wait for the client in the client's own thread; "
+                "make this call from another thread"
+            )
 
     def _caller(self) -> object:
         return threading.current_thread()
 
-    def _start_and_wait(self, work: Work[Any], goal: Result[Any]) -> bool:
-        """Return False if the work was cancelled by the deadline or by the interruption of an enclosing block.
+    def _encloses(self, entry: Entry) -> bool:  # noqa: ARG002 # a context that moves to a thread takes its blocks along
+        return True
 
-        If the work fails inside an interrupted block, raise the block's error, which is the likely cause.
-        """
+    def _start_and_wait(self, work: Work[Any], goal: Result[Any]) -> bool:
+        """Return False if the deadline expires first, or an enclosing block is interrupted."""
         self.raise_deferred()
         interruptions = [held.interrupted for held in self.check_blocks()]
+        seconds = self.seconds
+        if self._deadline is not None and (seconds := self._deadline - self.thread.loop.clock.current_time()) <= 0:
+            self._raise_cancelled()
         work.start()
-        wait_any([goal, work.result, *interruptions], self.seconds)
-        is_done = goal.is_done or work.result.is_done
-        if not is_done:
-            work.cancel()
-            wait_any([work.result])
-        if work.result.error is not None:
-            self.check_blocks()
-        return is_done
+        wait_any([goal, work.result, *interruptions], seconds)
+        return goal.is_done or work.result.is_done
+
+    @staticmethod
+    def _exit(held: Held[Any], seconds: float | None, *, has_failed: bool) -> bool:
+        """Return True if the context has exited within `seconds`."""
+        if held.thread.is_gone:
+            return False  # after a fork, the lock or lease belongs to the parent process
+        held.leave(has_failed=has_failed)
+        return not held.thread.is_current and wait_any([held.result], seconds)
 
     def _raise_cancelled(self) -> NoReturn:
         self.check_blocks()
         raise TimeoutError(f"no response within {self.seconds} s")
 
 
-def _start_thread() -> Handle[TrioThread]:
+def _start_thread(inherited: TrioThread | None = None) -> Handle[TrioThread]:
     """Start a thread that stops once its handle is dropped. A client shares the handle with all objects it creates."""
     thread = TrioThread()
-    handle = Handle(thread, recreate=_start_thread)
+    if inherited is not None and inherited.is_stopping:
+        thread.stop()  # a client that was closed before the fork stays closed
+    handle = Handle(thread, recreate=partial(_start_thread, thread))
     weakref.finalize(handle, _stop_dropped, thread).atexit = False
     return handle
 
@@ -192,8 +280,14 @@ class Loss(LossFacade[Runner]):
     """The `lost` event of a lease. Any thread may poll it or wait for it."""
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait until the lease is lost, like `threading.Event.wait`. Return False on timeout."""
-        return self.is_set() or wait_any([self._block.interrupted], timeout) or self.is_set()
+        """Wait until the lease is lost, like `threading.Event.wait`. Return False on timeout.
+
+        This is a way to sleep, and not a call, so the timeout of `within` does not apply.
+        """
+        if self.is_set():
+            return True
+        self.runner.refuse_own_thread()
+        return wait_any([self._block.interrupted], timeout) or self.is_set()
 
 
 class LeaseBase(LeaseFacade[Runner]):
@@ -201,6 +295,45 @@ class LeaseBase(LeaseFacade[Runner]):
     def lost(self) -> Loss:
         """An event that is set if the lease is lost."""
         return Loss(self.runner, self._handle)
+
+
+class NamedLockBase(NamedLockFacade[Runner], ContextDecorator):
+    def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:  # noqa: FBT001, FBT002
+        self._refuse_reentry()
+        attempt = self._inner.attempt(blocking=blocking, timeout=timeout)
+        held = Held(self.runner.thread, attempt.hold())
+        with suppress(core.LockTimeout), self._acquiring(attempt):
+            try:
+                self.runner.enter(held)
+                self._keep(Hold(attempt, held))
+            except BaseException:
+                self.runner.abandon(held, CLEANUP_SECONDS)
+                raise
+            return True
+        return False
+
+    def release(self) -> None:
+        with self._releasing(is_block=False) as hold:
+            if hold is not None:
+                self.runner.leave(hold.held)
+
+    def _enter(self) -> Handle[Any]:
+        self._refuse_reentry()
+        attempt = self._inner.attempt()
+        block = self.runner.hold(attempt.hold())
+        with self._acquiring(attempt):
+            held = block.__enter__()
+            self._keep(Hold(attempt, held, block))
+        return Handle(held.entered(), block=held)
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool | None:
+        with self._releasing(is_block=True) as hold:
+            return hold is not None and bool(hold.block.__exit__(kind, error, traceback))
+
+    def _recreate_cm(self) -> Self:
+        return type(self)(self.runner, self._derive(core.NamedLock.copy))
 
 
 class MirrorBase(MirrorFacade[Runner]):

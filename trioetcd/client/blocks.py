@@ -11,6 +11,10 @@ import trio
 
 T = TypeVar("T")
 
+CLEANUP_SECONDS: Final = 0.5
+"""How long a caller that timed out or was cancelled waits for cleanup that can continue in the background."""
+_LOCK_SECONDS: Final = 0.01
+
 
 class HeldLease(Protocol):
     """The part of `Lease` that is checked before a request is sent."""
@@ -50,6 +54,19 @@ async def background() -> AsyncIterator[trio.Nursery]:
         error = sole_error(group)
     if error is not None:
         raise error
+
+
+class ThreadLock(Protocol):
+    def acquire(self, blocking: bool = ..., timeout: float = ...) -> bool: ...  # noqa: FBT001 # as in `threading`
+
+
+async def acquire_thread_lock(lock: ThreadLock) -> None:
+    """Acquire a lock that other threads hold briefly.
+
+    Its holder may be interrupted by a finalizer or a signal handler that waits for this loop, so the loop must run.
+    """
+    while not lock.acquire(timeout=_LOCK_SECONDS):  # noqa: ASYNC110 # a thread's lock has no event
+        await trio.sleep(_LOCK_SECONDS)
 
 
 class Closed(RuntimeError):

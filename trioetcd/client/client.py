@@ -13,7 +13,7 @@ import trio
 
 from trioetcd.client.blocks import Tasks, background
 from trioetcd.client.core.calls import Calls
-from trioetcd.client.core.keys import Text, to_bytes
+from trioetcd.client.core.keys import Text, to_bytes, to_int
 from trioetcd.client.core.namespace import Namespace
 from trioetcd.client.core.scan import Scan
 from trioetcd.client.core.watch import Watch
@@ -21,12 +21,13 @@ from trioetcd.client.errors import Compacted
 from trioetcd.client.recipes.barrier import Barrier
 from trioetcd.client.recipes.election import Election
 from trioetcd.client.recipes.key_queue import KeyQueue
-from trioetcd.client.recipes.lock import Lock, SharedKeyQueue, open_lock
-from trioetcd.client.recipes.mirror import Mirror, open_mirror
-from trioetcd.client.recipes.queue import Queue
+from trioetcd.client.recipes.lock import SharedKeyQueue
+from trioetcd.client.recipes.mirror import Follower, Mirror
+from trioetcd.client.recipes.named_lock import NamedLock
+from trioetcd.client.recipes.queue import Contention, Queue
 from trioetcd.client.recipes.registration import Registration, open_registration
 from trioetcd.client.recipes.transaction import Attempts, Transaction
-from trioetcd.client.transport.channel import AuthSession, Channel, Credentials
+from trioetcd.client.transport.channel import AuthSession, Caller, Channel, Credentials
 from trioetcd.client.transport.endpoints import OpenStream, network, parse_endpoints
 from trioetcd.client.transport.link import Link, Transport
 from trioetcd.client.transport.links import Links
@@ -76,18 +77,25 @@ async def connect(
         ValueError: An endpoint, the transport or a certificate file is invalid.
     """
     random = random or Random()  # noqa: S311 # not used for security
-    async with open_channel(
-        endpoints,
-        credentials=credentials,
-        tls=tls or ssl_context,
-        connections_max=connections_max,
-        dial_seconds=dial_seconds,
-        retry_seconds=retry_seconds,
-        open_stream=open_stream,
-        random=random,
-        transport=transport,
-    ) as channel:
-        yield Client(channel=channel, random=random)
+    async with (
+        open_channel(
+            endpoints,
+            credentials=credentials,
+            tls=tls or ssl_context,
+            connections_max=connections_max,
+            dial_seconds=dial_seconds,
+            retry_seconds=retry_seconds,
+            open_stream=open_stream,
+            random=random,
+            transport=transport,
+        ) as channel,
+        background() as nursery,
+    ):
+        tasks = Tasks(nursery)  # they hold acquired locks, and release them before the channel closes
+        try:
+            yield Client(channel=channel, random=random, tasks=tasks)
+        finally:
+            tasks.cancel()
 
 
 @asynccontextmanager
@@ -146,6 +154,22 @@ class Client(Calls):
     raises `Unavailable` or `DeadlineExceeded`, or is cancelled, it may or may not have been applied.
     """
 
+    def __init__(
+        self, *, channel: Caller, random: Random, tasks: Tasks | None = None, contention: Contention | None = None
+    ) -> None:
+        super().__init__(channel=channel, random=random)
+        self._tasks = tasks
+        self._contention = contention or Contention()
+
+    @property
+    def seconds_since_contact(self) -> float:
+        """The time since a server last responded, or infinity if none has. Reading it sends no request.
+
+        Responses that report an outage, such as "no leader", do not count. A client with an open watch or mirror checks
+        its connection about every 10 seconds. Any other client is only in contact when it makes calls.
+        """
+        return self._channel.seconds_since_contact
+
     def mirror(
         self, key: Text, *, prefix: bool = False, range_end: Text | None = None
     ) -> AbstractAsyncContextManager[Mirror]:
@@ -158,6 +182,10 @@ class Client(Calls):
         The block is entered once the mapping is loaded. The mirror recovers from connection failures and compactions.
         Other errors, such as PermissionDenied, cancel the block and are raised.
         """
+        return self.follower(key, prefix=prefix, range_end=range_end).open()
+
+    def follower(self, key: Text, *, prefix: bool = False, range_end: Text | None = None) -> Follower:
+        """Return the source of a `mirror`, for callers that continue it in a forked child."""
 
         def read() -> Scan:
             return self.scan(key, prefix=prefix, range_end=range_end)
@@ -165,23 +193,26 @@ class Client(Calls):
         def watch(start_revision: int) -> AbstractAsyncContextManager[Watch]:
             return self.watch(key, prefix=prefix, range_end=range_end, start_revision=start_revision)
 
-        return open_mirror(read=read, watch=watch, random=self._random)
+        return Follower(
+            read=read, watch=watch, random=self._random, seconds_since_contact=lambda: self.seconds_since_contact
+        )
 
-    def lock(self, name: Text, *, ttl: int = 10, timeout: float | None = None) -> AbstractAsyncContextManager[Lock]:
-        """Acquire a named lock and hold it during the block. Waiters acquire it in FIFO order.
+    def lock(self, name: Text, *, ttl: int = 10, timeout: float | None = None) -> NamedLock:
+        """Return a reusable lock, for an `async with` block or for `acquire` and `release`.
 
             async with client.lock("jobs") as lock:
                 await client.txn(compare=[lock.guard], success=[put_op("jobs/next", "8")])
 
-        `timeout` limits the wait, in seconds, but not the block. With 0, the lock is only acquired if it is free.
-        Raises LockTimeout if it is still held by then, or Unavailable if the cluster does not respond within 5 more
-        seconds.
+        Waiters acquire it in FIFO order. `timeout` limits the wait, in seconds, but not the block. With 0, the lock is
+        only acquired if it is free. The block raises LockTimeout if it is still held by then, or Unavailable if the
+        cluster does not respond within 5 more seconds.
 
         The lock has a lease of `ttl` seconds that is kept alive. If the lease is lost or the lock's key is deleted, the
         block is cancelled, as with `lease`. Requests already sent may still arrive after another client has acquired
         the lock. To reject them, write in transactions with `lock.guard`, or use `lock.revision` as a fencing token.
         """
-        return open_lock(queue=self._key_queue(name), lease=self.lease(ttl), timeout=timeout)
+        queue = self._key_queue(name)
+        return self._named_lock(queue, holders=queue, ttl=ttl, timeout=timeout)
 
     def election(self, name: Text) -> Election:
         """Return the named leader election."""
@@ -191,22 +222,19 @@ class Client(Calls):
 
         return Election(queue=self._key_queue(name), open_lease=self.lease, open_watch=watch)
 
-    def read_lock(
-        self, name: Text, *, ttl: int = 10, timeout: float | None = None
-    ) -> AbstractAsyncContextManager[Lock]:
-        """Hold a named read-write lock in shared mode during the block, after waiting for earlier writers.
+    def read_lock(self, name: Text, *, ttl: int = 10, timeout: float | None = None) -> NamedLock:
+        """Return the shared mode of a named read-write lock, which waits for earlier writers.
 
         Timeouts, leases and guards work as in `lock`, but `lock(name)` is a separate lock.
         """
         queue = SharedKeyQueue(channel=self._channel, random=self._random, name=name, writes=False)
-        return open_lock(queue=queue, lease=self.lease(ttl), timeout=timeout)
+        holders = SharedKeyQueue(channel=self._channel, random=self._random, name=name, writes=True)
+        return self._named_lock(queue, holders=holders, ttl=ttl, timeout=timeout)
 
-    def write_lock(
-        self, name: Text, *, ttl: int = 10, timeout: float | None = None
-    ) -> AbstractAsyncContextManager[Lock]:
-        """Hold a named read-write lock exclusively during the block, after waiting for earlier readers and writers."""
+    def write_lock(self, name: Text, *, ttl: int = 10, timeout: float | None = None) -> NamedLock:
+        """Return the exclusive mode of a named read-write lock, which waits for earlier readers and writers."""
         queue = SharedKeyQueue(channel=self._channel, random=self._random, name=name, writes=True)
-        return open_lock(queue=queue, lease=self.lease(ttl), timeout=timeout)
+        return self._named_lock(queue, holders=queue, ttl=ttl, timeout=timeout)
 
     def barrier(self, key: Text) -> Barrier:
         """Return the barrier stored at `key`. `barrier.wait()` blocks while any client is inside `barrier.hold()`."""
@@ -214,7 +242,7 @@ class Client(Calls):
 
     def queue(self, name: Text) -> Queue:
         """Return the named FIFO queue."""
-        return Queue(self, self._random, name)
+        return Queue(self, self._random, name, self._contention)
 
     def register(self, key: Text, value: Text = b"", *, ttl: int = 10) -> AbstractAsyncContextManager[Registration]:
         """Keep a key present during the block, for example to announce a service.
@@ -260,14 +288,21 @@ class Client(Calls):
 
         The prefix also applies to locks, elections and other recipes. The view shares this client's connections.
         """
-        return Client(channel=Namespace(self._channel, to_bytes(prefix)), random=self._random)
+        return self._view(Namespace(self._channel, to_bytes(prefix)))
 
     def at(self, endpoint: str) -> Client:
         """Return a view of this client that uses only one endpoint: `await client.at("http://10.0.0.7:2379").status()`.
 
         The view shares this client's connections. Raises ValueError if the endpoint was not passed to `connect`.
         """
-        return Client(channel=self._channel.at(endpoint), random=self._random)
+        return self._view(self._channel.at(endpoint))
+
+    def _view(self, channel: Caller) -> Client:
+        return Client(channel=channel, random=self._random, tasks=self._tasks, contention=self._contention)
+
+    def _named_lock(self, queue: KeyQueue, *, holders: KeyQueue, ttl: int, timeout: float | None) -> NamedLock:
+        open_lease = partial(self.lease, to_int(ttl, "ttl"))
+        return NamedLock(queue=queue, holders=holders, open_lease=open_lease, timeout=timeout, tasks=self._tasks)
 
     def _key_queue(self, name: Text) -> KeyQueue:
         return KeyQueue(channel=self._channel, random=self._random, name=name)

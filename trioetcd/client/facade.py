@@ -10,26 +10,49 @@ A generated class `X` inherits the hand-written `XBase`, if its runner module or
 
 from __future__ import annotations
 
+import os
 import threading
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import AsyncIterator, Callable, ItemsView, Iterator, KeysView, Sequence, ValuesView
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from dataclasses import dataclass
 from functools import partial
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeVar
 
 import trio
 
 from trioetcd import client as core
 from trioetcd.api import messages as m
-from trioetcd.client.blocks import Closed
+from trioetcd.client.blocks import Closed, acquire_thread_lock
 from trioetcd.client.core.keys import Text, TextMapping, to_bytes
 from trioetcd.client.recipes.key_queue import Turn
 from trioetcd.client.recipes.mirror import Contents
+from trioetcd.client.recipes.named_lock import HELD_BY_BLOCK, NOT_ACQUIRED, REENTERED, Attempt
 from trioetcd.client.thread import Handle, Held, TrioThread
 
 T = TypeVar("T")
 R = TypeVar("R")
+
+
+@dataclass
+class Entry:
+    """A caller's presence in a block. It can be ended from any thread or context."""
+
+    held: Held[Any] | None
+    caller: object
+
+    def end(self) -> None:
+        self.held = self.caller = None
+
+
+_ENTRIES: Final[ContextVar[tuple[Entry, ...]]] = ContextVar("trioetcd.client.entries", default=())
+"""The blocks that were entered in this context, outermost first.
+
+A thread does not identify a request: frameworks run many requests in one thread, each in its own context, and may exit
+a block in another thread and context. Exiting therefore only ends the entry, and the next block removes it.
+"""
 
 
 class BaseRunner(ABC):
@@ -46,8 +69,21 @@ class BaseRunner(ABC):
     def _caller(self) -> object:
         """Return the current thread or task."""
 
+    def _encloses(self, entry: Entry) -> bool:
+        """Return True if an entry in the current context applies to the caller."""
+        return entry.caller is self._caller()
+
     def _enclosing_blocks(self) -> Sequence[Held[Any]]:
-        return tuple(self.thread.blocks.get(self._caller(), ()))
+        thread = self.thread
+        return [
+            held
+            for entry in _ENTRIES.get()
+            if (held := entry.held) is not None and held.thread is thread and self._encloses(entry)
+        ]
+
+    def has_entered(self, held: Held[Any]) -> bool:
+        """Return True if the current thread or task is inside the block, and entered it in the current context."""
+        return any(entry.held is held and entry.caller is self._caller() for entry in _ENTRIES.get())
 
     def check_blocks(self) -> Sequence[Held[Any]]:
         """Return the `with` blocks that the caller is in. If one was interrupted, raise its error (e.g. LeaseLost)."""
@@ -58,14 +94,12 @@ class BaseRunner(ABC):
 
     @contextmanager
     def _inside(self, held: Held[Any]) -> Iterator[None]:
-        blocks, caller = self.thread.blocks, self._caller()
-        blocks.setdefault(caller, []).append(held)
+        entry = Entry(held, self._caller())
         try:
+            _ENTRIES.set((*(one for one in _ENTRIES.get() if one.held is not None), entry))
             yield
         finally:
-            blocks[caller].remove(held)
-            if not blocks[caller]:
-                del blocks[caller]
+            entry.end()
 
 
 RunnerT = TypeVar("RunnerT", bound=BaseRunner, covariant=True)  # noqa: PLC0105 # short, as every class names it
@@ -114,7 +148,7 @@ class Stream(Facade[RunnerT, Any], Generic[RunnerT, T]):
         super().__init__(runner, inner)
         self._take: Callable[[], T] | None = getattr(inner.value, "next_nowait", None)
         self._ends_with = None if isinstance(inner.value, core.Snapshot) else inner.block  # a snapshot raises instead
-        self._buffer_lock = threading.Lock()
+        self._buffer_lock = threading.RLock()
         self._fetches = 0  # while any is running, the buffer belongs to the Trio thread
 
     def _next_nowait(self) -> T:
@@ -128,8 +162,9 @@ class Stream(Facade[RunnerT, Any], Generic[RunnerT, T]):
             return self._take()
 
     async def _fetch(self) -> T:
-        with self._buffer_lock:
-            self._fetches += 1
+        await acquire_thread_lock(self._buffer_lock)
+        self._fetches += 1
+        self._buffer_lock.release()
         try:
             items: AsyncIterator[T] = self._inner
             return await anext(items)
@@ -224,6 +259,69 @@ class LockBase(Facade[RunnerT, Turn]):
     def lost(self) -> bool:
         """True if the lease is lost, in which case another client may have taken over."""
         return LossFacade(self.runner, self._handle.part("lease")).is_set()
+
+
+class Hold(NamedTuple):
+    """The current acquisition of a `NamedLock`. `block` is the context manager of its `with` block, if it has one."""
+
+    attempt: Attempt
+    held: Held[core.Lock]
+    block: Any = None
+
+
+class NamedLockFacade(Facade[RunnerT, core.NamedLock]):
+    """A reusable lock. Each acquisition is a block in the Trio thread, so `release` works from any thread or task."""
+
+    def __init__(self, runner: RunnerT, inner: Handle[core.NamedLock]) -> None:
+        super().__init__(runner, inner)
+        self._holds: dict[int, Hold] = {}  # by process ID, because a forked child does not hold its parent's lock
+
+    @property
+    def lost(self) -> bool:
+        """True unless this object has acquired the lock and still holds it."""
+        hold = self._holds.get(os.getpid())
+        return hold is None or LockBase(self.runner, Handle[Turn](hold.held.entered(), block=hold.held)).lost
+
+    def _lease_handle(self) -> Handle[core.Lease]:
+        if (hold := self._holds.get(os.getpid())) is None:
+            raise RuntimeError(NOT_ACQUIRED)
+        return Handle(hold.held.entered().lease, block=hold.held)
+
+    def _refuse_reentry(self) -> None:
+        hold = self._holds.get(os.getpid())
+        if hold is not None and self.runner.has_entered(hold.held):
+            raise RuntimeError(REENTERED)
+
+    @contextmanager
+    def _acquiring(self, attempt: Attempt) -> Iterator[None]:
+        try:
+            yield
+        except BaseException:
+            self._end(attempt)
+            raise
+
+    def _keep(self, hold: Hold) -> None:
+        self._holds[os.getpid()] = hold
+
+    @contextmanager
+    def _releasing(self, *, is_block: bool) -> Iterator[Hold | None]:
+        """Yield the hold to release, or None if it belongs to the parent process."""
+        hold = self._holds.get(os.getpid())
+        if hold is None and self._holds:
+            yield None
+            return
+        if hold is not None and hold.block is not None and not is_block:
+            raise RuntimeError(HELD_BY_BLOCK)
+        if (hold := self._holds.pop(os.getpid(), None)) is None:
+            raise RuntimeError(NOT_ACQUIRED)
+        try:
+            yield hold
+        finally:
+            self._end(hold.attempt)
+
+    def _end(self, attempt: Attempt) -> None:
+        with suppress(RuntimeError):  # the client is closed, so no other caller is waiting
+            self.runner.thread.run_soon(attempt.end)
 
 
 class RegistrationBase(Facade[RunnerT, core.Registration]):

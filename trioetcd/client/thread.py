@@ -6,10 +6,14 @@
 
 Construction and `start` are separate steps, and `cancel` is valid at any point after construction. A caller that is
 interrupted by Ctrl-C can therefore always cancel the operation and learn its outcome.
+
+Finalizers and signal handlers run in any thread, at any point, and may use the client. So the Trio thread never waits
+for itself, and never blocks on a lock that a caller's thread can hold.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import select
 import sys
@@ -25,6 +29,7 @@ from trioetcd.client.blocks import HELD_LEASES, HeldLease
 T = TypeVar("T")
 
 _CLOSED: Final = "this client is closed"
+_JOIN_SECONDS: Final = 1.0
 
 
 class Result(Generic[T]):
@@ -96,14 +101,11 @@ def wait_any(results: Sequence[Result[Any]], seconds: float | None = None) -> bo
 class Work(Generic[T]):
     """One call of an async function in the Trio thread."""
 
-    def __init__(
-        self, thread: TrioThread, function: Callable[[], Awaitable[T]], *, outlives_others: bool = False
-    ) -> None:
-        """With `outlives_others`, `TrioThread.stop` cancels this work last, because other work depends on it."""
+    def __init__(self, thread: TrioThread, function: Callable[[], Awaitable[T]]) -> None:
         self.result: Result[T] = Result()
-        self._thread = thread
+        self.thread = thread
         self._function = function
-        self._outlives_others = outlives_others
+        self._nursery = thread.loop.calls
         self._scope = trio.CancelScope()
         self._has_task = False
 
@@ -116,14 +118,16 @@ class Work(Generic[T]):
 
     def _submit(self, step: Callable[[], None]) -> None:
         try:
-            self._thread.run_soon(step)
+            self.thread.run_soon(step)
         except RuntimeError:  # the loop has exited; `Result.get` reports that
             self.result.finish()
 
     def _spawn(self) -> None:
-        self._has_task = self._thread.spawn(self._run, outlives_others=self._outlives_others)
-        if not self._has_task:
+        if self._nursery.cancel_scope.cancel_called or self.thread.loop.calls.cancel_scope.cancel_called:
             self.result.finish()
+        else:
+            self._has_task = True
+            self._nursery.start_soon(self._run)
 
     def _cancel(self) -> None:
         self._scope.cancel()
@@ -156,7 +160,10 @@ class Held(Work[None], Generic[T]):
     def __init__(
         self, thread: TrioThread, context: AbstractAsyncContextManager[T], *, outlives_others: bool = False
     ) -> None:
-        super().__init__(thread, self._stay, outlives_others=outlives_others)
+        """With `outlives_others`, the context exits after all other blocks, which need it to revoke their leases."""
+        super().__init__(thread, self._stay)
+        self._nursery = thread.loop.clients if outlives_others else thread.loop.blocks
+        self._outlives_others = outlives_others
         self.value: Result[T] = Result()
         self.interrupted: Result[None] = Result()
         self._context = context
@@ -176,10 +183,13 @@ class Held(Work[None], Generic[T]):
             self.result.get()
         return self.value.get()
 
-    def raise_if_interrupted(self) -> None:
+    def raise_if_lost(self) -> None:
         for lease in self._leases:
             if lease.is_lost:  # known from the clock, even if the Trio thread has not run since
                 raise lease.lost_error()
+
+    def raise_if_interrupted(self) -> None:
+        self.raise_if_lost()
         if self.interrupted.is_done:
             self.result.get()
 
@@ -195,6 +205,8 @@ class Held(Work[None], Generic[T]):
                 self.value.set(value)
                 try:
                     await self._leaving.wait()
+                    if self._outlives_others:
+                        await self.thread.loop.exit_blocks()
                 except trio.Cancelled:
                     self.interrupted.set(None)
                     raise
@@ -216,7 +228,7 @@ class Handle(Generic[T]):
         self._recreate = recreate
         self._pid = os.getpid()
         # Keyed by process ID: a lock may have been held by another thread at the time of the fork.
-        self._locks: dict[int, threading.Lock] = {}
+        self._locks: dict[int, threading.RLock] = {}
         self._replacements: dict[int, Handle[T]] = {}
 
     @property
@@ -236,7 +248,7 @@ class Handle(Generic[T]):
             return self
         if self._recreate is None or not may_recreate:
             raise RuntimeError("this object was opened before fork() and belongs to the parent process; open a new one")
-        with self._locks.setdefault(pid, threading.Lock()):
+        with self._locks.setdefault(pid, threading.RLock()):
             if pid not in self._replacements:
                 self._replacements[pid] = self._recreate()
             return self._replacements[pid]
@@ -248,51 +260,62 @@ class TrioThread:
     def __init__(self, *, name: str = "trioetcd client", clock: trio.abc.Clock | None = None) -> None:
         _refuse_gevent()
         ready: Result[_Loop] = Result()
-        self.blocks: dict[object, list[Held[Any]]] = {}
-        """The open blocks of each calling thread or asyncio task, outermost first."""
         self.is_stopping = False
+        self.stopped: Result[None] = Result()
+        """Done once all work has exited."""
         self._pid = os.getpid()
         # A daemon thread, because scripts and notebooks often exit without closing the client.
-        self._thread = threading.Thread(target=_run_loop, args=(ready, clock), name=name, daemon=True)
+        self._thread = threading.Thread(target=_run_loop, args=(ready, self.stopped, clock), name=name, daemon=True)
         self._thread.start()
-        self._loop = ready.get()
+        self.loop = ready.get()
 
     @property
     def is_gone(self) -> bool:
         """True in a forked child and during interpreter shutdown, where waiting for the thread would hang."""
         return self._pid != os.getpid() or sys.is_finalizing()
 
+    @property
+    def is_current(self) -> bool:
+        """True in the Trio thread itself, where a finalizer or a logging handler may call the client."""
+        return threading.get_ident() == self._thread.ident and self._thread.is_alive()
+
     def stop(self) -> None:
-        """Cancel all work and wait for the thread to exit."""
+        """Cancel all work and, unless this is the Trio thread, wait for it to exit."""
         if not self.is_gone:
             self.request_stop()
-            self._thread.join()
+            if not self.is_current:
+                wait_any([self.stopped])
+                # In a signal handler, this thread may hold the lock of `run_sync_soon`, which Trio takes to exit.
+                self._thread.join(_JOIN_SECONDS)
 
     def request_stop(self) -> None:
         """Cancel all work without waiting. It is safe in a finalizer, which may run in any thread."""
         self.is_stopping = True
         with suppress(trio.RunFinishedError):  # stopped before
-            self._loop.token.run_sync_soon(self._loop.nursery.cancel_scope.cancel)
-
-    def spawn(self, function: Callable[[], Awaitable[None]], *, outlives_others: bool) -> bool:
-        """Start a task, or return False if the loop is stopping. Call this in the Trio thread."""
-        if self._loop.nursery.cancel_scope.cancel_called:
-            return False
-        (self._loop.outer if outlives_others else self._loop.nursery).start_soon(function)
-        return True
+            self.loop.token.run_sync_soon(self.loop.calls.cancel_scope.cancel)
 
     def run_soon(self, function: Callable[[], object]) -> None:
         """Schedule a synchronous function, which must not raise. Raises RuntimeError if the loop has exited."""
         try:
-            self._loop.token.run_sync_soon(function)
+            self.loop.token.run_sync_soon(function)
         except trio.RunFinishedError:
             raise RuntimeError(_CLOSED) from None
 
 
 class _Loop(NamedTuple):
+    """The event loop of a Trio thread, with its nurseries from the outside in."""
+
     token: trio.lowlevel.TrioToken
-    outer: trio.Nursery
-    nursery: trio.Nursery
+    clock: trio.abc.Clock
+    clients: trio.Nursery
+    calls: trio.Nursery
+    blocks: trio.Nursery
+    blocks_exited: trio.Event
+
+    async def exit_blocks(self) -> None:
+        """Cancel all blocks, including later ones, and wait for their cleanup."""
+        self.blocks.cancel_scope.cancel()
+        await self.blocks_exited.wait()
 
 
 def _refuse_gevent() -> None:
@@ -306,20 +329,27 @@ def _refuse_gevent() -> None:
         )
 
 
-def _run_loop(ready: Result[_Loop], clock: trio.abc.Clock | None) -> None:
+def _run_loop(ready: Result[_Loop], stopped: Result[None], clock: trio.abc.Clock | None) -> None:
     try:
-        trio.run(_serve, ready, clock=clock)
+        trio.run(_serve, ready, stopped, clock=clock)
     except Exception as error:
         if ready.is_done:
             raise
         ready.finish(error)  # for example, no file descriptors are left for the loop
+    finally:
+        stopped.finish()
 
 
-async def _serve(ready: Result[_Loop]) -> None:
-    async with trio.open_nursery() as outer:
+async def _serve(ready: Result[_Loop], stopped: Result[None]) -> None:
+    token, clock, blocks_exited = trio.lowlevel.current_trio_token(), trio.lowlevel.current_clock(), trio.Event()
+    async with trio.open_nursery() as clients:
         try:
-            async with trio.open_nursery() as nursery:
-                ready.set(_Loop(trio.lowlevel.current_trio_token(), outer, nursery))
-                await trio.sleep_forever()
+            async with trio.open_nursery() as calls:
+                async with trio.open_nursery() as blocks:
+                    ready.set(_Loop(token, clock, clients, calls, blocks, blocks_exited))
+                    await trio.sleep(math.inf)
+                blocks_exited.set()
+                await trio.sleep(math.inf)
         finally:
-            outer.cancel_scope.cancel()
+            clients.cancel_scope.cancel()
+    stopped.finish()

@@ -32,7 +32,7 @@ def embed(
         running = member.embed(
             data_dir, credentials=credentials, wait_ready=wait_ready, join=join, join_tls=join_tls, **settings
         )
-        with runner.hold(running) as held, Client(runner, Handle(held.entered())) as client:
+        with runner.hold(running, outlives_others=True) as held, Client(runner, Handle(held.entered())) as client:
             yield client
     finally:
         thread.stop()

@@ -22,6 +22,7 @@ from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import HELD_LEASES, sole_error
 from trioetcd.client.errors import DeadlineExceeded, EtcdError, LeaseLost, Unavailable
 from trioetcd.client.transport.channel import Caller
+from trioetcd.client.transport.contact import LOGGER
 
 REVOKE_SECONDS: Final = 2.0
 """The timeout for revoking a lease when its block exits or is cancelled."""
@@ -142,6 +143,8 @@ async def open_lease(*, channel: Caller, grant: m.LeaseGrantRequest, random: Ran
     except BaseExceptionGroup as group:
         error = sole_error(group)
     finally:
+        if lease.lost.is_set():
+            LOGGER.warning("%s", lease.lost_error())
         if not lease.lost.is_set() or lease._deleted_key is not None:  # noqa: SLF001 # the lease's own block
             await _revoke(channel, lease.id, random)
     if error is not None:

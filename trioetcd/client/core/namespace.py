@@ -49,6 +49,10 @@ class Namespace:
     def has_credentials(self) -> bool:
         return self._caller.has_credentials
 
+    @property
+    def seconds_since_contact(self) -> float:
+        return self._caller.seconds_since_contact
+
     def prefer_next(self) -> None:
         self._caller.prefer_next()
 

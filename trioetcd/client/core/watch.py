@@ -13,8 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import replace
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from random import Random
 from typing import Final
 
@@ -54,6 +53,7 @@ class Watch:
         """If False, a broken connection raises Unavailable instead of resuming the watch."""
         self._highest_revision = 0  # in any response header
         self._events: deque[m.Event] = deque()
+        self._watch_id = 0
         self._failure: EtcdError | None = None
         self._connection = AsyncExitStack()
         self._messages: Messages | None = None
@@ -85,7 +85,8 @@ class Watch:
     async def next_response(self) -> m.WatchResponse:
         """Return the next response that contains events or, with `progress_notify`, a progress notification.
 
-        Raises RuntimeError if the block exits first.
+        Events that iteration has received but not yet yielded are returned first, in one response. Raises RuntimeError
+        if the block exits first.
         """
         return await self._reads.run(self._receive_response)
 
@@ -144,13 +145,20 @@ class Watch:
                 self._take(response)
 
     async def _receive_response(self) -> m.WatchResponse:
-        while True:
+        if self._events:
+            await trio.lowlevel.checkpoint()
+        while not (events := self._pop_all()):
             response = await self._receive()
-            if response is not None and not response.created:
-                events = [*self._events]
-                self._events.clear()
-                if events or (self._request.progress_notify and not response.events):
-                    return replace(response, events=events)
+            if response is not None and self._request.progress_notify and not (response.created or response.events):
+                return response
+        return m.WatchResponse(header=self.header, watch_id=self._watch_id, events=events)
+
+    def _pop_all(self) -> list[m.Event]:
+        events = []
+        with suppress(trio.WouldBlock):  # one at a time, because another thread may be taking events too
+            while True:
+                events.append(self.next_nowait())
+        return events
 
     def _pop_revision(self) -> list[m.Event]:
         events = [self.next_nowait()]
@@ -235,7 +243,7 @@ class Watch:
 
     def _take(self, response: m.WatchResponse) -> None:
         """Buffer a response's events and advance `next_revision`. Raises if the server cancelled the watch."""
-        self.header = response.header or self.header
+        self.header, self._watch_id = response.header or self.header, response.watch_id
         revision = response.header.revision if response.header is not None else 0
         self._highest_revision = max(self._highest_revision, revision)
         if response.canceled:

@@ -3,15 +3,20 @@
 Each waiter creates the key `<name>/<lease ID in hex>`, attached to its lease. The oldest key holds the lock, and every
 other waiter watches its predecessor. Joining the queue is safe to retry: the key is derived from the lease, so a second
 attempt finds the key that the first one created.
+
+Unrelated keys may share the prefix. Sorting by revision would make the server load all of them, so waiters are read in
+key order, skipping the ranges whose names cannot be lease IDs.
 """
 
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from operator import attrgetter
 from random import Random
-from typing import NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import trio
 
@@ -21,11 +26,17 @@ from trioetcd.client.core.calls import Calls
 from trioetcd.client.core.keys import Text, prefix_end, to_bytes
 from trioetcd.client.core.lease import Lease
 from trioetcd.client.core.txn import create_revision_of, get_op, put_op
-from trioetcd.client.errors import DeadlineExceeded, LeaseLost, LockTimeout, Unavailable
+from trioetcd.client.errors import Compacted, DeadlineExceeded, LeaseLost, LockTimeout, Unavailable
 from trioetcd.client.recipes.holding import holding, revision_of, wait_deleted
 from trioetcd.client.transport.channel import Caller
 
 T = TypeVar("T")
+
+_HEX_DIGITS: Final = b"0123456789abcdef"
+_LEASE_ID: Final = re.compile(rb"-?(?:[1-9a-f][0-9a-f]{0,15})?")
+"""Matches as much of a name as could be the start of a lease ID."""
+_PAGE_SIZES: Final = (64, 4096)  # the first and the largest
+_CREATED: Final = attrgetter("create_revision")
 
 
 class Place(NamedTuple):
@@ -78,7 +89,8 @@ class KeyQueue:
 
     def __init__(self, *, channel: Caller, random: Random, name: Text) -> None:
         self.prefix = to_bytes(name) + b"/"
-        self._name = to_bytes(name)
+        self.name = to_bytes(name)
+        self._start, self._end = self.prefix + b"-", self.prefix + b"g"  # the range of all possible waiters
         self._channel = channel
         self._calls = Calls(channel=channel, random=random)
         self._random = random
@@ -93,7 +105,7 @@ class KeyQueue:
         place = await self._enter(self._key_of(lease.id), lease.id, value)
         while (ahead := await self._ahead_of(place)) is not None:
             if trio.current_time() >= deadline:
-                raise LockTimeout(f"the lock {self._name!r} is held by another client")
+                raise LockTimeout(f"the lock {self.name!r} is held by another client")
             key, seen_at = ahead
             with trio.move_on_at(deadline):
                 await wait_deleted(self._calls, key, seen_at=seen_at)
@@ -114,20 +126,37 @@ class KeyQueue:
         return pair.lease != 0 and pair.key == self._key_of(pair.lease)
 
     async def candidates(self) -> m.RangeResponse:
-        """Read the keys of all waiters, including the holder."""
-        found = await self._range(m.RangeRequest(key=self.prefix, range_end=prefix_end(self.prefix)))
-        found.kvs = [pair for pair in found.kvs if self.is_candidate(pair)]
-        return found
+        """Read the keys of all waiters, including the holder, at one revision."""
+        while True:
+            with suppress(Compacted):
+                return await self._read_candidates()
 
     async def first(self) -> m.KeyValue | None:
         """Return the holder's key, or None if the queue is empty."""
+        return min((await self.candidates()).kvs, key=_CREATED, default=None)
+
+    async def _read_candidates(self) -> m.RangeResponse:
+        """Values are fetched too, because etcd 3.7 omits the lease from `keys_only` responses."""
+        limit, limit_max = _PAGE_SIZES
+        page = await self._range(m.RangeRequest(key=self._start, range_end=self._end, limit=limit))
+        found = m.RangeResponse(header=page.header)
         while True:
-            pair, _ = await self._created_next(m.SortOrder.ASCEND)
-            if pair is None:
-                return None
-            found = await self._range(m.RangeRequest(key=pair.key))
-            if found.kvs and found.kvs[0].create_revision == pair.create_revision:
-                return found.kvs[0]  # otherwise the holder changed between the two reads
+            found.kvs += filter(self.is_candidate, page.kvs)
+            if not page.more or (start := self._next_possible(page.kvs[-1].key)) >= self._end:
+                return found
+            limit = min(limit * 4, limit_max)
+            request = m.RangeRequest(key=start, range_end=self._end, limit=limit, revision=revision_of(found))
+            page = await self._range(request)
+
+    def _next_possible(self, key: bytes) -> bytes:
+        """Return a key after `key`, such that no waiter can lie between them."""
+        match = _LEASE_ID.match(key, len(self.prefix))
+        assert match is not None, "the pattern matches the empty string"
+        valid, rest = key[: match.end()], key[match.end() :]
+        if not rest:
+            return key + b"\0"
+        digit = next((digit for digit in _HEX_DIGITS if digit > rest[0]), None)
+        return prefix_end(valid) if digit is None else valid + bytes([digit])
 
     def _key_of(self, lease: int) -> bytes:
         return self.prefix + f"{lease:x}".encode()
@@ -145,29 +174,9 @@ class KeyQueue:
 
     async def _ahead_of(self, place: Place) -> tuple[bytes, int] | None:
         """Return the predecessor's key and the revision at which it was read, or None if `place` is first."""
-        before = place.revision - 1
-        pair, seen_at = await self._repeat(lambda: self._created_next(m.SortOrder.DESCEND, max_create_revision=before))
-        return None if pair is None else (pair.key, seen_at)
-
-    async def _created_next(self, order: m.SortOrder, *, max_create_revision: int = 0) -> tuple[m.KeyValue | None, int]:
-        """Return the first waiter when sorted by create revision, and the revision of the read.
-
-        Values are fetched too, because etcd 3.7 omits the lease from `keys_only` responses.
-        """
-        request = m.RangeRequest(
-            key=self.prefix,
-            range_end=prefix_end(self.prefix),
-            max_create_revision=max_create_revision,
-            sort_order=order,
-            sort_target=m.SortTarget.CREATE,
-            limit=1,
-        )
-        found = await self._range(request)
-        if found.kvs and not self.is_candidate(found.kvs[0]):
-            request.limit = 0  # an unrelated key sorts first, so read them all
-            found = await self._range(request)
-        pair = next(filter(self.is_candidate, found.kvs), None)
-        return pair, revision_of(found)
+        found = await self._repeat(self.candidates)
+        pair = max((pair for pair in found.kvs if pair.create_revision < place.revision), key=_CREATED, default=None)
+        return None if pair is None else (pair.key, revision_of(found))
 
     async def _txn(self, request: m.TxnRequest) -> m.TxnResponse:
         return await self._channel.call(request, m.TxnResponse)

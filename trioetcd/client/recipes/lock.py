@@ -18,7 +18,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
-from trioetcd.client.core.keys import Text
+from trioetcd.client.core.keys import Text, prefix_end
 from trioetcd.client.core.lease import Lease
 from trioetcd.client.errors import Unavailable
 from trioetcd.client.recipes.key_queue import KeyQueue, Turn
@@ -32,14 +32,16 @@ class Lock(Turn):
     """A held lock. Fence writes with `guard` or `revision`."""
 
 
-@asynccontextmanager
-async def open_lock(
-    *, queue: KeyQueue, lease: AbstractAsyncContextManager[Lease], timeout: float | None = None
-) -> AsyncIterator[Lock]:
-    """Hold a lock, and keep its lease alive, for the duration of the block."""
+def check_timeout(timeout: float | None) -> None:
     if timeout is not None and not timeout >= 0:
         raise ValueError(f"timeout must be None or a non-negative number of seconds, not {timeout!r}")
-    deadline = math.inf if timeout is None else trio.current_time() + timeout
+
+
+@asynccontextmanager
+async def open_lock(
+    *, queue: KeyQueue, lease: AbstractAsyncContextManager[Lease], timeout: float | None, deadline: float
+) -> AsyncIterator[Lock]:
+    """Hold a lock, and keep its lease alive, for the duration of the block. `timeout` expires at `deadline`."""
     with trio.move_on_at(deadline + _RESPONSE_SECONDS) as acquiring:
         async with lease as kept, queue.turn(kept, b"", deadline=deadline) as place:
             acquiring.deadline = math.inf
@@ -58,12 +60,14 @@ class SharedKeyQueue(KeyQueue):
         readers, writers = self.prefix + b"read/", self.prefix + b"write/"
         self._entry = writers if writes else readers
         self._candidates = (readers, writers) if writes else (writers,)
-        if not writes:
-            self.prefix = writers
+        self._start, self._end = self._candidates[0], prefix_end(writers)
 
     def is_candidate(self, pair: m.KeyValue) -> bool:
         """Return True if the key conflicts with ours. Only the prefix is checked: other clients use other suffixes."""
         return pair.lease != 0 and pair.key.startswith(self._candidates)
+
+    def _next_possible(self, key: bytes) -> bytes:
+        return key + b"\0" if key.startswith(self._candidates) else self._candidates[-1]
 
     def _key_of(self, lease: int) -> bytes:
         return self._entry + f"{lease:x}".encode()

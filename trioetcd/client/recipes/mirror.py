@@ -8,11 +8,14 @@ The mapping always equals the server's state at `revision`, although it may lag.
 connection because the cluster may have been restored from a backup, which revision numbers do not always reveal.
 """
 
+# ruff: noqa: SLF001 # the classes of this module maintain one mirror together
+
 from __future__ import annotations
 
+import math
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import partial
 from random import Random
 
@@ -20,7 +23,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.client.backoff import Backoff
-from trioetcd.client.blocks import Closed, beside
+from trioetcd.client.blocks import Closed, acquire_thread_lock, background, beside
 from trioetcd.client.core.keys import Text, TextMapping, to_bytes
 from trioetcd.client.core.scan import Scan
 from trioetcd.client.core.watch import Watch
@@ -38,6 +41,7 @@ class Contents(TextMapping):
         self._pairs = pairs
         self._lock = threading.RLock()
         self._replicas: list[tuple[Contents, Schedule]] = []
+        self._unfinished: tuple[Mapping[bytes, m.KeyValue | None], int] | None = None  # a fork may interrupt an update
 
     def __getitem__(self, key: Text) -> bytes:
         return self.pair(key).value
@@ -76,12 +80,13 @@ class Contents(TextMapping):
 
     def _update(self, changes: Mapping[bytes, m.KeyValue | None], revision: int) -> None:
         with self._lock:
+            self._unfinished = changes, revision
             for key, pair in changes.items():
                 if pair is None:
                     self._pairs.pop(key, None)
                 else:
                     self._pairs[key] = pair
-            self.revision = revision
+            self.revision, self._unfinished = revision, None
             for replica, schedule in self._replicas:
                 schedule(partial(Contents._update, replica, changes, revision))
 
@@ -95,6 +100,21 @@ class Mirror(Contents):
         self._rollbacks = 0
         self._rolled_back_from = 0
         self._end: Exception | None = None  # the error that stopped the mirror, or Closed
+        self._is_following = False
+        self._seconds_since_contact: Callable[[], float] = lambda: math.inf
+
+    @property
+    def is_stale(self) -> bool:
+        """True while the mirror is not following the cluster: from a broken connection until it has reloaded."""
+        return not self._is_following
+
+    @property
+    def seconds_since_contact(self) -> float:
+        """The time since the mirror was last known to be following the cluster.
+
+        A connection without changes is checked about every 10 seconds, so a healthy mirror can report that much.
+        """
+        return self._seconds_since_contact()
 
     def changes(self) -> Changes:
         """Yield the current revision, and again after each change: `async for revision in mirror.changes()`.
@@ -134,6 +154,19 @@ class Mirror(Contents):
         if events and (last := events[-1].kv) is not None:
             self._update({event.key: None if event.is_delete else event.kv for event in events}, last.mod_revision)
 
+    def closed_copy(self) -> Mirror:
+        """Return a stale copy. This takes no lock, so it works in a forked child."""
+        copy = Mirror()
+        copy._inherit(self)
+        copy._stop(Closed("this mirror is closed"))
+        return copy
+
+    def _inherit(self, parent: Mirror) -> None:
+        self._pairs, self.revision = parent._pairs.copy(), parent.revision
+        if parent._unfinished is not None:
+            self._update(*parent._unfinished)
+        self._seconds_since_contact = parent._seconds_since_contact
+
     def _update(self, changes: Mapping[bytes, m.KeyValue | None], revision: int) -> None:
         super()._update(changes, revision)
         self._changed.set()
@@ -157,46 +190,95 @@ class Changes:
 
     async def __anext__(self) -> int:
         await self._next_change.wait()
-        if (end := self._mirror._end) is not None:  # noqa: SLF001 # the mirror's own iterator
+        if (end := self._mirror._end) is not None:
             raise StopAsyncIteration if isinstance(end, Closed) else end
-        self._next_change = self._mirror._changed  # noqa: SLF001 # the mirror's own iterator
+        self._next_change = self._mirror._changed
         return self._mirror.revision
 
 
-@asynccontextmanager
-async def open_mirror(
-    *, read: Callable[[], Scan], watch: Callable[[int], AbstractAsyncContextManager[Watch]], random: Random
-) -> AsyncIterator[Mirror]:
-    """Fill a mirror and keep it up to date during the block."""
-    mirror = Mirror()
-    stop = mirror._stop  # noqa: SLF001 # the mirror's own block
+class Follower:
+    """Fills a mirror and keeps it up to date during an `async with` block."""
 
-    async def follow(*, task_status: trio.TaskStatus[None]) -> None:
-        backoff = Backoff(random)
+    def __init__(
+        self,
+        *,
+        read: Callable[[], Scan],
+        watch: Callable[[int], AbstractAsyncContextManager[Watch]],
+        random: Random,
+        seconds_since_contact: Callable[[], float] = lambda: math.inf,
+    ) -> None:
+        self._read = read
+        self._watch = watch
+        self._backoff = Backoff(random)
+        self._seconds_since_contact = seconds_since_contact
+
+    @asynccontextmanager
+    async def open(self) -> AsyncIterator[Mirror]:
+        """Enter the block once the range is loaded."""
+        mirror = Mirror()
+        try:
+            async with beside(partial(self._follow, mirror)):
+                yield mirror
+        finally:
+            mirror._stop(Closed("this mirror is closed"))
+
+    @asynccontextmanager
+    async def resume(self, parent: Mirror, seconds: float) -> AsyncIterator[Mirror]:
+        """Start with the contents that a forked child has inherited, and wait up to `seconds` for current ones."""
+        mirror, loaded = Mirror(), trio.Event()
+        mirror._inherit(parent)
+
+        async def follow() -> None:
+            await nursery.start(self._follow, mirror)
+            loaded.set()
+
+        try:
+            async with background() as nursery:
+                nursery.start_soon(follow)
+                with trio.move_on_after(seconds):
+                    await loaded.wait()
+                yield mirror
+        finally:
+            mirror._stop(Closed("this mirror is closed"))
+
+    async def _follow(self, mirror: Mirror, *, task_status: trio.TaskStatus[None]) -> None:
         while True:
-            scan = read()
+            scan = self._read()
             try:
                 pairs = {pair.key: pair async for pair in scan}
-                async with watch(scan.revision + 1) as events:
+                async with self._watch(scan.revision + 1) as events:
                     events.reconnects = False
-                    mirror.replace(pairs, scan.revision)
-                    task_status.started()
-                    task_status = trio.TASK_STATUS_IGNORED
-                    async for revision in events.revisions():
-                        mirror.apply(revision)
-                        backoff.reset()
+                    await _change(mirror, partial(mirror.replace, pairs, scan.revision))
+                    with self._following(mirror):
+                        task_status.started()
+                        task_status = trio.TASK_STATUS_IGNORED
+                        async for revision in events.revisions():
+                            await _change(mirror, partial(mirror.apply, revision))
+                            self._backoff.reset()
             except (Compacted, FutureRevision):
                 continue  # the next read includes whatever was missed
             except (Unavailable, DeadlineExceeded):
                 if not mirror.revision:
                     raise
-                await trio.sleep(backoff.next_seconds())
+                await trio.sleep(self._backoff.next_seconds())
             except Exception as error:
-                stop(error)
+                mirror._stop(error)
                 raise
 
+    @contextmanager
+    def _following(self, mirror: Mirror) -> Iterator[None]:
+        mirror._is_following, mirror._seconds_since_contact = True, self._seconds_since_contact
+        try:
+            yield
+        finally:
+            now = trio.lowlevel.current_clock().current_time
+            contact_at = now() - self._seconds_since_contact()
+            mirror._is_following, mirror._seconds_since_contact = False, lambda: now() - contact_at
+
+
+async def _change(mirror: Mirror, change: Callable[[], None]) -> None:
+    await acquire_thread_lock(mirror._lock)
     try:
-        async with beside(follow):
-            yield mirror
+        change()
     finally:
-        stop(Closed("this mirror is closed"))
+        mirror._lock.release()

@@ -1,56 +1,116 @@
 """Distributed FIFO queues, compatible with `recipe.Queue` in etcd's Go client.
 
-    app/jobs/<id>      an item of the queue `app/jobs`; items are ordered by create revision
-    app/__jobs/<id>    a worker's claim on that item, attached to the worker's lease
-    __app/jobs/<id>    the same claim, where releases before 0.4.0 keep it
+`backlog` describes the keys. A worker checks and writes both claims, unless it has no permission for the second.
 
-Claims are not stored under the queue's name, because the Go client and earlier releases would deliver them as items.
-A worker checks and writes both claims, unless it has no permission for the second.
+Consumers that all took the oldest item would collide, and all but one would have to try again. So after a collision, a
+consumer picks a random position within a window, which grows with each collision and shrinks with each success. A
+position beyond the end of the queue becomes a short delay, so that idle consumers do not all race for each new item.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from random import Random
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.client.blocks import background
+from trioetcd.client.blocks import Closed, background
 from trioetcd.client.core.calls import Calls
 from trioetcd.client.core.keys import Text, to_bytes
 from trioetcd.client.core.lease import Lease
-from trioetcd.client.core.txn import create_revision_of, delete_op, lease_of, mod_revision_of, put_op
-from trioetcd.client.errors import Compacted, LeaseLost, PermissionDenied
+from trioetcd.client.core.txn import create_revision_of, delete_op, get_op, lease_of, mod_revision_of, put_op
+from trioetcd.client.errors import LeaseLost, PermissionDenied
+from trioetcd.client.recipes.backlog import COUNTER, Backlog, item_key
 from trioetcd.client.recipes.holding import holding, revision_of
 
 T = TypeVar("T")
 
-_ITEM_ID: Final = re.compile(rb"[0-9a-f]{16}|[0-9]{19}")
-"""A random number from `put`, or a time in nanoseconds from the Go client."""
 _CANCEL_GRACE_SECONDS: Final = 2.0
 """How long `get` defers cancellation while it removes an item."""
+_WINDOW_MAX: Final = 128
+_GROWTH, _DECAY = 4.0, 0.75
+"""The window settles where about one attempt in six collides."""
+_DELAY_SECONDS_MAX: Final = 0.5
+_QUEUES_MAX: Final = 1024
+
+
+class Contention:
+    """The windows of the queues on which a client has recently collided with other consumers."""
+
+    def __init__(self) -> None:
+        self._windows: dict[bytes, float] = {}
+
+    def window(self, queue: bytes) -> int:
+        return int(self._windows.get(queue, 1))
+
+    def collided(self, queue: bytes, window: int) -> None:
+        """Grow from the window that was used, so that simultaneous collisions of one client's tasks count once."""
+        self._windows[queue] = max(self._windows.pop(queue, 1), min(window * _GROWTH, _WINDOW_MAX))
+        if len(self._windows) > _QUEUES_MAX:
+            del self._windows[next(iter(self._windows))]
+
+    def succeeded(self, queue: bytes) -> None:
+        if (window := self._windows.pop(queue, 1) * _DECAY) > 1:
+            self._windows[queue] = window
+
+
+class Claim:
+    """An item that a worker is processing; created by `Queue.claim`."""
+
+    def __init__(self, value: bytes, attempt: int) -> None:
+        self.value = value
+        """The value that was put."""
+        self.attempt = attempt
+        """How many times `Queue.claim` has delivered the item, including this time and workers that died."""
+        self._destination: bytes | None = None
+        self._is_closed = False
+
+    def __repr__(self) -> str:
+        return f"<Claim of {len(self.value)} bytes, attempt {self.attempt}>"
+
+    def set_aside(self, queue: Text) -> None:
+        """When the block succeeds, move the item to the named queue atomically, instead of deleting it."""
+        if self._is_closed:
+            raise Closed("this claim is closed: its block has exited")
+        self._destination = to_bytes(queue)
+
+
+class _Keys(NamedTuple):
+    """The keys that belong to one item."""
+
+    item: bytes
+    claims: list[bytes]
+    counter: bytes
 
 
 class Queue:
-    """A distributed FIFO queue; created by `Client.queue`."""
+    """A distributed queue; created by `Client.queue`.
 
-    def __init__(self, calls: Calls, random: Random, name: Text) -> None:
+    A single consumer receives the items in the order in which they were put. Consumers that compete for the same items
+    spread out over the 128 oldest.
+    """
+
+    def __init__(self, calls: Calls, random: Random, name: Text, contention: Contention | None = None) -> None:
         self._calls = calls
         self._random = random
-        self._items = to_bytes(name) + b"/"
-        folder, slash, last = to_bytes(name).rpartition(b"/")
+        self._contention = contention or Contention()
+        self._name = to_bytes(name)
+        self._items = self._name + b"/"
+        folder, slash, last = self._name.rpartition(b"/")
         self._claims = folder + slash + b"__" + last + b"/"
         self._old_claims = b"__" + self._items
 
     async def put(self, value: Text) -> None:
         """Append an item to the queue."""
-        while not await self._calls.put_if_absent(self._items + b"%016x" % self._random.getrandbits(64), value):
-            pass
+        value = to_bytes(value)
+        while True:
+            revision = revision_of(await self._calls.get(self._items, count_only=True))
+            if await self._calls.put_if_absent(item_key(self._name, revision, self._random.randrange(1, 1000)), value):
+                return
 
     async def get(self) -> bytes:
         """Remove and return the next item, waiting if the queue is empty.
@@ -58,7 +118,8 @@ class Queue:
         The item is lost if this process dies before handling it; use `work` to avoid that. Once removal has started,
         cancellation is deferred for up to two seconds so that the item can still be returned.
         """
-        return await self._with_claim_prefixes(self._remove)
+        _, taken = await self._with_claim_prefixes(partial(self._take, self._remove))
+        return _pair(taken, 0).value
 
     @asynccontextmanager
     async def work(self, *, ttl: int = 10) -> AsyncIterator[bytes]:
@@ -70,15 +131,42 @@ class Queue:
         If the block raises or is cancelled, the item returns to the queue. If this process dies, it returns after `ttl`
         seconds. Raises LeaseLost if another worker may have received the item before the block finished.
         """
+        async with self._process(ttl, counts=False) as claim:
+            yield claim.value
+
+    @asynccontextmanager
+    async def claim(self, *, ttl: int = 10) -> AsyncIterator[Claim]:
+        """Like `work`, but count the item's deliveries, so that an item that always fails can be set aside.
+
+        ```python
+        async with client.queue("mails").claim() as mail:
+            if mail.attempt > 3:
+                mail.set_aside("failed/mails")
+            else:
+                await send(mail.value)
+        ```
+        """
+        async with self._process(ttl, counts=True) as claim:
+            yield claim
+
+    @asynccontextmanager
+    async def _process(self, ttl: int, *, counts: bool) -> AsyncIterator[Claim]:
         async with self._calls.lease(ttl) as lease:
-            item, claims, revision = await self._with_claim_prefixes(partial(self._claim, lease))
-            async with holding(self._calls, claims[0], seen_at=revision, lease=lease):
-                yield item.value
-            done = await self._calls.txn(
-                compare=[mod_revision_of(item.key) == item.mod_revision, *(lease_of(key) == lease for key in claims)],
-                success=[delete_op(key) for key in (item.key, *claims)],
-            )
-            if not done.succeeded:
+            mark = partial(self._mark, lease, counts=counts)
+            keys, taken = await self._with_claim_prefixes(partial(self._take, mark))
+            item, revision = _pair(taken, 0), revision_of(taken)
+            claim = Claim(item.value, _pair(taken, -1).version if counts else 0)
+            try:
+                async with holding(self._calls, keys.claims[0], seen_at=revision, lease=lease):
+                    yield claim
+            finally:
+                claim._is_closed = True  # noqa: SLF001 # the claim's own block
+            writes = [delete_op(key) for key in (keys.item, keys.counter, *keys.claims)]
+            if (destination := claim._destination) is not None:  # noqa: SLF001 # the claim's own block
+                # No other claim has this revision, and `put` never uses the suffix 0.
+                writes.append(put_op(item_key(destination, revision, 0), item.value))
+            is_ours = [mod_revision_of(item.key) == item.mod_revision, *(lease_of(key) == lease for key in keys.claims)]
+            if not (await self._calls.txn(compare=is_ours, success=writes)).succeeded:
                 raise LeaseLost(f"the item {item.key!r} was changed or removed by another client during processing")
 
     async def _with_claim_prefixes(self, take: Callable[[Sequence[bytes]], Awaitable[T]]) -> T:
@@ -92,76 +180,67 @@ class Queue:
             error.add_note(f"this queue reads and writes the prefixes {self._items!r} and {self._claims!r}")
             raise
 
-    async def _remove(self, prefixes: Sequence[bytes]) -> bytes:
+    async def _take(
+        self, attempt: Callable[[_Keys, list[m.Compare]], Awaitable[m.TxnResponse]], prefixes: Sequence[bytes]
+    ) -> tuple[_Keys, m.TxnResponse]:
+        """Call `attempt` for unclaimed items until its transaction succeeds. Both branches read the item first."""
+        backlog = Backlog(self._calls, self._items, prefixes)
         while True:
-            item, claims = await self._wait_item(prefixes)
-            with trio.CancelScope(shield=True) as shield:  # dropping the response would lose the removed item
-                async with background() as nursery:
-                    nursery.start_soon(_lift, shield)
-                    taken = await self._calls.txn(compare=_is_free(item, claims), success=[delete_op(item.key)])
-            if taken.succeeded:
-                return item.value
+            item, window = await self._choose(backlog)
+            name = item.key.removeprefix(self._items)
+            keys = _Keys(item.key, [prefix + name for prefix in prefixes], self._claims + COUNTER + name)
+            is_free = [
+                mod_revision_of(item.key) == item.mod_revision,
+                lease_of(item.key) == 0,
+                *(create_revision_of(key) == 0 for key in keys.claims),
+            ]
+            response = await attempt(keys, is_free)
+            if response.succeeded:
+                self._contention.succeeded(self._name)
+                return keys, response
+            if any(pair.lease for pair in response.responses[0].response_range.kvs):
+                backlog.ignored.add(item.key)
+            else:
+                self._contention.collided(self._name, window)
 
-    async def _claim(self, lease: Lease, prefixes: Sequence[bytes]) -> tuple[m.KeyValue, list[bytes], int]:
-        """Return an item, the keys of our claims on it, and the revision that created them."""
-        while True:
-            item, claims = await self._wait_item(prefixes)
-            puts = [put_op(key, b"", lease=lease) for key in claims]
-            claimed = await self._calls.txn(compare=_is_free(item, claims), success=puts)
-            if claimed.succeeded:
-                return item, claims, revision_of(claimed)
+    async def _choose(self, backlog: Backlog) -> tuple[m.KeyValue, int]:
+        """Wait for an unclaimed item. Return it with the window from which it was chosen."""
+        window = self._contention.window(self._name)
+        position = self._random.randrange(window)
+        started_at = trio.current_time()
+        listing = await backlog.read(position + 1)
+        # Each earlier position gets the time of one read to take its item.
+        slot_seconds = min(trio.current_time() - started_at, _DELAY_SECONDS_MAX / window)
+        if 0 < len(listing.items) <= position:
+            await trio.sleep((position + 1 - len(listing.items)) * slot_seconds)
+            listing = await backlog.read(position + 1)
+        while not listing.items:
+            for counter in listing.orphans:
+                await self._calls.delete(counter)
+            await backlog.wait_available(listing.revision, delay_seconds=position * slot_seconds)
+            listing = await backlog.read(position + 1)
+        return listing.items[position % len(listing.items)], window
 
-    async def _wait_item(self, prefixes: Sequence[bytes]) -> tuple[m.KeyValue, list[bytes]]:
-        """Wait for an unclaimed item. Return it with the keys that would claim it."""
-        while True:
-            found = {prefix: await self._calls.get(prefix, prefix=True, keys_only=True) for prefix in prefixes}
-            claimed = {pair.key.removeprefix(prefix) for prefix in prefixes for pair in found[prefix].kvs}
-            if (item := await self._oldest_item(claimed)) is not None:
-                return item, [prefix + item.key.removeprefix(self._items) for prefix in prefixes]
-            await self._wait_change(prefixes, revision_of(found[prefixes[0]]))
+    async def _remove(self, keys: _Keys, is_free: list[m.Compare]) -> m.TxnResponse:
+        read = get_op(keys.item)
+        with trio.CancelScope(shield=True) as shield:  # dropping the response would lose the removed item
+            async with background() as nursery:
+                nursery.start_soon(_lift, shield)
+                writes = [delete_op(keys.item), delete_op(keys.counter)]
+                response = await self._calls.txn(compare=is_free, success=[read, *writes], failure=[read])
+        return response
 
-    async def _oldest_item(self, claimed_ids: set[bytes]) -> m.KeyValue | None:
-        """Return the oldest unclaimed item, skipping other keys that share the queue's prefix."""
-
-        def is_available(pair: m.KeyValue) -> bool:
-            item_id = pair.key.removeprefix(self._items)
-            return not pair.lease and _ITEM_ID.fullmatch(item_id) is not None and item_id not in claimed_ids
-
-        read = partial(
-            self._calls.get, self._items, prefix=True, sort_order=m.SortOrder.ASCEND, sort_target=m.SortTarget.CREATE
-        )
-        oldest = await read(limit=len(claimed_ids) + 1)
-        item = next(filter(is_available, oldest.kvs), None)
-        if item is not None or not oldest.more:
-            return item
-        for listed in filter(is_available, (await read(keys_only=True)).kvs):
-            for pair in (await self._calls.get(listed.key)).kvs:
-                if is_available(pair):  # etcd 3.7 omits the lease from `keys_only` responses
-                    return pair
-        return None
-
-    async def _wait_change(self, prefixes: Sequence[bytes], revision: int) -> None:
-        """Wait until an item is added or a claim is released after `revision`."""
-
-        async def wait(prefix: bytes, unwanted: m.FilterType) -> None:
-            with suppress(Compacted):  # the caller reads the queue again
-                async with self._calls.watch(
-                    prefix, prefix=True, start_revision=revision + 1, filters=[unwanted]
-                ) as watch:
-                    await anext(watch)
-            changed.set()
-
-        changed = trio.Event()
-        async with background() as nursery:
-            nursery.start_soon(wait, self._items, m.FilterType.NODELETE)
-            for prefix in prefixes:
-                nursery.start_soon(wait, prefix, m.FilterType.NOPUT)
-            await changed.wait()
+    async def _mark(self, lease: Lease, keys: _Keys, is_free: list[m.Compare], *, counts: bool) -> m.TxnResponse:
+        read = get_op(keys.item)
+        writes = [put_op(key, b"", lease=lease) for key in keys.claims]
+        if counts:
+            writes += [put_op(keys.counter, b""), get_op(keys.counter)]
+        return await self._calls.txn(compare=is_free, success=[read, *writes], failure=[read])
 
 
-def _is_free(item: m.KeyValue, claims: Sequence[bytes]) -> list[m.Compare]:
-    """Return comparisons that hold while the item is unchanged and unclaimed."""
-    return [mod_revision_of(item.key) == item.mod_revision, *(create_revision_of(key) == 0 for key in claims)]
+def _pair(response: m.TxnResponse, index: int) -> m.KeyValue:
+    """Return the key that one of a transaction's operations has read."""
+    return response.responses[index].response_range.kvs[0]
 
 
 async def _lift(shield: trio.CancelScope) -> None:

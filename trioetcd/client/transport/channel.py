@@ -99,6 +99,11 @@ class Caller(Protocol):
         """True if a rejected token can be replaced by authenticating again."""
         ...
 
+    @property
+    def seconds_since_contact(self) -> float:
+        """The time since any endpoint was last known to be serving. Any thread may read it."""
+        ...
+
     def prefer_next(self) -> None:
         """Fail over to the next endpoint."""
 
@@ -177,11 +182,13 @@ class Channel:
                 started_at = trio.current_time()
                 try:
                     response: T = await shared.call(method, request, token)
+                    preferred.contact.served()
                     return response
                 except trio.Cancelled:
                     self._note_cancelled(preferred, started_at)
                     raise
                 except (Untouched, *BROKEN, EtcdError) as error:
+                    preferred.note_error(error)
                     self._record_or_raise(preferred, error, [], repeatable=may_repeat)
             return await self._call(request, response_type, token, repeatable=may_repeat)
         except EtcdError as error:
@@ -369,6 +376,10 @@ class Channel:
     @property
     def has_credentials(self) -> bool:
         return self._session.credentials is not None
+
+    @property
+    def seconds_since_contact(self) -> float:
+        return min(link.contact.seconds_since for link in self._links.in_order())
 
     def prefer_next(self) -> None:
         self._links.prefer_next()

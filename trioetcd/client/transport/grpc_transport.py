@@ -9,7 +9,7 @@ the others. The server is pinged if it sends nothing while calls are pending.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any, Final
 from urllib.parse import unquote
@@ -59,7 +59,10 @@ _CODE_OF_STATUS: Final = {
 class GrpcConnection:
     """A gRPC connection, driven by `run`."""
 
-    def __init__(self, stream: trio.abc.Stream, *, scheme: str, authority: str) -> None:
+    def __init__(
+        self, stream: trio.abc.Stream, *, scheme: str, authority: str, on_data: Callable[[], None] = lambda: None
+    ) -> None:
+        self._on_data = on_data
         self._stream = stream
         self._inline = stream if isinstance(stream, InlineStream) else None  # supports `send_nowait`
         self._http = ClientConnection()
@@ -319,6 +322,7 @@ class GrpcConnection:
                         break
                     self._has_received = True
                     self.is_silent = False
+                    self._on_data()
                     was_open = http.is_open
                     for stream in http.receive(data):
                         self._wake(stream)

@@ -16,7 +16,9 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 import trio
 
 from trioetcd.client.blocks import Tasks
+from trioetcd.client.errors import DeadlineExceeded, EtcdError, Unavailable
 from trioetcd.client.transport import BROKEN, Messages, NoGrpc, ServerGone, ServerSilent, Untouched
+from trioetcd.client.transport.contact import Contact
 from trioetcd.client.transport.endpoints import Endpoint, OpenStream
 from trioetcd.client.transport.grpc_transport import GrpcConnection
 from trioetcd.client.transport.methods import Method
@@ -67,6 +69,7 @@ class Link:
         tasks: Tasks,
     ) -> None:
         self.endpoint = endpoint
+        self.contact = Contact(endpoint.url)
         self._open_stream = open_stream
         self._open_grpc = open_grpc
         self._dial_seconds = dial_seconds
@@ -93,6 +96,23 @@ class Link:
         Raises `CannotConnect` or `Untouched` if the request was not processed, an error listed in `BROKEN` if it may
         have been processed, and `EtcdError` if the server rejected it.
         """
+        try:
+            response = await self._call(method, request, token, repeatable=repeatable)
+        except Exception as error:
+            self.note_error(error)
+            raise
+        self.contact.served()
+        return response
+
+    def note_error(self, error: Exception) -> None:
+        """Record what an error reveals about the endpoint."""
+        if isinstance(error, (CannotConnect, Unavailable, *BROKEN)):
+            if not self.closed:
+                self.contact.failed(reason_of(error))
+        elif isinstance(error, EtcdError) and not isinstance(error, DeadlineExceeded):
+            self.contact.served()
+
+    async def _call(self, method: Method, request: object, token: str | None, *, repeatable: bool) -> Any:
         while self._has_grpc and (taken := await self._take_grpc()) is not None:
             connection, was_kept = taken
             try:
@@ -135,15 +155,20 @@ class Link:
     @asynccontextmanager
     async def stream(self, method: Method, request: object, token: str | None) -> AsyncIterator[Messages]:
         """Open a response stream for the duration of the block. Over JSON, it uses a dedicated connection."""
-        connection = await self._take_for_stream()
+        connection = None
         try:
+            connection = await self._take_for_stream()
+            silence = None if isinstance(connection, GrpcConnection) else self._silence
             async with connection.stream(method, request, token) as messages:
-                yield messages if isinstance(connection, GrpcConnection) else _Watched(messages, self._silence)
+                yield _Watched(messages, self.contact, silence)
         except NoGrpc as error:
             self._note_no_grpc(error)
             raise
+        except (CannotConnect, Unavailable, *BROKEN) as error:
+            self.note_error(error)
+            raise
         finally:
-            if not isinstance(connection, GrpcConnection):
+            if connection is not None and not isinstance(connection, GrpcConnection):
                 await connection.discard()
 
     async def _take_for_stream(self) -> GrpcConnection | JsonConnection:
@@ -186,7 +211,9 @@ class Link:
                     await self._put_back(self._speak_json(stream))
                     raise NoGrpc("the server chose HTTP/1.1")
                 scheme = "https" if self.endpoint.tls else "http"
-                connection = GrpcConnection(stream, scheme=scheme, authority=self.endpoint.authority)
+                connection = GrpcConnection(
+                    stream, scheme=scheme, authority=self.endpoint.authority, on_data=self.contact.heard
+                )
                 await self._tasks.start(connection.run)
                 self._grpc = connection
         except NoGrpc as error:
@@ -263,6 +290,7 @@ class Link:
             if not is_usable:
                 await connection.discard()
         self._has_responded = True
+        self.contact.heard()
         return connection if is_usable else None
 
     async def _is_alive(self) -> bool:
@@ -311,15 +339,25 @@ class Link:
 
 
 class _Watched(Messages):
-    """A response stream that fails if the server becomes unresponsive."""
+    """A response stream that records contact. With `silence`, it fails if the server becomes unresponsive."""
 
-    def __init__(self, messages: Messages, silence: SilenceWatch) -> None:
+    def __init__(self, messages: Messages, contact: Contact, silence: SilenceWatch | None) -> None:
         self._messages = messages
+        self._contact = contact
         self._silence = silence
 
     async def receive(self) -> Any:
-        with self._silence.wait():
-            return await self._messages.receive()
+        if self._silence is None:
+            message = await self._messages.receive()
+        else:
+            with self._silence.wait():
+                message = await self._messages.receive()
+        if message is not None:
+            self._contact.served()
+        return message
+
+    def receive_backlog(self) -> list[Any]:
+        return self._messages.receive_backlog()
 
 
 def reason_of(error: Exception) -> str:

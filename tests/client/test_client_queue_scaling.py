@@ -1,0 +1,136 @@
+"""The queue with many workers, long backlogs and items that always fail."""
+
+# ruff: noqa: PT012 # the exception is raised on leaving a block
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import suppress
+from random import Random
+
+import pytest
+import trio
+
+from tests.client.flavors import for_each_client
+from trioetcd.api import messages as m
+from trioetcd.client import Client
+from trioetcd.client.transport.channel import Channel
+from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.testing.member import open_client
+from trioetcd.testing.server import MemoryServer
+
+
+@pytest.fixture
+def etcd():
+    with MemoryServer() as server:
+        yield server
+
+
+@pytest.fixture
+def traffic(monkeypatch):
+    """Counts transactions, and the keys that reads make the server load or sort. Requests take a few milliseconds."""
+    counts, random = Counter(), Random(0)
+
+    async def call(channel, request, *args, call=Channel.call, **options):
+        await trio.sleep(random.uniform(0.001, 0.003))
+        response = await call(channel, request, *args, **options)
+        counts["transactions"] += isinstance(request, m.TxnRequest)
+        if isinstance(request, m.RangeRequest):
+            counts["keys"] += response.count if request.sort_order else len(response.kvs)
+        return response
+
+    monkeypatch.setattr(Channel, "call", call)
+    return counts
+
+
+@pytest.mark.slow(unless={"arrival": "backlog", "is_shared": False})
+@pytest.mark.parametrize(("arrival", "is_shared"), [("backlog", False), ("backlog", True), ("trickle", False)])
+async def test_many_workers_need_at_most_three_transactions_per_item(autojump_clock, traffic, arrival, is_shared):
+    items, done = [b"%d" % number for number in range(200)], []
+
+    async def work(client):
+        while True:
+            async with client.queue("jobs").work() as item:
+                pass
+            done.append(item)
+
+    async def produce():
+        for item in items:
+            await shared.queue("jobs").put(item)
+            await trio.sleep(0.03 if arrival == "trickle" else 0)
+
+    async with (
+        MemoryCluster(1) as cluster,
+        open_client(cluster.network, [cluster.members[0].client_url], Random(99), transport="grpc") as shared,
+    ):
+        if arrival == "backlog":
+            await produce()
+        async with trio.open_nursery() as nursery:
+            for seed in range(32):  # a client of its own, on the same connection
+                nursery.start_soon(work, shared if is_shared else Client(channel=shared._channel, random=Random(seed)))
+            if arrival == "trickle":
+                await produce()
+            while len(done) < len(items):  # noqa: ASYNC110 # on virtual time
+                await trio.sleep(0.1)
+            nursery.cancel_scope.cancel()
+    assert sorted(done) == sorted(items)
+    assert traffic["transactions"] / len(items) - 1 <= 3  # without the producer's
+
+
+async def test_one_consumer_reads_only_the_head_of_a_backlog_and_keeps_its_order(autojump_clock, traffic):
+    async with MemoryCluster(1) as cluster:
+        queue = cluster.client.queue("jobs")
+        for number in range(60):
+            if number % 20 == 5:  # as the Go client and earlier releases do
+                await cluster.client.put(f"jobs/{1800000000000000000 - number}", str(number))
+            elif number == 30:
+                await cluster.client.put("jobs/0123456789abcdef", str(number))
+            else:
+                await queue.put(str(number))
+        traffic.clear()
+        assert [int(await queue.get()) for _ in range(60)] == [*range(60)]
+        assert traffic["keys"] <= 60 * 5
+
+
+@for_each_client
+async def test_an_item_that_always_fails_is_counted_and_set_aside(flavor, etcd):
+    async with flavor.connect(etcd.endpoints) as client:
+        queue = client.queue("app/jobs")
+        await queue.put("poison")
+        await queue.put("fine")
+        for attempt in (1, 2):
+            with pytest.raises(KeyError):
+                async with queue.claim() as claim:
+                    assert (claim.value, claim.attempt) == (b"poison", attempt)
+                    claim.set_aside("app/unused")
+                    raise KeyError
+        async with queue.claim() as claim:
+            assert claim.attempt == 3
+            claim.set_aside("app/failed")
+        with pytest.raises(RuntimeError, match="this claim is closed"):
+            claim.set_aside("app/failed")
+        async with queue.claim() as claim:
+            assert (claim.value, claim.attempt) == (b"fine", 1)
+        assert await client.queue("app/failed").get() == b"poison"
+        assert (await client.get("", prefix=True)).count == 0
+
+
+@pytest.mark.parametrize("remover", ["get", "work", "other client"])
+async def test_the_attempt_counter_does_not_outlive_its_item(autojump_clock, remover):
+    async with MemoryCluster(1) as cluster:
+        client = cluster.client
+        queue = client.queue("jobs")
+        await queue.put("item")
+        with suppress(KeyError):
+            async with queue.claim():
+                raise KeyError
+        if remover == "get":
+            await queue.get()
+        elif remover == "work":
+            async with queue.work():
+                pass
+        else:
+            await client.delete("jobs/", prefix=True)
+            with trio.move_on_after(1):
+                await queue.get()
+        assert (await client.get("", prefix=True)).count == 0

@@ -1,0 +1,158 @@
+"""The keys of a queue, and reading its oldest unclaimed items.
+
+    app/jobs/<id>       an item of the queue `app/jobs`
+    app/__jobs/<id>     a worker's claim on that item, attached to the worker's lease
+    app/__jobs/~<id>    an empty key whose version counts the item's deliveries by `Queue.claim`
+    __app/jobs/<id>     the same claim, where releases before 0.4.0 keep it
+
+Claims are not stored under the queue's name, because the Go client and earlier releases would deliver them as items.
+
+An item's ID has 19 digits: a revision that preceded its creation, and three digits that tell concurrent producers
+apart. Key order is therefore arrival order, and a server finds the oldest items without sorting. The IDs of other
+producers are times (the Go client) or random (releases before 0.5.0). They sort after ours, and are read by revision.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.client.blocks import background
+from trioetcd.client.core.calls import Calls
+from trioetcd.client.errors import Compacted
+from trioetcd.client.recipes.holding import revision_of
+
+_ITEM_ID: Final = re.compile(rb"[0-9a-f]{16}|[0-9]{19}")
+_OURS: Final = (b"00000", b"00001")
+_OTHERS: Final = (b"00001", b"g")
+_TAKEN_MAX: Final = 256
+COUNTER: Final = b"~"
+
+
+def item_key(name: bytes, revision: int, suffix: int) -> bytes:
+    return b"%s/%016d%03d" % (name, revision, suffix)
+
+
+class Listing(NamedTuple):
+    """The oldest unclaimed items, without their values."""
+
+    items: list[m.KeyValue]
+    revision: int
+    """Every change up to this revision is reflected."""
+    orphans: list[bytes]
+    """If there are no items: the counters of items that were removed by a client that does not know about counters."""
+
+
+class Backlog:
+    """Reads a queue for one consumer."""
+
+    def __init__(self, calls: Calls, items: bytes, claims: Sequence[bytes]) -> None:
+        """`items` and `claims` are prefixes. Counters are under the first prefix in `claims`."""
+        self._calls = calls
+        self._items = items
+        self._claims = claims
+        self.ignored: set[bytes] = set()
+        """Keys that turned out to have a lease, which etcd 3.7 omits from `keys_only` responses."""
+
+    async def read(self, count: int) -> Listing:
+        """Return up to `count` items."""
+        get = partial(self._calls.get, prefix=True, keys_only=True)
+        claims = await _together([partial(get, prefix) for prefix in self._claims])
+        names = {
+            pair.key.removeprefix(prefix)
+            for prefix, found in zip(self._claims, claims, strict=True)
+            for pair in found.kvs
+        }
+        counted = {name.removeprefix(COUNTER) for name in names if name.startswith(COUNTER)}
+        claimed = {name for name in names if not name.startswith(COUNTER)}
+
+        def is_available(pair: m.KeyValue) -> bool:
+            name = pair.key.removeprefix(self._items)
+            return not (pair.lease or name in claimed or pair.key in self.ignored) and bool(_ITEM_ID.fullmatch(name))
+
+        async def read_oldest(ids: tuple[bytes, bytes], *, by_revision: bool = False) -> m.RangeResponse:
+            start, end = (self._items + one for one in ids)
+            request = m.RangeRequest(key=start, range_end=end, keys_only=True, limit=len(claimed) + count)
+            if by_revision:  # as in the Go client. trioetcd sorts by this revision without loading the keys
+                request.sort_order, request.sort_target = m.SortOrder.ASCEND, m.SortTarget.MOD
+            while True:
+                found: m.RangeResponse = await self._calls.call(request)
+                found.kvs = [*filter(is_available, found.kvs)]
+                if len(found.kvs) >= count or not found.more:
+                    return found
+                request.limit *= 16  # other keys share the prefix
+
+        ours, others = await _together([partial(read_oldest, _OURS), partial(read_oldest, _OTHERS, by_revision=True)])
+        items = sorted(ours.kvs + others.kvs, key=attrgetter("mod_revision"))[:count]
+        orphans = [] if items else [self._claims[0] + COUNTER + name for name in sorted(counted - claimed)]
+        return Listing(items, min(map(revision_of, claims)), orphans)
+
+    async def wait_available(self, revision: int, *, delay_seconds: float) -> None:
+        """Wait until an item is added or released after `revision`, and still seems unclaimed after a delay.
+
+        Idle consumers learn from their watches that another one has taken the item, and send no requests.
+        """
+        changes = _Changes()
+
+        async def follow(prefix: bytes, freeing: m.EventType) -> None:
+            with suppress(Compacted):
+                async with self._calls.watch(prefix, prefix=True, start_revision=revision + 1) as watch:
+                    async for event in watch:
+                        if _ITEM_ID.fullmatch(name := event.key.removeprefix(prefix)):
+                            changes.record(name, event.kv.mod_revision, is_free=event.type == freeing)
+            nursery.cancel_scope.cancel()  # the caller reads the queue again
+
+        async with background() as nursery:
+            nursery.start_soon(follow, self._items, m.EventType.PUT)
+            for prefix in self._claims:
+                nursery.start_soon(follow, prefix, m.EventType.DELETE)
+            while not changes.free:
+                await changes.wait_free()
+                await trio.sleep(delay_seconds)
+
+
+class _Changes:
+    """Merges the events of several watches, which arrive in no common order. It may wrongly call an item free."""
+
+    def __init__(self) -> None:
+        self.free: dict[bytes, int] = {}
+        self._taken: dict[bytes, int] = {}
+        self._freed = trio.lowlevel.ParkingLot()
+
+    def record(self, name: bytes, revision: int, *, is_free: bool) -> None:
+        if not is_free:
+            if self.free.get(name, 0) <= revision:
+                self.free.pop(name, None)
+            self._taken[name] = max(revision, self._taken.get(name, 0))
+            if len(self._taken) > _TAKEN_MAX:
+                del self._taken[next(iter(self._taken))]
+        elif self._taken.get(name, 0) < revision:
+            self.free[name] = max(revision, self.free.get(name, 0))
+            self._freed.unpark()
+
+    async def wait_free(self) -> None:
+        await self._freed.park()
+
+
+async def _together(reads: Sequence[Callable[[], Awaitable[m.RangeResponse]]]) -> list[m.RangeResponse]:
+    """Run reads concurrently, and return their responses in order."""
+    responses: dict[int, m.RangeResponse] = {}
+    done = trio.Event()
+
+    async def run(number: int) -> None:
+        responses[number] = await reads[number]()
+        if len(responses) == len(reads):
+            done.set()
+
+    async with background() as nursery:
+        for number in range(len(reads)):
+            nursery.start_soon(run, number)
+        await done.wait()
+    return [responses[number] for number in range(len(reads))]

@@ -1,0 +1,45 @@
+"""Tracks whether an endpoint is serving the client, and logs each change."""
+
+from __future__ import annotations
+
+import logging
+import math
+from typing import Final
+
+import trio
+
+LOGGER: Final = logging.getLogger("trioetcd.client")
+LOGGER.addHandler(logging.NullHandler())  # a library prints nothing unless the program configures logging
+
+
+class Contact:
+    """The state of one endpoint. Other threads may read `seconds_since`."""
+
+    def __init__(self, url: str) -> None:
+        self._url = url
+        self._now = trio.lowlevel.current_clock().current_time
+        self._is_serving: bool | None = None  # unknown until the first request
+        self._at = -math.inf
+
+    @property
+    def seconds_since(self) -> float:
+        """The time since the endpoint was last known to be serving."""
+        at = self._at
+        return self._now() - at
+
+    def served(self) -> None:
+        """Record a response."""
+        self._at = self._now()
+        if not self._is_serving:
+            LOGGER.info("connected to %s" if self._is_serving is None else "%s is available again", self._url)
+            self._is_serving = True
+
+    def heard(self) -> None:
+        """Record a sign of life. A member without a leader also answers pings, so this does not end a failure."""
+        if self._is_serving:
+            self._at = self._now()
+
+    def failed(self, reason: str) -> None:
+        if self._is_serving is not False:
+            LOGGER.warning("%s is unavailable: %r", self._url, reason)  # quoted, because a server wrote parts of it
+            self._is_serving = False
