@@ -3,7 +3,8 @@
 Each client runs in its own process with 64 closed-loop callers: tasks for async clients, threads for the others. If Go
 is installed, etcd's Go client also runs, on one connection, to show the server's limit.
 
-A second table compares the CPU time of scans and watches in our three clients and in aetcd.
+A second table compares the CPU time of scans and watches in our three clients and in aetcd. A third shows what
+the queue and the lock cost the server.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from typing import Any, Final
 
 import trio
 
-from bench import grpc
+from bench import grpc, recipes
 from bench.callers import CLIENTS, KEY
 from bench.clusters import cluster
 from bench.measure import BenchError, percentile, with_servers
@@ -51,6 +52,7 @@ def measure(options: Options) -> dict[str, Any]:
         "settings": {"seconds": options.seconds, "rounds": options.rounds, "callers": CALLERS},
         "servers": {},
         "reads": {},
+        "recipes": {},
     }
     for kind in options.kinds:
         names = (*CLIENTS, GO) if has_go() else tuple(CLIENTS)
@@ -65,6 +67,8 @@ def measure(options: Options) -> dict[str, Any]:
                             else run(name, call, options.seconds, port=server.client_port, pid=server.pid)
                         )
             results["reads"][kind] = measure_reads(server.client_port, items=ITEMS, rounds=options.rounds)
+        with cluster(kind, 1) as (server, _):
+            results["recipes"][kind] = recipes.measure(server.client_url, server.pid)
         results["servers"][kind] = {
             call: {name: _medians(runs) for name, runs in clients.items()} for call, clients in samples.items()
         }
@@ -193,7 +197,8 @@ def page(results: dict[str, Any]) -> str:
     meanings = "; ".join(f"{call}: {what}" for call, what in CALLS.items())
     threads = "etcd3 and etcd3gw call from threads"
     go = f"{GO} is included to show the server's limit"
-    return f"{table(columns, rows)}\n\n{meanings}. {threads}. {go}.\n\n{_reads_page(results['reads'])}"
+    calls_page = f"{table(columns, rows)}\n\n{meanings}. {threads}. {go}."
+    return "\n\n".join([calls_page, _reads_page(results["reads"]), recipes.page(results.get("recipes", {}))])
 
 
 def _reads_page(servers: dict[str, dict[str, dict[str, float]]]) -> str:

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from bench import clients
+from bench import clients, recipes
 from bench.callers import CLIENTS
 from bench.measure import BenchError
 from trioetcd.testing.server import MemoryServer
@@ -40,3 +40,12 @@ def test_the_report_shows_the_speedup_over_other_client_libraries() -> None:
     assert "| etcd | scan | 0.20 (1.0) | 0.30 (1.5) | 0.10 (0.5) | 0.20 (1.0) |" in page
     assert "| etcd | get | trioetcd | 3,000 | 1.0/2.0 | 0.50 + 1.00 | |" in page
     assert "| etcd | get | aetcd | 1,000 | 1.0/2.0 | 0.50 + 1.00 | 3.0 |" in page
+
+
+@pytest.mark.slow
+def test_the_client_benchmark_counts_the_transactions_of_queue_workers() -> None:
+    with MemoryServer() as server:
+        results = recipes.measure(server.endpoints[0], os.getpid(), sizes=(20, 100), items=10)
+    assert results["queue, 1 busy workers"]["transactions"] == 2
+    assert results["queue, 32 busy workers"]["transactions"] >= 2
+    assert "| memory | queue, 100 waiting items | 2.00 |" in " ".join(recipes.page({"memory": results}).split())
