@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from copy import deepcopy
 from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
+from unittest.mock import patch
 
 import trio
 
 from trioetcd.api import messages as m
+from trioetcd.api.errors import Code
+from trioetcd.api.standby import StandbyRequest
 from trioetcd.client import Client, EtcdError, delete_op, put_op
 from trioetcd.client.blocks import background
+from trioetcd.client.errors import Unimplemented
 from trioetcd.log import null_logger
 from trioetcd.node.startup.restore import restore
 from trioetcd.standby.forced_promotion import force_promotion
@@ -24,9 +29,10 @@ from trioetcd.standby.source import Runtime, Source
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs
+from trioetcd.storage.history import NO_HISTORY
 from trioetcd.storage.machine import StateMachine
 from trioetcd.testing.cluster import MemoryCluster
-from trioetcd.testing.member import START_OF_TIME, open_client
+from trioetcd.testing.member import START_OF_TIME, MemoryMember, open_client
 
 WAL_SEGMENT_BYTES = 4_000_000
 
@@ -91,7 +97,9 @@ class Intercepted:
 
     def __init__(self, client: Any, kind: object, handle: Callable[[Any], Awaitable[object]]) -> None:
         self._client, self._kind, self._handle = client, kind, handle
-        self.watch, self.snapshot = client.watch, client.snapshot
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._client, name)
 
     def at(self, endpoint: str) -> Intercepted:
         return Intercepted(self._client.at(endpoint), self._kind, self._handle)
@@ -113,8 +121,8 @@ class Pair(NamedTuple):
     def arguments(self) -> dict[str, Any]:
         return {"source": self.source_client, "standby": self.standby_client, "runtime": self.runtime}
 
-    async def follow(self) -> None:
-        await Follower(hash_seconds=5, **self.arguments).run()
+    async def follow(self, **options: Any) -> None:
+        await Follower(hash_seconds=5, **self.arguments | options).run()
 
     @asynccontextmanager
     async def following(self) -> AsyncIterator[None]:
@@ -162,12 +170,18 @@ async def writable(pair: Pair) -> list[str]:
 
 @asynccontextmanager
 async def open_pair(
-    folder: Path, size: int = 1, *, seed: int = 0, standby_settings: dict[str, Any] | None = None, **settings: Any
+    folder: Path,
+    size: int = 1,
+    *,
+    seed: int = 0,
+    standby_size: int = 0,
+    standby_settings: dict[str, Any] | None = None,
+    **settings: Any,
 ) -> AsyncIterator[Pair]:
     standby_settings = settings | {"initial_cluster_token": "standby"} | (standby_settings or {})
     async with (
         MemoryCluster(size, seed=seed, bcrypt_cost=4, **settings) as source,
-        MemoryCluster(size, seed=seed + 1, start=False, **standby_settings) as standby,
+        MemoryCluster(standby_size or size, seed=seed + 1, start=False, **standby_settings) as standby,
         root_client(source) as source_client,
         root_client(standby) as standby_client,
     ):
@@ -177,10 +191,74 @@ async def open_pair(
         yield Pair(source, standby, source_client, standby_client, snapshot, simulated_runtime(seed))
 
 
+@asynccontextmanager
+async def open_sibling(pair: Pair, *, seed: int = 0) -> AsyncIterator[Pair]:
+    """Create a second standby from the same snapshot."""
+    async with (
+        MemoryCluster(1, seed=seed + 2, start=False, initial_cluster_token="sibling") as standby,
+        root_client(standby) as client,
+    ):
+        await start_from(standby, pair.snapshot, make_standby)
+        yield pair._replace(standby=standby, standby_client=client)
+
+
+@contextmanager
+def without_identity(pair: Pair) -> Iterator[Pair]:
+    """Make the source look like etcd: it has no Standby RPC, and snapshots show no history."""
+
+    async def refuse(_: object) -> None:
+        raise Unimplemented(Code.UNIMPLEMENTED, "unknown service trioetcdpb.Standby")
+
+    with patch("trioetcd.standby.snapshots.history_of", lambda _: NO_HISTORY):
+        yield pair._replace(source_client=Intercepted(pair.source_client, StandbyRequest, refuse))
+
+
+async def stop_all(cluster: MemoryCluster) -> None:
+    for member in cluster.running:
+        await member.stop()
+
+
+async def start_again(cluster: MemoryCluster) -> None:
+    await cluster.start_all()
+    await cluster.wait_leader()
+    await trio.sleep(3)  # clients notice that their connections have closed
+
+
+async def wipe(cluster: MemoryCluster) -> None:
+    await stop_all(cluster)
+    for member in cluster.members:
+        member.wipe()
+    await start_again(cluster)
+
+
+async def copy_disks(cluster: MemoryCluster) -> Callable[[], Awaitable[None]]:
+    """Copy the members' disks, as a snapshot of their machines does. Return a function that rolls them back."""
+
+    def copy_of(member: MemoryMember, disk: object) -> Any:
+        return deepcopy(disk, {id(member): member})
+
+    async def roll_back() -> None:
+        await stop_all(cluster)
+        for member, disk in disks.items():
+            member.filesystem, member.engines = copy_of(member, disk)
+        await start_again(cluster)
+
+    await stop_all(cluster)
+    disks = {one: copy_of(one, (one.filesystem, one.engines)) for one in cluster.members}
+    await start_again(cluster)
+    return roll_back
+
+
 async def enable_auth(client: Client) -> None:
     await client.call(m.AuthUserAddRequest(name="root", password="secret"))
     await client.call(m.AuthUserGrantRoleRequest(user="root", role="root"))
     await client.call(m.AuthEnableRequest())
+
+
+async def write_and_compact(client: Client, count: int = 2) -> None:
+    for number in range(count):
+        revision = (await client.put("later", str(number))).header.revision
+    await client.compact(revision)
 
 
 async def random_write(client: Client, random: Random) -> None:

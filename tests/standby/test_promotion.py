@@ -73,8 +73,8 @@ async def test_promotion_fails_before_fencing_the_source_if_the_standby_data_has
     autojump_clock: MockClock, pair: Pair
 ) -> None:
     await pair.source_client.put("a", "right")
-    await pair.source_client.put("b", "v")
-    wrong = [Revision(3, [Put(b"a", b"wrong", 0, 3, 1)]), Revision(4, [Put(b"b", b"v", 0, 4, 1)])]
+    await pair.source_client.put("a", "v")
+    wrong = [Revision(3, [Put(b"a", b"wrong", 0, 3, 1)]), Revision(4, [Put(b"a", b"v", 0, 3, 2)])]
     await (await StandbySession.claim(pair.standby_client)).write(Changes(revisions=wrong))
     with pytest.raises(PromotionFailed, match=r"the source has hash.*did not fence"):
         await pair.promote()

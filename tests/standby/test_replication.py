@@ -20,6 +20,7 @@ from tests.standby.rig import (
     root_client,
     save_snapshot,
     start_from,
+    without_identity,
 )
 from trioetcd.api import messages as m
 from trioetcd.api.standby import Action, StandbyRequest
@@ -150,8 +151,8 @@ async def test_a_source_restored_from_an_older_snapshot_is_reported_as_diverged(
     await pair.source_client.get("k")  # reconnects
     for value in values:
         await pair.source_client.put("k", value)
-    with pytest.raises(Diverged, match=message):
-        await pair.follow()
+    with pytest.raises(Diverged, match=message), without_identity(pair) as like_etcd:
+        await like_etcd.follow()
     assert machine_of(pair.standby).store.revision == 4
 
 

@@ -19,21 +19,16 @@ from tests.standby.rig import (
     random_write,
     start_from,
     writable,
+    write_and_compact,
 )
 from trioetcd.api import messages as m
 from trioetcd.api.standby import Action
-from trioetcd.client import Client, Compacted, EtcdError, put_op
+from trioetcd.client import Compacted, EtcdError, put_op
 from trioetcd.client.blocks import background
 from trioetcd.standby.session import StandbySession, read_status
 from trioetcd.standby.snapshots import Position
 from trioetcd.storage.changes import Diverged
 from trioetcd.storage.schema import META_STANDBY_SNAPSHOT, prefix_end
-
-
-async def write_and_compact(client: Client, count: int = 2) -> None:
-    for number in range(count):
-        revision = (await client.put("later", str(number))).header.revision
-    await client.compact(revision)
 
 
 async def hang(_: object) -> None:

@@ -1,5 +1,6 @@
 import pytest
 
+from tests.standby import mistakes
 from tests.standby.simulation import run_seed
 
 
@@ -8,3 +9,9 @@ from tests.standby.simulation import run_seed
 def test_replication_invariants_hold_through_failover_and_failback_under_faults(seed: int) -> None:
     reached = run_seed(seed)  # raises if an invariant is violated
     assert reached["fenced promotion"] + reached["forced promotion"] == 2
+
+
+@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.slow(unless={"seed": 0})
+def test_no_operator_mistake_splits_a_history_or_discards_data(seed: int) -> None:
+    assert mistakes.run_seed(seed)  # raises if a rule is violated

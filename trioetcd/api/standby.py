@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from enum import IntEnum
+from typing import Final
 
 from trioetcd.api.messages.common import ResponseHeader
 from trioetcd.api.schema import boolean, bytes_, enum, enumeration, int64, message, nested, string, uint32, uint64
+
+CHUNK_BYTES: Final = 1 << 20
+"""The most `data` that a writer sends in one request."""
 
 
 @enum("trioetcdpb.StandbyRequest.Action")
@@ -18,18 +22,20 @@ class Action(IntEnum):
     APPLY = 3
     """Apply the batch made of the staged chunks and `data`. It deletes `deletions` keys."""
     REPORT = 4
-    """Record an `error`, or else that the hashes matched at `revision`."""
+    """Record an `error`, or else that the hashes matched at `revision`. `data` may be the source's history."""
     OPEN = 5
-    """Become a normal cluster if the store is at `revision`, after skipping `bump` revisions."""
+    """Become a normal cluster if the store is at `revision`, and skip `bump` revisions. `data` is as for REPORT."""
     DEMOTE = 6
     """Become a standby and start a session, if the store is at `revision` and `session` is the latest.
 
-    `data` is a `StandbyResponse` with the `source_id`, `checksum` and `error` to start with.
+    `data` is a `StandbyResponse` with the `source_id`, `source_history`, `checksum` and `error` to start with.
     """
     LOAD = 7
     """Store `data` as chunk number `revision` of a snapshot of the source."""
     INSTALL = 8
     """Replace the data with the loaded snapshot, which is at `revision`. `data` is as for DEMOTE."""
+    CHECK = 9
+    """Fail unless the members are ready for a resync with `bump` bytes of data. Changes nothing."""
 
 
 @message("trioetcdpb.StandbyRequest")
@@ -69,5 +75,7 @@ class StandbyResponse:
     snapshot_chunks: int = int64(15)
     is_installing: bool = boolean(16)
     """INSTALL was applied, and the member must swap in the snapshot before it applies another entry."""
+    source_history: bytes = bytes_(17)
+    """The history that a standby's data belongs to. Only set in response to STATUS and CLAIM."""
     history: bytes = bytes_(30)
     """The cluster's own history (`storage/history.py`). Not replicated, and only set in response to STATUS."""

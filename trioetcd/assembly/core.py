@@ -24,6 +24,7 @@ from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.consensus.request_ids import RequestIds
 from trioetcd.node.consensus.snapshotting import Snapshotter
+from trioetcd.node.consensus.staged_install import StagedInstall
 from trioetcd.node.consensus.timeouts import TimeoutExplainer
 from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.node.consensus.write_behind import WriteBehind
@@ -257,6 +258,16 @@ class AssembledComponents(Components):
             proposals=self.proposals,
             reconfiguration=self.reconfiguration,
             snapshotter=self.snapshotter,
+            staged_install=StagedInstall(
+                member_id=self._recovered.member_id,
+                machine=self.machine,
+                raft_log=self._recovered.raft_log,
+                wal_writer=self.wal_writer,
+                snapshotter=self.snapshotter,
+                proposals=self.proposals,
+                spare_bytes=self.disk_space.spare_bytes,
+                log=self._environment.log,
+            ),
             membership=self.membership,
             wake_compactor=self.compactor.wake,
             quota=self.quota,

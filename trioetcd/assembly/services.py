@@ -24,6 +24,7 @@ from trioetcd.node.service.standby import StandbyService
 from trioetcd.node.service.watch import WatchService
 from trioetcd.node.service.writes import Writes
 from trioetcd.peer.leases import LeaseForwarder
+from trioetcd.peer.overviews import OverviewFetcher
 from trioetcd.peer.promotion import PromotionForwarder
 from trioetcd.peer.transport import Transport
 
@@ -130,7 +131,11 @@ def make_services(
             passwords=components.passwords,
             log=environment.log,
         ),
-        standby=StandbyService(components=components, headers=headers),
+        standby=StandbyService(
+            components=components,
+            headers=headers,
+            fetch_spare_bytes=OverviewFetcher(dialer=environment.dialer).fetch_spare_bytes,
+        ),
         admission=Admission(
             authenticator=components.authenticator,
             leadership=components.leadership,

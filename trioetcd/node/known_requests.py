@@ -49,7 +49,10 @@ class KnownRequests:
                 await trio.sleep(_POLL_SECONDS)
                 continue
             else:
-                reason = "has been unreachable since this member started and may not support this request"
+                reason = (
+                    "has been unreachable since this member started and may not support this request: start it, or "
+                    f"remove it with `trioetcd member remove {behind.id:x}`"
+                )
             raise ApiError(
                 Code.UNAVAILABLE, f"etcdserver: member {behind.name or '(not started)'} ({behind.id:x}) {reason}"
             )

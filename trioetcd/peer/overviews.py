@@ -31,6 +31,14 @@ class OverviewFetcher:
                 reason = describe(error)
         raise NotReached(reason)
 
+    async def fetch_spare_bytes(self, urls: Sequence[str]) -> int | None:
+        """Return the disk space that a member can spare, or None if it is down or does not report that."""
+        try:
+            spare_bytes = (await self.fetch(urls)).get("spare_disk_bytes")
+        except (NotReached, HasNoOverview):
+            return None
+        return spare_bytes if isinstance(spare_bytes, int) else None
+
     async def _fetch(self, url: str) -> Overview:
         response = await get(self._dialer, url, OVERVIEW_PATH)
         if response.status != HTTPStatus.OK:

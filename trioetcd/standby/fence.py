@@ -9,6 +9,7 @@ OPEN, or a later claim has ended its session. An attempt therefore claims before
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 import trio
@@ -16,6 +17,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.standby import StandbyResponse
 from trioetcd.client import Client, EtcdError
+from trioetcd.client.errors import Unimplemented
 from trioetcd.standby.session import StandbySession, header_of, read_status
 from trioetcd.standby.source import CALL_SECONDS, Caller, Runtime, Source, is_permanent
 
@@ -24,7 +26,11 @@ _RETRY_SECONDS: Final = 0.25
 
 
 def new_fence_id(status: StandbyResponse, runtime: Runtime) -> int:
-    return header_of(status).cluster_id >> 32 << 32 | runtime.random.getrandbits(32) | 1
+    return fence_id_for(header_of(status).cluster_id, runtime)
+
+
+def fence_id_for(successor_id: int, runtime: Runtime) -> int:
+    return successor_id >> 32 << 32 | runtime.random.getrandbits(32) | 1
 
 
 def is_own_fence(alarm_id: int, status: StandbyResponse) -> bool:
@@ -33,6 +39,21 @@ def is_own_fence(alarm_id: int, status: StandbyResponse) -> bool:
 
 async def own_fences(source: Source, status: StandbyResponse) -> set[int]:
     return {one for one in await source.corrupt_alarms() if is_own_fence(one, status)}
+
+
+async def has_foreign_fence(source: Source, alarms: Iterable[int], status: StandbyResponse) -> bool:
+    """Return whether another standby raised any of these alarms. The alarm of a corrupt member has that member's ID."""
+    others = {one for one in alarms if not is_own_fence(one, status)}
+    return bool(others) and not others <= {one.ID for one in (await source.call(m.MemberListRequest())).members}
+
+
+async def is_demoted(source: Client, status: StandbyResponse) -> bool:
+    """Return whether a standby's source has itself become a standby, which lifts its fence."""
+    try:
+        theirs = await read_status(source)
+    except Unimplemented:  # etcd
+        return False
+    return theirs.active and header_of(theirs).cluster_id == status.source_id
 
 
 async def raise_fence(source: Source, fence_id: int) -> None:

@@ -16,11 +16,13 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
-from trioetcd.standby.fence import is_own_fence, lift_fence, new_fence_id, own_fences, raise_fence
+from trioetcd.standby.fence import has_foreign_fence, is_own_fence, lift_fence, new_fence_id, own_fences, raise_fence
 from trioetcd.standby.hashes import compare_hashes, verify
-from trioetcd.standby.replicator import Replicator
+from trioetcd.standby.problems import FENCED
+from trioetcd.standby.replicator import FellBehind, Replicator
 from trioetcd.standby.session import NotStandby, StandbySession, read_status
 from trioetcd.standby.source import CALL_SECONDS, Caller, Runtime, Source, WrongCluster, call, is_permanent
+from trioetcd.standby.tracking import Tracker
 from trioetcd.storage.changes import Diverged
 
 _CAUGHT_UP_SECONDS: Final = 0.25
@@ -92,7 +94,8 @@ class Promotion:
             with trio.CancelScope(shield=True):
                 outcome = await self._roll_back()
             if isinstance(error, EtcdError | Diverged | NotStandby | PromotionFailed | OSError):
-                raise PromotionFailed(f"{error}; {outcome}") from error
+                advice = ": run `trioetcd standby follow` to resync first" if isinstance(error, FellBehind) else ""
+                raise PromotionFailed(f"{error}{advice}; {outcome}") from error
             self._runtime.log.warning("the promotion was interrupted", outcome=outcome)
             raise
         self._runtime.log.info("the standby now accepts writes", revision=promoted.revision)
@@ -101,7 +104,7 @@ class Promotion:
     async def _promote(self) -> Promoted:
         with self._timeout:
             session = self._session = await StandbySession.claim(self._standby)
-            replicator = await session.replicator(self._source.client, self._runtime)
+            replicator = await Tracker(session, self._source.client, self._runtime).replicator()
             self._source = replicator.source  # checks the cluster ID, in case `switch` redirects this client too
             async with background() as nursery:
                 nursery.start_soon(session.keep)
@@ -170,10 +173,10 @@ class Promotion:
     async def _list_fences(self, session: StandbySession) -> list[int]:
         """List this standby's fences. Any other CORRUPT alarm prevents promotion."""
         alarms = await self._source.corrupt_alarms()
+        if await has_foreign_fence(self._source, alarms, session.status):
+            raise PromotionFailed(FENCED.rstrip("."))
         if not all(is_own_fence(one, session.status) for one in alarms):
-            raise PromotionFailed(
-                "the source has another CORRUPT alarm: it is corrupt, or another standby has fenced it"
-            )
+            raise PromotionFailed("a member of the source is corrupt: repair it, or use --force")
         return alarms
 
     async def _check_fence(self, session: StandbySession, revision: int) -> None:

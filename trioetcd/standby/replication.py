@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
 import trio
@@ -9,13 +10,18 @@ import trio
 from trioetcd.api.standby import StandbyResponse
 from trioetcd.client import Client, EtcdError
 from trioetcd.client.blocks import background
-from trioetcd.standby.fence import lift_fence, own_fences
+from trioetcd.standby.ancestry import local_changes
+from trioetcd.standby.fence import has_foreign_fence, is_demoted, is_own_fence, lift_fence
 from trioetcd.standby.hashes import Inconclusive, verify
+from trioetcd.standby.problems import BLOCKED, DISCARD_ADVICE, FENCED, REJECTED, divergence_in, failure_in, is_fenced
 from trioetcd.standby.replicator import FellBehind, Replicator
-from trioetcd.standby.resync import DISCARD_ADVICE, resync
-from trioetcd.standby.session import NotStandby, StandbySession, header_of, read_status
-from trioetcd.standby.source import Caller, Runtime, Source, is_permanent
-from trioetcd.storage.changes import Diverged
+from trioetcd.standby.resync import Consent, data_bytes, resync
+from trioetcd.standby.session import Blocked, NotStandby, StandbySession, check_ready, header_of, read_status
+from trioetcd.standby.source import Caller, Runtime, Source, WrongCluster, is_permanent
+from trioetcd.standby.tracking import Tracker
+from trioetcd.storage.changes import Changes, Diverged
+from trioetcd.storage.history import encode_history
+from trioetcd.storage.standby import READ_ONLY
 
 TAKEOVER_SECONDS: Final = 5.0
 """How long another session must be idle before a replicator takes over. This affects only progress, not safety."""
@@ -23,19 +29,29 @@ HEALTHY_LAG_SECONDS_MAX: Final = 60.0
 _RETRY_SECONDS: Final = 1.0
 _REHASH_SECONDS: Final = 60.0
 _FENCE_POLL_SECONDS: Final = 2.0
-_REJECTED: Final = "the replicator was rejected: "
+_DOWNLOAD_PAUSE_SECONDS_MIN: Final = 60.0
+_DOWNLOAD_PAUSE_SECONDS_MAX: Final = 900.0
+"""The pause after a snapshot that the standby could not install doubles between these limits."""
 
 
 class Follower:
-    """The process behind `standby follow`: it claims the standby, and starts a new `Replicator` after each error."""
+    """The process behind `standby follow`: it claims the standby, and starts a new `Replicator` after each error.
 
-    def __init__(self, *, source: Client, standby: Caller, hash_seconds: float, runtime: Runtime) -> None:
+    With `trusts_source`, it resyncs even from a source whose history cannot be compared with the standby's.
+    """
+
+    def __init__(
+        self, *, source: Client, standby: Caller, hash_seconds: float, runtime: Runtime, trusts_source: bool = False
+    ) -> None:
         self._source = source
         self._standby = standby
         self._hash_seconds = hash_seconds
         self._runtime = runtime
+        self._trusts_source = trusts_source
         self._started_ms = runtime.now_ms()
-        self._hash_due = trio.current_time()
+        self._hash_due = self._download_due = trio.current_time()
+        self._download_pause_seconds = _DOWNLOAD_PAUSE_SECONDS_MIN
+        self._tracker: Tracker | None = None  # while replicating
         self._status = StandbyResponse()  # as last read, for use while there is no session
         self._session: StandbySession | None = None
         self._last_session = 0
@@ -64,6 +80,8 @@ class Follower:
     @property
     def problem(self) -> str:
         """Why replication is unhealthy, or an empty string."""
+        if is_fenced(self.status.error):
+            return FENCED
         is_late = self.lag_seconds > HEALTHY_LAG_SECONDS_MAX
         return self._error or (f"the standby is {self.lag_seconds:.0f} s behind" if is_late else "")
 
@@ -72,25 +90,37 @@ class Follower:
         while True:
             try:
                 await self._wait_for_turn()
-                await self._follow(await self._claim())
+                await self._follow(await self._adopt_source(await self._claim()))
             except NotStandby:
                 if not (self._status.active or self._status.promoted_revision):
                     raise
                 self._runtime.log.info("the standby has been promoted")
                 return
             except Diverged as error:
-                await self._record(str(error))
-                raise
+                failure = f"{str(error).removesuffix(f'. {DISCARD_ADVICE}')}. {DISCARD_ADVICE}"
+                await self._record(failure)
+                raise Diverged(failure) from error
             except EtcdError as error:
                 if is_permanent(error):
-                    await self._record(_REJECTED + error.message)
+                    await self._record(REJECTED + error.message)
                     raise
-                self._runtime.log.warning("replication was interrupted", error=error.message)
-                self._error = error.message
-                self.interruptions += 1
+                await self._note_interruption(error)
             finally:
                 self._status, self._session = self.status, None
             await trio.sleep(_RETRY_SECONDS)
+
+    async def _note_interruption(self, error: EtcdError) -> None:
+        self._runtime.log.warning("replication was interrupted", error=error.message)
+        self._error = error.message
+        self.interruptions += 1
+        if isinstance(error, Blocked):
+            await self._record(BLOCKED + error.message)
+        elif READ_ONLY[1] in error.message and not is_fenced(self.status.error):
+            try:
+                if await is_demoted(self._source, self.status):
+                    await (await self._claim()).report_fence(is_fenced=True)
+            except (EtcdError, NotStandby) as failure:
+                self._runtime.log.warning("failed to check whether the source was demoted", error=str(failure))
 
     async def _wait_for_turn(self) -> None:
         self._status = await read_status(self._standby)
@@ -110,41 +140,86 @@ class Follower:
         self._last_session = session.status.session
         return session
 
+    async def _adopt_source(self, session: StandbySession) -> StandbySession:
+        """Switch to a source with another cluster ID, such as a promoted sibling, if it has all the standby's data."""
+        own, source = session.status, Source(self._source, self._runtime)
+        if own.source_id in (0, (await source.head()).cluster_id):
+            return session
+        if difference := await local_changes(own, self._standby, source, trusts=self._trusts_source):
+            raise WrongCluster(
+                f"the source is cluster {source.cluster_id:x}, not {own.source_id:x}: it was restored or replaced, or "
+                f"the endpoints are wrong; {difference}"
+            )
+        initial = StandbyResponse(source_id=source.cluster_id, checksum=own.checksum, error=divergence_in(own.error))
+        initial.source_history = encode_history(session.history)
+        session = self._session = await StandbySession.demote(self._standby, own, initial)
+        self._last_session, self._earlier_fences, self._hash_due = session.status.session, None, trio.current_time()
+        self._runtime.log.info("switched to a source that continues the history", source_id=f"{source.cluster_id:x}")
+        return session
+
     async def _follow(self, session: StandbySession) -> None:
+        source = Source(self._source, self._runtime, session.status.source_id)
+        await self._check_fences(session, source)
         async with background() as nursery:
             nursery.start_soon(session.keep)
+            nursery.start_soon(self._poll_fences, session, source)
             while True:
                 try:
                     await self._replicate(session)
                 except FellBehind as error:
-                    await self._resync(session, error)
+                    await self._resync(session, source, error)
 
     async def _replicate(self, session: StandbySession) -> None:
-        replicator = await session.replicator(self._source, self._runtime)
-        async with replicator.running(), background() as nursery:
-            nursery.start_soon(self._lift_late_fences, session, replicator.source)
-            self._runtime.log.info("following the source", revision=replicator.position.revision)
-            self._error = ""
-            while True:
-                await trio.sleep_until(self._hash_due)
-                await self._verify(replicator, session)
+        self._tracker = Tracker(session, self._source, self._runtime)
+        try:
+            replicator = await self._tracker.replicator()
+            async with replicator.running():
+                self._runtime.log.info("following the source", revision=replicator.position.revision)
+                self._error = ""
+                while True:
+                    await trio.sleep_until(self._hash_due)
+                    await self._verify(replicator, session)
+        finally:
+            self._tracker = None
 
-    async def _resync(self, session: StandbySession, cause: FellBehind) -> None:
-        source = Source(self._source, self._runtime, session.status.source_id)
+    async def _resync(self, session: StandbySession, source: Source, cause: FellBehind) -> None:
         await session.confirm()  # completes an interrupted write, so that the status is current
-        earlier = session.status.error.removesuffix(f". {DISCARD_ADVICE}")
-        if earlier and not earlier.startswith((_REJECTED, FellBehind.PREFIX)):
-            raise Diverged(f"{earlier}. {DISCARD_ADVICE}")
+        if earlier := divergence_in(session.status.error):
+            raise Diverged(earlier)
         if not await source.is_compacted(header_of(session.status).revision):
             return  # that write has caught up
+        own = replace(session.status, source_history=encode_history(session.history))
+        if difference := await local_changes(own, self._standby, source, trusts=self._trusts_source):
+            raise Diverged(difference)
+        await self._wait_until_ready(session, source)
         self._runtime.log.warning("resyncing from a snapshot", reason=str(cause))
         self.is_resyncing = True
         try:
-            await resync(session, source, self._runtime, may_discard=False)
+            await resync(session, source, self._runtime, Consent.UNPROVEN if self._trusts_source else Consent.PROVEN)
+        except Blocked:
+            self._download_due = trio.current_time() + self._download_pause_seconds
+            self._download_pause_seconds = min(2 * self._download_pause_seconds, _DOWNLOAD_PAUSE_SECONDS_MAX)
+            raise
         finally:
             self.is_resyncing = False
         self.resyncs += 1
-        self._hash_due = trio.current_time()
+        self._hash_due, self._download_pause_seconds = trio.current_time(), _DOWNLOAD_PAUSE_SECONDS_MIN
+
+    async def _wait_until_ready(self, session: StandbySession, source: Source) -> None:
+        """Wait until a download is worthwhile. Meanwhile, keep the standby's lag and error current."""
+        while True:
+            await session.write(Changes(source_revision=(await source.head()).revision))
+            try:
+                await check_ready(self._standby, await data_bytes(source))
+            except Blocked as error:
+                self._error = error.message
+                if failure_in(session.status.error) != BLOCKED + error.message:
+                    self._runtime.log.warning("the resync is blocked", error=error.message)
+                    await session.report(error=BLOCKED + error.message)
+            else:
+                if trio.current_time() >= self._download_due:
+                    return
+            await trio.sleep(TAKEOVER_SECONDS)
 
     async def _verify(self, replicator: Replicator, session: StandbySession) -> None:
         try:
@@ -156,26 +231,37 @@ class Follower:
             self._runtime.log.info("the hashes of the source and the standby match", revision=revision)
             self._hash_due = trio.current_time() + self._hash_seconds
 
-    async def _lift_late_fences(self, session: StandbySession, source: Source) -> None:
-        """Lift fences that appear during this session. They can only be delayed requests of abandoned promotions.
-
-        Earlier fences stay, because their promotions may have switched clients to the standby.
-        """
+    async def _poll_fences(self, session: StandbySession, source: Source) -> None:
         while True:
-            fences = await own_fences(source, session.status)
-            if self._earlier_fences is None:
-                self._earlier_fences = fences
-            for fence_id in sorted(fences - self._earlier_fences):
-                await session.confirm()
-                await lift_fence(source, fence_id)
-                self._runtime.log.warning("lifted a fence that arrived after its promotion was abandoned")
             await trio.sleep(_FENCE_POLL_SECONDS)
+            await self._check_fences(session, source)
+
+    async def _check_fences(self, session: StandbySession, source: Source) -> None:
+        """Record whether another standby has fenced the source, and lift own fences that appear during this session.
+
+        Those can only be delayed requests of abandoned promotions. Earlier fences stay, because their promotions may
+        have switched clients to the standby.
+        """
+        alarms = await source.corrupt_alarms()
+        if await has_foreign_fence(source, alarms, session.status):
+            if not is_fenced(session.status.error):
+                self._runtime.log.warning(FENCED)
+            await session.report_fence(is_fenced=True)
+        elif self._tracker is not None and self._tracker.is_proven:  # a wiped source has no alarms either
+            await session.report_fence(is_fenced=False)
+        fences = {one for one in alarms if is_own_fence(one, session.status)}
+        if self._earlier_fences is None:
+            self._earlier_fences = fences
+        for fence_id in sorted(fences - self._earlier_fences):
+            await session.confirm()
+            await lift_fence(source, fence_id)
+            self._runtime.log.warning("lifted a fence that arrived after its promotion was abandoned")
 
     async def _record(self, failure: str) -> None:
-        """Show a failure in the standby's status. A rejection never replaces the record of a divergence."""
+        """Show a failure in the standby's status. Only a divergence replaces the record of a divergence."""
         try:
             session = await StandbySession.claim(self._standby)
-            if not (session.status.error and failure.startswith(_REJECTED)):
+            if divergence_in(failure) or not divergence_in(session.status.error):
                 await session.report(error=failure)
         except (EtcdError, NotStandby) as error:
             self._runtime.log.warning("failed to record the error in the standby", error=str(error))

@@ -44,10 +44,8 @@ Write = Callable[[Changes], Awaitable[None]]
 class FellBehind(Diverged):
     """The source has compacted revisions that the copy lacks, so only a snapshot can update it."""
 
-    PREFIX: Final = "the source was compacted past"
-
     def __init__(self, revision: int) -> None:
-        super().__init__(f"{self.PREFIX} revision {revision}, so the changes after it are gone")
+        super().__init__(f"the source was compacted past revision {revision}, so the changes after it are gone")
 
 
 class Replicator:

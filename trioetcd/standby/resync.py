@@ -1,34 +1,40 @@
 """Replaces a standby's data with a snapshot of its source, and turns a former source into a standby.
 
-    download --> LOAD, LOAD, ... --> INSTALL --> each member swaps in a new engine (`storage/resync.py`)
+    CHECK --> download --> LOAD, LOAD, ... --> INSTALL --> each member swaps in a new engine (`storage/resync.py`)
 
-The standby keeps its old data, and can be promoted, until INSTALL. Data that the source never had is discarded only on
-request: an automatic resync first checks that the source's history continues the standby's.
+The standby keeps its old data, and can be promoted, until the swap. Data that the source may lack (`ancestry.py`) is
+discarded only on request.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
+from enum import Enum
 from functools import partial
-from pathlib import Path
-from typing import Final, NamedTuple
+from typing import NamedTuple, cast
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
-from trioetcd.api.standby import StandbyResponse
-from trioetcd.client import Client, Unavailable
+from trioetcd.api.standby import CHUNK_BYTES, StandbyResponse
+from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
-from trioetcd.client.errors import Unimplemented
-from trioetcd.standby.session import CHUNK_BYTES, StandbySession, header_of, read_status
-from trioetcd.standby.snapshots import Version, read_ancestry, read_position, read_stream
-from trioetcd.standby.source import SCAN_SECONDS, Caller, Runtime, Source, call
+from trioetcd.standby.ancestry import describe_divergence, history_of_data, lacks_keys, local_changes
+from trioetcd.standby.fence import fence_id_for, raise_fence
+from trioetcd.standby.problems import DISCARD_ADVICE, UNFINISHED, UNPROVEN, divergence_in
+from trioetcd.standby.session import Blocked, StandbySession, check_ready, header_of, read_status
+from trioetcd.standby.snapshots import read_history, read_position, read_stream
+from trioetcd.standby.source import Caller, Runtime, Source, call
 from trioetcd.storage.changes import Diverged
+from trioetcd.storage.history import History, Relation, compare, encode_history
 
-DISCARD_ADVICE: Final = (
-    "Save a snapshot if you need this cluster's data, then run `trioetcd standby rejoin --discard-local-data`"
-)
-_PAGE_KEYS: Final = 200
+
+class Consent(Enum):
+    """The sources whose snapshot may replace the standby's data."""
+
+    PROVEN = "those that are proven to have all of it"
+    UNPROVEN = "also those whose history cannot be compared"
+    ANY = "all"
 
 
 class Rejoined(NamedTuple):
@@ -36,19 +42,19 @@ class Rejoined(NamedTuple):
     has_resynced: bool
 
 
-async def resync(session: StandbySession, source: Source, runtime: Runtime, *, may_discard: bool) -> None:
+async def resync(session: StandbySession, source: Source, runtime: Runtime, consent: Consent) -> None:
     """Install a new snapshot of the source. The caller keeps the session active."""
     async with source.temporary_snapshot() as path:
         position = await runtime.run_blocking(partial(read_position, path))
+        history = await runtime.run_blocking(partial(read_history, path))
         if (await call(session.standby, m.AuthStatusRequest())).enabled and await source.is_unprotected():
             raise Unavailable(Code.UNAVAILABLE, "the source's users cannot be trusted until its CORRUPT alarm is gone")
-        if not may_discard:
-            await _check_ancestry(session, path, position.revision, runtime)
+        await _check_snapshot(session, source, history, position.revision, consent)
         runtime.log.info("sending a snapshot of the source to the standby", revision=position.revision)
         with closing(read_stream(path)) as stream:
             while data := await runtime.run_blocking(partial(_read_chunks, stream)):
                 await session.load(data)
-    await session.install(position, source_id=source.cluster_id)
+    await session.install(position, source_id=source.cluster_id, history=history)
     runtime.log.info("the standby has installed the snapshot", revision=position.revision)
 
 
@@ -60,75 +66,72 @@ def _read_chunks(stream: Iterator[bytes]) -> bytes:
     return bytes(data)
 
 
-async def _check_ancestry(session: StandbySession, path: Path, newest: int, runtime: Runtime) -> None:
-    """Raise `Diverged` if the snapshot shows that the source was restored or replaced.
-
-    The changes that the standby missed are compacted. But every key that the source created up to the standby's
-    revision, and still has, must exist in the standby, with the same value unless it changed later.
-    """
+async def _check_snapshot(
+    session: StandbySession, source: Source, history: History, snapshot_revision: int, consent: Consent
+) -> None:
+    """Repeat the caller's check, because the source may have been replaced before the download."""
     revision = header_of(session.status).revision
-    ancestry = await runtime.run_blocking(partial(read_ancestry, path, revision))
-    unmatched: dict[bytes, Version] = ancestry.versions
-    request = m.RangeRequest(key=b"\0", range_end=b"\0", limit=_PAGE_KEYS, revision=revision, serializable=True)
-    while unmatched:
-        page = await call(session.standby, request, SCAN_SECONDS)
-        for kv in page.kvs:
-            if unmatched.get(kv.key) in (Version.of(kv), Version(kv.create_revision)):
-                del unmatched[kv.key]
-        if not page.more:
-            break
-        request.key = page.kvs[-1].key + b"\0"
-    if unmatched or ancestry.is_bumped or newest < session.status.source_revision:
-        raise Diverged(f"the source was restored or replaced, so the standby may have its own data. {DISCARD_ADVICE}")
+    relation = compare(session.history, revision, history)
+    if relation is Relation.DIVERGED and consent is not Consent.ANY:
+        raise Diverged(f"{describe_divergence(session.history, revision, history)}. {DISCARD_ADVICE}")
+    needs_keys = relation is Relation.UNKNOWN and consent is Consent.PROVEN
+    if needs_keys and await lacks_keys(source, snapshot_revision, session.standby, revision):
+        raise Diverged(f"{UNPROVEN}. {DISCARD_ADVICE}")
+
+
+async def data_bytes(source: Source) -> int:
+    size_bytes: int = (await source.call(m.StatusRequest())).dbSizeInUse
+    return size_bytes
 
 
 async def rejoin(*, source: Client, standby: Caller, may_discard: bool, runtime: Runtime) -> Rejoined:
     """Make a cluster a standby of `source`. Raises `Diverged` rather than discard data, unless that is allowed."""
     cluster = Source(source, runtime)
-    own = await read_status(standby)
+    own, head = await read_status(standby), await cluster.head()
     revision = header_of(own).revision
-    if (await cluster.head()).cluster_id == header_of(own).cluster_id:
+    if head.cluster_id == header_of(own).cluster_id:
         raise Diverged("--endpoints and --source-endpoints refer to the same cluster")
     if await cluster.corrupt_alarms():
         raise Diverged("the source is fenced or corrupt: --source-endpoints must be the cluster that accepts writes")
     is_behind = await cluster.is_compacted(revision)
-    if difference := await _local_changes(own, standby, cluster):
-        has_joined = own.active and own.source_id == cluster.cluster_id and not own.error
-        if has_joined and not (may_discard and is_behind):
-            return Rejoined(revision, has_resynced=False)
+    if difference := (own.active and divergence_in(own.error)) or await local_changes(own, standby, cluster):
         if not may_discard:
             raise Diverged(f"{difference}. {DISCARD_ADVICE}")
         if not is_behind:  # watchers would miss the change, and members could not compare their hashes
-            raise Diverged(
-                f"{difference}. To discard its data, the source must be compacted at a revision above {revision}: run "
-                "`trioetcd compaction`, or restore the source with --bump-revision and --mark-compacted"
-            )
-    initial = StandbyResponse(source_id=cluster.cluster_id)
+            raise Diverged(f"{difference}. {_how_to_pass(revision, head.revision)}")
+    elif own.active and own.source_id == cluster.cluster_id and not is_behind:
+        return Rejoined(revision, has_resynced=False)
+    initial = StandbyResponse(source_id=cluster.cluster_id, source_history=encode_history(history_of_data(own)))
     if is_behind:
-        initial.error = "`standby rejoin` has not finished copying the source's data"  # cleared by INSTALL
+        initial.error = UNFINISHED  # cleared by INSTALL
     else:
-        initial.checksum = (await read_status(source)).checksum
-    session = await StandbySession.demote(standby, own, initial)
+        initial.checksum = (own if own.active else await read_status(source)).checksum
+    try:
+        await check_ready(standby, await data_bytes(cluster) if is_behind else 0)
+        session = await StandbySession.demote(standby, own, initial)
+    except Blocked as error:
+        outcome = "" if own.active else await _fence_former_source(standby, cluster.cluster_id, runtime)
+        raise Blocked(error.code, f"{error.message}. Then run `trioetcd standby rejoin` again{outcome}") from error
     if is_behind:
         async with background() as nursery:
             nursery.start_soon(session.keep)
-            await resync(session, cluster, runtime, may_discard=True)
+            await resync(session, cluster, runtime, Consent.ANY if may_discard else Consent.PROVEN)
     return Rejoined(header_of(session.status).revision, has_resynced=is_behind)
 
 
-async def _local_changes(own: StandbyResponse, standby: Caller, source: Source) -> str:
-    """Describe the data that only this cluster may have. There is none if the source was promoted from its state."""
+def _how_to_pass(revision: int, source_revision: int) -> str:
+    how = "create this standby anew with `trioetcd standby init`"
+    if source_revision > revision:
+        how = f"run `trioetcd compaction {source_revision}` on the source and repeat this command, or {how}"
+    return f"To discard its data in place, the source must be compacted at a revision above {revision}: {how}"
+
+
+async def _fence_former_source(cluster: Caller, successor_id: int, runtime: Runtime) -> str:
+    """Stop writes to a cluster that cannot be demoted yet, and describe the result. DEMOTE lifts the fence."""
+    former = Source(cast("Client", cluster), runtime)
     try:
-        theirs = await read_status(source.client)
-    except Unimplemented:  # etcd
-        theirs = StandbyResponse()
-    header = header_of(own)
-    if theirs.source_id != header.cluster_id or not 0 < theirs.promoted_revision <= header.revision:
-        return "the source was not promoted from this cluster, so this cluster may have data that the source lacks"
-    if theirs.promoted_revision < header.revision:
-        return f"revisions {theirs.promoted_revision + 1} to {header.revision} exist only on this cluster"
-    # A cluster that 0.3.0 promoted has no record of its auth revision at the time.
-    copied = theirs.promoted_auth_revision or (await source.auth_version())[0]
-    if (await call(standby, m.AuthStatusRequest())).authRevision != copied:
-        return "this cluster's users or roles changed after the promotion, so it has data that the source lacks"
-    return ""
+        if not await former.corrupt_alarms():
+            await raise_fence(former, fence_id_for(successor_id, runtime))
+    except EtcdError as error:
+        return f". This cluster may still accept writes, because it could not be fenced: {error.message}"
+    return ". This cluster is fenced, so it now rejects writes"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from contextlib import suppress
 from typing import Any, Final
 
 import trio
@@ -10,15 +11,15 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.proto_codec import encode
-from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
-from trioetcd.client import AuthFailed, Client, EtcdError
-from trioetcd.standby.replicator import Replicator
+from trioetcd.api.standby import CHUNK_BYTES, Action, StandbyRequest, StandbyResponse
+from trioetcd.client import AuthFailed, EtcdError, InvalidArgument
+from trioetcd.standby import problems
 from trioetcd.standby.snapshots import Position
-from trioetcd.standby.source import SCAN_SECONDS, Caller, Runtime, Source, call, is_permanent
+from trioetcd.standby.source import SCAN_SECONDS, Caller, call, is_permanent
 from trioetcd.storage.changes import Changes, Diverged, encode_changes
-from trioetcd.storage.standby import NOT_STANDBY
+from trioetcd.storage.history import NO_HISTORY, History, decode_history, encode_history
+from trioetcd.storage.standby import ABANDONED, NOT_READY, NOT_STANDBY
 
-CHUNK_BYTES: Final = 1 << 20
 _RETRY_SECONDS: Final = 15.0
 _FIRST_TIMEOUT_SECONDS: Final = 2.0
 _BYTES_PER_SECOND_MIN: Final = 8 << 10
@@ -27,6 +28,10 @@ _BYTES_PER_SECOND_MIN: Final = 8 << 10
 
 class NotStandby(Exception):
     """The cluster was never a standby, or it has been promoted."""
+
+
+class Blocked(EtcdError):
+    """A member's state prevents a resync or a rejoin. The message names the member and the remedy."""
 
 
 class StandbyClient:
@@ -58,6 +63,12 @@ async def read_status(standby: Caller) -> StandbyResponse:
     return await _send(standby, StandbyRequest(Action.STATUS))
 
 
+async def check_ready(cluster: Caller, size_bytes: int) -> None:
+    """Raise `Blocked` unless every member can take part in a resync with that much data."""
+    with suppress(InvalidArgument):  # 0.4.0 does not have this action
+        await _send(cluster, StandbyRequest(Action.CHECK, bump=size_bytes), first_seconds=_RETRY_SECONDS)
+
+
 def header_of(status: StandbyResponse) -> m.ResponseHeader:
     return status.header or m.ResponseHeader()
 
@@ -65,29 +76,26 @@ def header_of(status: StandbyResponse) -> m.ResponseHeader:
 class StandbySession:
     """Exclusive write access to a standby. Methods raise `EtcdError` with code ABORTED after another claim."""
 
-    def __init__(self, standby: Caller, status: StandbyResponse) -> None:
+    def __init__(self, standby: Caller, status: StandbyResponse, history: bytes) -> None:
         self.standby = standby
         self.status = status
+        self.history = decode_history(history)  # of the standby's data
+        self.has_stored_history = False
+        self._reporting = trio.Lock()
         self._lock = trio.Lock()
         self._unconfirmed: deque[StandbyRequest] = deque()
 
     @classmethod
     async def claim(cls, standby: Caller) -> StandbySession:
         """Start a session. Once this returns, no request of an earlier session can take effect."""
-        return cls(standby, await _send(standby, StandbyRequest(Action.CLAIM)))
+        status = await _send(standby, StandbyRequest(Action.CLAIM))
+        return cls(standby, status, status.source_history)
 
     @classmethod
     async def demote(cls, cluster: Caller, seen: StandbyResponse, initial: StandbyResponse) -> StandbySession:
         """Make a cluster a standby and start a session, provided that it has not changed since `seen` was read."""
         request = StandbyRequest(Action.DEMOTE, seen.session, data=encode(initial), revision=header_of(seen).revision)
-        return cls(cluster, await _send(cluster, request))
-
-    async def replicator(self, source: Client, runtime: Runtime) -> Replicator:
-        status, auth = self.status, await call(self.standby, m.AuthStatusRequest())
-        position = Position(header_of(status).revision, status.checksum, (auth.authRevision, auth.enabled))
-        return Replicator(
-            source=Source(source, runtime, status.source_id), write=self.write, position=position, runtime=runtime
-        )
+        return cls(cluster, await _send(cluster, request), initial.source_history)
 
     async def write(self, changes: Changes) -> None:
         """Apply a batch. If this fails or is cancelled, the session must not write further batches."""
@@ -105,16 +113,39 @@ class StandbySession:
             chunk = data[start : start + CHUNK_BYTES]
             await self._send_next(StandbyRequest(Action.LOAD, data=chunk, revision=self.status.snapshot_chunks))
 
-    async def install(self, position: Position, *, source_id: int) -> None:
+    async def install(self, position: Position, *, source_id: int, history: History = NO_HISTORY) -> None:
         """Replace the standby's data with the loaded snapshot, and wait until it has done so."""
-        data = encode(StandbyResponse(source_id=source_id, checksum=position.checksum))
-        await self._send_next(StandbyRequest(Action.INSTALL, data=data, revision=position.revision))
+        given = StandbyResponse(source_id=source_id, checksum=position.checksum, source_history=encode_history(history))
+        await self._send_next(StandbyRequest(Action.INSTALL, data=encode(given), revision=position.revision))
         await self.confirm()
         if header_of(self.status).revision != position.revision:
+            if self.status.error.startswith(ABANDONED):
+                raise Blocked(Code.FAILED_PRECONDITION, self.status.error)
             raise Diverged(self.status.error or "the standby did not install the snapshot")
+        self.history = history
 
     async def report(self, *, verified_revision: int = 0, error: str = "") -> None:
-        await self._send_next(StandbyRequest(Action.REPORT, revision=verified_revision, error=error))
+        """Replace the recorded failure."""
+        await self._report(revision=verified_revision, failure=error)
+
+    async def report_fence(self, *, is_fenced: bool) -> None:
+        if is_fenced != problems.is_fenced(self.status.error):
+            await self._report(is_fenced=is_fenced)
+
+    async def store_history(self, history: History) -> None:
+        await self._report(data=encode_history(history))
+        self.history, self.has_stored_history = history, True
+
+    async def _report(
+        self, *, is_fenced: bool | None = None, failure: str | None = None, revision: int = 0, data: bytes = b""
+    ) -> None:
+        """REPORT replaces the entire error, so repeat the parts that do not change."""
+        async with self._reporting:
+            await self._send_next()
+            is_fenced = problems.is_fenced(self.status.error) if is_fenced is None else is_fenced
+            failure = problems.failure_in(self.status.error) if failure is None else failure
+            error = f"{problems.FENCED} {failure}".rstrip() if is_fenced else failure
+            await self._send_next(StandbyRequest(Action.REPORT, data=data, revision=revision, error=error))
 
     async def keep(self) -> None:
         """Keep the session active until cancelled, so that a waiting replicator does not take over."""
@@ -128,8 +159,11 @@ class StandbySession:
 
     async def open(self, revision: int, *, bump: int = 0) -> None:
         """Enable writes. If this raises `EtcdError`, the request may still take effect until the next claim."""
+        data = encode_history(self.history)
         try:
-            await _send(self.standby, StandbyRequest(Action.OPEN, self.status.session, revision=revision, bump=bump))
+            await _send(
+                self.standby, StandbyRequest(Action.OPEN, self.status.session, data=data, revision=revision, bump=bump)
+            )
         except NotStandby:
             if (await read_status(self.standby)).session != self.status.session:
                 raise
@@ -148,9 +182,14 @@ class StandbySession:
                 self._unconfirmed.popleft()
 
 
-async def _send(standby: Caller, request: StandbyRequest, retry_seconds: float = _RETRY_SECONDS) -> StandbyResponse:
+async def _send(
+    standby: Caller,
+    request: StandbyRequest,
+    retry_seconds: float = _RETRY_SECONDS,
+    first_seconds: float = _FIRST_TIMEOUT_SECONDS,
+) -> StandbyResponse:
     """Send a request, and resend it while the standby elects a leader."""
-    deadline, seconds = trio.current_time() + retry_seconds, _FIRST_TIMEOUT_SECONDS
+    deadline, seconds = trio.current_time() + retry_seconds, first_seconds
     while True:
         try:
             response: StandbyResponse = await call(
@@ -160,6 +199,8 @@ async def _send(standby: Caller, request: StandbyRequest, retry_seconds: float =
         except EtcdError as error:
             if (error.code, error.message) == NOT_STANDBY:
                 raise NotStandby("the cluster is not a standby, or it has already been promoted") from error
+            if error.message.startswith(NOT_READY):
+                raise Blocked(error.code, error.message.removeprefix("etcdserver: ")) from error
             if error.code is Code.DATA_LOSS:
                 raise Diverged(error.message) from error
             if error.code is Code.ABORTED or is_permanent(error) or trio.current_time() >= deadline:

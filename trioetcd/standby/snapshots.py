@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Generator
 from pathlib import Path
 from typing import NamedTuple
-from zlib import crc32
 
 import msgpack
 
@@ -16,7 +15,8 @@ from trioetcd.storage.changes import Auth, Changes, revision_of
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.source import open_source
-from trioetcd.storage.etcd_files.state import REVISION_BYTES, auth_pairs, engine_pairs, main_revision
+from trioetcd.storage.etcd_files.state import auth_pairs, engine_pairs, history_of, main_revision
+from trioetcd.storage.history import History
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.resync import REPLACED
 from trioetcd.storage.schema import AUTH_CONFIG, AUTH_ROLE_PREFIX, AUTH_USER_PREFIX, LEASE_PREFIX
@@ -54,42 +54,9 @@ def read_position(path: Path) -> Position:
         return Position(max([number, *compacted]), checksum, (auth.revision, auth.enabled))
 
 
-class Version(NamedTuple):
-    """Identifies a version of a key. Only `create_revision` is set if the version itself has been compacted."""
-
-    create_revision: int
-    mod_revision: int = 0
-    value_checksum: int = 0
-
-    @classmethod
-    def of(cls, kv: m.KeyValue) -> Version:
-        return cls(kv.create_revision, kv.mod_revision, crc32(kv.value))
-
-
-class Ancestry(NamedTuple):
-    """What a compacted snapshot still shows about an earlier revision."""
-
-    versions: dict[bytes, Version]
-    is_bumped: bool
-    """Whether a restore or a forced promotion skipped revisions after it."""
-
-
-def read_ancestry(path: Path, revision: int) -> Ancestry:
-    versions: dict[bytes, Version] = {}
-    is_bumped = False
+def read_history(path: Path) -> History:
     with open_source(path) as source:
-        for key, record in source.database.items(b"key"):
-            kv, is_later = decode(m.KeyValue, record), main_revision(key) > revision
-            if len(key) > REVISION_BYTES:  # a tombstone
-                if not is_later:
-                    versions.pop(kv.key, None)
-            elif not kv.key:
-                is_bumped = is_later
-            elif not is_later:
-                versions[kv.key] = Version.of(kv)
-            elif kv.create_revision <= revision:
-                versions.setdefault(kv.key, Version(kv.create_revision))
-    return Ancestry(versions, is_bumped)
+        return history_of(source.database)
 
 
 def read_stream(path: Path) -> Generator[bytes, None, None]:
@@ -124,4 +91,4 @@ def drop_unfollowed(machine: StateMachine) -> None:
 
 def make_standby(machine: StateMachine) -> None:
     drop_unfollowed(machine)
-    machine.standby.activate(machine)
+    machine.standby.activate(machine, machine.read_history())

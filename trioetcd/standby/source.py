@@ -81,11 +81,13 @@ class Source:
     def __init__(self, client: Client, runtime: Runtime, cluster_id: int = 0) -> None:
         self.client = client
         self.cluster_id = cluster_id
+        self.term = 0  # the highest in any response
         self._runtime = runtime
 
     def check_identity(self, header: m.ResponseHeader | None) -> None:
         if header is None or not header.cluster_id:
             return
+        self.term = max(self.term, header.raft_term)
         self.cluster_id = self.cluster_id or header.cluster_id
         if header.cluster_id != self.cluster_id:
             raise WrongCluster(

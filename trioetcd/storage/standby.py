@@ -6,7 +6,12 @@ There is one writer at a time. CLAIM starts a session, and requests of earlier s
 if they were already in flight. Within a session requests are numbered, so a writer may resend one whose outcome it
 does not know. `trioetcd.standby` contains the writers. Session numbers never repeat, even after a DEMOTE.
 
-INSTALL only sets `is_installing`. The applier then replaces the engine before it applies another entry.
+INSTALL only sets `is_installing`. Before they apply another entry, the members either all replace their engines or all
+keep them (`resync_votes.py`).
+
+The history of the source (`history.py`) is stored apart from the status, because earlier releases ignore it. It never
+affects the result of a request. It is stored with the session number, and so expires when such a release applies a
+CLAIM or a DEMOTE, after which the data may belong to another history.
 """
 
 from __future__ import annotations
@@ -24,12 +29,21 @@ from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
 from trioetcd.storage.alarms import Alarms
 from trioetcd.storage.changes import Diverged, State, apply_changes, decode_changes, revision_of
 from trioetcd.storage.engine import Reader
+from trioetcd.storage.history import NO_HISTORY, History, decode_history, encode_history
 from trioetcd.storage.internal_ops import StandbyReset, StandbyUpdated
 from trioetcd.storage.leases import Leases
+from trioetcd.storage.lineage import Lineage
 from trioetcd.storage.members import Membership
 from trioetcd.storage.mvcc.records import decode_record
 from trioetcd.storage.resync import Pairs, resynced_pairs
-from trioetcd.storage.schema import META_STANDBY, META_STANDBY_CHUNKS, META_STANDBY_SNAPSHOT, id_key, prefix_end
+from trioetcd.storage.schema import (
+    META_STANDBY,
+    META_STANDBY_CHUNKS,
+    META_STANDBY_SNAPSHOT,
+    META_STANDBY_SOURCE,
+    id_key,
+    prefix_end,
+)
 from trioetcd.storage.state_component import Component
 from trioetcd.storage.writes import PendingWrites
 
@@ -40,6 +54,11 @@ READ_ONLY: Final = (
 NOT_STANDBY: Final = (Code.FAILED_PRECONDITION, "etcdserver: this cluster is not a standby")
 SUPERSEDED: Final = (Code.ABORTED, "etcdserver: another process has taken over the standby")
 
+ABANDONED: Final = "the resync was abandoned, and the standby kept its data: "
+NOT_READY: Final = "etcdserver: member "
+"""The start of an error that names a member whose state prevents a resync or a DEMOTE."""
+SPACE_ADVICE: Final = "free some space (`trioetcd defrag` reclaims that of an earlier attempt), or enlarge its disk"
+
 BUMP_MAX: Final = 1 << 40
 _STAGED_BYTES_MAX: Final = 1 << 30
 
@@ -47,6 +66,7 @@ _STAGED_BYTES_MAX: Final = 1 << 30
 class ClusterState(State, Protocol):
     alarms: Alarms
     members: Membership
+    history: Lineage
 
 
 def reset_remaining_ttls(leases: Leases) -> None:
@@ -60,27 +80,34 @@ class Standby(Component):
         self._chunks = [chunk for _, chunk in engine.range(META_STANDBY_CHUNKS, prefix_end(META_STANDBY_CHUNKS))]
         self.status: StandbyResponse = decode(StandbyResponse, engine.get(META_STANDBY) or b"")
         self.active = self.status.active  # copied, because every request checks it
+        stored = decode(StandbyResponse, engine.get(META_STANDBY_SOURCE) or b"")
+        self.source_history: bytes = stored.source_history if stored.session == self.status.session else b""
         self.changes = {}
 
-    def activate(self, state: State) -> None:
-        """Turn freshly restored data into a standby."""
+    def activate(self, state: State, history: History) -> None:
+        """Turn freshly restored data, which has that history, into a standby."""
         number = state.store.revision
         last = revision_of(number, (decode_record(raw) for _, raw in state.store.records(number, number)))
         self.status = StandbyResponse(active=True, source_revision=number, checksum=last.checksum)
+        self._store_source(encode_history(history))
         self._store()
 
-    def update(self, op: StandbyUpdated, state: State, skip_revisions: Callable[[int], None]) -> StandbyResponse:
+    def update(self, op: StandbyUpdated, state: ClusterState, skip_revisions: Callable[[int], None]) -> StandbyResponse:
         status, request = self.status, op.request or StandbyRequest()
         self._check_session(request)
         if request.action == Action.CLAIM:
             status.session, status.sequence = status.session + 1, 0
+            self._store_source(self.source_history)
             self._discard_staged()
         elif request.action == Action.OPEN:
             self._open(request, state, skip_revisions)
         elif request.sequence > status.sequence:
             self._continue_session(request, state)
         status.membership = op.membership
-        return self._respond(state)
+        response = self._respond(state)
+        if request.action == Action.CLAIM:
+            response.source_history = self.source_history
+        return response
 
     def reset(self, op: StandbyReset, state: ClusterState) -> StandbyResponse:
         request = op.request or StandbyRequest()
@@ -104,7 +131,7 @@ class Standby(Component):
         self._store()
         return replace(self.status, header=m.ResponseHeader(revision=state.store.revision))
 
-    def _continue_session(self, request: StandbyRequest, state: State) -> None:
+    def _continue_session(self, request: StandbyRequest, state: ClusterState) -> None:
         status = self.status
         if request.sequence != status.sequence + 1:
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: expected standby request {status.sequence + 1}")
@@ -120,6 +147,8 @@ class Standby(Component):
         elif request.action == Action.INSTALL:
             self._install(request, state)
         else:
+            if _decode_history(request.data):
+                self._store_source(request.data)
             status.error = request.error
             status.verified_revision = max(status.verified_revision, request.revision)
         status.sequence = request.sequence
@@ -142,6 +171,7 @@ class Standby(Component):
             checksum=given.checksum,
             error=given.error,
         )
+        self._store_source(encode_history(_decode_history(given.source_history)))
 
     def _load(self, request: StandbyRequest) -> None:
         status = self.status
@@ -150,13 +180,14 @@ class Standby(Component):
         self._writes.put(id_key(META_STANDBY_SNAPSHOT, status.snapshot_chunks), request.data)
         status.snapshot_chunks += 1
 
-    def _install(self, request: StandbyRequest, state: State) -> None:
+    def _install(self, request: StandbyRequest, state: ClusterState) -> None:
         _decode_status(request.data)
         if request.revision <= state.store.revision:  # watchers and hash checks rely on revisions never going back
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: the standby is at revision {state.store.revision}")
         # Stored after the last chunk, because the status changes only if the snapshot turns out to be valid.
         self._writes.put(id_key(META_STANDBY_SNAPSHOT, self.status.snapshot_chunks), request.data)
         self.status.is_installing = True
+        state.history.forget()
 
     def resynced_pairs(self, engine: Reader) -> Pairs:
         """Iterate over the engine that results from INSTALL. Raises `TransferDamage` if the snapshot is invalid."""
@@ -170,10 +201,12 @@ class Standby(Component):
             snapshot_chunks=0,
             is_installing=False,
         )
-        return resynced_pairs(engine, chunk_count=count, status=encode(status))
+        history = encode_history(_decode_history(given.source_history))
+        own = {META_STANDBY: encode(status), META_STANDBY_SOURCE: self._source_record(history)}
+        return resynced_pairs(engine, chunk_count=count, own=own)
 
     def abandon_snapshot(self, error: str) -> None:
-        """Keep the current data after an INSTALL whose snapshot is invalid."""
+        """Keep the current data after an INSTALL that failed."""
         self._discard_staged()
         self.status.error, self.status.is_installing = error, False
         self._store()
@@ -196,11 +229,13 @@ class Standby(Component):
         status.source_revision = max(status.source_revision, changes.source_revision)
         status.synced_ms = changes.synced_ms or status.synced_ms
 
-    def _open(self, request: StandbyRequest, state: State, skip_revisions: Callable[[int], None]) -> None:
+    def _open(self, request: StandbyRequest, state: ClusterState, skip_revisions: Callable[[int], None]) -> None:
         if request.revision != state.store.revision:
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: the standby is at revision {state.store.revision}")
         if not 0 <= request.bump <= BUMP_MAX:
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: the revision bump must be between 0 and {BUMP_MAX}")
+        state.history.promote(_decode_history(request.data), request.revision)
+        self._store_source(b"")
         self._discard_staged()
         self.status.active, self.status.promoted_revision = False, request.revision
         self.status.promoted_auth_revision = state.auth.revision
@@ -223,6 +258,13 @@ class Standby(Component):
         self.active = self.status.active
         self._writes.put(META_STANDBY, encode(self.status))
 
+    def _store_source(self, history: bytes) -> None:
+        self.source_history = history
+        self._writes.put(META_STANDBY_SOURCE, self._source_record(history))
+
+    def _source_record(self, history: bytes) -> bytes:
+        return encode(StandbyResponse(session=self.status.session, source_history=history))
+
     def digest_items(self) -> list[object]:
         return [encode(self.status), len(self._chunks)] if self.active else []
 
@@ -233,3 +275,11 @@ def _decode_status(data: bytes) -> StandbyResponse:
     except ProtoError as error:
         raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: invalid standby status: {error}") from error
     return status
+
+
+def _decode_history(data: bytes) -> History:
+    """An invalid history counts as none, because an earlier release would not reject the request."""
+    try:
+        return decode_history(data)
+    except ValueError:
+        return NO_HISTORY

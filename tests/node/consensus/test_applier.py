@@ -58,6 +58,7 @@ def make_applier(machine: Machine, clock: Callable[[], float] = lambda: 0.0) -> 
         ),  # type: ignore[arg-type]
         reconfiguration=SimpleNamespace(installed=lambda: None),  # type: ignore[arg-type]
         snapshotter=SimpleNamespace(begin_if_due=lambda: None, install=machine.install),  # type: ignore[arg-type]
+        staged_install=SimpleNamespace(),  # type: ignore[arg-type]
         membership=SimpleNamespace(changed=lambda: None),  # type: ignore[arg-type]
         wake_compactor=lambda: None,
         quota=SimpleNamespace(note_applied=lambda _: None),  # type: ignore[arg-type]

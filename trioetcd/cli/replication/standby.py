@@ -122,6 +122,11 @@ def init(snapshot: Path, **settings: str) -> None:
 @click.option(
     "--hash-interval", type=PositiveDuration(), default="15m", show_default=True, help="Time between hash checks."
 )
+@click.option(
+    "--trust-source",
+    is_flag=True,
+    help="Resync from etcd or trioetcd before 0.5.0 without proof that it was not wiped or restored.",
+)
 @metrics_option
 @unbounded
 async def follow(call: Invocation, hash_interval: float, **options: Any) -> None:
@@ -129,7 +134,13 @@ async def follow(call: Invocation, hash_interval: float, **options: Any) -> None
     runtime = real_runtime()
     with explained_failures():
         async with _open_both(call, _source_settings(call, options)) as (source, copy), until_signal(runtime):
-            follower = Follower(source=source, standby=copy, hash_seconds=hash_interval, runtime=runtime)
+            follower = Follower(
+                source=source,
+                standby=copy,
+                hash_seconds=hash_interval,
+                runtime=runtime,
+                trusts_source=options["trust_source"],
+            )
             async with serving_status(options["metrics_urls"], status=lambda: follower, rows=METRICS, log=runtime.log):
                 await follower.run()
 
@@ -186,6 +197,9 @@ async def status(call: Invocation) -> None:
 )
 @click.option("--force", is_flag=True, help="Promote without the source. Its latest writes may be lost.")
 @click.option(
+    "--ignore-fence", is_flag=True, help="With --force, promote although the source was fenced for another standby."
+)
+@click.option(
     "--bump-revision",
     type=click.IntRange(1, BUMP_MAX // 2),
     default=1_000_000_000,
@@ -204,6 +218,8 @@ async def promote(call: Invocation, *, fence_source: bool, force: bool, switch: 
             raise bad_arguments("--switch requires --fence-source")
         await _force(call, options)
         return
+    if options["ignore_fence"]:
+        raise bad_arguments("--ignore-fence requires --force")
     runtime, settings = real_runtime(), _source_settings(call, options)
     with explained_failures():
         async with _open_both(call, settings) as (source, copy), until_signal(runtime), until_hangup():
@@ -227,7 +243,9 @@ async def promote(call: Invocation, *, fence_source: bool, force: bool, switch: 
 
 
 async def _force(call: Invocation, options: dict[str, Any]) -> None:
-    force = partial(force_promotion, bump=options["bump_revision"], runtime=real_runtime())
+    force = partial(
+        force_promotion, bump=options["bump_revision"], ignores_fence=options["ignore_fence"], runtime=real_runtime()
+    )
     with explained_failures():
         if options["source_endpoints"]:
             settings = _source_settings(call, options)

@@ -15,6 +15,7 @@ import trio
 
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.snapshotting import Snapshotter
+from trioetcd.node.consensus.staged_install import StagedInstall
 from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.membership import MembershipView
@@ -68,6 +69,7 @@ class Applier:
         proposals: Proposals,
         reconfiguration: Reconfiguration,
         snapshotter: Snapshotter,
+        staged_install: StagedInstall,
         membership: MembershipView,
         wake_compactor: Callable[[], None],
         quota: UsageTracker,
@@ -82,6 +84,7 @@ class Applier:
         self._proposals = proposals
         self._reconfiguration = reconfiguration
         self._snapshotter = snapshotter
+        self._staged_install = staged_install
         self._membership = membership
         self._wake_compactor = wake_compactor
         self._quota = quota
@@ -211,7 +214,11 @@ class Applier:
     async def _finish_resync(self) -> None:
         """Swap in a standby's staged snapshot. The entry that requested it counts as applied only afterwards."""
         while self._machine.standby.status.is_installing:
-            await self._snapshotter.install_staged(self._note_loaded)
+            if not await self._staged_install.finish(self._note_loaded):
+                while not isinstance(head := self._queue[0], SnapshotMetadata):
+                    self._queue.popleft()  # the leader's snapshot covers these entries
+                await self._install(head)
+                self._publish()
             self._wake_compactor()
 
     def _note_loaded(self) -> None:

@@ -31,7 +31,7 @@ from trioetcd.raft.types import Message, Snapshot, SnapshotMetadata
 from trioetcd.slicing.scheduling import run_slices
 from trioetcd.storage.engine import View
 from trioetcd.storage.engine.folder import EngineFolder, Receiver
-from trioetcd.storage.engine.transfer import TransferDamage, write_engine, write_pairs
+from trioetcd.storage.engine.transfer import write_engine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.snapshots import SnapshotFiles
 
@@ -88,6 +88,11 @@ class IncomingSnapshot:
         self._size_bytes += len(data)
         if self._size_bytes >= _FEED_BYTES:
             await _call(self._run_blocking, self._write)
+
+    async def write(self, data: bytes) -> None:
+        """Like `feed`, without buffering."""
+        self._chunks.append(data)
+        await _call(self._run_blocking, self._write)
 
     async def finish(self) -> None:
         durations = self._durations
@@ -171,7 +176,7 @@ class Snapshotter:
             async with self._engine_lock:
                 if self.is_due:
                     self._record(await self._save())
-                # `install_staged` builds an engine for the applied index itself.
+                # `StagedInstall` builds an engine for the applied index itself.
                 passed = self._machine.applied.index - self._machine.standby.status.is_installing
                 await self._run_blocking(partial(self._engine_folder.discard_passed, passed))
 
@@ -245,41 +250,19 @@ class Snapshotter:
         """
         assert message.snapshot is not None
         self._wanted.set()
-        return self._incoming(message.snapshot.metadata.index)
+        return self.incoming(message.snapshot.metadata.index)
 
-    def _incoming(self, index: int) -> IncomingSnapshot:
+    def incoming(self, index: int) -> IncomingSnapshot:
         open_receiver = partial(self._engine_folder.receive, index)
         return IncomingSnapshot(open_receiver=open_receiver, run_blocking=self._run_blocking, durations=self._durations)
 
-    async def install_staged(self, on_loaded: Callable[[], None]) -> None:
-        """Replace a standby's data with the snapshot of its source that was staged through the log.
-
-        Each member builds the same engine for the applied index, and installs it as if the leader had sent it. Startup
-        finishes an interrupted swap only for the newest snapshot in the WAL, so one is taken at that index first.
-        """
+    async def take(self) -> SnapshotMetadata:
+        """Take a snapshot at the applied index now, and wait until the WAL records it."""
         async with self._engine_lock:
             metadata = await self._save()
             self._record(metadata)
         await self._wal_writer.wait_durable()
-        try:
-            await self._build_staged(metadata.index)
-        except TransferDamage as error:  # the same on every member
-            self._log.error("discarded an invalid snapshot of the source", error=str(error))
-            self._machine.standby.abandon_snapshot(f"the snapshot of the source was invalid: {error}")
-        else:
-            await self.install(metadata, on_loaded)
-
-    async def _build_staged(self, index: int) -> None:
-        incoming = self._incoming(index)
-        try:
-            with self._machine.engine.view() as view:
-                for chunk in write_pairs(self._machine.standby.resynced_pairs(view)):
-                    await incoming.feed(chunk)
-                    await trio.lowlevel.checkpoint()
-            await incoming.finish()
-        except BaseException:
-            await incoming.abort()
-            raise
+        return metadata
 
     async def install(self, metadata: SnapshotMetadata, on_loaded: Callable[[], None]) -> None:
         """Replace the state with a received engine. Nothing may be applied meanwhile, but reads continue.

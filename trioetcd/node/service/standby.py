@@ -6,25 +6,28 @@ from dataclasses import replace
 from typing import Final, cast
 
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
+from trioetcd.api.standby import CHUNK_BYTES, Action, StandbyRequest, StandbyResponse
 from trioetcd.node.calls import CallContext
 from trioetcd.node.components import Components
 from trioetcd.node.service.headers import Headers
+from trioetcd.node.service.resync_check import FetchSpareBytes, ResyncCheck, needed_bytes
 from trioetcd.storage.history import encode_history
 from trioetcd.storage.internal_ops import StandbyReset, StandbyUpdated
 from trioetcd.storage.requests import RaftRequest
 from trioetcd.storage.standby import NOT_STANDBY
 
 _RESETS: Final = (Action.DEMOTE, Action.LOAD, Action.INSTALL)
+_CHUNKS_PER_CHECK: Final = 16
 
 
 class StandbyService:
-    def __init__(self, *, components: Components, headers: Headers) -> None:
+    def __init__(self, *, components: Components, headers: Headers, fetch_spare_bytes: FetchSpareBytes) -> None:
+        self._readiness = ResyncCheck(components=components, fetch_spare_bytes=fetch_spare_bytes)
         self._components = components
         self._headers = headers
 
     async def control(self, request: StandbyRequest, context: CallContext) -> StandbyResponse:
-        """Serve STATUS with a linearizable read, and propose other actions. All but DEMOTE require a standby."""
+        """Serve STATUS and CHECK, and propose other actions. All but DEMOTE and CHECK require a standby."""
         components, machine = self._components, self._components.machine
         if request.action not in list(Action):
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: unknown standby action {request.action}")
@@ -33,12 +36,16 @@ class StandbyService:
             components.authenticator.check_root(context)  # a new member may only now have learned that auth is enabled
         if request.action == Action.STATUS:
             header, history = self._headers.current(), encode_history(machine.read_history())
-            return replace(machine.standby.status, header=header, is_full=self._is_full, history=history)
+            status = replace(machine.standby.status, source_history=machine.standby.source_history)
+            return replace(status, header=header, is_full=self._is_full, history=history)
+        if request.action == Action.CHECK:
+            await self._readiness.check(needed_bytes(request.bump))
+            return StandbyResponse(header=self._headers.current())
         if not machine.standby.active and request.action != Action.DEMOTE:
             raise ApiError(*NOT_STANDBY)
         op: StandbyReset | StandbyUpdated
         if request.action in _RESETS:
-            await components.known_requests.check(StandbyReset)
+            await self._readiness.check(self._bytes_to_build(request))
             op = StandbyReset(request=request)
         else:
             # The members' versions are not checked, because a member that is down must not block a promotion. One that
@@ -47,6 +54,13 @@ class StandbyService:
         response = cast("StandbyResponse", await components.proposals.submit(RaftRequest(op)))
         self._headers.complete(response.header)
         return response
+
+    def _bytes_to_build(self, request: StandbyRequest) -> int:
+        """Return the size of the staged snapshot if the members' space is to be checked now, and otherwise 0."""
+        status = self._components.machine.standby.status
+        is_due = request.action == Action.INSTALL or not (status.snapshot_chunks + 1) % _CHUNKS_PER_CHECK
+        is_new = request.action != Action.DEMOTE and request.sequence > status.sequence
+        return status.snapshot_chunks * CHUNK_BYTES if is_due and is_new else 0
 
     @property
     def _is_full(self) -> bool:

@@ -1,0 +1,75 @@
+"""How the members of a standby agree whether to install a staged snapshot or to abandon it.
+
+After INSTALL, each member builds a new engine, which can fail on some members and not on others. So no member swaps
+its engine in until the votes that follow INSTALL in the committed log have decided. Every member reads the same votes
+in the same order, before and after a restart, and the first rule that matches is final:
+
+    every member has voted, and one has FAILED    abandon: all members keep their data
+    every member has BUILT                        install
+    a member that has built votes to PROCEED      install: it has waited long enough for the others
+    a configuration change                        install: it prevents elections until it is applied
+
+A member that cannot build stays at INSTALL, serves its old data, and tries again.
+
+Abandoning needs every member's vote, because 0.4.0 swaps without voting. To every release, a vote is a request of a
+session that does not exist, so applying it changes nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import IntEnum
+from typing import Final
+
+from trioetcd.api.standby import StandbyRequest
+from trioetcd.raft.types import NORMAL, Entry
+from trioetcd.storage.internal_ops import StandbyUpdated
+from trioetcd.storage.requests import RaftRequest, decode_proposal
+
+_NO_SESSION: Final = -1
+
+
+class Vote(IntEnum):
+    """These are not values of `Action`, so a client cannot vote."""
+
+    BUILT = 100
+    FAILED = 101
+    PROCEED = 102
+
+
+class Tally:
+    """Counts the votes on the INSTALL entry at `index`."""
+
+    def __init__(self, index: int, member_ids: Iterable[int]) -> None:
+        self._index = index
+        self._member_ids = frozenset(member_ids)
+        self._failure = ""
+        self.next_index = index + 1
+        self.votes: dict[int, int] = {}  # each member's latest
+        self.is_decided = False
+        self.abandoned_for = ""
+
+    def request(self, member_id: int, vote: Vote, failure: str = "") -> RaftRequest:
+        ballot = StandbyRequest(action=vote, session=_NO_SESSION, sequence=self._index, error=failure)
+        return RaftRequest(StandbyUpdated(request=ballot, membership=member_id))
+
+    def count(self, entries: Iterable[Entry]) -> None:
+        """Read committed entries, starting at `next_index`."""
+        for entry in entries:
+            self.next_index = entry.index + 1
+            if entry.type is not NORMAL:
+                self.is_decided = True
+            elif entry.data:
+                for op, _, _ in decode_proposal(entry.data).requests:
+                    if isinstance(op, StandbyUpdated) and op.request is not None and not self.is_decided:
+                        self._count(op.membership, op.request)
+
+    def _count(self, member_id: int, ballot: StandbyRequest) -> None:
+        if ballot.action not in list(Vote) or ballot.sequence != self._index or member_id not in self._member_ids:
+            return
+        self.votes[member_id] = ballot.action
+        self._failure = self._failure or ballot.error
+        has_all = len(self.votes) == len(self._member_ids)
+        self.is_decided = has_all or ballot.action == Vote.PROCEED
+        if has_all and Vote.FAILED in self.votes.values():
+            self.abandoned_for = self._failure
