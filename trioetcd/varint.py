@@ -7,15 +7,15 @@ from __future__ import annotations
 
 from typing import Final
 
-_CACHED_MAX: Final = 8192
+_CACHED_MAX: Final = 16_384
 
 
 class VarintOverflow(ValueError):
     """A varint does not fit in 64 bits."""
 
 
-class HighBitsCache(dict[int, bytes]):
-    """Caches the encodings of a number's high bits (all but the lowest seven), which often repeat."""
+class VarintCache(dict[int, bytes]):
+    """Maps unsigned numbers to their encodings. It is faster than `varint` for numbers that often repeat."""
 
     def __missing__(self, number: int) -> bytes:
         out = bytearray()
@@ -30,7 +30,10 @@ class HighBitsCache(dict[int, bytes]):
         return encoded
 
 
-HIGH_BITS: Final = HighBitsCache()
+HIGH_BITS: Final = VarintCache()
+"""For all but the lowest seven bits of a number, such as a revision."""
+RECURRING: Final = VarintCache()
+"""For lengths, versions, terms and the IDs of members and clusters."""
 BYTES: Final = tuple(bytes((number,)) for number in range(256))
 
 

@@ -62,8 +62,7 @@ def protobuf(response: object) -> bytes:
     if not isinstance(response, WatchMessage):
         return proto_codec.encode(response)
     event = _proto_event_with_prev if response.delivery.prev_kv else _proto_event
-    events = [event(shared) for shared in response.delivery.events]
-    return proto_codec.encode_watch_response(_without_events(response), events)
+    return proto_codec.encode_watch_response(_without_events(response), map(event, response.delivery.events))
 
 
 def _without_events(response: WatchMessage) -> m.WatchResponse:
@@ -93,11 +92,11 @@ def _json_event_with_prev(shared: SharedEvent) -> bytes:
 
 def _proto_event(shared: SharedEvent) -> bytes:
     if shared.protobuf is None:
-        shared.protobuf = proto_codec.encode_watched_event(shared.message(with_prev=False))
+        shared.protobuf = proto_codec.encode_watched_event(shared.kv, None)
     return shared.protobuf
 
 
 def _proto_event_with_prev(shared: SharedEvent) -> bytes:
     if shared.protobuf_with_prev is None:
-        shared.protobuf_with_prev = proto_codec.encode_watched_event(shared.message(with_prev=True))
+        shared.protobuf_with_prev = proto_codec.encode_watched_event(shared.kv, shared.prev_kv)
     return shared.protobuf_with_prev

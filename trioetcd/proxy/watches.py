@@ -259,7 +259,7 @@ class ProxiedWatch(OpenWatch):
         for watcher, start in zip(watchers, starts, strict=True):
             request = watcher.request
             wanted = tuple(
-                one for one in events if one.mod_revision >= start and _FILTER_OF[one.event.type] not in request.filters
+                one for one in events if one.mod_revision >= start and _FILTER_OF[one.type] not in request.filters
             )
             if wanted or (not events and request.progress_notify and start <= header.revision + 1):
                 delivery = WatchDelivery(

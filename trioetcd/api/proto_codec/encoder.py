@@ -7,12 +7,12 @@
 Fields are written in field number order. Zero values are omitted, but message fields and oneof members are written
 whenever they are set.
 
-For speed, a tag and the first byte of its value or length come from a single lookup table.
+For speed, a tag and the first byte of its value come from a single lookup table, and lengths from a cache.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
 from typing import Any, Final
 
@@ -20,7 +20,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.compiled import Compiled
 from trioetcd.api.proto_codec.wire import DELIMITED, by_number, is_packed, tag_of
 from trioetcd.api.schema import FieldSpec, WireType, fields_of
-from trioetcd.varint import BYTES, HIGH_BITS, varint, varint_size
+from trioetcd.varint import BYTES, HIGH_BITS, RECURRING, varint, varint_size
 
 _HIGH_MASK: Final = (1 << 57) - 1
 
@@ -37,13 +37,17 @@ def encoded_size(message: object) -> int:
     return size
 
 
-def encode_watched_event(event: m.Event) -> bytes:
-    """Encode an event for `encode_watch_response`, including its tag and length."""
-    encoded = encode(event)
-    return b"".join((_WATCHED_EVENT_TAG, varint(len(encoded)), encoded))
+def encode_watched_event(kv: m.KeyValue, prev_kv: m.KeyValue | None) -> bytes:
+    """Encode an event for `encode_watch_response`, including its tag and length. Deletions have no create revision."""
+    current, previous = _encode_kv(kv), b""
+    head = (_PUT_AND_KV_TAG if kv.create_revision else _DELETE_AND_KV_TAG) + RECURRING[len(current)]
+    if prev_kv is not None:
+        previous = _encode_kv(prev_kv)
+        previous = _PREV_KV_TAG + RECURRING[len(previous)] + previous
+    return b"".join((_WATCHED_EVENT_TAG, RECURRING[len(head) + len(current) + len(previous)], head, current, previous))
 
 
-def encode_watch_response(response: m.WatchResponse, events: Sequence[bytes]) -> bytes:
+def encode_watch_response(response: m.WatchResponse, events: Iterable[bytes]) -> bytes:
     """Encode a WatchResponse with pre-encoded `events`. `response.events` must be empty.
 
     The events can simply be appended, because they are the last field.
@@ -59,7 +63,7 @@ def tagged(tag: int) -> tuple[bytes, ...]:
 
 def _encode_source(cls: type) -> Iterator[str]:
     """Yield the source of `run(message) -> bytes`."""
-    for tag in {tag_of(spec, packed=is_packed(spec)) for spec in fields_of(cls)}:
+    for tag in {tag_of(spec) for spec in fields_of(cls) if spec.wire_type not in DELIMITED}:
         yield f"tagged_{tag} = tagged({tag})"
     yield "def run(message):"
     yield "    parts = []"
@@ -75,6 +79,8 @@ def _encode_field(spec: FieldSpec) -> Iterator[str]:
     if is_packed(spec):
         yield f"v = b''.join([{_number('x', spec)} for x in v])"
         yield from _add_delimited(tag_of(spec, packed=True))
+    elif spec.wire_type is WireType.UINT64:  # IDs and terms
+        yield f"parts += {varint(tag_of(spec))!r}, recurring[v]"
     elif spec.wire_type not in DELIMITED:
         yield f"parts.append({_number('v', spec, tag_of(spec))})"
     else:
@@ -89,9 +95,7 @@ def _encode_field(spec: FieldSpec) -> Iterator[str]:
 
 
 def _add_delimited(tag: int) -> Iterator[str]:
-    yield "n = len(v)"
-    yield f"parts.append({_unsigned('n', tag)})"
-    yield "parts.append(v)"
+    yield f"parts += {varint(tag)!r}, recurring[len(v)], v"
 
 
 def _number(name: str, spec: FieldSpec, tag: int | None = None) -> str:
@@ -147,7 +151,9 @@ def _number_of(spec: FieldSpec, value: str) -> str:
     return value
 
 
-_ENCODERS: Final = Compiled("proto encoder", _encode_source, {"plain": BYTES, "high": HIGH_BITS, "tagged": tagged})
+_ENCODERS: Final = Compiled(
+    "proto encoder", _encode_source, {"plain": BYTES, "high": HIGH_BITS, "recurring": RECURRING, "tagged": tagged}
+)
 _SIZES: Final = Compiled("proto size", _size_source, {"varint_size": varint_size})
 
 _encode_any_range: Final = _ENCODERS[m.RangeResponse]
@@ -165,4 +171,8 @@ def _encode_range(response: m.RangeResponse) -> bytes:
 
 _ENCODERS[m.RangeResponse] = _encode_range
 
-_WATCHED_EVENT_TAG: Final = encode(m.WatchResponse(events=[m.Event()]))[:1]
+_encode_kv: Final = _ENCODERS[m.KeyValue]
+_WATCHED_EVENT_TAG: Final = encode(m.WatchResponse(events=[m.Event()]))[:-1]
+_PUT_AND_KV_TAG: Final = encode(m.Event(m.EventType.PUT, m.KeyValue()))[:-1]
+_DELETE_AND_KV_TAG: Final = encode(m.Event(m.EventType.DELETE, m.KeyValue()))[:-1]
+_PREV_KV_TAG: Final = encode(m.Event(prev_kv=m.KeyValue()))[:-1]

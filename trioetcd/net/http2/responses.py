@@ -220,18 +220,22 @@ class Responses:
 
     def _flush(self, stream: Stream, events: list[Event] | None = None) -> None:
         """Send as much buffered data as the flow-control windows allow."""
-        unsent = stream.unsent
+        unsent, output = stream.unsent, self.output
         name = stream.id.to_bytes(4)
+        full_head = _FRAME_BYTES_MAX.to_bytes(3) + _DATA_HEAD + name
         while unsent:
             piece = unsent[0]
-            size = min(len(piece), f.FRAME_BYTES_MAX, self._window, self._stream_window + stream.credit)
+            size = min(len(piece), self._window, self._stream_window + stream.credit)
             if size <= 0:
                 self._ack_pings()
                 if self._window <= 0:
                     self._starved[stream] = None
                 return
-            self.output += (size.to_bytes(3), _DATA_HEAD, name, piece[:size])
-            self._sent_frames += 1
+            last = (size - 1) // _FRAME_BYTES_MAX * _FRAME_BYTES_MAX  # the offset of the last frame's data
+            for start in range(0, last, _FRAME_BYTES_MAX):
+                output += (full_head, piece[start : start + _FRAME_BYTES_MAX])
+            output += ((size - last).to_bytes(3), _DATA_HEAD, name, piece[last:size])
+            self._sent_frames += last // _FRAME_BYTES_MAX + 1
             self._window -= size
             stream.credit -= size
             stream.unsent_bytes -= size

@@ -13,7 +13,7 @@ from pybase64 import b64encode
 
 from trioetcd.api.json_codec import encoder as json_encode
 from trioetcd.storage.mvcc.records import HEAD_BYTES, decode_record, read_head
-from trioetcd.varint import HIGH_BITS, varint
+from trioetcd.varint import RECURRING, varint
 
 EncodedKv = bytes
 """A `KeyValue` encoded as JSON, or as protobuf including its `RangeResponse` field tag and length."""
@@ -27,15 +27,15 @@ def protobuf_of(record: bytes) -> bytes:
     value_at = HEAD_BYTES + key_bytes
     value = record[value_at:]
     head = b"\x0a%b%b\x10%b\x18%b\x20%b%b" % (
-        HIGH_BITS[key_bytes],
+        RECURRING[key_bytes],
         record[HEAD_BYTES:value_at],
         varint(create),
         varint(mod),
-        varint(version),
-        value and b"\x2a" + varint(len(value)),
+        RECURRING[version],
+        value and b"\x2a" + RECURRING[len(value)],
     )
     tail = b"\x30" + varint(lease % 2**64) if lease else b""
-    return b"".join((b"\x12", varint(len(head) + len(value) + len(tail)), head, value, tail))
+    return b"".join((b"\x12", RECURRING[len(head) + len(value) + len(tail)], head, value, tail))
 
 
 def json_of(record: bytes) -> bytes:

@@ -9,11 +9,9 @@ Identical ranges share one entry, however many watchers they have.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right, insort
 from itertools import accumulate
 from typing import Final, Generic, NamedTuple, TypeVar
-
-from sortedcontainers import SortedDict
 
 T = TypeVar("T")
 _RECENT_MAX: Final = 64
@@ -30,7 +28,8 @@ class RangeIndex(Generic[T]):
 
     def __init__(self) -> None:
         self._bounded: dict[tuple[bytes, bytes], dict[T, None]] = {}
-        self._unbounded: SortedDict = SortedDict()  # start: ordered set of members
+        self._unbounded: dict[bytes, dict[T, None]] = {}  # start: ordered set of members
+        self._unbounded_starts: list[bytes] = []  # sorted
         self._nodes: list[_Node] = []
         self._placed: set[tuple[bytes, bytes]] = set()  # ranges in _nodes, including removed ranges
         self._starts: list[bytes] = []  # the start of each node
@@ -43,6 +42,8 @@ class RangeIndex(Generic[T]):
 
     def add(self, start: bytes, end: bytes | None, member: T) -> None:
         if end is None:
+            if start not in self._unbounded:
+                insort(self._unbounded_starts, start)
             self._unbounded.setdefault(start, {})[member] = None
             return
         members = self._bounded.get((start, end))
@@ -61,7 +62,7 @@ class RangeIndex(Generic[T]):
             members = self._unbounded[start]
             del members[member]
             if not members:
-                del self._unbounded[start]
+                del self._unbounded[start], self._unbounded_starts[bisect_left(self._unbounded_starts, start)]
             return
         members = self._bounded[start, end]
         del members[member]
@@ -80,11 +81,10 @@ class RangeIndex(Generic[T]):
         for start, end in self._recent:
             if start <= key < end:
                 found += self._bounded[start, end]
-        before = bisect_right(self._starts, key)
-        if before and self._end_max_up_to[before - 1] > key:
+        if self._starts and (before := bisect_right(self._starts, key)) and self._end_max_up_to[before - 1] > key:
             self._find_in_tree(key, found)
         if self._unbounded:
-            for start in self._unbounded.irange(None, key):
+            for start in self._unbounded_starts[: bisect_right(self._unbounded_starts, key)]:
                 found += self._unbounded[start]
         return found
 

@@ -7,6 +7,7 @@ format.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from trioetcd.api import messages as m
@@ -16,6 +17,7 @@ MESSAGE_BYTES_MAX: Final = 4 << 20
 """The largest message that gRPC clients accept by default."""
 _ENCODING_BYTES_MAX: Final = 128
 """An upper bound on the tags, lengths and numbers that protobuf adds to one event, or to a response."""
+_SIZE_BYTES: Final = attrgetter("size_bytes")
 _PUT: Final = int(m.EventType.PUT)
 _DELETE: Final = int(m.EventType.DELETE)
 
@@ -28,7 +30,6 @@ class SharedEvent:
     """
 
     __slots__ = (
-        "event",
         "json",
         "json_with_prev",
         "kv",
@@ -41,7 +42,6 @@ class SharedEvent:
     def __init__(self, kv: m.KeyValue, prev_kv: m.KeyValue | None = None) -> None:
         self.kv = kv  # for a deletion, only the key and mod revision are set
         self.prev_kv: m.KeyValue | None = None
-        self.event = m.Event(_PUT if kv.create_revision else _DELETE, kv)
         self.json: bytes | None = None
         self.json_with_prev: bytes | None = None
         self.protobuf: bytes | None = None
@@ -59,14 +59,16 @@ class SharedEvent:
         return len(prev_kv.value)
 
     @property
+    def type(self) -> int:
+        return _PUT if self.kv.create_revision else _DELETE
+
+    @property
     def mod_revision(self) -> int:
         return self.kv.mod_revision
 
     def message(self, *, with_prev: bool) -> m.Event:
         """Return the API message, optionally including the previous version."""
-        if not with_prev or self.prev_kv is None:
-            return self.event
-        return m.Event(self.event.type, self.event.kv, self.prev_kv)
+        return m.Event(self.type, self.kv, self.prev_kv if with_prev else None)
 
 
 class WatchDelivery(NamedTuple):
@@ -90,7 +92,7 @@ class WatchDelivery(NamedTuple):
     @property
     def size_bytes(self) -> int:
         """The approximate memory used by this delivery."""
-        return _OVERHEAD_BYTES + sum(event.size_bytes for event in self.events)
+        return _OVERHEAD_BYTES + sum(map(_SIZE_BYTES, self.events))
 
     def response(self, header: m.ResponseHeader) -> m.WatchResponse:
         """Build the response. `header` must already have the cluster ID, member ID and term."""
@@ -135,7 +137,8 @@ def _split_between_revisions(delivery: WatchDelivery) -> Iterator[WatchDelivery]
     events = delivery.events
     start = revision_start = revision = revision_bytes = 0
     message_bytes = _ENCODING_BYTES_MAX
-    if events and events[0].mod_revision != events[-1].mod_revision:
+    is_large = delivery.size_bytes + (len(events) + 1) * _ENCODING_BYTES_MAX > MESSAGE_BYTES_MAX
+    if is_large and events[0].mod_revision != events[-1].mod_revision:
         for index, event in enumerate(events):
             if event.kv.mod_revision != revision:
                 message_bytes += revision_bytes

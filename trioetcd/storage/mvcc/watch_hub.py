@@ -23,7 +23,7 @@ from typing import Final, NamedTuple, Protocol
 from trioetcd.api import messages as m
 from trioetcd.storage.mvcc.compaction import HistoryReader
 from trioetcd.storage.mvcc.deletion import PendingDeletion
-from trioetcd.storage.mvcc.records import decode_record, key_of
+from trioetcd.storage.mvcc.records import HEAD_BYTES, read_head
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, main_of, revision_of_record
 from trioetcd.storage.mvcc.versions import Change, Versions
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
@@ -363,8 +363,10 @@ class _Replay:
                 if has_enough or number > limit or read_bytes >= _BYTES_PER_REPLAY:
                     return self._revision
                 self._revision, self._previous_bytes = revision, 0
-            if watchers := self._watchers.of(key_of(record)):
-                loaded_bytes = self._add(decode_record(record), watchers)
+            create, mod, version, lease, key_bytes = read_head(record)
+            value_at = HEAD_BYTES + key_bytes
+            if watchers := self._watchers.of(key := record[HEAD_BYTES:value_at]):
+                loaded_bytes = self._add(m.KeyValue(key, create, mod, version, record[value_at:], lease), watchers)
                 self._previous_bytes += loaded_bytes
                 slice_bytes += loaded_bytes
             read_bytes += len(record)

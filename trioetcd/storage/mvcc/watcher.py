@@ -142,7 +142,5 @@ class WatcherSet:
 
     def of(self, key: bytes) -> list[Watcher]:
         """Return the watchers whose key or range matches `key`."""
-        found = list(self._exact.get(key, ()))
-        if self._ranges:
-            found.extend(self._ranges.find(key))
-        return found
+        found = self._ranges.find(key)
+        return [*self._exact[key], *found] if key in self._exact else found
