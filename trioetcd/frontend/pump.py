@@ -1,9 +1,9 @@
 """Runs streaming RPCs over any transport.
 
-A `StreamingCall` implements the RPC, and a `Wire` handles transport and encoding. `Pump` connects them with one reader
-task and one writer task. A stream closes when the responses are exhausted, the call raises ApiError, the deadline
-passes, the client disconnects or a request is invalid. If the client does not read, the writer blocks and responses
-stay in the call's buffers.
+A `StreamingCall` implements the RPC, and a `Wire` handles transport and encoding. `Pump` reads requests in the
+stream's task and writes responses in a second one. A stream closes when the responses are exhausted, the call raises
+ApiError, the deadline passes, the client disconnects or a request is invalid. If the client does not read, the writer
+blocks and responses stay in the call's buffers.
 """
 
 from __future__ import annotations
@@ -128,6 +128,7 @@ class Pump(InlineSender):
         self._refused: ApiError | None = None
         self._responded = False
         self._gone = False
+        self._is_over = False  # the reader or the writer has finished
 
     async def run(self, timeout_seconds: float | None) -> bool:
         """Relay requests and responses until the stream closes. Return False if the client disconnected."""
@@ -157,11 +158,13 @@ class Pump(InlineSender):
             self._calls.started()
 
     async def _relay(self, timeout_seconds: float | None) -> None:
-        with trio.move_on_after(float("inf") if timeout_seconds is None else max(timeout_seconds, 0)) as deadline:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._read, nursery.cancel_scope)
-                nursery.start_soon(self._write, nursery.cancel_scope)
-        if deadline.cancelled_caught:
+        async with trio.open_nursery() as nursery:
+            scope = nursery.cancel_scope
+            if timeout_seconds is not None:
+                scope.relative_deadline = max(timeout_seconds, 0)
+            nursery.start_soon(self._write, scope)
+            await self._read(scope)
+        if not self._is_over:
             self._error = deadline_exceeded()
             if not self._responded and self._refused is None:
                 self._refused = self._error
@@ -194,6 +197,7 @@ class Pump(InlineSender):
         except ApiError as error:
             self._refused = error
             self._calls.stream_failures["receive"] += 1
+        self._is_over = True
         scope.cancel()
 
     def send_nowait(self, response: object) -> bool:
@@ -213,4 +217,5 @@ class Pump(InlineSender):
         except _GONE:
             self._gone = True
             self._calls.stream_failures["send"] += 1
+        self._is_over = True
         scope.cancel()

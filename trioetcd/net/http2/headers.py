@@ -38,10 +38,11 @@ _HOP_BY_HOP: Final = frozenset({b"connection", b"proxy-connection", b"keep-alive
 class RequestHeaders:
     """The header fields of a request. Instances are cached and shared, and so is the application's `route`."""
 
-    __slots__ = ("content_length", "fields", "method", "path", "route")
+    __slots__ = ("_first", "content_length", "fields", "method", "path", "route")
 
     def __init__(self, fields: tuple[tuple[bytes, bytes], ...]) -> None:
         self.fields = fields
+        self._first = dict(reversed(fields))
         self.method = self.first(b":method") or b""
         self.path = self.first(b":path") or b""
         self.content_length: int | None = None
@@ -49,10 +50,7 @@ class RequestHeaders:
 
     def first(self, name: bytes) -> bytes | None:
         """Return the first value of the field `name`, which must be lowercase."""
-        for field, value in self.fields:
-            if field == name:
-                return value
-        return None
+        return self._first.get(name)
 
 
 class _Cut(NamedTuple):

@@ -15,30 +15,41 @@ import trio
 CALLS_PER_ITERATION: Final = 16
 """Callbacks per event loop iteration. Each wakes a task with about 0.2 ms of work."""
 
-_paced: Final[trio.lowlevel.RunVar[deque[Callable[[], object]]]] = trio.lowlevel.RunVar("paced calls")
+
+class _Pacer:
+    def __init__(self) -> None:
+        self.calls: deque[Callable[[], object]] = deque()
+        self.allowance = CALLS_PER_ITERATION  # renewed only by `call_some`, so it never covers more than one iteration
+
+    def call_some(self) -> None:
+        self.allowance = CALLS_PER_ITERATION
+        while self.calls and self.allowance:
+            self.allowance -= 1
+            self.calls[0]()
+            self.calls.popleft()  # pop last, so that a nested `pace` does not schedule this function twice
+        if self.calls:
+            try:
+                trio.lowlevel.current_trio_token().run_sync_soon(self.call_some)
+            except trio.RunFinishedError:
+                self.calls.clear()  # all tasks have exited
+
+
+_pacer: Final[trio.lowlevel.RunVar[_Pacer]] = trio.lowlevel.RunVar("pacer")
 
 
 def pace(call: Callable[[], object]) -> None:
-    """Schedule `call` for a later event loop iteration. It must not raise."""
+    """Run `call` now, or in a later event loop iteration if many others came first. It must not raise."""
     try:
-        calls = _paced.get()
+        pacer = _pacer.get()
     except LookupError:
-        calls = deque()
-        _paced.set(calls)
-    calls.append(call)
-    if len(calls) == 1:
-        trio.lowlevel.current_trio_token().run_sync_soon(_call_some, calls)
-
-
-def _call_some(calls: deque[Callable[[], object]]) -> None:
-    for _ in range(min(len(calls), CALLS_PER_ITERATION)):
-        calls[0]()
-        calls.popleft()  # pop last, so that a nested `pace` does not schedule this function twice
-    if calls:
-        try:
-            trio.lowlevel.current_trio_token().run_sync_soon(_call_some, calls)
-        except trio.RunFinishedError:
-            calls.clear()  # all tasks have exited
+        _pacer.set(pacer := _Pacer())
+    if pacer.allowance and not pacer.calls:
+        pacer.allowance -= 1
+        call()
+        return
+    pacer.calls.append(call)
+    if len(pacer.calls) == 1:
+        trio.lowlevel.current_trio_token().run_sync_soon(pacer.call_some)
 
 
 async def wait_paced() -> None:

@@ -17,7 +17,7 @@ MESSAGE_BYTES_MAX: Final = 4 << 20
 """The largest message that gRPC clients accept by default."""
 _ENCODING_BYTES_MAX: Final = 128
 """An upper bound on the tags, lengths and numbers that protobuf adds to one event, or to a response."""
-_SIZE_BYTES: Final = attrgetter("size_bytes")
+_SIZE_BYTES: Final[Callable[[SharedEvent], int]] = attrgetter("size_bytes")
 _PUT: Final = int(m.EventType.PUT)
 _DELETE: Final = int(m.EventType.DELETE)
 
