@@ -35,10 +35,6 @@ class Output(Protocol):
         """Wait until all output is sent or the client disconnects."""
         ...
 
-    async def run(self) -> None:
-        """Run the writer task, if this implementation needs one."""
-        ...
-
 
 class InlineOutput:
     """Writes without a dedicated task. The outbox takes over when the socket's buffer is full."""
@@ -98,9 +94,6 @@ class InlineOutput:
             if self._sent is None:
                 self._sent = trio.Event()
             await self._sent.wait()
-
-    async def run(self) -> None:
-        """Do nothing, because inline output needs no task."""
 
 
 class TaskOutput:

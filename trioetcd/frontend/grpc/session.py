@@ -25,7 +25,7 @@ from trioetcd.frontend.grpc.call_tasks import CallTasks
 from trioetcd.frontend.grpc.keepalive import Keepalive, PingGuard, SilenceWatch
 from trioetcd.frontend.grpc.lifecycle import TRANSITIONS, State, Trigger
 from trioetcd.frontend.grpc.metadata import is_expired, timeout_seconds
-from trioetcd.frontend.grpc.output import make_output
+from trioetcd.frontend.grpc.output import TaskOutput, make_output
 from trioetcd.frontend.grpc.status import trailers_only
 from trioetcd.net.http2 import (
     DataReceived,
@@ -167,28 +167,34 @@ class GrpcSession(Session, InlineReceiver):
                     await self._serve()
                 finally:
                     self.tasks.nursery = None
-                nursery.cancel_scope.cancel()
+                if self.tasks.count:
+                    nursery.cancel_scope.cancel()
         finally:
             self._sessions.busy.discard(self)
             self._sessions.idle.pop(self, None)
             self._abandon_all()
             self.connection.drop()
-            with trio.move_on_after(_CLOSE_SECONDS, shield=True), suppress(trio.BrokenResourceError):
-                await self._stream.aclose()
+            if self._inline_stream is not None:
+                self._inline_stream.close()
+            else:
+                with trio.move_on_after(_CLOSE_SECONDS, shield=True), suppress(trio.BrokenResourceError):
+                    await self._stream.aclose()
             if self._error is not None:
                 raise self._error
 
     async def _serve(self) -> None:
-        self.tasks.start(self._output.run)
+        if isinstance(self._output, TaskOutput):
+            self.tasks.start(self._output.run)
         self._output.flush_soon()
         with self._receiving:
             await self._receive()
         self._advance(Trigger.CLOSE)
         has_calls = self.is_busy
         self._abandon_all()
-        with trio.move_on_after(_CLOSE_SECONDS):
-            self._output.flush_soon()
-            await self._output.wait_sent()
+        if self.connection.output or self._output.is_blocked:
+            with trio.move_on_after(_CLOSE_SECONDS):
+                self._output.flush_soon()
+                await self._output.wait_sent()
         if has_calls:
             await wait_paced()  # the calls are canceled a few at a time
 

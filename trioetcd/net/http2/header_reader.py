@@ -28,6 +28,7 @@ class HeaderReader:
         """`heads` is the cache of decoded header blocks, which all connections share."""
         self._heads = heads
         self._decoder: Decoder | None = None  # used until the client sets its table size to 0
+        self._first_block: bytes | None = None  # served from the cache, and not yet in `_decoder`'s table
         self._is_stateless = False
         self.is_gathering = False
         """True while a CONTINUATION frame is expected."""
@@ -77,11 +78,20 @@ class HeaderReader:
         """
         if block[:1] == b"\x20" and block[1:2] and block[1] & 0xE0 != TABLE_SIZE_0:
             self._is_stateless = True
-            self._decoder = None
+            self._decoder = self._first_block = None
             return self._heads.find(block[1:])
+        if self._decoder is None and self._first_block is None:
+            # The first block may precede our settings, but it meets an empty table, so the cache can decode it too.
+            self._first_block = block
+            try:
+                return self._heads.find(block)
+            except ConnectionFault:  # it resizes the table, or refers to an entry that it added itself
+                self._first_block = None
         return decode_head(self._own_decoder(), block), None
 
     def _own_decoder(self) -> Decoder:
         if self._decoder is None:
             self._decoder = Decoder(max_header_list_size=DECODED_BYTES_MAX)
+            if self._first_block is not None:
+                self.skip(self._first_block)
         return self._decoder

@@ -78,3 +78,7 @@ class InlineStream(trio.abc.HalfCloseableStream):
     @abstractmethod
     async def finish_sending(self) -> None:
         """Wait until all buffered data has been sent."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Close immediately, discarding any buffered data."""

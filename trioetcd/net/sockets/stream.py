@@ -285,10 +285,10 @@ class LeanSocketStream(InlineStream):
             if self.unsent and not self._closed:
                 await self.finish_sending()
         finally:
-            self._close()
+            self.close()
         await trio.lowlevel.checkpoint()
 
-    def _close(self) -> None:
+    def close(self) -> None:
         if not self._closed:
             self._closed, self._gathered = True, []
             self._data_received = _no_receiver  # break the reference cycle

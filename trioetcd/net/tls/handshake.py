@@ -38,8 +38,8 @@ class SecureStream(LeanSocketStream):
         self.user: Final = user
         self.certificate: Final = sock.session.certificate
         self._secure_socket = sock
-        if reader is not None:
-            reader.mark_readable(self._fd)  # data may have arrived with the last handshake message
+        if reader is not None and sock.has_received:
+            reader.mark_readable(self._fd)  # data arrived with the last handshake message
 
     async def _wait_input(self) -> None:
         if self._secure_socket.has_received:
@@ -61,6 +61,7 @@ class Handshake:
         received = await self._receive_first() if is_server else b""
         received_bytes = len(received)
         while not await self._step(received):
+            await trio.lowlevel.wait_readable(self._socket)  # the remote side has not seen our messages yet
             received = await self._receive()
             if not received:
                 raise ConnectionResetError("the remote side closed the connection during the TLS handshake")
@@ -74,7 +75,7 @@ class Handshake:
         with trio.move_on_after(_LINGER_SECONDS), suppress(OSError):
             self._socket.shutdown(socket.SHUT_WR)
             while await self._receive():
-                continue
+                await trio.lowlevel.checkpoint()
 
     async def _step(self, received: bytes) -> bool:
         """Compute one step (about a millisecond with RSA) and send its output. Return True when done."""
@@ -103,9 +104,10 @@ class Handshake:
 
     async def _receive(self) -> bytes:
         while True:
-            await trio.lowlevel.wait_readable(self._socket)
-            with suppress(BlockingIOError):
+            try:
                 return self._socket.recv(_RECEIVE_BYTES)
+            except BlockingIOError:
+                await trio.lowlevel.wait_readable(self._socket)
 
     async def _send(self, output: bytes) -> None:
         data = memoryview(output)

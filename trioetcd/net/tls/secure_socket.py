@@ -37,7 +37,7 @@ class SecureSocket(socket.socket):
         super().__init__(sock.family, sock.type, sock.proto, fileno=sock.detach())
         self.setblocking(False)
         self.session = session
-        self.has_received = True
+        self.has_received = bool(self._decrypted) or session.is_ended
         """Whether `recv` may return data even though the socket is not readable."""
         self._unsent: bytes | memoryview = b""  # ciphertext that the socket has not accepted yet
         self._owed = 0  # plaintext bytes in `_unsent` that were reported as unsent

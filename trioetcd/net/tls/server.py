@@ -125,13 +125,19 @@ class TlsServer:
         self, sock: socket.socket, remote: str, protocols: tuple[str, ...], reader: EpollReader | None
     ) -> SecureStream:
         await trio.lowlevel.wait_readable(sock)  # outside the limiter, so that idle connections cannot exhaust it
-        async with self._limiter:
+        try:
+            self._limiter.acquire_nowait()  # saves an event loop iteration
+        except trio.WouldBlock:
+            await self._limiter.acquire()
+        try:
             handshake = Handshake(sock, self._contexts.current()[protocols].accept(), cpu_lock=self._cpu_lock)
             try:
                 secure = await handshake.run(is_server=True)
             except TlsFailure:
                 await handshake.refuse()
                 raise
+        finally:
+            self._limiter.release()
         try:
             user = await self._admit(secure.session, remote)
             return SecureStream(secure, user=user, reader=reader)

@@ -122,7 +122,7 @@ class Verification:
         if self.rejection is not None:
             return True  # further errors concern a path that will be discarded
         if code == _Code.ERR_INVALID_PURPOSE:
-            problem = self._wrong_usage(certificate)
+            problem = self._wrong_usage(certificate, _fields(certificate))
             if problem is None:
                 return True
         elif code in _PROBLEMS:
@@ -146,12 +146,13 @@ class Verification:
         sent = [leaf, *(others if self._host is None else others[1:])]  # only a client's list includes the leaf
         path = connection.get_verified_chain() if self.rejection is None else self._retry(sent[:_RETRY_CHAIN_MAX])
         assert path, "OpenSSL has verified the chain"
-        for one in path:
-            if problem := self._wrong_usage(one):  # OpenSSL also accepts obsolete usages in place of serverAuth
+        parsed = [_fields(one) for one in path]
+        for one, fields in zip(path, parsed, strict=True):
+            if problem := self._wrong_usage(one, fields):  # OpenSSL also accepts obsolete usages in place of serverAuth
                 raise TlsFailure(self._message(problem))
-        if problem := violation([_fields(one) for one in path]):
+        if problem := violation(parsed):
             raise TlsFailure(self._message(_describe(leaf, problem)))
-        certificate = _fields(leaf)
+        certificate = parsed[0]
         if self._host is not None and not is_valid_for(certificate, self._host):
             problem = f"it is not valid for {self._host!r} ({certificate}); add that name to its subjectAltName"
             raise TlsFailure(self._message(problem))
@@ -171,8 +172,8 @@ class Verification:
                 raise TlsFailure(self._message(problem))
         return path
 
-    def _wrong_usage(self, certificate: crypto.X509) -> str | None:
-        usages, needed = _fields(certificate).usages, f"{self._role}Auth"
+    def _wrong_usage(self, certificate: crypto.X509, fields: Certificate) -> str | None:
+        usages, needed = fields.usages, f"{self._role}Auth"
         if not usages or needed in usages or "any" in usages:
             return None
         return _describe(certificate, f"lacks the extended key usage {needed}; reissue it with that usage")
