@@ -38,6 +38,8 @@ BANS = (
             "production/environment.py",
             "net/http11/responses.py",
             "cli/replication/runtime.py",
+            "cli/backup/reading.py",
+            "backup/stores/bucket.py",  # times the real uploads
             "testing/server.py",
             "storage/engine/leveldb.py",  # sleeps in a thread while LevelDB's own thread works
         ),
@@ -74,6 +76,7 @@ BANS = (
             "cli/process/log_control.py",
             "cli/replication/runtime.py",
             "cli/ctl/snapshot.py",
+            "cli/backup/stopping.py",
         ),
     ),
     Ban(
@@ -92,7 +95,7 @@ BANS = (
         "the environment is read once, by the command",
         owners=(
             *("cli/member/serve.py", "cli/proxy/gateway.py", "cli/proxy/grpc_proxy.py"),
-            *("cli/member/config_command.py", "cli/commands.py", "cli/ctl/"),
+            *("cli/member/config_command.py", "cli/commands.py", "cli/ctl/", "cli/stores.py"),
             "storage/engine/closed_copy.py",  # TMPDIR, for offline commands
         ),
     ),

@@ -7,11 +7,14 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pyrage
+import pytest
 import trio
 from click.testing import CliRunner
 
+from tests.backup.memory_bucket import MemoryBucket
 from tests.standby.rig import Pair
-from trioetcd.backup.archive import Archive, Generation, format_time
+from trioetcd.backup.archive import format_time
+from trioetcd.backup.generation import Archive, Generation
 from trioetcd.backup.job import Backup, BackupStatus
 from trioetcd.backup.recording import Schedule
 from trioetcd.backup.stores import Cipher, Store
@@ -52,6 +55,11 @@ class Backups:
         self.read_flags: list[str] = []
         self.clock_error_seconds = 0.0
 
+    def use_objects(self, monkeypatch: pytest.MonkeyPatch) -> MemoryBucket:
+        self.store = store = MemoryBucket()
+        monkeypatch.setattr("trioetcd.cli.backup.reading.open_store", lambda _: store)
+        return store
+
     def use_encryption(self) -> None:
         self.encrypt, self.read_flags = encrypt_to([new_key(self.key)]), [f"--identity={self.key}"]
 
@@ -85,7 +93,7 @@ class Backups:
         return Archive(self.store).numbers()
 
     def generation(self, number: int) -> Generation:
-        return Generation(Archive(self.store), number)
+        return Archive(self.store).open(number)
 
     async def write(self, count: int) -> None:
         for number in range(count):
@@ -95,10 +103,16 @@ class Backups:
     def verify(self, code: int = 0, *flags: str) -> str:
         return self._run(code, "verify", str(self.path), *flags)
 
-    def restore(self, *flags: str, code: int = 0) -> str:
+    def list(self, *flags: str, code: int = 0) -> str:
+        return self._run(code, "list", str(self.path), *flags)
+
+    def log(self, *flags: str, code: int = 0) -> str:
+        return self._run(code, "log", str(self.path), *flags)
+
+    def restore(self, *flags: str, code: int | None = 0) -> str:
         self.output.unlink(missing_ok=True)
         output = self._run(code, "restore", str(self.path), str(self.output), *flags)
-        assert list(self.output.parent.glob("*restore*")) == ([] if code else [self.output])
+        assert [*self.output.parent.glob("*restore*")] == ([self.output] if "Restored" in self.stdout else [])
         return output
 
     def complete_until(self) -> str:
@@ -108,7 +122,8 @@ class Backups:
         self.restore(*flags)
         return hash_of(self.output)
 
-    def _run(self, code: int, *arguments: str) -> str:
+    def _run(self, code: int | None, *arguments: str) -> str:
         result = CliRunner().invoke(backup, [*arguments, *self.read_flags], catch_exceptions=False)
-        assert result.exit_code == code, result.output
+        assert code in (None, result.exit_code), result.output
+        self.stdout = result.stdout
         return result.output

@@ -11,11 +11,13 @@ import errno
 import math
 import sys
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from io import BufferedIOBase
 from pathlib import Path
 from random import Random
 from typing import Any
 
+import pytest
 import trio
 
 from tests.backup.backups import new_key
@@ -23,25 +25,39 @@ from tests.harness.seeds import run_seeds
 from tests.standby.history import History, keys_of
 from tests.standby.rig import Pair
 from tests.standby.simulation import Simulation, run_seed
-from trioetcd.backup.archive import Archive, BackupError, Generation
+from trioetcd.backup.archive import BackupError
+from trioetcd.backup.changelog import Query, read_log
+from trioetcd.backup.generation import Archive, Place
 from trioetcd.backup.job import Backup
+from trioetcd.backup.reader import Patience
 from trioetcd.backup.recording import Schedule
-from trioetcd.backup.restore import Point, Target, choose, inspect, restore
+from trioetcd.backup.restore import restore
+from trioetcd.backup.selection import Point, Target, choose
+from trioetcd.backup.stores import Outage, Piece
 from trioetcd.backup.stores.directory import Directory
 from trioetcd.backup.stores.encryption import decrypt_with, encrypt_to
-from trioetcd.backup.verification import verify
+from trioetcd.backup.verification import Verification, inspect
 from trioetcd.client.blocks import background
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.testing.member import START_OF_TIME
 
 
 class FaultyDirectory(Directory):
-    """Fails writes before, during or after their effect. After `is_killed` is set, nothing reaches the disk."""
+    """Fails reads, and writes before, during or after their effect. Once `is_killed`, nothing reaches the disk."""
 
     def __init__(self, path: Path, random: Random) -> None:
         super().__init__(path)
         self._random = random
         self.is_killed = False
+        self.down_until = 0.0
+
+    def list(self, folder: str = "") -> list[str]:
+        self._attempt(lambda: None, rate=0.005)
+        return super().list(folder)
+
+    def read(self, name: str, start: int, end: int) -> Piece:
+        self._attempt(lambda: None, rate=0.005)
+        return super().read(name, start, end)
 
     def create(self, name: str, data: bytes) -> None:
         self._attempt(lambda: Directory.create(self, name, data))
@@ -57,19 +73,55 @@ class FaultyDirectory(Directory):
 
     def delete_folder(self, folder: str) -> None:
         def delete_some() -> None:
-            for name in sorted(self.list(folder)):
+            for name in sorted(Directory.list(self, folder)):
                 if self._random.random() < 0.5:
                     self.delete(f"{folder}/{name}")
 
         self._attempt(lambda: Directory.delete_folder(self, folder), delete_some, rate=0.4)
 
     def _attempt(self, write: Callable[[], None], part: Callable[[], None] = lambda: None, rate: float = 0.04) -> None:
-        if not self.is_killed:
+        if not self.is_killed and trio.current_time() >= self.down_until:
             if self._random.random() > rate:
                 write()
                 return
             self._random.choice([write, part])()
-        raise OSError(errno.EIO, "a simulated fault")
+        raise Outage(errno.EIO, "a simulated fault")
+
+
+class StrugglingCopy:
+    """Serves a directory like a remote store that has outages, stalls and cut responses. It has its own clock."""
+
+    def __init__(self, path: Path, seed: float) -> None:
+        self._directory, self._random = Directory(path), Random(seed)
+        self._now = self._down_until = 0.0
+        self.locate = self._directory.locate
+        self.retries = 0
+        self.patience = Patience(math.inf, lambda: self._now, self._sleep, lambda *_: None)
+
+    def list(self, folder: str = "") -> list[str]:
+        self._disturb()
+        return self._directory.list(folder)
+
+    def read(self, name: str, start: int, end: int) -> Piece:
+        self._disturb()
+        data, total_bytes = self._directory.read(name, start, end)
+        return Piece(
+            data[: self._random.randrange(len(data) + 1) + 1] if self._random.random() < 0.2 else data, total_bytes
+        )
+
+    def _sleep(self, seconds: float) -> None:
+        self._now += seconds
+        self.retries += 1
+
+    def _disturb(self) -> None:
+        chance = self._random.random()
+        if chance < 0.01:
+            self._down_until = self._now + 60
+        elif chance < 0.1:
+            self._now += 30
+            raise Outage(errno.EIO, "a simulated stall")
+        if self._now < self._down_until:
+            raise Outage(errno.EIO, "a simulated outage")
 
 
 class BackupSimulation(Simulation):
@@ -79,7 +131,9 @@ class BackupSimulation(Simulation):
         super().__init__(pair, history, random)
         self._path, key = pair.snapshot.with_name("backup"), pair.snapshot.with_name("key")
         self._encrypt = random.choice([None, None, encrypt_to([new_key(key)])])
+        self._copy = StrugglingCopy(self._path, random.random())
         self._archive = Archive(Directory(self._path), decrypt_with([key]))
+        self._remote = Archive(self._copy, decrypt_with([key]), patience=self._copy.patience)
         self._schedule = Schedule(
             snapshot_seconds=random.choice([6, 20]),
             retention_seconds=random.choice([15, 1e6, 1e6]),
@@ -99,8 +153,16 @@ class BackupSimulation(Simulation):
         pair, random = self.pair, self.random
 
         async def run_slowly(work: Callable[[], Any]) -> Any:
-            await trio.sleep(random.choice([0, 0, 0.01, 0.2]))
+            chance = random.random()
+            if chance < 0.002:
+                store.down_until = trio.current_time() + random.uniform(1, 8)
+            await trio.sleep(8 if chance > 0.998 else random.choice([0, 0, 0.01, 0.2]))  # a stall, or latency
             return work()
+
+        async def run_unless_the_store_cannot_be_opened(job: Backup) -> None:
+            with suppress(Outage):
+                await job.run()
+            assert not job.status().revision, "a fault of the store stopped a running backup"
 
         runtime = pair.runtime._replace(
             wall_seconds=lambda: pair.runtime.wall_seconds() + self._clock_error_seconds, run_blocking=run_slowly
@@ -110,7 +172,7 @@ class BackupSimulation(Simulation):
             store, source = FaultyDirectory(self._path, random), self._disturbed(pair).source_client
             job = Backup(source=source, store=store, schedule=self._schedule, runtime=runtime, encrypt=self._encrypt)
             async with background() as nursery:
-                nursery.start_soon(job.run)
+                nursery.start_soon(run_unless_the_store_cannot_be_opened, job)
                 for _ in range(random.randrange(5, 150)):
                     await trio.sleep(0.2)
                     self._check_status(job)
@@ -146,8 +208,8 @@ class BackupSimulation(Simulation):
         """A crash leaves no damage, and loses nothing that was reported as stored."""
         if not self._reported_revision:
             return
-        assert verify(self._archive, lambda _: None).problems == [], "backup verification reported problems"
-        latest = choose(self._archive, Target())
+        assert Verification(self._remote, lambda _: None).run().problems == [], "backup verification reported problems"
+        (latest,) = choose(self._remote, Target(), warn=pytest.fail)
         assert latest.revision >= self._reported_revision, "the backup lost a revision that it had reported as stored"
         self._check_point(latest, hash_at=inspect(latest.generation).last_hash)
 
@@ -156,14 +218,15 @@ class BackupSimulation(Simulation):
         self._check_files()
         archive, reached = self._archive, self.history.reached
         for number in archive.numbers():
-            if archive.is_expiring(number) or not (generation := Generation(archive, number)).is_complete:
+            if number <= max(archive.expiry_marks(), default=0) or not (generation := archive.open(number)).is_complete:
                 continue
-            for revision in range(generation.manifest.position.revision, inspect(generation).last.revision + 1):
-                assert self._check_point(choose(archive, Target(revision), number=number)) == revision
+            assert generation.end.revision == inspect(generation).last.revision, "the summaries contradict the segments"
+            for revision in range(generation.manifest.position.revision, generation.end.revision + 1):
+                assert self._check_point(*choose(archive, Target(revision), number=number)) == revision
                 reached["restored revision"] += 1
         for seconds in range(int(trio.current_time())):
             try:
-                point = choose(archive, Target(time_ms=1000 * (int(START_OF_TIME) + seconds)))
+                point, *_ = choose(archive, Target(time_ms=1000 * (int(START_OF_TIME) + seconds)))
             except BackupError:  # in a gap, or outside the retention period
                 continue
             revision = self._check_point(point)
@@ -171,8 +234,17 @@ class BackupSimulation(Simulation):
                 f"a restore to time {seconds} s included writes committed after that time"
             )
             reached["restored time"] += 1
+        self._check_log()
+        reached["retried read"] += self._copy.retries
 
-    def _check_point(self, point: Point, hash_at: Point | None = None) -> int:
+    def _check_log(self) -> None:
+        states = self._model.states
+        for entry in read_log(self._remote, Query(is_deletions_only=True), warn=lambda _: None, fail=pytest.fail):
+            deleted = states[entry.revision - 1].keys() - states[entry.revision].keys()
+            assert (entry.keys, entry.first_key) == (len(deleted), min(deleted)), f"the model contradicts {entry}"
+            self.history.reached["logged deletion"] += 1
+
+    def _check_point(self, point: Point, hash_at: Place | None = None) -> int:
         machine, synced_ms = restore(point, MemoryEngine(), hash_at=hash_at)
         revision = machine.store.revision
         assert revision == point.revision

@@ -3,26 +3,39 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from datetime import timedelta
+from itertools import count
 from pathlib import Path
 from random import Random
 
 import pytest
 import trio
 
-from tests.backup.backups import Backups, new_key
+from tests.backup.backups import Backups, hash_of, new_key
+from tests.harness.calls import wait_for
 from tests.harness.installs import conda_program
-from tests.harness.object_storage import BUCKET, Relay, client_environment, s3_server
+from tests.harness.object_storage import (
+    BUCKET,
+    NO_RESPONSE,
+    SLOW_DOWN,
+    Relay,
+    client_environment,
+    create_locked_bucket,
+    error_response,
+    s3_server,
+)
 from tests.harness.servers import cluster_of, running
 from tests.standby.rig import Pair, machine_of
 from trioetcd.backup.archive import BackupError
-from trioetcd.backup.stores import bucket
+from trioetcd.backup.reader import Reader
+from trioetcd.backup.stores import Outage, bucket
 from trioetcd.backup.stores.bucket import Bucket
+from trioetcd.cli.stores import open_store
 from trioetcd.client.blocks import background
 from trioetcd.standby.snapshots import read_position
 
@@ -87,10 +100,10 @@ def test_create_never_overwrites_an_existing_object(url: str) -> None:
     store.create("object", b"first")
     with pytest.raises(FileExistsError):
         store.create("object", b"second")
-    with store.open("object") as file:
-        assert file.read() == b"first"
+    store.create("empty", b"")
+    assert (store.read("object", 1, 100), store.read("empty", 0, 100)) == ((b"irst", 5), (b"", 0))
     with pytest.raises(FileNotFoundError):
-        store.open("missing")
+        store.read("missing", 0, 1)
 
 
 def test_a_slow_but_progressing_upload_does_not_hit_the_stall_timeout(
@@ -109,10 +122,128 @@ def test_s3_errors_include_the_bucket_url_and_the_cause(
     with pytest.raises(OSError, match="SignatureDoesNotMatch") as caught:
         Bucket(url).list()
     assert (caught.value.filename, "\n" in str(caught.value)) == (url, False)
+    assert not isinstance(caught.value, Outage)
     relay.shutdown()
     relay.server_close()
-    with pytest.raises(OSError, match="Connection refused"):
+    with pytest.raises(Outage, match="Connection refused"):
         Bucket(url).list()
+
+
+def test_an_unanswered_upload_times_out_according_to_its_size_and_the_next_attempt_gets_longer(
+    url: str, relay: Relay, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(bucket, "_STALL", timedelta(seconds=1))
+    store, data = Bucket(url), bytes(400_000)
+    relay.intercept = lambda _: NO_RESPONSE
+    with pytest.raises(Outage, match="TimedOut"):
+        store.create("object", data)
+    relay.intercept, relay.upload_bytes_per_second = lambda _: None, 130_000  # too slow for the first timeout
+    while not store.list():
+        with suppress(Outage):
+            store.create("object", data)
+
+
+@pytest.mark.parametrize("fault", ["slow down", "stall", "cut"])
+async def test_a_restore_outlasts_faults_of_the_store(
+    archive: Backups, pair: Pair, relay: Relay, fault: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    archive.use_encryption()
+    await pair.source_client.put("large", Random(0).randbytes(1 << 20))
+    async with archive.recording(upload_seconds=0.2):
+        await archive.write(3)
+        await wait_stored(archive)
+    monkeypatch.setattr(bucket, "_STALL", timedelta(seconds=1))
+    attempts = count()
+    if fault == "cut":
+        relay.response_bytes_max = 50_000
+    else:
+        response, failures = (SLOW_DOWN, 9) if fault == "slow down" else (NO_RESPONSE, 2)
+        relay.intercept = lambda head: response if b"snapshot.db" in head and next(attempts) < failures else None
+    output = archive.restore()
+    assert hash_of(archive.output) == machine_of(pair.source).store.hash_kv().hash
+    assert fault == "cut" or "; retrying for up to " in output
+
+
+async def test_a_restore_gives_up_after_the_retry_timeout_and_a_longer_one_helps(
+    archive: Backups, relay: Relay
+) -> None:
+    async with archive.recording(upload_seconds=0.2):
+        await wait_stored(archive)
+    attempts = count()
+    relay.intercept = lambda _: SLOW_DOWN if next(attempts) < 13 else None
+    assert "SlowDown" in (output := archive.restore("--retry-timeout=1ms", code=1))
+    assert "--retry-timeout allows more time" in output
+    archive.restore("--retry-timeout=5m")
+    relay.intercept = lambda _: error_response("403 Forbidden", "InvalidAccessKeyId")
+    assert "retrying" not in archive.restore(code=1)
+
+
+@pytest.mark.parametrize("command", ["run", "verify"])
+def test_sigterm_stops_a_command_whose_request_is_unanswered(
+    url: str, relay: Relay, tmp_path: Path, command: str
+) -> None:
+    """The timeout of a request is raised to a day, so the process exits only if it abandons the request."""
+    (member,) = cluster_of("etcd", tmp_path / "source", count=1)
+    program = (
+        "import datetime, trioetcd.backup.stores.bucket as bucket, trioetcd.cli.main as cli;"
+        "bucket._STALL = datetime.timedelta(days=1); cli.main()"
+    )
+    words = [sys.executable, "-c", program, "backup", command, url]
+    stalled = b".changes " if command == "run" else b"GET /"
+    relay.intercept = lambda head: NO_RESPONSE if stalled in head else None
+    environment = os.environ | {"ETCDCTL_ENDPOINTS": member.client_url}
+    with running(member), subprocess.Popen(words, env=environment, stderr=subprocess.PIPE, text=True) as job:
+        try:
+            wait_for(lambda: any(stalled in one for one in relay.requests) or None, "the request", seconds_max=90)
+            job.terminate()
+            errors = job.communicate(timeout=60)[1]
+        finally:
+            job.kill()
+    assert (job.returncode, "were not saved" in errors) == ((0, True) if command == "run" else (143, False)), errors
+    assert "Traceback" not in errors
+
+
+async def test_a_bucket_with_object_lock_accepts_the_backup(
+    archive: Backups, pair: Pair, relay: Relay, server: int
+) -> None:
+    """SeaweedFS does not insist on a checksum as AWS does, so the relay looks for it."""
+    create_locked_bucket(server, "locked")
+    archive.path, archive.store = "s3://locked", open_store("s3://locked")
+    unchecked = []
+    relay.intercept = lambda head: (
+        unchecked.append(head[:100]) if head.startswith(b"PUT") and b"x-amz-checksum-sha256:" not in head else None
+    )
+    for number in range(6):  # more than one part of a multipart upload
+        await pair.source_client.put(f"large/{number}", Random(number).randbytes(1 << 20))
+    async with archive.recording(upload_seconds=0.2, snapshot_seconds=2, retention_seconds=0.1):
+        await until(lambda: archive.status().revision or unchecked)
+        assert unchecked == []
+        await until(lambda: not archive.store.list("generation-000001"))
+        await wait_stored(archive)
+    assert (unchecked, any(b"partNumber" in request for request in relay.requests)) == ([], True)
+    archive.verify()
+    assert archive.restored_hash() == machine_of(pair.source).store.hash_kv().hash
+
+
+def test_checksum_headers_can_be_turned_off(url: str, relay: Relay, monkeypatch: pytest.MonkeyPatch) -> None:
+    relay.intercept = lambda head: error_response("400 Bad Request", "Nope") if b"x-amz-checksum" in head else None
+    with pytest.raises(OSError, match="Nope"):
+        open_store(url).create("object", b"data")
+    monkeypatch.setenv("AWS_REQUEST_CHECKSUM_CALCULATION", "when_required")
+    open_store(url).create("object", b"data")
+
+
+@pytest.mark.parametrize("status", ["403 Forbidden", "200 OK"])
+def test_a_refused_deletion_is_a_permission_error(url: str, relay: Relay, status: str) -> None:
+    """A bulk deletion reports protected objects in a successful response."""
+    store = Bucket(url)
+    store.create("folder/object", b"data")
+    key = f"{url.removeprefix(f's3://{BUCKET}/')}/folder/object"
+    body = f"<DeleteResult><Error><Key>{key}</Key><Code>AccessDenied</Code><Message>no</Message></Error></DeleteResult>"
+    response = f"HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
+    relay.intercept = lambda head: response if head.startswith((b"POST", b"DELETE")) else None
+    with pytest.raises(PermissionError):
+        store.delete_folder("folder")
 
 
 @pytest.mark.parametrize("fault", ["is_down", "loses_responses"])
@@ -166,8 +297,8 @@ async def test_retention_deletes_old_objects_and_a_local_copy_of_the_bucket_is_r
     for folder in (name for name in archive.store.list() if name.startswith("generation")):
         for name in archive.store.list(folder):
             (archive.path / folder).mkdir(parents=True, exist_ok=True)
-            with archive.store.open(f"{folder}/{name}") as source, (archive.path / folder / name).open("wb") as target:
-                shutil.copyfileobj(source, target)
+            with Reader(archive.store).open(f"{folder}/{name}") as source:
+                (archive.path / folder / name).write_bytes(source.read())
     assert archive.restored_hash() == machine_of(pair.source).store.hash_kv().hash
 
 
@@ -205,7 +336,7 @@ def test_periodic_snapshots_are_uploaded_encrypted_and_pruned(url: str, relay: R
             job.kill()
     names = sorted(store.list())
     assert (first.rpartition("/")[2] in names, names[-1]) == (False, "a-note.snap")
-    with store.open(names[-2]) as file:
+    with Reader(store).open(names[-2]) as file:
         decrypt = [conda_program("age"), "--decrypt", "--identity", key, "--output", tmp_path / "a.snap"]
         subprocess.run(decrypt, input=file.read(), check=True)
     assert read_position(tmp_path / "a.snap").revision == 1

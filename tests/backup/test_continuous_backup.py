@@ -16,7 +16,7 @@ from tests.backup.backups import Backups
 from tests.standby.rig import Pair, enable_auth, machine_of, random_write, replicated_state, start_from
 from trioetcd.api import messages as m
 from trioetcd.backup.archive import format_time
-from trioetcd.backup.restore import inspect
+from trioetcd.backup.verification import inspect
 from trioetcd.client import put_op
 from trioetcd.storage.filesystem import DirectoryInUse
 from trioetcd.storage.mvcc.store import MvccStore
@@ -91,7 +91,8 @@ async def test_verify_and_restore_fail_on_a_corrupt_segment_and_report_its_path(
     damage(segment)
     last = inspect(archive.generation(1)).last.revision
     assert 2 < last <= (20 if index == 1 else 27)
-    for output in (archive.verify(1), archive.restore(code=1), archive.restore(f"--revision={last + 1}", code=1)):
+    lost = [archive.restore(f"--revision={last + 1}", code=1)] if last < 27 else []
+    for output in (archive.verify(1), archive.restore(code=1), *lost):
         assert str(segment) in output
         assert f"the last restorable revision before it is {last}" in output
     assert archive.restored_hash(f"--revision={last}") == machine_of(archive.pair.source).store.hash_kv(last).hash
@@ -118,8 +119,8 @@ async def test_a_torn_record_after_a_crash_is_not_reported_as_corruption(
 ) -> None:
     async with archive.recording(segment_bytes=1 << 20):
         await archive.write(2)
-    (end,) = archive.first.glob("*.end-*")
-    end.unlink()  # a crash skips this file
+    for pattern in ("*.end-*", "*.has-*"):  # a crash skips these files
+        next(archive.first.glob(pattern)).unlink()
     segment = archive.first / "000001.changes"
     segment.write_bytes(segment.read_bytes() + segment.read_bytes()[:torn_bytes])
     assert "revisions 2 to 4" in archive.verify()
@@ -176,7 +177,7 @@ async def test_restore_uses_the_previous_generation_if_the_newest_has_not_caught
 async def test_verify_fails_if_the_backup_is_older_than_max_age(
     autojump_clock: MockClock, archive: Backups, pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("trioetcd.cli.backup.commands.real_runtime", lambda: pair.runtime)
+    monkeypatch.setattr("trioetcd.cli.backup.restoring.real_runtime", lambda: pair.runtime)
     async with archive.recording():
         await trio.sleep(6)  # an idle source is not stale
         archive.verify(0, "--max-age=5s")
@@ -187,7 +188,7 @@ async def test_verify_fails_if_the_backup_is_older_than_max_age(
         assert 31 <= archive.status().lag_seconds < 32
         assert "10.0.0.1:2379" in archive.status().problem
     monkeypatch.setattr(
-        "trioetcd.cli.backup.commands.real_runtime", lambda: pair.runtime._replace(wall_seconds=lambda: 0)
+        "trioetcd.cli.backup.restoring.real_runtime", lambda: pair.runtime._replace(wall_seconds=lambda: 0)
     )
     assert "ends in the future" in archive.verify(1, "--max-age=1m")
 

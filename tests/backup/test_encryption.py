@@ -15,6 +15,7 @@ from trio.testing import MockClock
 from tests.backup.backups import Backups, new_key
 from tests.standby.rig import Pair, machine_of, start_from
 from trioetcd.backup.archive import BackupError
+from trioetcd.backup.stores.directory import Directory
 from trioetcd.backup.stores.encryption import decrypt_with, encrypt_to
 from trioetcd.cli.backup.commands import backup
 
@@ -36,10 +37,29 @@ async def test_an_encrypted_backup_is_readable_only_with_the_matching_private_ke
     assert archive.generation(1).manifest.position.checksum == 0
     assert archive.restored_hash() == machine_of(pair.source).store.hash_kv().hash
     new_key(archive.key)
-    assert "needs another --identity" in archive.restore(code=1)
+    for flags in ([], ["--revision=4"], [f"--time={archive.now(-0.2)}"]):
+        assert "needs another --identity" in (output := archive.restore(*flags, code=1))
+        assert "does not contain" not in output
+    assert "needs another --identity" in archive.log(code=1)
     archive.read_flags = []
-    for output in (archive.verify(1), archive.restore(code=1)):
+    for output in (archive.verify(1), archive.restore(code=1), archive.restore("--revision=4", code=1)):
         assert "is encrypted: pass the private key with --identity" in output
+
+
+async def test_the_age_of_a_backup_can_be_checked_without_the_private_key(
+    autojump_clock: MockClock, archive: Backups, pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("trioetcd.cli.backup.restoring.real_runtime", lambda: pair.runtime)
+    archive.read_flags = []
+    async with archive.recording(upload_seconds=2):
+        await trio.sleep(7)
+        assert "not decrypted" in archive.verify(0, "--max-age=3s")
+        assert "pass the private key" in archive.verify(1, "--max-age=3s", "--restore")
+        await pair.source.members[0].stop()
+        await trio.sleep(5)
+        assert "the backup is stale" in archive.verify(1, "--max-age=3s")
+    (archive.first / "000002.changes.age").unlink()
+    assert "000002.changes.age is missing" in archive.verify(1, "--max-age=1h")
 
 
 async def test_the_backup_lags_the_source_by_at_most_about_one_upload_interval(
@@ -76,6 +96,10 @@ async def test_an_encrypted_backup_starts_a_new_generation_on_restart_and_never_
     archive.encrypt = None
     with pytest.raises(BackupError, match="is encrypted: pass --recipient"):
         await archive.job().run()
+    archive.store = Directory(archive.path.with_name("new"))
+    async with archive.recording():
+        pass
+    assert archive.numbers() == [1]
 
 
 async def test_restore_requires_the_generation_flag_if_the_source_was_rolled_back_between_backup_runs(

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import errno
+import os
 import shutil
+import signal
+import subprocess
+import sys
 from io import BufferedIOBase
 from pathlib import Path
 
@@ -15,9 +19,12 @@ from tests.backup.backups import Backups
 from tests.standby.rig import Pair, machine_of
 from tests.standby.test_replication import limit_bandwidth
 from trioetcd.api import messages as m
-from trioetcd.backup import restore
+from trioetcd.backup import verification
+from trioetcd.backup.recording import Recording
 from trioetcd.client import put_op
+from trioetcd.standby.replicator import FellBehind
 from trioetcd.standby.source import Source
+from trioetcd.storage.changes import Changes
 
 
 @pytest.fixture
@@ -138,7 +145,7 @@ async def test_verify_ignores_a_generation_that_retention_deletes_during_verific
     async with archive.recording(retention_seconds=0.1):
         pass
     assert not archive.first.exists()
-    after, inspect = archive.path.rename(archive.path.with_name("after")), restore.inspect
+    after, inspect = archive.path.rename(archive.path.with_name("after")), verification.inspect
     before.rename(archive.path)
 
     def expire_and_inspect(*arguments: object) -> object:
@@ -147,7 +154,7 @@ async def test_verify_ignores_a_generation_that_retention_deletes_during_verific
             after.rename(archive.path)
         return inspect(*arguments)
 
-    monkeypatch.setattr(restore, "inspect", expire_and_inspect)
+    monkeypatch.setattr(verification, "inspect", expire_and_inspect)
     assert "generation-000003: revisions" in archive.verify()
     assert not after.exists()
 
@@ -184,3 +191,116 @@ async def test_the_backup_catches_up_on_a_large_revision_over_a_slow_link(
         await pair.source.wait_for(
             lambda: archive.status().revision == 3, "the backlog to be backed up", timeout_seconds=200
         )
+
+
+@pytest.mark.parametrize("refused", ["manifest.json", "snapshot.db"])
+async def test_a_healthy_recording_continues_if_the_next_generation_cannot_follow_the_source(
+    autojump_clock: MockClock, archive: Backups, pair: Pair, monkeypatch: pytest.MonkeyPatch, refused: str
+) -> None:
+    """The store refuses a file of the next generation, and the source compacts the revisions after its snapshot."""
+    store, client = archive.use_objects(monkeypatch), pair.source_client
+
+    def refuse(_: str, name: str) -> None:
+        if name == f"generation-000002/{refused}":
+            raise OSError(errno.EIO, "SlowDown")
+
+    async def fall_behind(recording: Recording, changes: Changes) -> None:
+        if recording.number == 2 and recording.revision > 5:
+            raise FellBehind(recording.revision)
+        await add(recording, changes)
+
+    add, store.before = Recording._add, refuse
+    monkeypatch.setattr(Recording, "_add", fall_behind)
+    async with archive.recording(snapshot_seconds=5, upload_seconds=1):
+        await trio.sleep(6)
+        await archive.write(10)
+        await client.compact(12)
+        store.before = lambda *_: None
+        await archive.write(40)
+        assert "compacted past" in archive.status().problem
+    async with archive.recording(snapshot_seconds=1000, upload_seconds=1):
+        await archive.write(5)
+    for revision in (7, 13, 30, 52, 57):
+        archive.restore(f"--revision={revision}")
+    assert "Restored revision 57 from generation-000001" in archive.restore()
+    assert ("gap" in archive.verify(), archive.status().gaps) == (False, 0)
+    async with archive.recording(retention_seconds=0.1):
+        pass
+    assert "Restored revision 57 " in archive.restore()
+
+
+async def test_a_protected_generation_does_not_stop_the_backup_or_the_deletion_of_others(
+    autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def protect(method: str, name: str) -> None:
+        if method == "delete" and name.startswith("generation-000001/") and "changes" not in name:
+            raise PermissionError(errno.EACCES, "AccessDenied", name)
+
+    store = archive.use_objects(monkeypatch)
+    store.before = protect
+    async with archive.recording(snapshot_seconds=2, retention_seconds=1, upload_seconds=1):
+        await archive.write(95)
+        assert (archive.numbers(), archive.status().problem) == ([1, 4, 5], "")
+        assert "generation-000001: expired" in archive.verify()
+        assert "generation-000001: expired" in archive.list()
+        store.before = lambda *_: None
+        await archive.write(20)
+    assert archive.numbers() == [5, 6]
+    assert "Restored revision 117 " in archive.restore()
+
+
+async def test_a_revision_is_restored_from_an_overlapping_generation_if_the_newer_one_is_damaged(
+    autojump_clock: MockClock, archive: Backups
+) -> None:
+    async with archive.recording(snapshot_seconds=1):
+        await archive.write(2)
+        await trio.sleep(1)
+    (archive.path / "generation-000002/snapshot.db").write_bytes(b"damaged")
+    assert "Restored revision 4 from generation-000001" in archive.restore("--revision=4")
+
+
+SIGNALED = """
+import os, shutil, sys
+import trioetcd.cli.files.etcd_files as files, trioetcd.cli.main as cli
+
+def after_signal(function):
+    def call(*arguments, **options):
+        os.kill(os.getpid(), {number})
+        return function(*arguments, **options)
+    return call
+
+shutil.rmtree = after_signal(shutil.rmtree)
+if {while_writing}:
+    files.write_snapshot = after_signal(files.write_snapshot)
+cli.main()
+"""
+
+
+@pytest.mark.process
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("command", "number", "while_writing"),
+    [
+        ("verify", signal.SIGTERM, True),
+        ("verify", signal.SIGINT, False),
+        ("restore", signal.SIGTERM, False),
+        ("restore", signal.SIGQUIT, True),
+    ],
+)
+async def test_a_signal_leaves_no_decrypted_files_even_if_it_arrives_during_the_cleanup(
+    autojump_clock: MockClock, archive: Backups, tmp_path: Path, command: str, number: int, while_writing: bool
+) -> None:
+    archive.use_encryption()
+    async with archive.recording():
+        await archive.write(1)
+    (scratch := tmp_path / "scratch").mkdir()
+    words = [sys.executable, "-c", SIGNALED.format(number=int(number), while_writing=while_writing), "backup", command]
+    words += [archive.path, "--restore" if command == "verify" else scratch / "restored.snap", *archive.read_flags]
+    done = subprocess.run(  # noqa: ASYNC221 # the virtual clock must not run meanwhile
+        words,
+        env=os.environ | {"TMPDIR": str(scratch)},
+        capture_output=True,
+        check=False,
+        preexec_fn=lambda: signal.signal(number, signal.SIG_DFL),  # a shell's background job ignores some signals
+    )
+    assert ([*scratch.iterdir()], done.returncode) == ([], 128 + number), done.stderr

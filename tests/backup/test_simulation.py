@@ -10,3 +10,4 @@ def test_restores_by_revision_and_by_time_match_the_reference_model(seed: int) -
     reached = run_seed(seed, BackupSimulation)  # raises if an invariant is violated
     assert reached["restored revision"]
     assert reached["restored time"]
+    assert reached["retried read"]

@@ -10,11 +10,13 @@ import json
 import os
 import socket
 import subprocess
+import sys
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from hashlib import sha256
 from pathlib import Path
 from socketserver import BaseRequestHandler, ThreadingTCPServer
 
@@ -108,10 +110,35 @@ def s3_server(folder: Path, certificates: Certificates | None = None) -> Iterato
             Path(f"/tmp/seaweedfs-{part}-grpc-{ports[f'{part}.port.grpc']}.sock").unlink(missing_ok=True)
 
 
+def create_locked_bucket(port: int, name: str) -> None:
+    """Create a bucket with Object Lock, whose objects are retained for a day. obstore has no such requests."""
+    rule = "<Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule>"
+    body = f"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>{rule}</ObjectLockConfiguration>"
+    url = f"http://127.0.0.1:{port}/{name}"
+    for target, data in ((url, ""), (f"{url}?object-lock=", body)):
+        command = ["curl", "--silent", "--fail-with-body", "-XPUT", "--aws-sigv4", "aws:amz:us-east-1:s3", target]
+        command += ["--user", f"{ACCESS_KEY}:{SECRET_KEY}", "-H", "x-amz-bucket-object-lock-enabled: true"]
+        command += ["-H", f"x-amz-content-sha256: {sha256(data.encode()).hexdigest()}", "--data-binary", data]
+        command += ["-H", "Content-Type: application/xml"]
+        done = subprocess.run(command, capture_output=True, text=True, env=client_environment(url), check=False)
+        if done.returncode:
+            raise ServerError(f"cannot create a locked bucket: {done.stdout}")
+
+
+def error_response(status: str, code: str) -> bytes:
+    body = f"<Error><Code>{code}</Code></Error>"
+    return f"HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
+
+
+SLOW_DOWN = error_response("503 Service Unavailable", "SlowDown")
+NO_RESPONSE = b""
+
+
 class Relay(ThreadingTCPServer):
     """Forwards connections to a port on loopback, with the faults that its attributes select."""
 
     daemon_threads = True
+    request_queue_size = 128
 
     def __init__(self, target: int) -> None:
         super().__init__(("127.0.0.1", 0), _Forward)
@@ -123,6 +150,11 @@ class Relay(ThreadingTCPServer):
         """While this is clear, a request is held after its first megabyte."""
         self.large_uploads.set()
         self.upload_bytes_per_second = float("inf")
+        self.delay_seconds = 0.0
+        self.response_bytes_max = sys.maxsize
+        """The connection is closed when a response reaches this size."""
+        self.intercept: Callable[[bytes], bytes | None] = lambda _: None
+        """Gets the start of each request, and may return a response to send instead of forwarding it."""
         self.requests: list[bytes] = []
 
     @contextmanager
@@ -140,28 +172,45 @@ class Relay(ThreadingTCPServer):
 
 class _Forward(BaseRequestHandler):
     server: Relay
+    _response_bytes = 0
 
     def handle(self) -> None:
         with socket.create_connection(("127.0.0.1", self.server.target)) as upstream:
+            for one in (upstream, self.request):
+                one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             responses = threading.Thread(target=self._respond, args=(upstream,), daemon=True)
             responses.start()
-            relay, request_bytes = self.server, 0
             with suppress(OSError):
-                while (data := self.request.recv(1 << 16)) and not relay.is_down:
-                    if data.startswith((b"GET /", b"PUT /", b"POST /")):
-                        relay.requests.append(data.partition(b"\r\n")[0])
-                        request_bytes = 0
-                    if (request_bytes := request_bytes + len(data)) > 1 << 20:
-                        relay.large_uploads.wait()
-                    time.sleep(len(data) / relay.upload_bytes_per_second)
-                    upstream.sendall(data)
+                self._forward(upstream)
             with suppress(OSError):
                 upstream.shutdown(socket.SHUT_RDWR)
             responses.join()
 
+    def _forward(self, upstream: socket.socket) -> None:
+        relay, request_bytes = self.server, 0
+        while (data := self.request.recv(1 << 16)) and not relay.is_down:
+            if data.startswith((b"GET /", b"PUT /", b"POST /", b"DELETE /")):
+                relay.requests.append(data.partition(b"\r\n")[0])
+                request_bytes = self._response_bytes = 0
+                time.sleep(relay.delay_seconds)
+                if (response := relay.intercept(data)) is not None:
+                    self.request.sendall(response)
+                    while self.request.recv(1 << 16):
+                        pass
+                    return
+            if (request_bytes := request_bytes + len(data)) > 1 << 20:
+                relay.large_uploads.wait()
+            time.sleep(len(data) / relay.upload_bytes_per_second)
+            upstream.sendall(data)
+
     def _respond(self, upstream: socket.socket) -> None:
+        relay = self.server
         with suppress(OSError):
-            while (data := upstream.recv(1 << 16)) and not self.server.loses_responses:
-                self.request.sendall(data)
+            while (data := upstream.recv(1 << 20)) and not (relay.loses_responses or relay.is_down):
+                room_bytes = relay.response_bytes_max - self._response_bytes
+                self._response_bytes += len(data)
+                self.request.sendall(data[:room_bytes])
+                if len(data) >= room_bytes:
+                    break
         with suppress(OSError):
             self.request.shutdown(socket.SHUT_RDWR)

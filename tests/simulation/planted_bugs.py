@@ -216,8 +216,8 @@ BUGS = [
     Bug(
         "backup-drops-failed-write",
         "recording",
-        "data, progress = self._batch",
-        "(data, progress), self._batch = self._batch, None",
+        "data, summary, progress = self._batch",
+        "(data, summary, progress), self._batch = self._batch, None",
         test="backup",
     ),
     Bug("backup-trusts-clock-jump", "clock", "now - self._step[1] < _SETTLE_SECONDS", "False", test="backup"),

@@ -1,6 +1,7 @@
 """Continuous backup and point-in-time restore. This code runs outside the members, as a client.
 
-    source --> Replicator --> Recording --> GenerationWriter --> Store --> Generation --> restore, verification
+    source --> Replicator --> Recording --> GenerationWriter --> Store --> Generation --> restore
 
 `job.py` schedules the snapshots, and `archive.py` defines the format. `trioetcd.standby` supplies the replicator.
+`selection.py`, `verification.py` and `changelog.py` read generations for the other commands.
 """

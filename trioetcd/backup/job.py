@@ -5,7 +5,8 @@
                                                           | upload snapshot  |
 
 Both generations are recorded during the upload. The current one is the only restorable one until the upload finishes,
-and the next one could not catch up afterwards if the source compacted in the meantime.
+and the next one could not catch up afterwards if the source compacted in the meantime. The current one stops only
+when its successor has caught up with it.
 """
 
 from __future__ import annotations
@@ -16,23 +17,32 @@ from contextlib import AbstractContextManager, ExitStack, asynccontextmanager
 from functools import partial
 from io import BufferedIOBase
 from math import inf
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 import trio
 
+from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
-from trioetcd.backup.archive import Archive, BackupError, Generation, Manifest, path_of
-from trioetcd.backup.archive_writer import GenerationWriter, delete_expired
+from trioetcd.backup.archive import BackupError, Manifest, path_of
+from trioetcd.backup.archive_writer import GenerationWriter
 from trioetcd.backup.clock import SteadyClock
-from trioetcd.backup.recording import FENCED, RETRY_SECONDS, Progress, Recording, Schedule, is_fenced, retry
+from trioetcd.backup.continuity import find_witness, furthest, last_history
+from trioetcd.backup.generation import Archive, Generation
+from trioetcd.backup.recording import FENCED, RETRY_SECONDS, Progress, Recording, Schedule, Unproven, is_fenced, retry
+from trioetcd.backup.retention import delete_expired
 from trioetcd.backup.stores import Cipher, Store
 from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
 from trioetcd.standby.replicator import FellBehind
 from trioetcd.standby.snapshots import Position, read_position
-from trioetcd.standby.source import Runtime, Source, is_permanent
-from trioetcd.storage.changes import Diverged
+from trioetcd.standby.source import Runtime, Source, WrongCluster, is_permanent
+from trioetcd.storage.changes import Diverged, Revision
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
+from trioetcd.storage.etcd_files.source import open_source
+from trioetcd.storage.etcd_files.state import history_of
+from trioetcd.storage.history import History, Relation, compare, encode_history
+
+T = TypeVar("T")
 
 _RESTART_SECONDS: Final = 60.0
 """The minimum time between unplanned snapshots, which limits disk use if the source keeps diverging."""
@@ -52,6 +62,25 @@ class BackupStatus(NamedTuple):
     write_failures: int
     gaps: int
     problem: str
+
+
+class _Previous(NamedTuple):
+    """Where the backup stopped following the source."""
+
+    number: int
+    source_id: int
+    history: History
+    revision: int
+
+
+class _Snapshot(NamedTuple):
+    position: Position
+    history: History
+    witness: Revision | None
+
+
+class _CannotFollow(Exception):
+    """A new generation could not record the changes after its snapshot."""
 
 
 class Backup:
@@ -97,7 +126,7 @@ class Backup:
             resumed = await self._runtime.run_blocking(self._resume)
             async with background() as nursery:
                 if resumed is not None:
-                    self._current = self._start_recording(nursery, *resumed)
+                    self._current = self._start_recording(nursery, *resumed, is_resumed=True)
                     age_ms = max(self._runtime.now_ms() - self._current.manifest.created_ms, 0)
                     self._snapshot_at = trio.current_time() - age_ms / 1000
                 while True:
@@ -108,25 +137,52 @@ class Backup:
                     if not waiting.cancelled_caught:
                         await self._try_next_generation(nursery)
 
-    def _resume(self) -> tuple[GenerationWriter, Position] | None:
-        archive = Archive(self._store)
+    def _resume(self) -> tuple[GenerationWriter, Position, History] | None:
         try:
-            generations = (Generation(archive, number) for number in reversed(archive.numbers()))
-            last = next((one for one in generations if one.is_complete), None)
+            last = self._last_generation()
             if last is None or self._encrypt is not None:  # without a private key, the last position is unreadable
                 return None
             if not last.manifest.is_encrypted:
-                return GenerationWriter.resume(self._store, last, segment_bytes=self._schedule.segment_bytes)
+                writer, position = GenerationWriter.resume(
+                    self._store, last, segment_bytes=self._schedule.segment_bytes
+                )
+                return writer, position, last.read_history()
         except BackupError as error:
             self._runtime.log.error("the last generation is damaged; starting from a new snapshot", error=str(error))
             self._gaps += 1
             return None
         raise BackupError(f"{self._store.locate()} is encrypted: pass --recipient, or use a new destination")
 
-    def _start_recording(self, nursery: trio.Nursery, writer: GenerationWriter, position: Position) -> Recording:
+    def _last_generation(self) -> Generation | None:
+        """Return the generation that followed the source last. Raises `BackupError` if the newest is damaged."""
+        archive = Archive(self._store)
+        newest_first: list[Generation] = []
+        for _, found in archive.open_each(archive.numbers()[::-1]):
+            if isinstance(found, BackupError):
+                if not newest_first:
+                    raise found
+            elif found.is_complete:
+                newest_first.append(found)
+        return furthest(last_history(newest_first[::-1])) if newest_first else None
+
+    def _read_previous(self) -> _Previous | None:
+        try:
+            last = self._last_generation()
+            if last is None:
+                return None
+            return _Previous(last.number, last.manifest.source_id, last.read_history(), last.end.revision)
+        except BackupError as error:
+            self._runtime.log.warning("cannot compare the source with the last generation", error=str(error))
+            return None
+
+    def _start_recording(
+        self, nursery: trio.Nursery, writer: GenerationWriter, position: Position, history: History, *, is_resumed: bool
+    ) -> Recording:
         recording = Recording(
             writer,
             position,
+            history,
+            is_resumed=is_resumed,
             client=self._client,
             schedule=self._schedule,
             clock=self._clock,
@@ -151,7 +207,7 @@ class Backup:
                 raise
             self._note_snapshot_problem(error.message if isinstance(error, EtcdError) else str(error))
             self._retry_at = trio.current_time() + RETRY_SECONDS
-        except (OSError, BoltDamage) as error:
+        except (OSError, BoltDamage, _CannotFollow) as error:
             self._note_snapshot_error(error)
             self._retry_at = trio.current_time() + self._backoff_seconds
             self._backoff_seconds = min(2 * self._backoff_seconds, _BACKOFF_SECONDS[1])
@@ -159,60 +215,94 @@ class Backup:
             self._snapshot_problem, self._backoff_seconds, self._expire_at = "", _BACKOFF_SECONDS[0], -inf
 
     async def _start_next_generation(self, nursery: trio.Nursery) -> None:
-        run_blocking, current = self._runtime.run_blocking, self._current
+        current = self._current
         gap = None if current is None else current.divergence
+        running = current if gap is None else None
+        previous = None
+        if current is None:
+            previous = await self._persist(self._read_previous)
+        elif gap is not None:
+            previous = _Previous(current.number, current.manifest.source_id, current.history, current.revision)
         source = Source(self._client, self._runtime)
         async with self._temporary(self._store.staging) as staged:
-            position = await self._download(source, staged)
+            snapshot = await self._download(source, staged, previous)
+            position = snapshot.position
             while not self._clock.is_settled:  # noqa: ASYNC110 # the clock can only be polled
                 await trio.sleep(RETRY_SECONDS)
             created_ms, created_at = self._runtime.now_ms() + 1, trio.current_time()
-            if current is not None and gap is None:
-                await current.wait_synced()  # proves that the snapshot belongs to the current history
-                if current.divergence is not None:
+            if running is not None:
+                await running.wait_synced()  # proves that the snapshot belongs to the current history
+                if running.divergence is not None:
                     return
-            number = max(await run_blocking(Archive(self._store).numbers), default=0) + 1
+            relation = _relate(previous, gap, snapshot, source.cluster_id)
+            number = max(await self._persist(Archive(self._store).numbers), default=0) + 1
             manifest = Manifest(
                 format=2,
                 source_id=source.cluster_id,
-                history=number if current is None or gap is not None else current.manifest.history,
+                history=number if running is None else running.manifest.history,
                 created_ms=created_ms,
                 position=position if self._encrypt is None else position._replace(checksum=0),
                 is_encrypted=self._encrypt is not None,
-                is_replacement=gap is not None and not isinstance(gap, FellBehind),
+                source_history=encode_history(snapshot.history),
+                previous=0 if previous is None else previous.number,
+                is_continuation=relation is Relation.CONTINUES,
+                is_replacement=relation is Relation.DIVERGED,
+                has_summaries=True,
             )
             writer = GenerationWriter(
                 self._store, number, manifest, encrypt=self._encrypt, segment_bytes=self._schedule.segment_bytes
             )
-            await retry(partial(run_blocking, writer.write_manifest), self._note_snapshot_error)
-            successor = self._start_recording(nursery, writer, position)
-            await retry(partial(run_blocking, partial(writer.write_snapshot, staged)), self._note_snapshot_error)
+            await self._persist(writer.write_manifest)
+            if relation is Relation.UNKNOWN and snapshot.witness is not None:
+                await self._persist(partial(writer.write_witness, snapshot.witness))
+            successor = self._start_recording(nursery, writer, position, snapshot.history, is_resumed=False)
+            await _check_successor(running, successor, position.revision)
+            await self._persist(partial(writer.write_snapshot, staged))
         self._runtime.log.info("saved a snapshot", path=self._store.locate(writer.name), revision=position.revision)
         if current is not None:
+            await _check_successor(running, successor, current.revision)
             current.stop()
             self._previous = current.stored
         if manifest.history == number:
             self._restart_at = trio.current_time() + _RESTART_SECONDS
-        self._gaps += gap is not None
+        if previous is not None:
+            self._report_break(previous, gap, relation, snapshot)
         self._current, self._snapshot_at = successor, created_at
 
-    async def _download(self, source: Source, staged: BufferedIOBase) -> Position:
+    def _report_break(self, previous: _Previous, gap: Diverged | None, relation: Relation, snapshot: _Snapshot) -> None:
+        log = self._runtime.log.bind(previous_generation=previous.number, previous_revision=previous.revision)
+        is_unrelated = relation is Relation.UNKNOWN and snapshot.witness is None and previous.revision > 1
+        if relation is Relation.DIVERGED:
+            log.error("the source was wiped, restored or replaced since the previous generation")
+        elif is_unrelated:
+            log.error("the source has none of the previous generation's data, so it may be a different cluster")
+        elif relation is Relation.UNKNOWN:
+            log.info("the source has no history identity; a restore will compare its data with the previous generation")
+        if relation is Relation.DIVERGED or is_unrelated or not isinstance(gap, Unproven | None):
+            self._gaps += 1
+
+    async def _persist(self, work: Callable[[], T]) -> T:
+        result: T = await retry(partial(self._runtime.run_blocking, work), self._note_snapshot_error)
+        return result
+
+    async def _download(self, source: Source, staged: BufferedIOBase, previous: _Previous | None) -> _Snapshot:
         """Write a verified snapshot to `staged`. Plaintext never reaches the store of an encrypted backup."""
         if self._encrypt is None:
-            return await self._download_plaintext(source, staged)
+            return await self._download_plaintext(source, staged, previous)
         async with self._temporary(tempfile.TemporaryFile) as plaintext:
-            position = await self._download_plaintext(source, plaintext)
+            snapshot = await self._download_plaintext(source, plaintext, previous)
             plaintext.seek(0)
             await self._runtime.run_blocking(partial(self._encrypt, plaintext, staged))
-        return position
+        return snapshot
 
-    async def _download_plaintext(self, source: Source, file: BufferedIOBase) -> Position:
+    async def _download_plaintext(self, source: Source, file: BufferedIOBase, previous: _Previous | None) -> _Snapshot:
+        """The snapshot is taken after `previous` was read, so only a replaced source can have a lower revision."""
         await source.head()
         await _check_unfenced(source)
         await source.download(file)
         await _check_unfenced(source)
-        position: Position = await self._runtime.run_blocking(lambda: read_position(path_of(file)))
-        return position
+        snapshot: _Snapshot = await self._runtime.run_blocking(partial(_read_snapshot, file, previous))
+        return snapshot
 
     @asynccontextmanager
     async def _temporary(
@@ -228,14 +318,20 @@ class Backup:
 
     async def _delete_expired(self) -> None:
         oldest_ms = self._runtime.now_ms() - 1000 * self._schedule.retention_seconds
+        running = None if self._current is None else self._current.number
         self._expire_at = trio.current_time() + _EXPIRE_SECONDS
         try:
             await self._runtime.run_blocking(
-                partial(delete_expired, self._store, oldest_ms=oldest_ms, log=self._runtime.log)
+                partial(delete_expired, self._store, oldest_ms=oldest_ms, running=running, log=self._runtime.log)
             )
         except OSError as error:
             self._write_failures += 1
-            self._runtime.log.error("failed to delete expired generations", error=str(error))
+            if isinstance(error, PermissionError):
+                self._runtime.log.warning(
+                    "the destination protects expired generations; keeping them", error=str(error)
+                )
+            else:
+                self._runtime.log.error("failed to delete expired generations", error=str(error))
             self._expire_at += self._schedule.snapshot_seconds  # each attempt reads a whole snapshot
 
     def _note_write_error(self, error: OSError) -> None:
@@ -252,6 +348,31 @@ class Backup:
         self._snapshot_problem = problem
 
 
+def _read_snapshot(file: BufferedIOBase, previous: _Previous | None) -> _Snapshot:
+    position = read_position(path_of(file))
+    with open_source(path_of(file), check_hash=False) as source:
+        witness = None if previous is None else find_witness(source.database, previous.revision)
+        return _Snapshot(position, history_of(source.database), witness)
+
+
+def _relate(previous: _Previous | None, gap: Diverged | None, snapshot: _Snapshot, source_id: int) -> Relation:
+    if previous is None:
+        return Relation.UNKNOWN
+    if gap is not None and not isinstance(gap, FellBehind | Unproven | WrongCluster):
+        return Relation.DIVERGED
+    relation = compare(previous.history, previous.revision, snapshot.history)
+    is_contradicted = source_id != previous.source_id or snapshot.position.revision < previous.revision
+    return Relation.DIVERGED if relation is Relation.UNKNOWN and is_contradicted else relation
+
+
+async def _check_successor(running: Recording | None, successor: Recording, revision: int) -> None:
+    """Raise `_CannotFollow` if `running` still follows the source and `successor` cannot reach `revision`."""
+    if running is not None and running.divergence is None:
+        await successor.wait_following(revision)
+        if successor.divergence is not None and running.divergence is None:
+            raise _CannotFollow(successor.divergence)
+
+
 async def _check_unfenced(source: Source) -> None:
-    if await is_fenced(source):
+    if is_fenced(await source.call(m.StatusRequest())):
         raise Unavailable(Code.UNAVAILABLE, FENCED)

@@ -10,20 +10,24 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 from math import inf
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.backup.archive import BackupError, SourceHash, encode_record
+from trioetcd.backup.archive import BackupError, SourceHash, Summary, encode_record
 from trioetcd.backup.archive_writer import SEGMENT_BYTES, GenerationWriter
 from trioetcd.backup.clock import SteadyClock
 from trioetcd.client import Client, EtcdError
 from trioetcd.client.blocks import background
+from trioetcd.standby.lineage import fetch_history
 from trioetcd.standby.replicator import Replicator
 from trioetcd.standby.snapshots import Position
 from trioetcd.standby.source import SCAN_SECONDS, Runtime, Source, is_permanent
 from trioetcd.storage.changes import Changes, Diverged
+from trioetcd.storage.history import History, Relation, compare
+
+T = TypeVar("T")
 
 RETRY_SECONDS: Final = 1.0
 FENCED: Final = (
@@ -31,6 +35,8 @@ FENCED: Final = (
 )
 _RETRY_SECONDS_MAX: Final = 15.0
 _REHASH_SECONDS: Final = 60.0
+_HISTORY_SECONDS: Final = 10.0
+"""A cluster that is being upgraded can acquire its identity in the middle of a term."""
 _BUFFER_BYTES_MAX: Final = 16 << 20
 
 
@@ -48,18 +54,21 @@ class Progress(NamedTuple):
     """No later revision was committed before this time on Trio's clock."""
 
 
-async def is_fenced(source: Source) -> bool:
+class Unproven(Diverged):
+    """Nothing shows whether the source still has the recorded history, so its changes must not be appended to it."""
+
+
+def is_fenced(status: m.StatusResponse) -> bool:
     """Return whether the source has a CORRUPT alarm. Listing the alarms instead would write to the source's log."""
-    return any("CORRUPT" in error for error in (await source.call(m.StatusRequest())).errors)
+    return any("CORRUPT" in error for error in status.errors)
 
 
-async def retry(work: Callable[[], Awaitable[object]], report: Callable[[OSError], None]) -> None:
-    """Repeat a write until the store accepts it."""
+async def retry(work: Callable[[], Awaitable[T]], report: Callable[[OSError], None]) -> T:
+    """Repeat a request until the store accepts it."""
     seconds = RETRY_SECONDS
     while True:
         try:
-            await work()
-            return
+            return await work()
         except OSError as error:
             report(error)
         await trio.sleep(seconds)
@@ -71,7 +80,9 @@ class Recording:
         self,
         writer: GenerationWriter,
         position: Position,
+        history: History,
         *,
+        is_resumed: bool,
         client: Client,
         schedule: Schedule,
         clock: SteadyClock,
@@ -79,7 +90,9 @@ class Recording:
         report: Callable[[OSError], None],
     ) -> None:
         """`report` is called with each error of the store."""
+        self.number = writer.number
         self.manifest = writer.manifest
+        self.history = history
         self.stored = Progress(position.revision, -inf)
         self.divergence: Diverged | None = None
         self.is_fenced = False
@@ -93,7 +106,12 @@ class Recording:
         self._runtime = runtime
         self._report = report
         self._buffer = bytearray()
-        self._batch: tuple[bytes, Progress] | None = None  # taken from the buffer, and not known to be stored
+        self._summary: Summary | None = None  # of the buffer
+        self._new_histories: list[History] = []
+        self._term = 0  # in which the history was last read
+        self._history_at = -inf
+        self._has_connected = is_resumed
+        self._batch: tuple[bytes, Summary, Progress] | None = None  # taken from the buffer, and not known to be stored
         self._synced_at = -inf
         self._compact_revision = 1
         self._hash_at = -inf
@@ -119,6 +137,11 @@ class Recording:
                     self._runtime.log.error("the last changes were not saved", error=str(error))
             raise
 
+    @property
+    def revision(self) -> int:
+        """The last revision that was received."""
+        return self._position.revision
+
     def stop(self) -> None:
         self._following.cancel()
 
@@ -130,6 +153,12 @@ class Recording:
         now = trio.current_time()
         await self._wait_until(lambda: self._synced_at >= now or self.divergence is not None)
 
+    async def wait_following(self, revision: int) -> None:
+        """Wait until the source has accepted this recording and `revision` was received, or the source has diverged."""
+        await self._wait_until(
+            lambda: (self._synced_at > -inf and self.revision >= revision) or self.divergence is not None
+        )
+
     async def _follow(self) -> None:
         log = self._runtime.log
         while True:
@@ -137,13 +166,15 @@ class Recording:
                 source=self._source, write=self._add, position=self._position, runtime=self._runtime
             )
             try:
+                await self._check_source()
                 async with replicator.running():
+                    self._has_connected, self._term = True, 0
                     log.info("recording changes", generation=self._writer.name, revision=self._position.revision)
                     while True:
                         await trio.sleep_until(self._hash_at)
                         await self._add_hash(replicator)
             except Diverged as error:
-                log.error("the backup has a gap; starting from a new snapshot", error=str(error))
+                log.error("the generation cannot continue", generation=self._writer.name, error=str(error))
                 self.divergence, self.problem = error, str(error)
                 self._notify()
                 return
@@ -155,6 +186,25 @@ class Recording:
             except OSError as error:  # reading users and roles needs a temporary file
                 self._note_store_error(error)
             await trio.sleep(RETRY_SECONDS)
+
+    async def _check_source(self) -> None:
+        """Without an identity, the replicator's only evidence is the last revision, which a compaction can hide."""
+        await self._source.head()
+        _, relation = await self._compare_history()
+        revision, is_compacted = self.revision, self._source.is_compacted
+        is_in_doubt = relation is Relation.UNKNOWN and self._has_connected and revision > 1
+        if is_in_doubt and await is_compacted(revision - 1) and not await is_compacted(revision):
+            raise Unproven(f"revision {revision} was compacted, so it cannot show that the source is still the same")
+
+    async def _compare_history(self) -> tuple[History, Relation]:
+        known, revision = self.history, self.revision
+        history = await fetch_history(self._source.client)
+        relation = compare(known, revision, history)
+        if relation is Relation.DIVERGED:
+            raise Diverged(
+                f"the source was wiped, restored or rolled back, and lacks revision {revision} of the backup"
+            )
+        return history, relation
 
     async def _add(self, changes: Changes) -> None:
         # Buffered records are written even after the replicator stops, so they count as durable for it.
@@ -169,15 +219,27 @@ class Recording:
             self._synced_at = max(self._synced_at, now - age_seconds)
         self._buffer += encode_record(changes)
         self._position = self._position.after(changes)
+        self._summary = Summary.of(changes).after(self._summary)
         self._compact_revision = max(self._compact_revision, changes.compact_revision)
         self._notify()
 
     async def _check_fence(self) -> bool:
         """A fenced source has no new revisions, but its successor may, so the backup must not claim to be current."""
-        was_fenced, self.is_fenced = self.is_fenced, await is_fenced(self._source)
+        status = await self._source.call(m.StatusRequest())
+        await self._follow_history(status.raftTerm)
+        was_fenced, self.is_fenced = self.is_fenced, is_fenced(status)
         if self.is_fenced and not was_fenced:
             self._runtime.log.warning(FENCED)
         return self.is_fenced
+
+    async def _follow_history(self, term: int) -> None:
+        """Each election extends the identity. The unbroken watch shows that the new one describes this recording."""
+        if term != self._term or trio.current_time() >= self._history_at:
+            history, _ = await self._compare_history()
+            self._term, self._history_at = term, trio.current_time() + _HISTORY_SECONDS
+            if history and (history.origin, history.branches) != (self.history.origin, self.history.branches):
+                self.history = history
+                self._new_histories[1:] = [history]  # the first may be in the middle of a write
 
     async def _add_hash(self, replicator: Replicator) -> None:
         self._hash_at = trio.current_time() + min(self._schedule.hash_seconds, _REHASH_SECONDS)
@@ -203,11 +265,15 @@ class Recording:
 
     async def _write_batch(self) -> None:
         if self._batch is None:
-            self._batch = (bytes(self._buffer), Progress(self._position.revision, self._synced_at))
+            summary, self._summary = (self._summary or Summary())._replace(revision=self.revision), None
+            self._batch = (bytes(self._buffer), summary, Progress(self.revision, self._synced_at))
             self._buffer.clear()
             self._notify()
-        data, progress = self._batch
-        await self._runtime.run_blocking(partial(self._writer.write_records, data))
+        while self._new_histories:
+            await self._runtime.run_blocking(partial(self._writer.write_history, self._new_histories[0]))
+            del self._new_histories[0]
+        data, summary, progress = self._batch
+        await self._runtime.run_blocking(partial(self._writer.write_records, data, summary))
         self._batch, self.stored, self.problem = None, progress, str(self.divergence or "")
 
     async def _finish(self) -> None:

@@ -1,60 +1,114 @@
-"""Checks every file of a continuous backup. These functions block."""
+"""Checks the files of a continuous backup. These functions block."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+from contextlib import nullcontext
+from dataclasses import dataclass
 
-from trioetcd.backup import restore
-from trioetcd.backup.archive import Archive, BackupError, Generation, MissingFile, generation_name
-
-
-class Verified(NamedTuple):
-    """The newest intact generations, and the problems found in any generation."""
-
-    newest: list[restore.Coverage]
-    """Up to two generations, newest first. The second is needed while the first has only just started."""
-    problems: list[str]
+from trioetcd.backup.archive import BackupError, MissingFile, SourceHash, generation_name
+from trioetcd.backup.continuity import links
+from trioetcd.backup.generation import Archive, Generation, Place
+from trioetcd.backup.selection import Point
 
 
-def verify(archive: Archive, echo: Callable[[str], None]) -> Verified:
-    """Check each generation, and pass a description of it to `echo`."""
-    numbers, history = archive.numbers(), 0
-    newest: list[restore.Coverage] = []
-    problems: list[str] = []
-    for number in range(numbers[0], numbers[-1] + 1) if numbers else ():
-        name = generation_name(number)
-        damage: BackupError | None
-        try:
-            if number not in numbers:
-                raise MissingFile(f"{archive.store.locate(name)} is missing")
-            generation = Generation(archive, number)
-            if not generation.is_complete:
-                echo(f"{name}: not restorable, because the upload of its snapshot has not finished")
+@dataclass
+class Coverage:
+    """What a generation's intact records can restore."""
+
+    last: Point
+    synced_ms: int = 0
+    last_hash: Place | None = None
+    hash_revision: int = 0
+    largest_deletion: tuple[int, int] = (0, 0)
+    """The number of keys, and the revision."""
+    damage: BackupError | None = None
+
+
+def inspect(generation: Generation) -> Coverage:
+    """Read a generation's segments, and check their checksums and the sequence of their revisions."""
+    coverage = Coverage(Point(generation, generation.manifest.position.revision, Place(0, 0)))
+    try:
+        for place, record in generation.records():
+            if isinstance(record, SourceHash):
+                coverage.last = coverage.last._replace(place=place)
+                coverage.last_hash, coverage.hash_revision = place, record.revision
                 continue
+            coverage.last = Point(generation, coverage.last.revision + len(record.revisions), place)
+            coverage.synced_ms = record.synced_ms or coverage.synced_ms
+            for revision in record.revisions:
+                coverage.largest_deletion = max(coverage.largest_deletion, (revision.deletions, revision.number))
+    except BackupError as error:
+        coverage.damage = error
+    return coverage
+
+
+class Verification:
+    """Checks each generation, and passes a description of it to `echo`.
+
+    With `trusts_locked`, the files of an encrypted generation only have to exist if there is no private key. With
+    `keeps_newest`, the downloads of the newest generation are kept for a restore.
+    """
+
+    def __init__(
+        self, archive: Archive, echo: Callable[[str], None], *, trusts_locked: bool = False, keeps_newest: bool = False
+    ) -> None:
+        self.intact: dict[Generation, Coverage | None] = {}
+        """Oldest first. A generation that was not decrypted has no coverage."""
+        self.problems: list[str] = []
+        self._archive = archive
+        self._echo = echo
+        self._trusts_locked = trusts_locked
+        self._keeps_newest = keeps_newest
+
+    def run(self, only: int | None = None) -> Verification:
+        archive = self._archive
+        numbers = [number for number in archive.numbers() if only in (None, number)]
+        opened = dict(archive.open_each(numbers))
+        complete = [one for one in opened.values() if isinstance(one, Generation) and one.is_complete]
+        gaps = {later.number: link.describe(later) for _, link, later in links(complete)}
+        for number in range(numbers[0], numbers[-1] + 1) if numbers else ():
+            name = generation_name(number)
+            found = opened.get(number) or MissingFile(f"{archive.store.locate(name)} is missing")
+            if number in gaps:
+                self._echo(f"gap: the backup restarted from a new snapshot; {gaps[number]}")
+            if isinstance(found, BackupError):
+                self._report(number, found, f"{name}: {found}")
+            elif not found.is_complete:
+                self._echo(f"{name}: not restorable, because the upload of its snapshot has not finished")
+            else:
+                with found.keeping() if self._keeps_newest and found is complete[-1] else nullcontext():
+                    self._check(found)
+        if not self.intact and not self.problems:
+            what = "no backup" if only is None else f"no complete generation {only}"
+            self.problems.append(f"{archive.store.locate()} contains {what}")
+        return self
+
+    def _check(self, generation: Generation) -> None:
+        try:
+            if generation.is_locked and self._trusts_locked:
+                generation.check_names()
+                self._echo(f"{generation.describe()}; not decrypted")
+                self.intact[generation] = None
+                return
+            generation.check_key()
             generation.check_snapshot()
         except BackupError as error:
-            coverage, damage = None, error
-        else:
-            coverage = restore.inspect(generation)
-            damage = coverage.damage
-        if isinstance(damage, MissingFile) and archive.is_expiring(number):
-            echo(f"{name}: expired")
-            continue
-        if damage is not None:
-            problems.append(str(damage))
-        if coverage is None:
-            echo(f"{name}: {damage}")
-            continue
-        if history not in (0, generation.manifest.history):
-            echo("gap: the backup restarted from a new snapshot")
-        history = generation.manifest.history
-        echo(str(coverage))
+            self._report(generation.number, error, f"{generation.name}: {error}")
+            return
+        coverage = inspect(generation)
+        line = generation.describe_until(coverage.last.revision, coverage.synced_ms)
         keys, revision = coverage.largest_deletion
-        if keys > 1:
-            echo(f"  largest deletion: {keys} keys at revision {revision}")
-        if damage is None:
-            newest = [coverage, *newest[:1]]
-    if not newest and not problems:
-        problems.append(f"{archive.store.locate()} contains no backup")
-    return Verified(newest, problems)
+        deletion = f"\n  largest deletion: {keys} keys at revision {revision}" if keys > 1 else ""
+        if coverage.damage is None:
+            self._echo(line + deletion)
+            self.intact[generation] = coverage
+        else:
+            self._report(generation.number, coverage.damage, f"{line}; {coverage.damage}{deletion}")
+
+    def _report(self, number: int, damage: BackupError, line: str) -> None:
+        if self._archive.has_expired(number, damage):
+            self._echo(f"{generation_name(number)}: expired")
+        else:
+            self._echo(line)
+            self.problems.append(str(damage))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -25,7 +26,9 @@ def open_store(location: str) -> Store:
         raise click.UsageError("the only supported URLs are s3://BUCKET and s3://BUCKET/PATH")
     with _backup_extra("S3"):
         from trioetcd.backup.stores.bucket import Bucket  # noqa: PLC0415 # optional
-    return Bucket(location)
+    # The AWS SDKs read this variable too. It is for servers that reject checksum headers.
+    calculation = os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "")
+    return Bucket(location, sends_checksums=calculation.lower() != "when_required")
 
 
 @contextmanager

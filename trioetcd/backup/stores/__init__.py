@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from io import BufferedIOBase
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 Cipher = Callable[[BufferedIOBase, BufferedIOBase], None]
 """Encrypts or decrypts the rest of the first file into the second. Raises `OSError` or `DecryptionFailed`."""
@@ -16,6 +16,20 @@ Cipher = Callable[[BufferedIOBase, BufferedIOBase], None]
 
 class DecryptionFailed(Exception):
     """The data is damaged, or was encrypted to another key."""
+
+
+class NoMatchingKey(DecryptionFailed):
+    """The data was encrypted to another key."""
+
+
+class Outage(OSError):
+    """The store is overloaded or unreachable, so the same request may succeed later."""
+
+
+class Piece(NamedTuple):
+    data: bytes
+    total_bytes: int
+    """The size of the whole file."""
 
 
 class Store(Protocol):
@@ -32,8 +46,8 @@ class Store(Protocol):
         """Return the names of the files and folders directly in `folder`."""
         ...
 
-    def open(self, name: str) -> BufferedIOBase:
-        """Return a seekable file that has a descriptor. Raises `FileNotFoundError` if it does not exist."""
+    def read(self, name: str, start: int, end: int) -> Piece:
+        """Read a range, or as much as arrived before an outage. Raises `FileNotFoundError` if there is no such file."""
         ...
 
     def create(self, name: str, data: bytes) -> None:
@@ -49,11 +63,11 @@ class Store(Protocol):
         ...
 
     def delete(self, name: str) -> None:
-        """Delete a file."""
+        """Delete a file. Raises `PermissionError` if the store protects it."""
         ...
 
     def delete_folder(self, folder: str) -> None:
-        """Delete a folder and its files, in any order."""
+        """Delete a folder and its files, in any order. Raises `PermissionError` if the store protects any."""
         ...
 
     def lock(self) -> AbstractContextManager[None]:

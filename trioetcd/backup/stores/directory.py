@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -9,6 +10,7 @@ from io import BufferedIOBase
 from pathlib import Path
 from typing import Final
 
+from trioetcd.backup.stores import Piece
 from trioetcd.storage.filesystem import TEMPORARY_SUFFIX, OsFile, OsFileSystem, replace_file
 
 _FS: Final = OsFileSystem()
@@ -31,6 +33,12 @@ class Directory:
 
     def open(self, name: str) -> BufferedIOBase:
         return (self._path / name).open("rb")
+
+    def read(self, name: str, start: int, end: int) -> Piece:
+        with self.open(name) as file:
+            total_bytes = file.seek(0, os.SEEK_END)
+            file.seek(start)
+            return Piece(file.read(max(min(end, total_bytes) - start, 0)), total_bytes)
 
     def create(self, name: str, data: bytes) -> None:
         path = self._path / name

@@ -10,7 +10,7 @@ from typing import Any
 
 import pyrage
 
-from trioetcd.backup.stores import Cipher, DecryptionFailed
+from trioetcd.backup.stores import Cipher, DecryptionFailed, NoMatchingKey
 
 
 def encrypt_to(public_keys: Sequence[str]) -> Cipher:
@@ -42,17 +42,18 @@ def _convert(function: Callable[..., None], keys: list[Any], source: BufferedIOB
     try:
         function(files, files, keys)
     except (pyrage.EncryptError, pyrage.DecryptError, OSError) as error:
-        raise files.error or DecryptionFailed(str(error)) from error
+        kind = NoMatchingKey if "No matching keys" in str(error) else DecryptionFailed
+        raise files.error or kind(str(error)) from error
     if files.error is not None:
         raise files.error
     target.flush()
 
 
 class _Files:
-    """Keeps I/O errors. pyrage reports them like damaged input, and ignores a failure of the last write."""
+    """Keeps I/O errors and interrupts. pyrage reports them as damage, and ignores a failure of the last write."""
 
     def __init__(self, source: BufferedIOBase, target: BufferedIOBase) -> None:
-        self.error: OSError | None = None
+        self.error: BaseException | None = None
         self.read = partial(self._call, source.read)
         self.write = partial(self._call, target.write)
         self.flush = partial(self._call, target.flush)
@@ -60,6 +61,6 @@ class _Files:
     def _call(self, method: Callable[..., Any], *arguments: object) -> Any:
         try:
             return method(*arguments)
-        except OSError as error:
+        except BaseException as error:
             self.error = error
             raise

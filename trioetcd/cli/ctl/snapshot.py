@@ -79,7 +79,7 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
             await _save(call, store, f"{stem}-{stamp}{suffix}", encrypt)
             if keep:
                 with _refusing(file):
-                    await trio.to_thread.run_sync(_remove_old, store, stem, suffix, keep)
+                    await trio.to_thread.run_sync(_remove_old, store, stem, suffix, keep, abandon_on_cancel=True)
         except Refusal as error:
             click.echo(f"Error: {escape_text(str(error))}", err=True)
         await trio.sleep_until(started + every)
@@ -126,7 +126,7 @@ async def _output(store: Store, name: str) -> AsyncIterator[BufferedIOBase]:
     else:
         with store.staging() as file:
             yield file
-            await trio.to_thread.run_sync(store.put, name, file)
+            await trio.to_thread.run_sync(store.put, name, file, abandon_on_cancel=True)
 
 
 async def _receive(client: Client, file: BufferedIOBase) -> str:

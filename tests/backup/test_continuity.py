@@ -1,0 +1,127 @@
+"""A backup notices a replaced source, and never mistakes its own restart for one."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from tests.backup.backups import Backups
+from tests.backup.mistakes import hidden_identity, replace_source, run_seed
+from tests.standby.rig import Pair, save_snapshot
+from trioetcd.client.blocks import background
+
+REPLACED = "wiped, restored or replaced"
+
+
+@pytest.fixture(params=["trioetcd", "etcd"])
+def has_identity(request: pytest.FixtureRequest) -> object:
+    with hidden_identity(is_hidden=request.param == "etcd"):
+        yield request.param == "trioetcd"
+
+
+@pytest.fixture(params=["encrypted", "plain"])
+async def archive(pair: Pair, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Backups:
+    archive = Backups(pair)
+    archive.use_objects(monkeypatch)
+    if request.param == "encrypted":
+        archive.use_encryption()
+    return archive
+
+
+async def overtake(pair: Pair, revision: int) -> None:
+    while (await pair.source_client.put("other", "history")).header.revision < revision:
+        pass
+
+
+@pytest.mark.parametrize("compacted", [0, 5, 9])
+async def test_a_source_that_was_wiped_and_overtook_the_backup_is_not_restored_by_default(
+    autojump_clock: MockClock, archive: Backups, pair: Pair, has_identity: bool, compacted: int
+) -> None:
+    async with archive.recording():
+        await archive.write(3)
+    await replace_source(pair, None)
+    await overtake(pair, 9)
+    if compacted:
+        await pair.source_client.compact(compacted, physical=True)
+    async with archive.recording():
+        await trio.sleep(2)
+    if has_identity or compacted == 9:
+        assert archive.status().gaps == 1
+    for output in (archive.restore(code=1), archive.verify(1, "--restore")):
+        assert (REPLACED if has_identity or compacted < 9 else "cannot tell") in output
+        assert "choose one with --generation" in output
+    for number, last in re.findall(r"generation-0*(\d+): revisions \d+ to (\d+)", archive.restore(code=1)):
+        assert f"Restored revision {last} " in archive.restore(f"--generation={number}")
+        assert "The hash matches" in archive.verify(0, "--restore", f"--generation={number}")
+    assert "Restored revision 5 " in archive.restore("--generation=1")
+
+
+async def test_a_source_that_was_restored_from_an_older_snapshot_is_not_restored_silently(
+    autojump_clock: MockClock, archive: Backups, pair: Pair, has_identity: bool
+) -> None:
+    async with archive.recording():
+        older = await save_snapshot(pair.source_client, pair.snapshot.with_name("older"))
+        await archive.write(3)
+    await replace_source(pair, older)
+    await overtake(pair, 9)
+    await pair.source_client.compact(9, physical=True)
+    async with archive.recording():
+        await trio.sleep(2)
+    if has_identity:
+        assert REPLACED in archive.restore(code=1)
+    else:
+        assert "Warning: the backup cannot confirm" in archive.restore()
+
+
+@pytest.mark.parametrize(("writes", "compacts"), [(0, False), (0, True), (3, False), (3, True)])
+async def test_an_ordinary_restart_is_not_a_replacement(
+    autojump_clock: MockClock, archive: Backups, pair: Pair, has_identity: bool, writes: int, compacts: bool
+) -> None:
+    (member,) = pair.source.members
+    for _ in range(2):
+        async with archive.recording():
+            await archive.write(1)
+            await trio.sleep(1)
+            await member.stop()
+            await member.start()
+            await trio.sleep(5)
+            await archive.write(1)
+        await archive.write(writes)
+        if compacts:
+            await pair.source_client.compact((await pair.source_client.get("k")).header.revision, physical=True)
+    output = archive.restore()
+    assert f"Restored revision {6 + writes} " in output
+    assert ("cannot confirm" in output) == (bool(writes) and compacts and not has_identity)
+    assert archive.status().gaps == (bool(writes) and compacts and archive.encrypt is None)
+    assert REPLACED not in archive.verify(0, "--restore")
+    assert "Restored revision 4 " in archive.restore("--revision=4")
+
+
+@pytest.mark.parametrize("survivor", ["old", "new"])
+@pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
+async def test_a_redeployment_during_which_two_backups_run_is_not_a_replacement(
+    autojump_clock: MockClock, archive: Backups, has_identity: bool, survivor: str
+) -> None:
+    scopes = {"old": trio.CancelScope(), "new": trio.CancelScope()}
+
+    async def run(name: str) -> None:
+        with scopes[name]:
+            await archive.job(upload_seconds=1).run()
+
+    async with background() as nursery:
+        for name in scopes:
+            nursery.start_soon(run, name)
+            await archive.write(20)
+        scopes["new" if survivor == "old" else "old"].cancel()
+        await archive.write(20)
+    assert archive.restore().startswith("Restored revision 62 ")
+    assert "Restored revision 30 " in archive.restore("--revision=30")
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.slow
+def test_operator_mistakes_are_detected_and_restarts_are_not_mistaken_for_them(seed: int) -> None:
+    assert run_seed(seed)["restores"]

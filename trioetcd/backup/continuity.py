@@ -1,0 +1,152 @@
+"""Decides whether the source kept its history while the backup was not following it. These functions block.
+
+A backup that starts from a new snapshot compares the identity of the source's history (`storage/history.py`) with the
+one in the previous generation, and writes the result to the manifest. That needs no private key.
+
+etcd and releases before 0.5.0 have no identity, so their data must be the evidence. The backup stores a *witness*: the
+newest change in the new snapshot that the previous generation should have too. An encrypted backup cannot read that
+generation, and a public checksum would confirm guesses about values, so the comparison is left to the reader.
+
+A lower revision alone proves nothing here, because two backups may have run at once during a redeployment.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from enum import Enum
+
+import msgspec
+
+from trioetcd.api import messages as m
+from trioetcd.api.proto_codec import decode
+from trioetcd.backup.archive import BackupError
+from trioetcd.backup.generation import Generation
+from trioetcd.storage.changes import Changes, Delete, Revision, revision_of
+from trioetcd.storage.etcd_files.bolt_reader import BoltReader
+from trioetcd.storage.etcd_files.source import open_source
+from trioetcd.storage.etcd_files.state import REVISION_BYTES, main_revision
+
+
+class Link(Enum):
+    """How a generation relates to the one before a break. The values describe it."""
+
+    CONTINUES = "the source kept its history until {}"
+    UNPROVEN = "the backup cannot confirm that the source kept all of its history until {}"
+    UNRELATED = "the backup cannot tell whether {} has the same source, because none of the earlier data remained"
+    REPLACED = "the source was wiped, restored or replaced before {}"
+
+    @property
+    def needs_choice(self) -> bool:
+        return self in (Link.UNRELATED, Link.REPLACED)
+
+    def describe(self, later: Generation) -> str:
+        return self.value.format(later.name)
+
+
+def furthest(generations: Sequence[Generation]) -> Generation:
+    """Return the generation with the highest revision, given generations of one source, oldest first.
+
+    It is not the newest if that has not caught up, could not continue, or belongs to a second process that has stopped.
+    """
+    return max(overlapping(generations), key=lambda one: one.end.revision)
+
+
+def overlapping(generations: Sequence[Generation]) -> list[Generation]:
+    """Return the newest generation and those that may have outlasted it. Without summaries, only a neighbor can."""
+    return [one for age, one in enumerate(reversed(generations)) if age < 2 or one.manifest.has_summaries]
+
+
+def last_history(generations: Sequence[Generation]) -> list[Generation]:
+    return [one for one in generations if one.manifest.history == generations[-1].manifest.history]
+
+
+def links(generations: Sequence[Generation]) -> Iterator[tuple[Generation, Link, Generation]]:
+    """Yield the generation before each break, the link, and the generation after it. Both are ordered oldest first."""
+    seen = {one.manifest.history for one in generations[:1]}
+    for index, later in enumerate(generations):
+        if later.manifest.history not in seen:
+            seen.add(later.manifest.history)
+            named = [one for one in generations if one.number == later.manifest.previous]
+            earlier = furthest(named or last_history(generations[:index]))
+            yield earlier, _link(earlier, later), later
+
+
+def _link(earlier: Generation, later: Generation) -> Link:
+    manifest = later.manifest
+    if manifest.is_continuation:
+        return Link.CONTINUES
+    if manifest.is_replacement or manifest.source_id != earlier.manifest.source_id:
+        return Link.REPLACED
+    try:
+        with earlier.keeping(), later.keeping():
+            if manifest.position.revision < earlier.end.revision:
+                return _compare_overlap(earlier, later)
+            return _compare_witness(earlier, later) if manifest.previous == earlier.number else Link.UNPROVEN
+    except BackupError:  # damage or a lost key must not prevent a restore from another generation
+        return Link.UNPROVEN
+
+
+def _compare_overlap(earlier: Generation, later: Generation) -> Link:
+    if later.end.revision < earlier.end.revision and later.end.synced_ms > earlier.end.latest_ms:
+        return Link.REPLACED  # the source went back
+    number = min(earlier.end.revision, later.end.revision)
+    if number == later.manifest.position.revision or not (known := _revision(earlier, number)).ops:
+        return Link.UNPROVEN
+    return Link.CONTINUES if _includes(_revision(later, number), known) else Link.REPLACED
+
+
+def _compare_witness(earlier: Generation, later: Generation) -> Link:
+    if earlier.end.revision == 1 and earlier.end.problem is None:  # the source had never been written to
+        return Link.CONTINUES
+    name = later.manifest.witness_name
+    if name not in later.names:
+        return Link.UNRELATED
+    try:
+        witness = msgspec.msgpack.decode(later.read(name), type=Revision)
+    except msgspec.DecodeError as error:
+        raise BackupError(f"{later.locate(name)} is damaged ({error})") from error
+    if not _includes(_revision(earlier, witness.number), witness):
+        return Link.REPLACED
+    return Link.CONTINUES if witness.number == earlier.end.revision else Link.UNPROVEN
+
+
+def _includes(whole: Revision, part: Revision) -> bool:
+    return _changes(part) <= _changes(whole)
+
+
+def _changes(revision: Revision) -> set[object]:
+    deleted = (key for op in revision.ops if isinstance(op, Delete) for key in op.keys)
+    return {*deleted, *(msgspec.structs.astuple(op) for op in revision.ops if not isinstance(op, Delete))}
+
+
+def _revision(generation: Generation, number: int) -> Revision:
+    """Return a revision, or as much of it as compactions have left in the snapshot."""
+    if number <= generation.manifest.position.revision:
+        with generation.snapshot() as path, open_source(path) as source:
+            pairs = (record for key, record in source.database.items(b"key") if main_revision(key) == number)
+            return revision_of(number, (decode(m.KeyValue, record) for record in pairs))
+    first = max((one for one, summary in generation.summaries.items() if summary.revision < number), default=0) + 1
+    last = generation.last_segment_for(number)
+    for _, records in generation.segments(range(last, first - 1, -1)):
+        for record in records:
+            for revision in record.revisions if isinstance(record, Changes) else ():
+                if revision.number == number:
+                    return revision
+    raise BackupError(f"{generation.name} lacks revision {number}")
+
+
+def find_witness(snapshot: BoltReader, revision: int) -> Revision | None:
+    """Return the newest change up to `revision` that is still in a snapshot.
+
+    A compacted deletion does not count, because the member that wrote an earlier snapshot may have removed it sooner.
+    """
+    compactions = (main_revision(raw) for name, raw in snapshot.items(b"meta") if name.endswith(b"CompactRev"))
+    compacted, found = max(compactions, default=0), None
+    for key, record in snapshot.items(b"key"):
+        if main_revision(key) > revision:
+            break
+        if len(key) == REVISION_BYTES or main_revision(key) > compacted:
+            found = key, record
+    if found is None or not (kv := decode(m.KeyValue, found[1])).key:  # an empty key marks skipped revisions
+        return None
+    return revision_of(main_revision(found[0]), [kv])

@@ -1,0 +1,157 @@
+"""`backup list` and `backup log`."""
+
+from __future__ import annotations
+
+import json
+import os
+from base64 import b64encode
+from math import inf
+from typing import Any
+
+import click
+
+from trioetcd.backup.archive import BackupError, WrongKey, format_time, generation_name
+from trioetcd.backup.changelog import Entry, Query, read_log
+from trioetcd.backup.continuity import links
+from trioetcd.backup.generation import Archive, Generation
+from trioetcd.cli.backup.reading import Console, location_argument, parse_time, reads_backup
+from trioetcd.cli.ctl.arguments import OneOf, command
+from trioetcd.cli.ctl.output.terminal import escape_line
+from trioetcd.cli.leading import LeadingOption
+from trioetcd.cli.replication.runtime import real_runtime
+from trioetcd.go_values import duration_seconds
+
+_write_out_option = click.option(
+    "-w",
+    "--write-out",
+    "global_write_out",  # the name under which the group passes on a flag that precedes the command
+    cls=LeadingOption,
+    default="simple",
+    type=OneOf("unsupported output format {}", ("simple", "json")),
+    show_default=True,
+    help="Output format. JSON has one object per line.",
+)
+
+
+@command("list")
+@location_argument
+@_write_out_option
+@reads_backup()
+def list_generations(archive: Archive, console: Console, *, global_write_out: str) -> None:
+    """List the generations with their revisions and times, without checking their contents.
+
+    No private key is needed. With one, the command also shows the end of generations that an earlier release encrypted.
+    """
+    opened = dict(archive.open_each(archive.numbers()))
+    if not opened:
+        raise BackupError(f"{archive.store.locate()} contains no backup")
+    complete = [one for one in opened.values() if isinstance(one, Generation) and one.is_complete]
+    gaps = {later.number: link for _, link, later in links(complete)}
+    for number, found in opened.items():
+        link = gaps.get(number)
+        status, problem = _status(archive, number, found)
+        if global_write_out == "json":
+            row = {
+                "generation": number,
+                "status": status,
+                "problem": problem or None,
+                "gap": link and link.name.lower(),
+            }
+            console.echo(json.dumps(row | (_ranges(found) if isinstance(found, Generation) else {})))
+            continue
+        if link is not None and isinstance(found, Generation):
+            console.echo(f"gap: the backup restarted from a new snapshot; {link.describe(found)}")
+        if status == "restorable" and isinstance(found, Generation):
+            console.echo(found.describe())
+        else:
+            console.echo(f"{generation_name(number)}: {status}{problem and ': '}{problem}")
+
+
+def _status(archive: Archive, number: int, found: Generation | BackupError) -> tuple[str, str]:
+    try:
+        if isinstance(found, BackupError):
+            raise found
+        if not found.is_complete:
+            return "incomplete", "the upload of its snapshot has not finished"
+        found.check_names()
+        if found.end.problem is not None and not isinstance(found.end.problem, WrongKey):
+            raise found.end.problem
+    except BackupError as error:
+        return ("expired", "") if archive.has_expired(number, error) else ("damaged", str(error))
+    return "restorable", ""
+
+
+def _ranges(generation: Generation) -> dict[str, Any]:
+    return {
+        "encrypted": generation.manifest.is_encrypted,
+        "first_revision": generation.manifest.position.revision,
+        "last_revision": generation.end.revision if generation.is_end_known else None,
+        "first_time": format_time(generation.manifest.created_ms),
+        "last_time": format_time(generation.last_ms) if generation.is_end_known else None,
+    }
+
+
+def _time_or_age(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
+    if text is None or "-" in text or ":" in text:
+        return parse_time(context, parameter, text)
+    try:
+        return real_runtime().now_ms() - round(1000 * duration_seconds(text))
+    except ValueError as error:
+        raise click.BadParameter("expected a time such as 2027-01-31T23:59:00Z, or an age such as 90m") from error
+
+
+@command()
+@location_argument
+@click.argument("key", required=False)
+@click.option("--prefix", is_flag=True, help="Show the keys that start with KEY.")
+@click.option("--since", callback=_time_or_age, help="Start at this RFC 3339 time, or this long ago, such as 90m.")
+@click.option("--until", callback=_time_or_age, help="End at this RFC 3339 time, or this long ago.")
+@click.option("--deletions", is_flag=True, help="Show only deletions.")
+@_write_out_option
+@reads_backup()
+def log(archive: Archive, console: Console, *, key: str | None, global_write_out: str, **options: Any) -> None:
+    """Show the changes to KEY or to all keys, with their revisions and times."""
+    query = Query(
+        key=os.fsencode(key or ""),
+        is_prefix=options["prefix"] or key is None,
+        since_ms=options["since"] or 0,
+        until_ms=inf if options["until"] is None else options["until"],
+        is_deletions_only=options["deletions"],
+    )
+    if query.since_ms > query.until_ms:
+        raise click.UsageError("--since must not be later than --until")
+    problems: list[BackupError] = []
+    generation = 0
+    for entry in read_log(archive, query, warn=console.warn, fail=problems.append):
+        if global_write_out == "json":
+            console.echo(_as_json(entry))
+            continue
+        if generation != (generation := entry.generation):
+            console.echo(f"{generation_name(generation)}:")
+        console.echo(_as_text(entry))
+    if problems:
+        raise BackupError("\n  ".join(["the log is incomplete:", *map(str, problems)]))
+
+
+def _as_text(entry: Entry) -> str:
+    keys = [entry.first_key] if entry.keys == 1 else [entry.first_key, entry.last_key]
+    names = " to ".join(escape_line(key.decode(errors="surrogateescape")) for key in keys)
+    time = format_time(entry.time_ms) if entry.time_ms else "time unknown"
+    count = f"{entry.keys} key" if entry.keys == 1 else f"{entry.keys} keys"
+    return f"{entry.revision:>10}  {time:24}  {entry.operation:6}  {count:10}  {names}"
+
+
+def _as_json(entry: Entry) -> str:
+    row: dict[str, object] = {
+        "generation": entry.generation,
+        "revision": entry.revision,
+        "time": format_time(entry.time_ms) if entry.time_ms else None,
+        "operation": entry.operation,
+        "keys": entry.keys,
+    }
+    for name, key in (("first_key", entry.first_key), ("last_key", entry.last_key)):
+        try:
+            row[name] = key.decode()
+        except UnicodeDecodeError:
+            row[f"{name}_base64"] = b64encode(key).decode()
+    return json.dumps(row)
