@@ -163,7 +163,11 @@ class _Tree:
 
     async def _start_peers(self, nursery: trio.Nursery, listeners: Listeners) -> None:
         """Start the listener before the transport, because a dialed peer may connect back immediately."""
+        # Peers are judged by the membership and the history, which a forced start changes at the end of the log.
+        await self._components.applier.wait_applied(self._recovered.membership_index)
+        await self._supervisor.start(nursery, Role.RAFT, self._components.standing.run)
         await self._supervisor.start(nursery, Role.RAFT, self._member.make_peer_listener(listeners).run)
+        await self._supervisor.start(nursery, Role.RAFT, self._member.own_address.run)
         self._components.membership.changed()
         await self._supervisor.start(nursery, Role.RAFT, self._member.transport.run)
         self._log.info("serving peers", urls=join_urls(self._config.listen_peer_urls))

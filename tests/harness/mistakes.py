@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import count
 from random import Random
 from typing import NamedTuple
 
+from trioetcd.config import StartRefused, Url
 from trioetcd.log import null_logger
 from trioetcd.node.startup.restore import restore
+from trioetcd.raft import LogLost
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.state import engine_pairs
@@ -63,3 +66,41 @@ def restore_member(member, snapshot, *, bump=0):
             wal_segment_bytes=member._wal_segment_bytes,
             replay=lambda machine: machine.store.skip_revisions(bump) if bump else None,
         )
+
+
+def at_address(member, host, **settings):
+    """Give a stopped member the peer and client URLs of another host."""
+    peer, client = (Url("http", host, 2380),), (Url("http", host, 2379),)
+    member.config = replace(
+        member.config,
+        listen_peer_urls=peer,
+        initial_advertise_peer_urls=peer,
+        listen_client_urls=client,
+        advertise_client_urls=client,
+        **settings,
+    )
+
+
+def clone(cluster, member, name, host="10.0.1.1"):
+    """Return a stopped member on a new host with a copy of the disk of `member`. It is not one of `cluster.members`."""
+    copy = cluster._make_member(replace(member.config, name=name))
+    at_address(copy, host)
+    set_disk(copy, copy_disk(member))
+    return copy
+
+
+async def try_start(member):
+    """Start a member, and store a refusal or a fatal error in `member.failure` instead of raising it."""
+    member.may_fail, member.failure = True, None
+    try:
+        await member.start()
+    except* (StartRefused, LogLost) as errors:
+        member.failure = errors
+
+
+def failure_of(member):
+    """Return the first error that stopped a member."""
+    error = member.failure
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return error

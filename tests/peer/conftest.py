@@ -20,6 +20,7 @@ from trioetcd.peer.headers import PeerIdentity
 from trioetcd.peer.listener import PeerListener
 from trioetcd.peer.transport import Transport
 from trioetcd.raft.types import Entry, Message, MessageType, Snapshot, SnapshotMetadata
+from trioetcd.storage.claims import BLANK, Report
 from trioetcd.storage.engine.transfer import TransferDamage
 from trioetcd.storage.members import Member
 from trioetcd.testing.network import MemoryNetwork
@@ -116,6 +117,12 @@ class Handler:
 
     def knows(self, member_id: int) -> bool:
         return member_id in self.members
+
+    def report_history(self, member_id):
+        return Report(BLANK)
+
+    def judge_history(self, member_id, report):
+        return None
 
     def removed_by(self, member_id: int) -> None:
         self.told_removed_by.append(member_id)

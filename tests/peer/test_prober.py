@@ -70,10 +70,11 @@ async def test_round_trip_time_smoothing_dampens_a_single_slow_probe(autojump_cl
     class Connection:
         async def request(self, *_: object, **__: object) -> SimpleNamespace:
             await trio.sleep(delays.pop(0))
-            return SimpleNamespace(status=200, body=b'{"Now":"1970-01-01T00:00:00Z"}')
+            return SimpleNamespace(status=200, headers={}, body=b'{"Now":"1970-01-01T00:00:00Z"}')
 
     delays = [0.008, 0.808, 0.108]
     link = SimpleNamespace(headers=[], rtt_seconds=None, counters=SimpleNamespace(round_trips=RoundTrips()))
+    link.note_probe = lambda _: None
     prober = Prober(link=link, wall_clock=lambda: 0.0, close_writers=list)
     while delays:
         await prober._probe(Connection())

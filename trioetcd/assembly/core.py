@@ -44,6 +44,7 @@ from trioetcd.node.protocols import Transport
 from trioetcd.node.reconfig.changes import Reconfiguration
 from trioetcd.node.reconfig.check import ReconfigCheck
 from trioetcd.node.reconfig.promotion import Promotion
+from trioetcd.node.standing import Standing
 from trioetcd.node.startup.bootstrap import Recovered
 from trioetcd.parking import Signal
 from trioetcd.raft import Config, RawNode
@@ -93,6 +94,7 @@ class AssembledComponents(Components):
             joins_as_learner=recovered.joins_as_learner,
         )
         self.disk_space = DiskSpace(config=config, environment=environment)
+        self.standing = self._make_standing()
         self.task_times = TaskTimes()
         self.corruption_checks = Counter()
         self.compactor = Compactor(
@@ -158,6 +160,17 @@ class AssembledComponents(Components):
                 pre_vote=self._config.pre_vote,
                 first_forward_number=self._ids.next(),
             )
+        )
+
+    def _make_standing(self) -> Standing:
+        return Standing(
+            machine=self.machine,
+            raw_node=self.raw_node,
+            raft_log=self._recovered.raft_log,
+            leadership=self.leadership,
+            membership=self.membership,
+            election_timeout_seconds=self._config.election_timeout_ms / 1000,
+            log=self._environment.log,
         )
 
     def _make_wal_writer(self, durations: Durations) -> WalWriter:

@@ -11,7 +11,7 @@ from trioetcd.config.version import MIN_CLUSTER_VERSION, SERVER_VERSION
 from trioetcd.frontend.clients import ClientFrontEnd
 from trioetcd.metrics import Durations, Metrics
 from trioetcd.net.sockets import BusyPoll, EpollReader
-from trioetcd.node.announcer import Announcer
+from trioetcd.node.announcer import Announcer, draw_id
 from trioetcd.node.background.auto_compaction import AutoCompactor
 from trioetcd.node.background.certificates import CertificateMonitor
 from trioetcd.node.background.directories import DirectoryMonitor
@@ -35,6 +35,7 @@ from trioetcd.node.startup.bootstrap import Recovered
 from trioetcd.node.startup.preflight import Listeners
 from trioetcd.node.supervisor import Role, Run, Supervisor
 from trioetcd.node.v2.services import V2Services
+from trioetcd.peer.duplicates import OwnAddress
 from trioetcd.peer.hashes import HashFetcher
 from trioetcd.peer.headers import PeerIdentity
 from trioetcd.peer.leases import LeaseForwarder
@@ -59,7 +60,7 @@ class Assembly:
         self.supervisor = Supervisor(
             data_dir=config.data_dir, contains_defects=environment.contains_defects, log=environment.log
         )
-        self._peer_handler = PeerHandler(self, supervisor=self.supervisor, log=environment.log)
+        self._peer_handler = PeerHandler(self, supervisor=self.supervisor)
         self.reader = EpollReader.create(
             busy_poll=BusyPoll(
                 stopwatch=environment.stopwatch,
@@ -76,6 +77,7 @@ class Assembly:
                 version=SERVER_VERSION,
                 min_cluster_version=MIN_CLUSTER_VERSION,
                 peer_urls=tuple(map(str, config.initial_advertise_peer_urls)) if own is None else own.peer_urls,
+                process=draw_id(environment.secrets),
             ),
             handler=self._peer_handler,
             dialer=environment.dialer,
@@ -119,6 +121,13 @@ class Assembly:
             leadership=components.leadership,
             proposals=components.proposals,
             secrets=environment.secrets,
+            log=environment.log,
+        )
+        self.own_address = OwnAddress(
+            config=config,
+            machine=recovered.machine,
+            local=self.transport.local,
+            dialer=environment.dialer,
             log=environment.log,
         )
         self._descriptors = DescriptorMonitor(log=environment.log)

@@ -36,6 +36,7 @@ from trioetcd.node.membership import MembershipView
 from trioetcd.node.reconfig.changes import Reconfiguration
 from trioetcd.node.reconfig.check import ReconfigCheck
 from trioetcd.node.reconfig.promotion import Promotion
+from trioetcd.node.standing import Standing
 from trioetcd.raft import RawNode
 from trioetcd.storage.machine import StateMachine
 
@@ -55,6 +56,7 @@ class Components:
     fast_failover: FastFailover
     leaderless: LeaderlessStreams
     membership: MembershipView
+    standing: Standing
     reconfiguration: Reconfiguration
     reconfig_check: ReconfigCheck
     promotion: Promotion

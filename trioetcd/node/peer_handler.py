@@ -7,12 +7,12 @@ from typing import Final, Protocol
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.log import Logger
 from trioetcd.node.components import Components
 from trioetcd.node.consensus.snapshotting import IncomingSnapshot, OutgoingSnapshot
 from trioetcd.node.maintenance.hashing import hash_keys
 from trioetcd.node.supervisor import Supervisor
 from trioetcd.raft.types import Message
+from trioetcd.storage.claims import Report
 from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.engine.transfer import TransferDamage
 from trioetcd.storage.members import Member
@@ -49,21 +49,23 @@ class PeerHandler:
     the handler is constructed.
     """
 
-    def __init__(self, member: HasComponents, *, supervisor: Supervisor, log: Logger) -> None:
+    def __init__(self, member: HasComponents, *, supervisor: Supervisor) -> None:
         self._member = member
         self._supervisor = supervisor
-        self._log = log
 
     def process(self, messages: Sequence[Message]) -> None:
-        self._member.components.driver.step(messages)
+        components = self._member.components
+        components.driver.step(components.standing.admit(messages))
 
     def report_unreachable(self, member_id: int) -> None:
+        self._member.components.standing.note_progress(member_id)
         self._member.components.driver.report_unreachable(member_id)
 
     def report_reachable(self) -> None:
         self._member.components.driver.report_reachable()
 
     def report_gone(self, member_id: int) -> None:
+        self._member.components.standing.note_progress(member_id)
         self._member.components.fast_failover.note(member_id)
 
     def report_snapshot(self, member_id: int, *, ok: bool) -> None:
@@ -75,10 +77,14 @@ class PeerHandler:
     def knows(self, member_id: int) -> bool:
         return self._member.components.membership.knows(member_id)
 
+    def report_history(self, member_id: int) -> Report:
+        return self._member.components.standing.report_for(member_id)
+
+    def judge_history(self, member_id: int, report: Report | None) -> str | None:
+        return self._member.components.standing.judge(member_id, report)
+
     def removed_by(self, member_id: int) -> None:
-        """Stop because a peer reported that this member was removed. The removal's log entry may never arrive."""
-        self._log.warning("a peer reports that this member was removed from the cluster", peer_id=f"{member_id:x}")
-        self._member.components.membership.removed.set()
+        self._member.components.standing.note_removal(member_id)
 
     def open_snapshot(self, message: Message) -> _SupervisedSnapshot:
         if self._supervisor.failure is not None:

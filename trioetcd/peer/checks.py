@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
 from trioetcd.peer.headers import PeerHeaders, PeerIdentity, read_version
+from trioetcd.storage.claims import Report
 
 
 class Refusal(NamedTuple):
@@ -27,9 +28,12 @@ class Membership(Protocol):
 
     def knows(self, member_id: int) -> bool: ...
 
+    def judge_history(self, member_id: int, report: Report | None) -> str | None: ...
+
 
 INCOMPATIBLE_VERSION: Final = "incompatible version"
 CLUSTER_MISMATCH: Final = "cluster ID mismatch"
+HISTORY_MISMATCH: Final = "history mismatch"
 TO_MISMATCH: Final = "to field mismatch"
 REMOVED_SENDER: Final = "removed member"
 REMOVED_PIPELINE_SENDER: Final = "cannot process message from removed member"
@@ -81,6 +85,16 @@ def check_to(request: PeerHeaders, local: PeerIdentity, _: Membership) -> Refusa
     return None
 
 
+def check_history(request: PeerHeaders, _: PeerIdentity, members: Membership) -> Refusal | None:
+    """Reject a member that has this cluster's ID but another history. It must not be told that it was removed."""
+    reason = members.judge_history(request.from_, request.report)
+    return None if reason is None else Refusal(412, HISTORY_MISMATCH, reason)
+
+
+def check_history_given(request: PeerHeaders, local: PeerIdentity, members: Membership) -> Refusal | None:
+    return None if request.report is None else check_history(request, local, members)
+
+
 def check_stream_sender(request: PeerHeaders, _: PeerIdentity, members: Membership) -> Refusal | None:
     """Accept streams only from current members. Removed members receive 410 Gone."""
     if members.is_removed(request.from_):
@@ -103,10 +117,16 @@ def check_message_sender(request: PeerHeaders, _: PeerIdentity, members: Members
     return None
 
 
-STREAM_RULES: Final[tuple[Rule, ...]] = (check_version, check_cluster, check_to_given, check_stream_sender)
-MESSAGE_RULES: Final[tuple[Rule, ...]] = (check_version, check_cluster, check_to, check_message_sender)
+STREAM_RULES: Final[tuple[Rule, ...]] = (
+    check_version,
+    check_cluster,
+    check_to_given,
+    check_history,
+    check_stream_sender,
+)
+MESSAGE_RULES: Final[tuple[Rule, ...]] = (check_version, check_cluster, check_to, check_history, check_message_sender)
 
-LEASE_RULES: Final[tuple[Rule, ...]] = (check_cluster_given, check_to)
+LEASE_RULES: Final[tuple[Rule, ...]] = (check_cluster_given, check_to, check_history_given)
 
 
 def refusal_of(

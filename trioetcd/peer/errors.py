@@ -7,7 +7,7 @@ from http import HTTPStatus
 import trio
 
 from trioetcd.net.http11 import HttpError
-from trioetcd.peer.checks import CLUSTER_MISMATCH, REMOVED_PIPELINE_SENDER, REMOVED_SENDER
+from trioetcd.peer.checks import CLUSTER_MISMATCH, HISTORY_MISMATCH, REMOVED_PIPELINE_SENDER, REMOVED_SENDER
 
 NETWORK_ERRORS = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError, HttpError)
 """Exceptions that an HTTP request to a peer can raise."""
@@ -17,6 +17,7 @@ _OF_ANOTHER_CLUSTER = (
     "; that member belongs to another cluster. To add this member to it, run `trioetcd join` with "
     "a new --data-dir; otherwise, one of the two is using the wrong data directory or peer URL"
 )
+_OF_ANOTHER_HISTORY = "; one of the two members was wiped, restored, rolled back or started with --force-new-cluster"
 UPGRADE_DROPPED = (
     "a proxy between the members removed the WebSocket upgrade; configure it to forward WebSockets or plain TCP. "
     "Until then, writes are slow, members cannot be added, and leadership is not transferred on shutdown"
@@ -38,6 +39,8 @@ class PeerRefused(PeerFailure):
         self.status = status
         self.reason = reason
         hint = _OF_ANOTHER_CLUSTER if CLUSTER_MISMATCH in reason else ""
+        if HISTORY_MISMATCH in reason:
+            hint = _OF_ANOTHER_HISTORY
         if status == HTTPStatus.UPGRADE_REQUIRED:
             hint = f"; {UPGRADE_DROPPED}"
         super().__init__(f"refused with status {status}: {reason}{hint}")

@@ -6,9 +6,11 @@
     X-Server-Version       sender's version (default 2.0.0, which predates this header)
     X-Min-Cluster-Version  oldest version that the sender supports (default 2.0.0)
     X-PeerURLs             sender's peer URLs, comma-separated
+    X-History              sender's `Report` (`storage/claims.py`): six hexadecimal numbers; absent before 0.5.0
 
 A member that accepts a stream responds with X-Server-Version and X-Newest-Request, the highest request type number that
-it can apply (`storage/requests.py`). Versions without that header support types up to 51.
+it can apply (`storage/requests.py`). Versions without that header support types up to 51. It also sends
+X-History, as does the response to a probe. X-Process in any response is a random ID of the responding process.
 """
 
 from __future__ import annotations
@@ -16,6 +18,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
+
+from trioetcd.storage.claims import Claim, Report
 
 Version = tuple[int, int]
 """Major and minor version, which compatibility depends on."""
@@ -38,6 +42,7 @@ class PeerIdentity(NamedTuple):
     version: str
     min_cluster_version: str
     peer_urls: tuple[str, ...] = ()
+    process: int = 0
 
 
 class PeerHeaders(NamedTuple):
@@ -50,6 +55,7 @@ class PeerHeaders(NamedTuple):
     version_text: str
     min_cluster_version: Version
     peer_urls: tuple[str, ...]
+    report: Report | None = None
 
 
 def write_headers(identity: PeerIdentity, *, to: int) -> list[tuple[bytes, bytes]]:
@@ -75,7 +81,23 @@ def read_headers(fields: Mapping[bytes, bytes]) -> PeerHeaders:
         version_text=version.decode("latin-1"),
         min_cluster_version=read_version(fields.get(b"x-min-cluster-version", _OLDEST), "X-Min-Cluster-Version"),
         peer_urls=_read_urls(fields.get(b"x-peerurls", b"")),
+        report=read_report(fields),
     )
+
+
+def write_report(report: Report) -> tuple[bytes, bytes]:
+    return b"X-History", b" ".join(b"%x" % number for number in (report.witnessed, *report.claim))
+
+
+def read_report(fields: Mapping[bytes, bytes]) -> Report | None:
+    """Parse the X-History header, or raise `BadHeader`. Later releases may append numbers."""
+    if (value := fields.get(b"x-history")) is None:
+        return None
+    count = 1 + len(Claim._fields)
+    numbers = [read_id(part, "X-History") for part in value.split()[:count]]
+    if len(numbers) < count:
+        raise BadHeader(f"X-History: expected {count} numbers, got {value[:40]!r}")
+    return Report(Claim(*numbers[1:]), numbers[0])
 
 
 def read_newest_request(fields: Mapping[bytes, bytes]) -> int:

@@ -12,13 +12,24 @@ from trioetcd.log import Logger, Throttle
 from trioetcd.net.http11 import ClientConnection, HeaderList, Headers, Response
 from trioetcd.net.sockets import step_timeout
 from trioetcd.node.environment import Dialer
+from trioetcd.peer.checks import HISTORY_MISMATCH
 from trioetcd.peer.errors import NETWORK_ERRORS, PeerFailure, PeerGone, PeerRefused, describe
 from trioetcd.peer.guarded import GuardedStream
-from trioetcd.peer.headers import PeerIdentity, host_header, is_peer_url, read_newest_request, write_headers
+from trioetcd.peer.headers import (
+    BadHeader,
+    PeerIdentity,
+    host_header,
+    is_peer_url,
+    read_newest_request,
+    read_report,
+    write_headers,
+    write_report,
+)
 from trioetcd.peer.inbox import Inbox
 from trioetcd.peer.protocols import RaftHandler
 from trioetcd.peer.status import Activity, PeerCounters
 from trioetcd.peer.timeouts import PeerTimeouts
+from trioetcd.storage.claims import Claim
 
 _REUSE_SECONDS: Final = 10.0
 """How long an idle connection may be reused. The peer closes it after 30 seconds."""
@@ -54,6 +65,7 @@ class Link:
         self.activity = Activity(peer_id=peer_id, counters=self.counters, log=log)
         self.version: str | None = None
         self.newest_request = 0  # highest request type the peer supports; 0 until first contact
+        self.claim: Claim | None = None
         self.rtt_seconds: float | None = None
         self.clock_difference_seconds: float | None = None
         self._opened = trio.Event()  # set when the peer next opens a stream to this member
@@ -83,7 +95,11 @@ class Link:
     @property
     def headers(self) -> list[tuple[bytes, bytes]]:
         """The headers sent with every request to this peer."""
-        return write_headers(self.local, to=self.peer_id)
+        return [*write_headers(self.local, to=self.peer_id), self.history_header]
+
+    @property
+    def history_header(self) -> tuple[bytes, bytes]:
+        return write_report(self.handler.report_history(self.peer_id))
 
     async def connect(self, *, io_seconds: float | None = None) -> tuple[GuardedStream, str]:
         """Connect to the peer and return the stream and its Host header.
@@ -189,6 +205,24 @@ class Link:
         if (version := headers.get(b"x-server-version")) is not None:
             self.version = version.decode("latin-1")[:32]
             self.newest_request = read_newest_request(headers)
+
+    def note_history(self, headers: Headers) -> None:
+        """Judge the report in a response from the peer. Raises `PeerFailure` if it is invalid or contradictory."""
+        if (reason := self._judge(headers)) is not None:
+            raise PeerFailure(f"{HISTORY_MISMATCH}: {reason}")
+
+    def note_probe(self, headers: Headers) -> None:
+        """Record the report in the response to a probe. Without one, another member may be at the peer's address."""
+        if b"x-history" in headers:
+            self._judge(headers)
+
+    def _judge(self, headers: Headers) -> str | None:
+        try:
+            report = read_report(headers)
+        except BadHeader as error:
+            raise PeerFailure(str(error)) from error
+        self.claim = None if report is None else report.claim
+        return self.handler.judge_history(self.peer_id, report)
 
     def lost(self, count: int) -> None:
         """Count `count` lost messages and report the peer as unreachable."""

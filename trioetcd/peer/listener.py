@@ -45,7 +45,7 @@ from trioetcd.peer.checks import LEASE_RULES, MESSAGE_RULES, STREAM_RULES, Refus
 from trioetcd.peer.errors import UPGRADE_DROPPED
 from trioetcd.peer.framing import FRAME_BYTES_MAX, DamagedFrame, decode_frame
 from trioetcd.peer.guarded import GuardedStream
-from trioetcd.peer.headers import BadHeader, PeerHeaders, read_headers, read_id
+from trioetcd.peer.headers import BadHeader, PeerHeaders, read_headers, read_id, write_report
 from trioetcd.peer.leases import (
     BATCH_PATH,
     BODY_BYTES_MAX,
@@ -137,6 +137,7 @@ class PeerListener:
         self._own_headers = (
             (b"X-Etcd-Cluster-Id", b"%x" % self._local.cluster_id),
             (b"X-Server-Version", self._local.version.encode()),
+            (b"X-Process", b"%x" % self._local.process),
         )
         streams = [
             PeerRoute(f"/raft/stream/{kind.value}", "GET", self._stream_of(kind), has_rest=True) for kind in StreamKind
@@ -329,7 +330,18 @@ class PeerListener:
             peer = self._transport.peer(read_id(exchange.request.headers.get(b"x-server-from", b"0"), "X-Server-From"))
         except BadHeader as error:
             return Reply(400, f"{error}\n".encode())
-        return Reply(200, probe_response(self._wall_clock(), None if peer is None else peer.link), (_JSON,))
+        body = probe_response(self._wall_clock(), None if peer is None else peer.link)
+        return Reply(200, body, (_JSON, *self._report_for(exchange.request)))
+
+    def _report_for(self, request: Request) -> list[tuple[bytes, bytes]]:
+        """Return this member's report as a header, if the request is addressed to it."""
+        try:
+            headers = read_headers(request.headers)
+        except BadHeader:
+            return []
+        if (headers.to, headers.cluster_id) != (self._local.member_id, self._local.cluster_id):
+            return []
+        return [write_report(self._handler.report_history(headers.from_))]
 
     async def _version(self, _: Exchange) -> Reply:
         versions = {"etcdserver": self._local.version, "etcdcluster": self._handler.cluster_version() or "not_decided"}

@@ -125,4 +125,5 @@ class Peer:
             rtt_seconds=link.rtt_seconds,
             clock_difference_seconds=link.clock_difference_seconds,
             newest_request=link.newest_request,
+            claim=link.claim,
         )

@@ -76,6 +76,7 @@ class Prober:
             peer_time = parse_time(body["Now"])
         except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
             raise PeerFailure(f"invalid probe response (status {response.status})") from error
+        link.note_probe(response.headers)
         previous = rtt if link.rtt_seconds is None else link.rtt_seconds
         link.rtt_seconds = previous + _SAMPLE_WEIGHT * (rtt - previous)
         link.counters.round_trips = link.counters.round_trips.with_one(link.rtt_seconds)

@@ -86,6 +86,7 @@ class StreamReader:
     async def _read(self, frames: FrameStream) -> None:
         link = self._link
         link.note_version(frames.response_headers)
+        link.note_history(frames.response_headers)
         link.activity.up(self._kind.value)
         link.log.info(
             "established TCP streaming connection with remote peer",  # deployment scripts wait for this exact message
@@ -145,6 +146,7 @@ class StreamWriter:
         headers = [
             (b"X-Server-Version", self._link.local.version.encode()),
             (b"X-Newest-Request", b"%d" % NEWEST_REQUEST),
+            self._link.history_header,
         ]
         try:
             with self._scope:

@@ -32,6 +32,13 @@ class Claim(NamedTuple):
 BLANK: Final = Claim()
 
 
+class Report(NamedTuple):
+    """A member's claim, and the highest committed index that it has seen in the recipient's log."""
+
+    claim: Claim
+    witnessed: int = 0
+
+
 def claim_of(machine: StateMachine, member_id: int) -> Claim:
     record, applied = machine.history.record, machine.applied
     # A joining member replays the log from before its addition, which may lead through earlier origins.

@@ -33,8 +33,9 @@ async def test_a_sole_surviving_member_forms_a_new_cluster_that_accepts_new_memb
         (alone,) = (await survivor.client.member_list()).members
         assert (alone.ID, alone.name) == (survivor.id, survivor.name)
         await lost[0].start()
-        with trio.fail_after(30):
-            await lost[0].wait_ended()  # it learns that it was removed
+        await trio.sleep(30)
+        assert not lost[0].parts.leadership.has_leader
+        await lost[0].stop()
         cluster.members = (survivor,)
         added = await cluster.add_member(through=survivor.client)
         # The unit file still has the flag: the new member stays.

@@ -22,13 +22,13 @@ from itertools import takewhile
 import msgpack
 
 from trioetcd.config import MemberConfig, StartRefused, how_to_replace
-from trioetcd.config.member import DEFAULT_PEER_URL
 from trioetcd.log import Logger
 from trioetcd.node.announcer import draw_id
 from trioetcd.node.environment import Environment
 from trioetcd.node.protocols import PeerInfo
 from trioetcd.node.startup.force_new_cluster import must_remove_others, remove_others, write_note
 from trioetcd.node.startup.joining import Joining
+from trioetcd.node.startup.own_record import chosen_peer_urls
 from trioetcd.node.startup.ownership import check_not_truncated_by_etcd, check_owner, lock_out_etcd, write_owner
 from trioetcd.raft import decode_conf_change, encode_conf_change
 from trioetcd.raft.storage import MemoryStorage
@@ -68,6 +68,8 @@ class Recovered:
     """The peers to connect to until the membership has been applied from the log."""
     joins_as_learner: bool
     """Whether to act as a learner until this member's own addition has been applied."""
+    membership_index: int
+    """The index of the last committed configuration change in the log, or 0."""
     wal: WriteAheadLog
     raft_log: MemoryStorage
     hard_state: HardState
@@ -179,6 +181,14 @@ def _recover(config: MemberConfig, environment: Environment, joining: Joining | 
         if is_forced
         else _peers_of(_known_members(contents, joining, has_joined=has_joined), member_id),
         joins_as_learner=joining is not None and joining.own.is_learner,
+        membership_index=max(
+            (
+                one.index
+                for one in contents.entries
+                if one.type is not EntryType.NORMAL and one.index <= hard_state.commit
+            ),
+            default=0,
+        ),
         wal=wal,
         raft_log=raft_log,
         hard_state=hard_state,
@@ -219,12 +229,6 @@ def has_log(config: MemberConfig, environment: Environment) -> bool:
         raise StartRefused(str(error)) from error
     except OSError as error:
         raise unusable_directory(config, error) from error
-
-
-def chosen_peer_urls(config: MemberConfig) -> tuple[str, ...]:
-    """Return the advertised peer URLs, or none if they are the default. A restart often omits that flag."""
-    urls = tuple(map(str, config.initial_advertise_peer_urls))
-    return () if config.initial_advertise_peer_urls == (DEFAULT_PEER_URL,) else urls
 
 
 def own_member(config: MemberConfig, members: Sequence[Member]) -> Member:

@@ -21,6 +21,7 @@ from trioetcd.raft import decode_conf_change, encode_conf_change
 from trioetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, HardState
 from trioetcd.storage.filesystem import FileSystem
 from trioetcd.storage.history import Cause
+from trioetcd.storage.internal_ops import MemberAttributes
 from trioetcd.storage.lineage import Announcement
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import Member, Membership, encode_member_context
@@ -121,6 +122,8 @@ def members_at_end(contents: WalContents, machine: StateMachine) -> tuple[Member
                 membership.apply(change, index=entry.index)
         elif entry.data:  # a request can change the learner limit, which decides whether later changes are valid
             for op, _, _ in decode_proposal(entry.data).requests:
-                if (apply := membership.changes.get(type(op))) is not None:
+                if isinstance(op, MemberAttributes):
+                    membership.set_attributes(op.member_id, op.name, op.client_urls)
+                elif (apply := membership.changes.get(type(op))) is not None:
                     apply(op)
     return membership.members()

@@ -1,0 +1,50 @@
+"""Compares the flags of a restarted member with the name and peer URLs that its cluster has registered."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+
+from trioetcd.config import MemberConfig, StartRefused, how_to_replace
+from trioetcd.config.member import DEFAULT_PEER_URL
+from trioetcd.log import Logger
+from trioetcd.storage.members import Member
+
+
+def chosen_peer_urls(config: MemberConfig) -> tuple[str, ...]:
+    """Return the advertised peer URLs, or none if they are the default. A restart often omits that flag."""
+    urls = config.initial_advertise_peer_urls
+    return () if urls == (DEFAULT_PEER_URL,) else tuple(map(str, urls))
+
+
+def check_name(config: MemberConfig, own: Member, members: Sequence[Member], log: Logger) -> None:
+    """Warn about a rename. Raises `StartRefused` if both the name and the peer URLs are another member's."""
+    if not own.name or own.name == config.name:
+        return
+    urls = set(chosen_peer_urls(config))
+    for other in members:
+        if other.name == config.name and not urls.isdisjoint(other.peer_urls):
+            raise StartRefused(
+                f"{config.data_dir} is the data directory of member {own.id:x} ({own.name}), but the flags are those "
+                f"of member {other.id:x} ({other.name}): give it its own directory; or, "
+                f"{how_to_replace(f'{other.id:x}', other.peer_urls)}"
+            )
+    log.warning(
+        "renaming this member; if that is not intended, --name is wrong or --data-dir belongs to another member",
+        member_id=f"{own.id:x}",
+        stored_name=own.name,
+        name=config.name,
+    )
+
+
+def check_peer_urls(config: MemberConfig, own: Member, log: Logger) -> None:
+    """Warn if the cluster has registered none of the advertised peer URLs."""
+    urls = chosen_peer_urls(config)
+    if urls and set(urls).isdisjoint(own.peer_urls):
+        log.warning(
+            "--initial-advertise-peer-urls differs from the peer URLs that other members connect to",
+            registered=list(own.peer_urls),
+            advertised=list(urls),
+            remedy=f"if this member has moved, run `trioetcd member update {own.id:x} "
+            f"{shlex.quote('--peer-urls=' + ','.join(urls))} --endpoints MEMBER-URL`",
+        )

@@ -1,0 +1,87 @@
+"""Detects a second process with this member's ID, as when a data directory or a virtual machine was copied.
+
+The process that answers at the member's registered peer URL is the one that the others connect to, so any other process
+must stop. It finds that out by connecting to that URL itself.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from trioetcd import json_text
+from trioetcd.config import MemberConfig, StartRefused
+from trioetcd.log import Logger
+from trioetcd.net.http11 import Response
+from trioetcd.node.environment import Dialer
+from trioetcd.node.startup.own_record import check_name, check_peer_urls
+from trioetcd.peer.errors import NETWORK_ERRORS
+from trioetcd.peer.headers import PeerIdentity, is_peer_url
+from trioetcd.peer.overviews import OVERVIEW_PATH
+from trioetcd.peer.requests import get
+from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.members import Member
+
+TIMEOUT_SECONDS: Final = 1.0
+RETRY_SECONDS: Final = 2.0
+
+
+class OwnAddress:
+    """Checks a starting member against its registered name and peer URLs."""
+
+    def __init__(
+        self, *, config: MemberConfig, machine: StateMachine, local: PeerIdentity, dialer: Dialer, log: Logger
+    ) -> None:
+        self._config = config
+        self._machine = machine
+        self._local = local
+        self._dialer = dialer
+        self._log = log
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Check once before reporting readiness, then until this process answers. May raise `StartRefused`."""
+        members = self._machine.members.members()
+        if (own := self._own()) is None:  # it is joining, and the cluster has just matched its flags
+            task_status.started()
+            return
+        check_name(self._config, own, members, self._log)
+        # A copy of a single-member cluster disturbs no other process.
+        is_unique = len(members) == 1 or await self._answers()
+        task_status.started()
+        if len(members) > 1:
+            await trio.sleep(RETRY_SECONDS)  # the cluster may have registered new URLs while this member was down
+        check_peer_urls(self._config, self._own() or own, self._log)
+        while not (is_unique or await self._answers()):  # noqa: ASYNC110 # the original may start at any time
+            await trio.sleep(RETRY_SECONDS)
+
+    def _own(self) -> Member | None:
+        return self._machine.members.get(self._local.member_id)
+
+    async def _answers(self) -> bool:
+        """Return whether this process answers at a registered URL, or raise `StartRefused` if a duplicate does."""
+        own = self._own()
+        for url in filter(is_peer_url, () if own is None else own.peer_urls):
+            try:
+                with trio.fail_after(TIMEOUT_SECONDS):
+                    response = await get(self._dialer, url, OVERVIEW_PATH)
+            except NETWORK_ERRORS:
+                continue  # the member has moved, or cannot reach its own address
+            if response.headers.get(b"x-process") == b"%x" % self._local.process:
+                return True
+            if _is_from(self._local, response):
+                raise StartRefused(
+                    f"member {self._local.member_id:x} is already running at {url}, so {self._config.data_dir} is a "
+                    "copy of its data directory. To add a member, run `trioetcd join` with a new --data-dir; to move "
+                    "this one, stop it there first"
+                )
+        return False
+
+
+def _is_from(local: PeerIdentity, response: Response) -> bool:
+    try:
+        overview = json_text.loads(response.body)
+    except ValueError:
+        return False
+    is_same_cluster = response.headers.get(b"x-etcd-cluster-id") == b"%x" % local.cluster_id
+    return is_same_cluster and isinstance(overview, dict) and overview.get("id") == f"{local.member_id:x}"
