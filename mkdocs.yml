@@ -72,6 +72,7 @@ nav:
       - docs/DIFFERENCES.md
   - Operations:
       - docs/OPERATING.md
+      - docs/TROUBLESHOOTING.md
       - docs/CONFIGURATION.md
       - docs/COMMANDS.md
       - docs/MONITORING.md

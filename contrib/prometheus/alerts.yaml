@@ -114,7 +114,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: Replication has failed. `trioetcd standby status` gives the reason.
+          summary: Replication has stopped. `trioetcd standby status` gives the reason.
       - alert: TrioetcdStandbyResyncsOften
         expr: increase(trioetcd_replicator_resyncs_total[6h]) > 2
         labels: { severity: warning }
