@@ -1,9 +1,10 @@
-"""A small disk that `fault_run` can fill."""
+"""A small disk that a test can fill."""
 
 from __future__ import annotations
 
 import errno
 import os
+import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,10 +16,10 @@ _DISK_BYTES = 512 << 20  # several WAL segments
 
 
 @contextmanager
-def small_disk(mount_point: Path) -> Iterator[Path]:
+def small_disk(mount_point: Path, size_bytes: int = _DISK_BYTES) -> Iterator[Path]:
     """Mount a tmpfs in a private namespace, and yield a path that reaches it from outside. It ends with the block."""
     mount_point.mkdir()
-    script = f'mount -t tmpfs -o size={_DISK_BYTES} tmpfs "$1" && echo mounted && exec cat'
+    script = f'mount -t tmpfs -o size={size_bytes} tmpfs "$1" && echo mounted && exec cat'
     command = [require("unshare"), "--map-root-user", "--mount", "sh", "-c", script, "sh", mount_point]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         if not holder.stdout.readline():
@@ -27,11 +28,11 @@ def small_disk(mount_point: Path) -> Iterator[Path]:
 
 
 @contextmanager
-def filled(disk: Path) -> Iterator[None]:
-    """Take all free space on a `small_disk`."""
+def filled(disk: Path, left_bytes: int = 0) -> Iterator[None]:
+    """Take all free space on a `small_disk`, except for `left_bytes`."""
     filler = disk / "filler"
     with filler.open("wb") as file:
-        while free_bytes := (status := os.statvfs(disk)).f_bavail * status.f_frsize:
+        while (free_bytes := shutil.disk_usage(disk).free - left_bytes) > 0:
             try:
                 os.posix_fallocate(file.fileno(), filler.stat().st_size, free_bytes)
             except OSError as error:

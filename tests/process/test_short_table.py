@@ -55,6 +55,7 @@ def test_a_truncated_sstable_is_reported_at_exit_and_at_the_next_start(server: S
         told = json.loads(server.log_path.read_text().splitlines()[-1])
         assert "SIGBUS" in told["msg"]
         assert f"its table {table} has 4096 bytes, expected" in told["reason"]
+        assert "trioetcd member replace" in told["reason"]
         assert server.run_until_exit() == 1
         assert table in server.log_tail(1)
     finally:

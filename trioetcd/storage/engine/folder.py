@@ -27,6 +27,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final, Protocol
 
+from trioetcd.config import how_to_replace
 from trioetcd.log import Logger
 from trioetcd.storage.engine.closed_copy import COPY_NAME, copy_and_open
 from trioetcd.storage.engine.errors import EngineDamage
@@ -196,7 +197,7 @@ def explain_unreadable(directory: Path) -> str:
     try:
         check_tables(directory / "db", manifest_of(directory / "db").table_sizes)
     except (LevelDamage, OSError) as error:
-        return f"database {directory / 'db'} is damaged: {error}"
+        return f"database {directory / 'db'} is damaged: {error}. Check the disk; or, {how_to_replace('MEMBER')}"
     return "the database files have the expected sizes; check the disk for errors"
 
 

@@ -22,7 +22,7 @@ The bindings contain LevelDB 1.22 and 1.23. These known bugs apply, with their n
 - CURRENT is renamed and old files are deleted with no directory sync in between (195). This needs a file system that
   keeps the order of changes to one directory, as ext4 does.
 - Errors from closing a log are ignored (1081), and those of a manual merge are not returned. `leveldb_log.py` detects
-  a short log, and LevelDB fails the next write after a failed merge.
+  a short log, and `compact` ends with a write, which LevelDB fails after a failed merge.
 - LOG and the manifest grow until the database is closed, so `tidy` reopens it from time to time.
 
 Blocking behavior with plyvel and LevelDB 1.22:
@@ -46,7 +46,7 @@ from typing import Any, Final
 
 from trioetcd.storage.engine.binding import plyvel, require_leveldb, text_of
 from trioetcd.storage.engine.errors import EngineDamage, EngineMissing, TidyingFailed
-from trioetcd.storage.engine.leveldb_check import check_tables, prepare_open
+from trioetcd.storage.engine.leveldb_check import check_tables, find_damaged_table, prepare_open
 from trioetcd.storage.engine.leveldb_files import (
     CURRENT,
     bookkeeping_bytes,
@@ -180,7 +180,8 @@ class LevelEngine:
         return LevelBatch(self._database.write_batch, self._commit)
 
     def _fail(self, error: Exception) -> EngineDamage:
-        self._failure = EngineDamage(self._path, text_of(error))
+        table = find_damaged_table(self._path, b"") if isinstance(error, plyvel.CorruptionError) else None
+        self._failure = EngineDamage(self._path, table or text_of(error))  # LevelDB does not name the table
         return self._failure
 
     def size_bytes(self) -> int:
@@ -221,9 +222,10 @@ class LevelEngine:
             self._set_merging(is_merging=True)
             self._database.compact_range(start=start, stop=stop)  # plyvel treats stop=None as b""
         except plyvel.Error as error:
-            raise EngineDamage(self._path, text_of(error)) from error
+            raise self._fail(error) from error
         finally:
             self._set_merging(is_merging=False)
+        self._append(self._database.write_batch())  # only a write reveals that the merge has failed
         self._main.compactions += 1
 
     def _set_merging(self, *, is_merging: bool) -> None:
