@@ -41,7 +41,7 @@ class BackgroundChecks:
             await trio.sleep(_POLL_SECONDS)
             previous, self._deadlines = self._deadlines, {}
             for member in self._cluster.running:
-                if not member.serves_peers:
+                if not member.serves_peers or member.has_failed:
                     continue  # it has failed or stopped, and only waits for canceled lock calls to clean up
                 self._check_membership(member)
                 self._check_stored_access(member)

@@ -42,7 +42,12 @@ class ThreadedMember(MemoryMember):
     on_operation: Callable[[ThreadedMember, str], None] | None = None  # called before each disk operation
 
     def _environment(self) -> Environment:
-        return replace(super()._environment(), read_file=lambda _: _SIGNING_KEY)
+        return replace(
+            super()._environment(),
+            read_file=lambda _: _SIGNING_KEY,
+            identify=lambda path: self.filesystem.identify(path),  # noqa: PLW0108 # `disk_errors.py` patches it later
+            free_bytes=lambda path: self.filesystem.free_bytes(path),  # noqa: PLW0108 # likewise
+        )
 
     async def _live(self, run: Any, *, task_status: trio.TaskStatus[None]) -> None:
         self.calls: dict[Any, None] = {}  # the direct calls in progress
@@ -59,6 +64,11 @@ class ThreadedMember(MemoryMember):
     @property
     def serves_peers(self) -> bool:
         return self.is_running and self.parts.driver._transport._nursery is not None
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the member only hands over leadership after a storage failure. Its state may be inconsistent."""
+        return self.parts.driver._transport._handler._supervisor.failure is not None
 
     @property
     def serves_clients(self) -> bool:

@@ -6,6 +6,7 @@ import math
 from collections import Counter
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from random import Random
 from tempfile import NamedTemporaryFile
@@ -17,6 +18,7 @@ from tests.simulation import watchers
 from tests.simulation.alarms import Alarms
 from tests.simulation.clients import TIMEOUT_SECONDS, Clients
 from tests.simulation.direct import DirectPeers
+from tests.simulation.disk_errors import ENOENT, DiskErrors, Injector, delete_unneeded_files
 from tests.simulation.health import Health
 from tests.simulation.member import Jitter
 from tests.simulation.model import Model
@@ -24,13 +26,16 @@ from tests.simulation.monitor import Monitor
 from tests.simulation.requests import ALL_KEYS, KEYS, TTL_SECONDS_MAX
 from tests.simulation.system import Garbler, Processor
 from tests.simulation.workload import Workload
+from tests.simulation.world import World
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.client import Client, EtcdError
 from trioetcd.config import StartRefused
+from trioetcd.node.background import directories
 from trioetcd.storage.etcd_files.summary import summarize_database
 from trioetcd.storage.members import Member
 from trioetcd.testing.cluster import MemoryCluster, _peer_url
+from trioetcd.testing.disk import CrashMode
 from trioetcd.testing.member import MemoryMember
 
 MEMBERS_MAX = 5
@@ -42,6 +47,7 @@ _JITTERS = (Jitter(), Jitter(), Jitter(0.5, 0.1), Jitter(0.15, 0.4), Jitter(0.04
 class Rig:
     """The parts of a simulation that operations use."""
 
+    world: World
     cluster: MemoryCluster
     model: Model
     monitor: Monitor
@@ -62,6 +68,7 @@ class Operations(Faults):
         self._workload = rig.workload
         self._monitor = rig.monitor
         self._reconfiguring = trio.Lock()
+        self._injector = Injector()
 
     @property
     def learners(self) -> list[MemoryMember]:
@@ -120,6 +127,36 @@ class Operations(Faults):
     async def stall_wal(self, member: MemoryMember, seconds: float) -> None:
         member.stall_wal(seconds)
         await trio.sleep(seconds)
+
+    async def break_disk(self, member: MemoryMember, seconds: float) -> None:
+        """Fail disk operations with one error, and give the member's tasks reasons to run into it."""
+        read = self.compact if self._rig.world.is_storm else self.backup  # direct links have no streams
+        async with trio.open_nursery() as nursery:
+            for work in self._random.sample([self.compact, self.defragment, read, self.fall_behind], 2):
+                nursery.start_soon(work, member, 0.5)
+            nursery.start_soon(self._call, member, m.StatusRequest())
+            await self._end_and_restart(member, partial(self._inject_disk_errors, member), seconds)
+
+    async def _inject_disk_errors(self, member: MemoryMember) -> None:
+        note = self._monitor.note
+        errors = DiskErrors(member, self._random, lambda task: note(f"disk error in {task}"))
+        if member.serves_peers:
+            delete_unneeded_files(member)
+        with self._injector.injecting(errors), trio.move_on_after(2 * directories.INTERVAL_SECONDS + 0.1):
+            await member.wait_ended()
+        if errors.number == ENOENT and member.serves_peers and not member.parts.membership.removed.is_set():
+            assert member.has_failed, f"a member did not notice missing files: {errors.missing}"
+        if member.may_fail:
+            with trio.move_on_after(2):
+                await member.wait_ended()
+        if member.failure is not None:
+            failure, member.failure = member.failure, None
+            errors.check_exit(failure)
+            note("exit after a disk error")
+        elif member.may_fail and member.is_running:  # its exit may be waiting for a stalled disk
+            await member.kill(CrashMode.KEEP)
+        elif member.is_running:
+            note("disk errors survived")
 
     async def rotate_leader(self, _: MemoryMember, seconds: float) -> None:
         """Transfer leadership several times, so that members become the leader again with state from before."""

@@ -113,6 +113,10 @@ BUGS = [
     Bug("removed-members-alarm-stays", "space_monitor", " or not self._machine.members.knows(one)", ""),
     Bug("operators-alarm-disarmed", "alarms", "kind == alarm and (not is_manual)", "kind == alarm"),
     Bug("disarming-not-stored", "alarms", "self._writes.delete(self._key(member_id, alarm))", "pass"),
+    # Disk errors
+    Bug("monitor-stops-member", "supervisor", "role is Role.ADVISORY and not is_fatal(error)", "False"),
+    Bug("lost-directory-unnoticed", "directories", "one not in self._known or identity == self._known[one]", "True"),
+    Bug("read-only-disk-unexplained", "filesystem", "number == errno.EROFS", "False"),
     # Watches
     Bug(
         "compaction-awaits-every-watcher",

@@ -177,6 +177,7 @@ class _Simulation:
     def _make_operations(self) -> None:
         self._alarms = Alarms(self._cluster, self._model, self._health, self._clients, self._workload, self._random)
         rig = Rig(
+            world=self._world,
             cluster=self._cluster,
             model=self._model,
             monitor=self.monitor,

@@ -20,7 +20,7 @@ DISRUPTIONS = (
     *("kill_all", "kill_during_io", "abort", "fail_sync", "fill_disk", "slow_down", "slow_engine", "freeze"),
     *("split", "cut_one_way", "drop", "slow_link", "move_leader", "add_member", "remove_member", "fall_behind"),
     *("update_members", "diverge", "stall_engine", "slow_slices", "garble", "exceed_quota", "raise_alarm"),
-    *("add_learner", "promote_learner", "lose_forwards", "fail_over", "post_slowly"),
+    *("add_learner", "promote_learner", "lose_forwards", "fail_over", "break_disk", "post_slowly"),
 )
 _STORM_ONLY = ("jitter", "stop_clock", "rotate_leader", "need_snapshots", "stall_wal")
 KINDS = OUTAGES + HARMLESS + DISRUPTIONS + _STORM_ONLY
@@ -30,7 +30,7 @@ TRIGGERS = (
 )
 
 _STORM_FOCI = ("consensus", "membership", "leases", "locks", "auth")
-FOCI = (*_STORM_FOCI, "maintenance", "latency")
+FOCI = (*_STORM_FOCI, "maintenance", "latency", "disk")
 """Areas to which a run can give most of its traffic and faults."""
 
 TIGHT_QUOTA_BYTES = 32 << 10
@@ -172,7 +172,7 @@ _JWT = {"auth_token": JwtTokens("HS256", Path("key"), None, 300)}
 _TOKENS = [{}, {"auth_token_ttl_seconds": 2}, _JWT, {}, _JWT]
 # A storm draws one kind from each group for every phase.
 _STORM_KINDS = [
-    ("kill", "kill", "kill_during_io", "abort", "stop", "fail_sync", "kill_all"),
+    ("kill", "kill", "kill_during_io", "abort", "stop", "fail_sync", "kill_all", "break_disk", "break_disk"),
     ("isolate", "isolate", "split", "cut_one_way", "stop_clock", "freeze", "lose_forwards"),
     ("rotate_leader", "rotate_leader", "move_leader", "fail_over", "garble", "garble"),
     ("stall", "stall_wal", "stall_wal", "stall_engine", "slow_engine", "slow_slices"),
@@ -184,6 +184,7 @@ _FOCUS_KINDS = {
     "membership": ("add_member", "add_learner", "promote_learner", "remove_member", "update_members"),
     "leases": ("rotate_leader", "stop_clock", "renew_late", "stall_wal", "stall_engine"),
     "maintenance": ("exceed_quota", "raise_alarm", "defragment", "backup", "slow_slices"),
+    "disk": ("break_disk",),
 }
 _STORM_PHASES = 3
 _STORM_SECONDS = 3.5
@@ -198,7 +199,8 @@ def draw_world(seed: int, focus: str | None = None) -> World:
         is_storm = seed % 2 == 1
         focus = random.choice(_STORM_FOCI) if is_storm and random.random() < 0.5 else None
     else:  # storms have no streams and few deadlines
-        is_storm, number = {"maintenance": False, "auth": seed % 3 > 0, "locks": seed % 3 > 0}.get(focus, True), seed
+        storms = {"maintenance": False, "auth": seed % 3 > 0, "locks": seed % 3 > 0, "disk": seed % 3 == 0}
+        is_storm, number = storms.get(focus, True), seed
     world = replace(_draw_full_world(seed, number, random), focus=focus)
     if is_storm:
         world = _draw_storm(world, random, has_auth=number % 4 == 1)
@@ -323,6 +325,7 @@ def _draw_limits(seed: int, limits: dict[str, list[Any]]) -> dict[str, Any]:
 def _draw_schedule(random: Random, opening: _Opening, size: int, has_learner: bool, quota_bytes: int) -> list[Fault]:
     """Draw from a subset of the kinds, because rare combinations are more likely when few kinds compete."""
     kinds = [*random.sample(OUTAGES, 2), *random.sample(DISRUPTIONS, 5), *random.sample(HARMLESS, 2), "fall_behind"]
+    kinds += ["break_disk"]  # it has many variants
     if has_learner:
         kinds += ["stall_engine", random.choice(["freeze", "diverge", "promote_learner"])]
     at = opening.seconds

@@ -17,11 +17,11 @@ from trioetcd.config import MemberConfig, StartRefused, Url
 from trioetcd.log import Logger, null_logger
 from trioetcd.node.components import Components
 from trioetcd.node.environment import Environment
+from trioetcd.node.errors import STORAGE_FAILURES
 from trioetcd.node.monitoring.member_view import MemberView
 from trioetcd.node.service.registry import Services
 from trioetcd.nursery_server import run_member
 from trioetcd.slicing import SLICE_SIZE, SliceSize
-from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.filesystem import DiskFailure
 from trioetcd.testing.disk import CrashMode, MemoryFileSystem
 from trioetcd.testing.engines import MemoryEngineFolder
@@ -40,7 +40,7 @@ class PowerLost(Exception):
     """Raised by a disk operation on a machine that has lost power."""
 
 
-_KILL_ERRORS: Final = (PowerLost, OSError, DiskFailure, EngineDamage, StartRefused)
+_KILL_ERRORS: Final = (PowerLost, OSError, StartRefused, *STORAGE_FAILURES)
 """Errors that the tasks of a killed member may raise before they notice that they are cancelled."""
 
 
