@@ -58,6 +58,7 @@ _ERRORS = {
         "_live": _READ,  # every read of an engine or a view
     },
 }
+_BUSIEST = ("RaftDriver.run", "WriteBehind.run", "Snapshotter.run")
 _WHEN_MISSING = {"exists": False, "identify": None, "list_directory": []}
 _TRANSPARENT = {f"tests.simulation.{name}" for name in ("system", "member", "direct", "disk_errors")}
 
@@ -70,12 +71,12 @@ class DiskErrors:
 
     def __init__(self, member: ThreadedMember, random: Random, hit: Callable[[str], None]) -> None:
         self.member = member
-        self.number = random.choice(list(REMEDIES))
+        self.number = random.choice([*REMEDIES, EIO])  # only EIO fails reads
         self.missing = random.choice([member.config.data_dir, member.config.wal_directory])
         self._random = random
         self._hit = hit
-        self._essential_share = random.choice([0, 0.3, 0.3, 1])
-        self._victims: dict[str, bool] = {}
+        self._essential_share = random.choice([0, 0.5, 1, 1])
+        self._victims = {task: False for task in _BUSIEST if random.random() < 0.75}
 
     def intercept(self, target: Any, name: str, arguments: tuple[Any, ...]) -> tuple[object] | None:
         """Raise an operation's error, or return its result in a tuple, or None to let it run."""
@@ -95,7 +96,9 @@ class DiskErrors:
                 return (_WHEN_MISSING[name],)
         elif task not in self._victims:
             self._victims[task] = role is Role.ADVISORY or self._random.random() < self._essential_share
-        if not self._victims.get(task, True) or (name == "_live" and self._random.random() < 0.8):
+        if self.number != ENOENT and not self._victims[task]:
+            return None
+        if name == "_live" and self._random.random() < 0.5:  # some reads fail halfway
             return None
         error = self._error(target, name, arguments)
         is_failed_sync = name == "sync_directory" and self.number != EMFILE

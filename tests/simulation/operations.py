@@ -133,7 +133,9 @@ class Operations(Faults):
         read = self.compact if self._rig.world.is_storm else self.backup  # direct links have no streams
         async with trio.open_nursery() as nursery:
             for work in self._random.sample([self.compact, self.defragment, read, self.fall_behind], 2):
-                nursery.start_soon(work, member, 0.5)
+                is_sender = work == self.fall_behind and member.is_leader
+                target = self._random.choice(self._cluster.members) if is_sender else member
+                nursery.start_soon(work, target, 0.5)
             nursery.start_soon(self._call, member, m.StatusRequest())
             await self._end_and_restart(member, partial(self._inject_disk_errors, member), seconds)
 
