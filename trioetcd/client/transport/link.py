@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal, cast
 
 import trio
 
@@ -26,6 +26,7 @@ from trioetcd.client.transport.scheme import WrongScheme, refuse_wrong_scheme
 from trioetcd.client.transport.silence import SilenceWatch
 
 if TYPE_CHECKING:
+    from trioetcd.client.transport.grpc_watches import OpenMessages
     from trioetcd.client.transport.json_transport import JsonConnection
 
 Transport = Literal["auto", "grpc", "json"]
@@ -358,6 +359,14 @@ class _Watched(Messages):
 
     def receive_backlog(self) -> list[Any]:
         return self._messages.receive_backlog()
+
+    def send(self, request: object) -> None:
+        """Send another request. Only a gRPC stream that is not shared supports this."""
+        cast("OpenMessages", self._messages).send(request)
+
+    @property
+    def last_size(self) -> int:
+        return cast("OpenMessages", self._messages).last_size
 
 
 def reason_of(error: Exception) -> str:
