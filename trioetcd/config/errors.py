@@ -21,7 +21,8 @@ def how_to_replace(member: str, peer_urls: Iterable[str] = ("PEER-URL",)) -> str
     """Return instructions for replacing a member whose data is lost or corrupt, without deleting anything."""
     return (
         f"if other members have the data: move its data directory aside, run `trioetcd member replace {member} "
-        f"{','.join(peer_urls)} --endpoints OTHER-MEMBER-URL`, and follow its instructions"
+        f"{','.join(peer_urls)} --endpoints OTHER-MEMBER-URL`, and follow its instructions (if they have no quorum, "
+        "run `trioetcd recover` on their data directories instead)"
     )
 
 

@@ -129,7 +129,7 @@ class Standing:
                 "refusing a peer that has a different history",
                 peer_id=f"{peer_id:x}",
                 reason=reasons[peer_id],
-                remedy=f"choose the history to keep. For each member of the other, {how_to_replace('NAME')}",
+                remedy=f"choose the history to keep, and stop each member of the other; then, {how_to_replace('NAME')}",
             )
         self._judged, self._foreign = record, set(reasons)
         self._furthest = max((claim.applied for one, claim in self._claims.items() if one not in reasons), default=0)

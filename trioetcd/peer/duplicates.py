@@ -25,6 +25,7 @@ from trioetcd.storage.members import Member
 
 TIMEOUT_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 2.0
+RETRY_SECONDS_MAX: Final = 30.0
 
 
 class OwnAddress:
@@ -52,8 +53,10 @@ class OwnAddress:
         if len(members) > 1:
             await trio.sleep(RETRY_SECONDS)  # the cluster may have registered new URLs while this member was down
         check_peer_urls(self._config, self._own() or own, self._log)
-        while not (is_unique or await self._answers()):  # noqa: ASYNC110 # the original may start at any time
-            await trio.sleep(RETRY_SECONDS)
+        seconds = RETRY_SECONDS
+        while not (is_unique or await self._answers()):  # the original may start at any time
+            await trio.sleep(seconds)
+            seconds = min(2 * seconds, RETRY_SECONDS_MAX)
 
     def _own(self) -> Member | None:
         return self._machine.members.get(self._local.member_id)

@@ -89,7 +89,8 @@ async def _add_and_wait(
         "start the new member on its host, unless it is already running:\n"
         f"  trioetcd join {shlex.quote(endpoints or ','.join(call.settings.endpoints))} --name NAME "
         f"--initial-advertise-peer-urls {shlex.quote(','.join(peer_urls))} ...\n"
-        "if it reuses the old member's address, the old start command also works with an empty data directory"
+        "if it reuses the old member's address, the old start command also works with an empty data directory, "
+        "provided that it uses `join` or its --initial-cluster lists a running member"
     )
     await _wait_started(call, added.member.ID)
     report("the new member has started")

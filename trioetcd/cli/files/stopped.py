@@ -15,12 +15,13 @@ from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.files.errors import explained
 from trioetcd.config import LogConfig
 from trioetcd.log import make_logger, open_sink
-from trioetcd.node.startup.force_new_cluster import members_at_end
+from trioetcd.node.startup.force_new_cluster import NOTE, lineage_at_end, members_at_end
 from trioetcd.node.startup.inspection import StoppedLog, StoppedMember
 from trioetcd.raft import decode_conf_change
 from trioetcd.raft.types import Entry, EntryType
 from trioetcd.storage.engine.closed_copy import CopyFailed
 from trioetcd.storage.filesystem import ReadOnlyFileSystem
+from trioetcd.storage.lineage import Record
 from trioetcd.storage.members import Member
 from trioetcd.storage.requests import decode_proposal
 from trioetcd.storage.wal import WalDamage
@@ -77,6 +78,7 @@ class _Candidate(NamedTuple):
     log: StoppedLog
     members: tuple[Member, ...]
     revision: int
+    lineage: Record
 
 
 @click.command("recover")
@@ -99,7 +101,8 @@ def _candidate(directory: Path, stack: ExitStack) -> _Candidate:
     with suggesting_salvage(member):
         log = member.read_log()
     with member.open_state(log) as machine:
-        return _Candidate(directory, log, members_at_end(log.contents, machine), machine.store.revision)
+        members, lineage = members_at_end(log.contents, machine), lineage_at_end(log.contents, machine)
+        return _Candidate(directory, log, members, machine.store.revision, lineage)
 
 
 def _advice(candidates: Sequence[_Candidate]) -> Iterator[str]:
@@ -107,6 +110,12 @@ def _advice(candidates: Sequence[_Candidate]) -> Iterator[str]:
     if len(clusters) > 1:
         names = ", ".join(f"{one.data_dir} of {one.log.cluster_id:x}" for one in candidates)
         raise click.ClickException(f"the data directories belong to different clusters: {names}")
+    if len({one.lineage.seed for one in candidates}) > 1 or len({one.lineage.origin for one in candidates} - {0}) > 1:
+        names = ", ".join(f"{one.data_dir} has {one.lineage.origin or one.lineage.seed:x}" for one in candidates)
+        raise click.ClickException(
+            f"the data directories have different histories ({names}), because some were wiped, restored or forced: "
+            "run this command on each history's directories separately"
+        )
     for one in candidates:
         own = next((each for each in one.members if each.id == one.log.member_id), None)
         yield (
@@ -114,9 +123,15 @@ def _advice(candidates: Sequence[_Candidate]) -> Iterator[str]:
             f"entries up to {one.log.last_index} of term {one.log.last_term}, committed "
             f"{one.log.contents.hard_state.commit}, database at revision {one.revision}"
         )
-    best = max(candidates, key=lambda one: (one.log.last_term, one.log.last_index))
+    remaining = [one for one in candidates if any(each.id == one.log.member_id for each in one.members)]
+    if not remaining:
+        raise click.ClickException(
+            "none of these members belongs to the cluster according to its own log, so none can be started: save the "
+            "data with `trioetcd utl export DIRECTORY FILE`, and restore that snapshot"
+        )
+    best = max(remaining, key=lambda one: (one.log.last_term, one.log.last_index))
     voters = {one.id: one for one in best.members if not one.is_learner}
-    surviving = voters.keys() & {one.log.member_id for one in candidates}
+    surviving = voters.keys() & {one.log.member_id for one in remaining}
     yield ""
     yield f"The voters of the cluster: {', '.join(f'{one.name} ({one.id:x})' for one in voters.values())}."
     if 2 * len(surviving) > len(voters):
@@ -130,6 +145,8 @@ def _advice(candidates: Sequence[_Candidate]) -> Iterator[str]:
     directory = shlex.quote(str(best.data_dir))
     yield "Restart the other members if you can. Otherwise back up this one and start it as a single-member cluster:"
     yield f"  cp -a {directory} {directory}.copy"
+    if (note := best.data_dir / "member" / NOTE).exists():
+        yield f"  rm {shlex.quote(str(note))}   # it was forced before, and this file disables the flag"
     yield f"  trioetcd serve --data-dir {directory} --force-new-cluster ...   # and its other flags"
     yield "With --config-file, flags are ignored. Add this line to the file instead, and remove it after the start:"
     yield "  force-new-cluster: true"

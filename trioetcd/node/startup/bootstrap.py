@@ -138,6 +138,8 @@ def _recover(config: MemberConfig, environment: Environment, joining: Joining | 
         stack.callback(engine.close)  # closes the engine even if loading its state fails
     else:
         engine = _make_engine(config, environment, stack)
+        if joining is not None and config.force_new_cluster:  # or the next restart would leave the cluster again
+            write_note(config, filesystem)
         wal, contents, snapshot = _make_log(config, environment, joining)
         stack.callback(wal.close)
     member_id, cluster_id, has_joined = msgpack.unpackb(contents.metadata)

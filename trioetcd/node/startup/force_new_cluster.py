@@ -22,7 +22,7 @@ from trioetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, Ha
 from trioetcd.storage.filesystem import FileSystem
 from trioetcd.storage.history import Cause
 from trioetcd.storage.internal_ops import MemberAttributes
-from trioetcd.storage.lineage import Announcement
+from trioetcd.storage.lineage import ANNOUNCER, Announcement, Lineage, Record
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import Member, Membership, encode_member_context
 from trioetcd.storage.requests import Proposal, RaftRequest, decode_proposal, encode_proposal
@@ -52,9 +52,10 @@ def must_remove_others(config: MemberConfig, filesystem: FileSystem, log: Logger
 
 
 def write_note(config: MemberConfig, filesystem: FileSystem) -> None:
-    """Write the marker file. Call this after the other members have been removed."""
+    """Write the marker file. Call this after the other members have been removed, or before joining a cluster."""
     directory = config.data_dir / "member"
-    filesystem.create(directory / NOTE).close()
+    if not filesystem.exists(directory / NOTE):
+        filesystem.create(directory / NOTE).close()
     filesystem.sync_directory(directory)
 
 
@@ -108,6 +109,17 @@ def remove_others(
         last_index=last_index,
     )
     return contents._replace(hard_state=hard_state, entries=[*contents.entries, *entries])
+
+
+def lineage_at_end(contents: WalContents, machine: StateMachine) -> Record:
+    """Return the origin and seed that result from applying the committed entries."""
+    lineage = Lineage(engine=machine.engine, writes=PendingWrites(machine.engine))  # never flushed
+    for term, index, kind, data in contents.entries:
+        if machine.applied.index < index <= contents.hard_state.commit and kind is EntryType.NORMAL and data:
+            for op, _, _ in decode_proposal(data).requests:
+                if isinstance(op, MemberAttributes) and op.member_id == ANNOUNCER:
+                    lineage.announce(op, term=term, index=index, revision=0)
+    return Record(origin=lineage.record.origin, seed=lineage.record.seed)
 
 
 def members_at_end(contents: WalContents, machine: StateMachine) -> tuple[Member, ...]:

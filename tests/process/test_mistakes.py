@@ -1,0 +1,150 @@
+"""The identity of a history with real processes: upgrades from 0.4.0, moving a member, and the advice of `recover`."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import shutil
+import subprocess
+
+import pytest
+import trio
+
+from tests.harness.releases import earlier_command, extract_earlier_version
+from tests.harness.servers import REPOSITORY, cluster_of, free_ports, lone_member, running, trioetcd_command
+from tests.process.client import call, everything, put
+from tests.process.test_cluster import wait_until
+from tests.process.test_joining import AT_ONCE, joiner, members
+from tests.process.test_upgrade import let_lead, restart_as, start_as
+from trioetcd.client import connect
+from trioetcd.standby.lineage import fetch_history
+from trioetcd.storage.history import Relation, compare
+
+pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(400)]
+
+PROGRAM = [part for part in trioetcd_command() if part != "serve"]
+
+
+def history(server):
+    async def fetch():
+        async with connect([server.client_url]) as client:
+            return await fetch_history(client)
+
+    return trio.run(fetch)
+
+
+def run(*words):
+    done = subprocess.run([*PROGRAM, *map(str, words)], capture_output=True, text=True, check=False, timeout=120)
+    return done.stdout + done.stderr
+
+
+def state_hash(server):
+    return call(server, "/v3/maintenance/hash", {})["hash"]
+
+
+def add_flags(server, *flags):
+    server.command = [*server.command, *flags]
+
+
+@pytest.fixture
+def earlier(tmp_path):
+    return earlier_command(extract_earlier_version(tmp_path / "earlier", "0.4.0"))
+
+
+def test_an_upgraded_cluster_acquires_an_identity_that_survives_a_rollback(tmp_path, earlier):
+    first, second, third = servers = cluster_of("trioetcd", tmp_path, count=3)
+    for server in servers:
+        server.use_program(earlier)
+    with running(*servers):
+        put(first, "a", "1")
+        assert not history(first)
+        for server in servers:
+            restart_as(server, trioetcd_command())
+        wait_until("an identity", lambda: all(history(one).origin for one in servers))
+        before = history(first)
+        assert {history(one).origin for one in servers} == {before.origin}
+
+        restart_as(third, earlier)
+        for leader in (first, second):  # each announces a branch, which the earlier release must skip
+            let_lead(leader, servers)
+            put(third, "b", leader.name)
+        wait_until("equal hashes", lambda: len({state_hash(one) for one in servers}) == 1)
+        assert compare(before, before.revision, history(first)) is Relation.CONTINUES
+
+        # The earlier release keeps the identity when it forces a member, and reports the others as removed.
+        assert third.stop() == 0
+        copy = (put(first, "c", "1"), history(first))[1]
+        add_flags(third, "--force-new-cluster")
+        start_as(third, earlier)
+        for server in (first, second):
+            wait_until("the report", lambda server=server: "confirm this member's removal" in server.log_tail(200))
+        put(third, "d", "1")
+        restart_as(third, trioetcd_command())
+        assert compare(copy, copy.revision, history(third)) is not Relation.CONTINUES
+        put(first, "e", "1")
+        assert everything(second)[1].keys() == {"a", "b", "c", "e"}
+
+
+def test_a_member_is_moved_by_the_documented_procedure(tmp_path):
+    first, second = servers = cluster_of("trioetcd", tmp_path, count=2)
+    page = (REPOSITORY / "docs/OPERATING.md").read_text()
+    (command,) = re.findall(r"^trioetcd (member update .*)$", page, re.MULTILINE)
+    url = f"http://127.0.0.1:{free_ports(1)[0]}"
+    with running(*servers):
+        member_id = int(call(second, "/v3/maintenance/status", {})["header"]["member_id"])
+        words = re.sub(r"http://\S+", url, command).replace("ID", f"{member_id:x}").split()
+        assert "updated" in run(*words, "--endpoints", first.client_url)
+        assert second.stop() == 0
+        second.data_dir.rename(tmp_path / "moved")
+        add_flags(second, f"--data-dir={tmp_path / 'moved'}", f"--listen-peer-urls={url}")
+        add_flags(second, f"--initial-advertise-peer-urls={url}")
+        start_as(second, trioetcd_command())
+        put(second, "a", "1")
+
+
+def test_the_warning_about_an_unregistered_address_has_a_working_remedy(tmp_path):
+    member = lone_member("trioetcd", tmp_path, extra=[AT_ONCE])
+    with running(member):
+        url = f"http://127.0.0.1:{free_ports(1)[0]}"
+        add_flags(member, f"--listen-peer-urls={url}", f"--initial-advertise-peer-urls={url}")
+        restart_as(member, trioetcd_command())
+        (command,) = re.findall(r"`trioetcd (member update .*?)`", member.log_tail())
+        assert "updated" in run(*shlex.split(command.replace("MEMBER-URL", member.client_url)))
+        with running(joiner(tmp_path, "m2", member)):
+            wait_until("the promotion", lambda: members(member) == {"m1": True, "m2": True})
+
+
+def test_recover_advises_a_member_that_was_forced_before_and_has_lost_its_only_peer(tmp_path):
+    member = lone_member("trioetcd", tmp_path, extra=[AT_ONCE])
+    other = joiner(tmp_path, "m2", member)
+    with running(member):
+        put(member, "a", "1")
+        shutil.copytree(member.data_dir, tmp_path / "unforced")
+        add_flags(member, "--force-new-cluster")
+        restart_as(member, trioetcd_command())
+        with running(other):
+            wait_until("the promotion", lambda: members(member) == {"m1": True, "m2": True})
+    assert "have different histories" in run("recover", member.data_dir, tmp_path / "unforced")
+    assert "Start them normally" in run("recover", tmp_path / "unforced")
+    for command in re.findall(r"^  ((?:cp|rm) .*)$", run("recover", member.data_dir), re.MULTILINE):
+        subprocess.run(command, shell=True, check=True)
+    with running(member):
+        assert members(member) == {"m1": True}
+        assert everything(member)[1].keys() == {"a"}
+
+
+def test_recover_advises_an_export_if_only_a_removed_member_survives(tmp_path):
+    first, second = servers = cluster_of("trioetcd", tmp_path, count=2, extra=[AT_ONCE])
+    with running(*servers):
+        put(first, "a", "1")
+        let_lead(second, servers)  # a leader always has its own removal in its log
+        member_id = call(second, "/v3/maintenance/status", {})["header"]["member_id"]
+        run("member", "remove", f"{int(member_id):x}", "--endpoints", first.client_url)
+        assert second.process.wait(60) == 0
+    (command,) = re.findall(r"`trioetcd (utl export) DIRECTORY FILE`", run("recover", second.data_dir))
+    run(*command.split(), second.data_dir, tmp_path / "saved.db")
+    restored = lone_member("trioetcd", tmp_path / "restored")
+    flags = [one for one in restored.command if re.match("--(name|data-dir|initial-)", one)]
+    run("utl", "snapshot", "restore", tmp_path / "saved.db", *flags)
+    with running(restored):
+        assert everything(restored)[1].keys() == {"a"}
