@@ -19,6 +19,7 @@ import trio
 
 from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.parking import Signal
+from trioetcd.peer.checks import HISTORY_MISMATCH
 from trioetcd.peer.errors import PeerFailure, PeerGone, PeerRefused
 from trioetcd.peer.framing import FRAME_BYTES_TARGET, DamagedFrame, decode_frame, encode_frame
 from trioetcd.peer.guarded import GuardedStream
@@ -64,6 +65,8 @@ class StreamReader:
                 await self._read_one_stream()
             except PeerRefused as refusal:
                 self._down(self._link.refused(refusal))
+                if HISTORY_MISMATCH in refusal.reason:  # it lasts until an operator acts
+                    wait_seconds = HANDSHAKE_FAILED_SECONDS
             except PeerFailure as failure:
                 self._down(failure)
                 if isinstance(failure.__cause__, TlsFailure):
