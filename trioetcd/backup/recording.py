@@ -18,7 +18,7 @@ from trioetcd.api import messages as m
 from trioetcd.backup.archive import BackupError, SourceHash, Summary, encode_record
 from trioetcd.backup.archive_writer import SEGMENT_BYTES, GenerationWriter
 from trioetcd.backup.clock import SteadyClock
-from trioetcd.client import Client, EtcdError
+from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
 from trioetcd.standby.lineage import fetch_history
 from trioetcd.standby.replicator import Replicator
@@ -235,7 +235,11 @@ class Recording:
     async def _follow_history(self, term: int) -> None:
         """Each election extends the identity. The unbroken watch shows that the new one describes this recording."""
         if term != self._term or trio.current_time() >= self._history_at:
-            history, _ = await self._compare_history()
+            try:
+                history, _ = await self._compare_history()
+            except Unavailable as error:  # on a slow link, restarting the watch would never get past a large revision
+                self._runtime.log.warning("failed to read the identity of the source's history", error=error.message)
+                return
             self._term, self._history_at = term, trio.current_time() + _HISTORY_SECONDS
             if history and (history.origin, history.branches) != (self.history.origin, self.history.branches):
                 self.history = history

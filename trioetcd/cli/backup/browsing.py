@@ -38,9 +38,10 @@ _write_out_option = click.option(
 @_write_out_option
 @reads_backup()
 def list_generations(archive: Archive, console: Console, *, global_write_out: str) -> None:
-    """List the generations with their revisions and times, without checking their contents.
+    """List the restorable revisions and times.
 
-    No private key is needed. With one, the command also shows the end of generations that an earlier release encrypted.
+    The contents of the files are not checked, and no private key is needed. With one, the command also shows the end
+    of generations that an earlier release encrypted.
     """
     opened = dict(archive.open_each(archive.numbers()))
     if not opened:
@@ -110,7 +111,10 @@ def _time_or_age(context: click.Context, parameter: click.Parameter, text: str |
 @_write_out_option
 @reads_backup()
 def log(archive: Archive, console: Console, *, key: str | None, global_write_out: str, **options: Any) -> None:
-    """Show the changes to KEY or to all keys, with their revisions and times."""
+    """Show when and at which revisions keys changed.
+
+    Without KEY, the changes to all keys are shown.
+    """
     query = Query(
         key=os.fsencode(key or ""),
         is_prefix=options["prefix"] or key is None,

@@ -17,7 +17,7 @@ import trio
 from trioetcd.client.blocks import background
 
 GRACE_SECONDS: Final = 5.0
-_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
+_SIGNALS: Final = [one for one in signal.Signals if one.name in ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT")]
 
 
 class Threads:
