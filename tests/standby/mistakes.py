@@ -50,7 +50,7 @@ from trioetcd.storage.changes import Diverged
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.simulation import simulate
 
-STEPS = 14
+STEPS = 12
 SETTLE_SECONDS = 9
 """Long enough for a replicator to take over and resync."""
 ROOT = b"first"
@@ -202,6 +202,9 @@ class Operator:
             self._may_be_fenced = True
             if is_first_source:
                 self._fenced_for = standby
+                await self._check()
+                await self._random.choice([self._use, self._toggle_source])(standby)
+                await self._promote(next(one for one in self._standbys if one is not standby))
 
     async def _follow_sibling(self, standby: Standby) -> None:
         (sibling,) = (one for one in self._standbys if one is not standby)

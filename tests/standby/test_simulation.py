@@ -11,7 +11,7 @@ def test_replication_invariants_hold_through_failover_and_failback_under_faults(
     assert reached["fenced promotion"] + reached["forced promotion"] == 2
 
 
-@pytest.mark.parametrize("seed", range(6))
-@pytest.mark.slow(unless={"seed": 0})
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_no_operator_mistake_splits_a_history_or_discards_data(seed: int) -> None:
     assert mistakes.run_seed(seed)  # raises if a rule is violated

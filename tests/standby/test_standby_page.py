@@ -238,6 +238,28 @@ def test_kube_apiserver_fails_over_and_back_with_tls_and_auth(page: Page) -> Non
     assert load.events == {name: LIFECYCLE for names in load.completed for name in names}
 
 
+def test_a_second_standby_follows_the_promoted_one(page: Page) -> None:
+    source = cluster_of("etcd", page.folder / "source", count=1)
+    first, second = (cluster_of("trioetcd", page.folder / name, count=1) for name in ("first", "second"))
+    with running(*source):
+        page.run(f"trioetcd put k v --endpoints {urls(source)}")
+        create_standby(page, source, second)
+        (page.folder / "m1.trioetcd").rename(page.folder / "second.trioetcd")
+        second[0].command = [*second[0].command, f"--data-dir={page.folder / 'second.trioetcd'}"]
+        create_standby(page, source, first).kill()
+        page.environment["OTHER"] = urls(second)
+        status, (force,) = page.blocks("Monitoring")[0].replace("STANDBY", "OTHER"), page.blocks("If the source is lost")
+        with running(*first, *second):
+            set_switch(page, "true")
+            page.run(page.blocks("Promoting")[0])
+            page.wait_for(lambda: "fenced for another standby" in page.run(status), "the fence to be reported")
+            assert "add --ignore-fence" in page.run(f"! {force.strip().replace('STANDBY', 'OTHER')} 2>&1")
+            page.stop_all()
+            page.run('trioetcd put later v --endpoints "$STANDBY"')
+            page.talk(*page.blocks("Several standbys"))
+            page.wait_for(lambda: "verified revision: 3\nerror: -" in page.run(status), "the new source to be followed")
+
+
 def test_a_standby_upgraded_from_release_0_3_0_keeps_replicating_and_can_resync(page: Page) -> None:
     source = cluster_of("etcd", page.folder / "source", count=1)
     standby = cluster_of("trioetcd", page.folder / "standby", count=1)
@@ -269,7 +291,9 @@ def test_a_standby_upgraded_from_release_0_3_0_keeps_replicating_and_can_resync(
             assert replicator.wait(30) == 0
             client.delete("by 0.3.0")
             client.compact(client.put("missed", "v").header.revision, physical=True)
-            page.talk(follow)
+            assert "pass --trust-source" in page.run(f"! {follow} 2>&1")
+            page.run('trioetcd snapshot save standby.snap --endpoints "$STANDBY"')
+            page.talk(f"{follow} --trust-source")
             wait_copied("missed")
             with Connection(("127.0.0.1", port)) as http:
                 page.wait_for(

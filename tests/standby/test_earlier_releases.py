@@ -1,0 +1,130 @@
+"""Standbys that 0.4.0 wrote continue after an upgrade, in a mixed cluster, and after a rollback."""
+
+from __future__ import annotations
+
+import shlex
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.harness.releases import earlier_command, extract_earlier_version
+from tests.harness.servers import REPOSITORY, Server, cluster_of, command_of, running
+from tests.process.page import Page
+from tests.standby.test_standby_page import create_standby, page, urls
+from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
+from trioetcd.client import blocking
+
+__all__ = ["page"]
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600), pytest.mark.slow]
+
+FULL_DISK = """
+import errno
+from trioetcd.storage.engine.transfer import EngineReceiver
+def fail(*_): raise OSError(errno.ENOSPC, "No space left on device")
+EngineReceiver.feed = fail
+"""
+
+
+def use_release(page: Page, command: list[str]) -> None:
+    (page.folder / ".venv/bin/trioetcd").write_text(f'#!/bin/sh\nexec {shlex.join(command[:-1])} "$@"\n')
+
+
+def with_full_disk(tree: Path) -> list[str]:
+    """Return a command for a member that cannot write a second database."""
+    python, flag, script, serve = earlier_command(tree)
+    setup, run = script.rsplit("; ", 1)
+    return [python, flag, f"{setup}{FULL_DISK}{run}", serve]
+
+
+def status_of(member: Server) -> StandbyResponse:
+    with blocking.connect([member.client_url]) as client:
+        return client.call(StandbyRequest(Action.STATUS))
+
+
+def wait_copied(page: Page, standby: list[Server], revision: int) -> None:
+    for member in standby:
+        with blocking.connect([member.client_url]) as copy:
+            page.wait_for(lambda: copy.get("k", serializable=True).header.revision == revision, f"revision {revision}")
+
+
+def stop(replicator: subprocess.Popen[str]) -> None:
+    replicator.terminate()
+    assert replicator.wait(60) == 0
+
+
+def overwrite_and_compact(client: blocking.Client) -> int:
+    client.put("k", "missed")
+    client.compact(revision := client.put("k", "newest").header.revision, physical=True)
+    return revision
+
+
+def test_a_standby_of_0_4_0_acquires_an_identity_during_a_rolling_upgrade_and_can_be_rolled_back(page: Page) -> None:
+    earlier, current = earlier_command(extract_earlier_version(page.folder / "old", "0.4.0")), command_of("trioetcd")
+    source = cluster_of("trioetcd", page.folder / "source", count=1)
+    standby = cluster_of("trioetcd", page.folder / "standby", count=2)
+    follow = page.blocks("Creating a standby")[2]
+    use_release(page, earlier)
+    for member in (*source, *standby):
+        member.use_program(earlier)
+    with running(*source), blocking.connect([urls(source)]) as client:
+        replicator = create_standby(page, source, standby)
+        with running(*standby):
+            wait_copied(page, standby, client.put("k", "by 0.4.0").header.revision)
+            stop(replicator)
+    use_release(page, current)
+    for member in (*source, standby[0]):
+        member.use_program(current)
+    with running(*source), blocking.connect([urls(source)]) as client:
+        with running(*standby):
+            replicator = page.talk(follow)
+            wait_copied(page, standby, client.put("k", "after the upgrade").header.revision)
+            stop(replicator)
+            revision = overwrite_and_compact(client)  # only the identity can justify this resync
+            replicator = page.talk(follow)
+            wait_copied(page, standby, revision)
+            page.wait_for(lambda: status_of(standby[0]).verified_revision == revision, "a hash check")
+            stop(replicator)
+        standby[0].use_program(earlier)
+        with running(*standby):
+            page.talk(follow)
+            wait_copied(page, standby, client.put("k", "after the rollback").header.revision)
+
+
+def test_a_resync_that_0_4_0_left_unfinished_is_finished_or_abandoned(page: Page) -> None:
+    tree = extract_earlier_version(page.folder / "old", "0.4.0")
+    source = cluster_of("etcd", page.folder / "source", count=1)
+    (member,) = standby = cluster_of("trioetcd", page.folder / "standby", count=1)
+    data, follow = page.folder / f"{member.name}.trioetcd", page.blocks("Creating a standby")[2]
+    use_release(page, earlier_command(tree))
+    with running(*source), blocking.connect([urls(source)]) as client:
+        client.put("old", "v")
+        create_standby(page, source, standby).kill()
+        revision = overwrite_and_compact(client)
+        member.use_program(earlier_command(tree))
+        with running(member), blocking.connect([urls(standby)]) as copy:
+            session = copy.call(StandbyRequest(Action.CLAIM)).session
+            copy.call(StandbyRequest(Action.LOAD, session, 1, b"the first chunk"))
+        shutil.copytree(data, page.folder / "staging")
+        member.use_program(with_full_disk(tree))
+        replicator = page.talk(follow)
+        assert member.run_until_exit() != 0
+        replicator.kill()
+        shutil.copytree(data, page.folder / "installing")
+
+        use_release(page, command_of("trioetcd"))
+        member.use_program(with_full_disk(REPOSITORY))
+        with running(member):
+            status = status_of(member)
+            assert (status.header.revision, "was abandoned" in status.error) == (2, True)
+        member.use_program(command_of("trioetcd"))
+        for state in ("installing", "staging"):
+            shutil.rmtree(data)
+            (page.folder / state).rename(data)
+            with running(member):
+                assert status_of(member).header.revision == (revision if state == "installing" else 2)
+                replicator = page.talk(follow)
+                wait_copied(page, standby, client.put("k", state).header.revision)
+                stop(replicator)
