@@ -125,10 +125,10 @@ class Pair(NamedTuple):
         await Follower(hash_seconds=5, **self.arguments | options).run()
 
     @asynccontextmanager
-    async def following(self) -> AsyncIterator[None]:
+    async def following(self, **options: Any) -> AsyncIterator[None]:
         """Replicate during the block, and then until the clusters are equal."""
         async with background() as nursery:
-            nursery.start_soon(self.follow)
+            nursery.start_soon(lambda: self.follow(**options))
             yield
             await self.wait_equal()
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.standby.rig import Intercepted, Pair, machine_of, open_pair, writable
+from tests.standby.rig import Intercepted, Pair, machine_of, open_pair, start_again, stop_all, writable
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.client import Compacted, EtcdError
@@ -22,10 +23,17 @@ async def large_pair(tmp_path: Path) -> AsyncIterator[Pair]:
         yield opened
 
 
-async def test_forced_promotion_is_refused_while_the_source_is_writable(autojump_clock: MockClock, pair: Pair) -> None:
-    with pytest.raises(PromotionFailed, match="running and not fenced"):
+@pytest.mark.parametrize("remedy", ["stop it", "use --fence-source"])
+async def test_forced_promotion_is_refused_while_the_source_is_writable(
+    autojump_clock: MockClock, pair: Pair, remedy: str
+) -> None:
+    with pytest.raises(PromotionFailed, match=f"running and not fenced.*{remedy}"):
         await pair.force()
     assert await writable(pair) == ["source"]
+    if remedy == "stop it":
+        await stop_all(pair.source)
+    await (pair.force() if remedy == "stop it" else pair.promote())
+    await pair.standby_client.put("k", "v")
 
 
 async def test_forced_promotion_needs_only_a_quorum_of_standby_members_and_cancels_watches(
@@ -74,13 +82,17 @@ async def test_forced_promotion_is_refused_if_only_one_source_member_is_isolated
     with pytest.raises(PromotionFailed, match="may still have a quorum" if is_only_endpoint else "not fenced"):
         await large_pair.force(**options)
     assert machine_of(large_pair.standby).standby.active
+    for member in large_pair.source.others(first):  # "Stop them, and list every member's client URL."
+        await member.kill()
+    await large_pair.force()
 
 
 async def test_forced_promotion_is_refused_if_the_source_times_out(autojump_clock: MockClock, pair: Pair) -> None:
     pair.source.network.partition("client", "m0")
-    with pytest.raises(PromotionFailed, match=r"cannot tell whether .*10.0.0.1:2379"):
+    with pytest.raises(PromotionFailed, match=r"cannot tell whether .*10.0.0.1:2379.*omit --source-endpoints"):
         await pair.force()
     assert machine_of(pair.standby).standby.active
+    await pair.force(source=None)
 
 
 @pytest.mark.parametrize("code", [Code.RESOURCE_EXHAUSTED, Code.UNAVAILABLE, Code.INTERNAL])
@@ -112,6 +124,12 @@ async def test_a_standby_over_its_quota_is_not_promoted(autojump_clock: MockCloc
         with pytest.raises(PromotionFailed, match="quota-backend-bytes"):
             await pair.force()
         assert machine_of(pair.standby).standby.active
+        (member,) = pair.standby.members
+        await member.stop()
+        member.config = replace(member.config, quota_backend_bytes=1_000_000)
+        await start_again(pair.standby)
+        await pair.force()
+        await pair.standby_client.put("k", "v")
 
 
 async def test_an_added_but_unstarted_standby_member_does_not_block_a_forced_promotion(

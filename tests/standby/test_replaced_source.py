@@ -24,7 +24,6 @@ from tests.standby.rig import (
 )
 from trioetcd.api.standby import Action
 from trioetcd.client import Client
-from trioetcd.client.blocks import background
 from trioetcd.standby.promotion import PromotionFailed
 from trioetcd.standby.session import read_status
 from trioetcd.standby.snapshots import make_standby
@@ -147,9 +146,8 @@ async def test_a_source_without_identity_resyncs_the_standby_if_no_key_is_lost_o
         await pair.source_client.compact(await take_locks(pair.source_client, 0))
         with pytest.raises(Diverged, match=r"nothing proves.*--trust-source"):
             await pair.follow()
-        async with background() as nursery:
-            nursery.start_soon(lambda: pair.follow(trusts_source=True))
-            await pair.wait_equal()
+        async with pair.following(trusts_source=True):
+            pass
 
 
 @pytest.mark.parametrize("source_revision", [3, 40])

@@ -223,6 +223,7 @@ async def test_rejoin_fails_rather_than_discard_a_concurrent_write_to_the_old_so
     with pytest.raises(EtcdError, match="still receiving writes"):
         await back.rejoin()
     assert await pair.source_client.get_value("late") == b"v"
+    await pair.reversed().rejoin(may_discard=True)  # the clients have stopped
 
 
 @pytest.mark.parametrize("is_promoted", [False, True])
@@ -234,3 +235,4 @@ async def test_rejoin_with_swapped_endpoints_does_not_demote_the_writable_cluste
     with pytest.raises((Diverged, EtcdError), match="is fenced" if is_promoted else "is a standby"):
         await (pair if is_promoted else pair.reversed()).rejoin(may_discard=True)
     assert await writable(pair) == ["standby" if is_promoted else "source"]
+    await (pair.reversed() if is_promoted else pair).rejoin()

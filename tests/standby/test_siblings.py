@@ -28,6 +28,7 @@ from trioetcd.standby.promotion import PromotionFailed
 from trioetcd.standby.replication import Follower
 from trioetcd.standby.session import read_status
 from trioetcd.storage.changes import Diverged
+from trioetcd.testing.cluster import MemoryCluster
 
 
 class Family(NamedTuple):
@@ -107,6 +108,7 @@ async def test_a_source_that_has_rejoined_as_a_standby_counts_as_fenced(
             await stop_all(pair.source)
         with pytest.raises(PromotionFailed, match="second writable cluster"):
             await second.force()
+        await second.force(ignores_fence=True)
 
 
 async def test_the_report_ends_when_the_siblings_promotion_is_rolled_back(
@@ -176,4 +178,31 @@ async def test_a_standby_that_is_ahead_of_its_promoted_sibling_needs_confirmatio
     assert machine_of(second.standby).store.get(b"only here")
     await family.successor.rejoin(may_discard=True)
     async with family.successor.following():
+        pass
+
+
+async def test_a_sibling_that_was_promoted_from_etcd_and_has_compacted_is_followed_if_it_is_trusted(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
+    with without_identity(pair) as first:
+        async with open_sibling(first) as second:
+            async with second.following():
+                await first.source_client.put("later", "overwritten")
+            await first.promote()
+            await write_and_compact(first.standby_client)
+            successor = Family(first, second).successor
+            with pytest.raises(Diverged, match="--trust-source"):
+                await successor.follow()
+            async with successor.following(trusts_source=True):
+                pass
+
+
+async def test_a_standby_resyncs_after_wrong_endpoints_are_corrected(autojump_clock: MockClock, pair: Pair) -> None:
+    async with pair.following():
+        await pair.source_client.put("k", "v")
+    async with MemoryCluster(1, seed=9, initial_cluster_token="unrelated") as unrelated:
+        with pytest.raises(Diverged, match="the endpoints are wrong"):
+            await pair.follow(source=unrelated.client)
+    await write_and_compact(pair.source_client)
+    async with pair.following():
         pass

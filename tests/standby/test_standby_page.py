@@ -26,6 +26,7 @@ from tests.harness.wire import Connection
 from tests.process.page import Page
 from tests.ui.browser import browsing, chromium
 from trioetcd.api import messages as m
+from trioetcd.api.standby import Action, StandbyRequest
 from trioetcd.client import EtcdError, blocking
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600), pytest.mark.slow]
@@ -248,7 +249,10 @@ def test_a_second_standby_follows_the_promoted_one(page: Page) -> None:
         second[0].command = [*second[0].command, f"--data-dir={page.folder / 'second.trioetcd'}"]
         create_standby(page, source, first).kill()
         page.environment["OTHER"] = urls(second)
-        status, (force,) = page.blocks("Monitoring")[0].replace("STANDBY", "OTHER"), page.blocks("If the source is lost")
+        status, (force,) = (
+            page.blocks("Monitoring")[0].replace("STANDBY", "OTHER"),
+            page.blocks("If the source is lost"),
+        )
         with running(*first, *second):
             set_switch(page, "true")
             page.run(page.blocks("Promoting")[0])
@@ -258,6 +262,21 @@ def test_a_second_standby_follows_the_promoted_one(page: Page) -> None:
             page.run('trioetcd put later v --endpoints "$STANDBY"')
             page.talk(*page.blocks("Several standbys"))
             page.wait_for(lambda: "verified revision: 3\nerror: -" in page.run(status), "the new source to be followed")
+
+
+def test_defrag_reclaims_the_space_of_an_unfinished_resync(page: Page) -> None:
+    source = cluster_of("etcd", page.folder / "source", count=1)
+    standby = cluster_of("trioetcd", page.folder / "standby", count=1)
+    with running(*source):
+        create_standby(page, source, standby).kill()
+    with running(*standby), blocking.connect([urls(standby)]) as copy:
+        session = copy.call(StandbyRequest(Action.CLAIM)).session
+        for number in range(40):
+            copy.call(StandbyRequest(Action.LOAD, session, number + 1, os.urandom(1 << 20), revision=number))
+        copy.call(StandbyRequest(Action.CLAIM))
+        assert copy.call(m.StatusRequest()).dbSize > 20 << 20
+        page.run('trioetcd defrag --endpoints "$STANDBY" --command-timeout 90s')
+        assert copy.call(m.StatusRequest()).dbSize < 5 << 20
 
 
 def test_a_standby_upgraded_from_release_0_3_0_keeps_replicating_and_can_resync(page: Page) -> None:
@@ -301,6 +320,7 @@ def test_a_standby_upgraded_from_release_0_3_0_keeps_replicating_and_can_resync(
                 )
                 assert http.request("GET", "/health").status == 200
             set_switch(page, "true")
+            assert "is a standby at revision 6" in page.run(*page.blocks("When replication stops"))
             assert "hashes matched at revision 6" in page.run(page.blocks("Promoting")[0])
         with running(*standby), blocking.connect([urls(standby)]) as promoted:
             assert promoted.lease_time_to_live(9, keys=True).keys == [b"leased"]

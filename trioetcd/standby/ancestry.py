@@ -12,7 +12,7 @@ from typing import Final
 from trioetcd.api import messages as m
 from trioetcd.api.standby import StandbyResponse
 from trioetcd.client.errors import Unimplemented
-from trioetcd.standby.problems import UNPROVEN
+from trioetcd.standby.problems import TRUST_ADVICE, UNPROVEN
 from trioetcd.standby.session import header_of, read_status
 from trioetcd.standby.source import SCAN_SECONDS, Caller, Source, call
 from trioetcd.storage.history import History, Relation, compare, decode_history, shared_revision
@@ -77,9 +77,11 @@ async def local_changes(own: StandbyResponse, cluster: Caller, source: Source, *
     if (await call(cluster, m.AuthStatusRequest())).authRevision > copied:
         return "this cluster's users or roles changed after it parted from the source, so the source lacks them"
     if relation is Relation.UNKNOWN and not trusts:
-        is_gone = revision > head.revision or await source.is_compacted(revision)
-        if await lacks_keys(source, head.revision if is_gone else revision, cluster, revision):
-            return UNPROVEN if is_gone and revision <= head.revision else different_keys(revision)
+        if await source.is_compacted(revision):
+            if await lacks_keys(source, head.revision, cluster, revision):
+                return f"{UNPROVEN}. {TRUST_ADVICE}" if own.active else UNPROVEN
+        elif revision > head.revision or await lacks_keys(source, revision, cluster, revision):
+            return different_keys(revision)
     return ""
 
 

@@ -91,6 +91,8 @@ class _Probe:
 
 def _check_lost(probes: Sequence[_Probe]) -> Source | None:
     """Raise `PromotionFailed` unless the source is lost. If it is running but fenced, return one of its members."""
+    if any(probe.alarms == [] and probe.is_overtaken for probe in probes):
+        return None  # it is a standby
     if any(probe.alarms == [] for probe in probes):
         raise PromotionFailed("the source is running and not fenced: stop it, or use --fence-source instead")
     if fenced := next((probe.member for probe in probes if probe.alarms), None):

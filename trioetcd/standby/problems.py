@@ -18,11 +18,14 @@ REJECTED: Final = "the replicator was rejected: "
 BLOCKED: Final = "replication is blocked: "
 UNFINISHED: Final = "`standby rejoin` has not finished copying the source's data"
 UNPROVEN: Final = (
-    "the source has compacted the changes that this cluster lacks, and nothing proves that it has the same history. If "
-    "you are sure that it was not wiped or restored, pass --trust-source to `trioetcd standby follow`"
+    "the source has compacted the changes that this cluster lacks, and nothing proves that it has the same history"
 )
+_WRONG_CLUSTER: Final = "the source is cluster "  # ends when the endpoints are corrected
 _COMPACTED: Final = "the source was compacted past"  # recorded by 0.3.0, which could not resync
 
+TRUST_ADVICE: Final = (
+    "If you are sure that it was not wiped or restored, pass --trust-source to `trioetcd standby follow`"
+)
 DISCARD_ADVICE: Final = (
     "Save a snapshot if you need this cluster's data, then run `trioetcd standby rejoin --discard-local-data`"
 )
@@ -39,4 +42,5 @@ def failure_in(error: str) -> str:
 def divergence_in(error: str) -> str:
     """Return the recorded divergence without its advice, or an empty string."""
     failure = failure_in(error).removesuffix(f". {DISCARD_ADVICE}")
-    return "" if failure.startswith((REJECTED, BLOCKED, ABANDONED, UNFINISHED, UNPROVEN, _COMPACTED)) else failure
+    others = (REJECTED, BLOCKED, ABANDONED, UNFINISHED, UNPROVEN, _WRONG_CLUSTER, _COMPACTED)
+    return "" if failure.startswith(others) else failure

@@ -21,7 +21,7 @@ from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
 from trioetcd.standby.ancestry import describe_divergence, history_of_data, lacks_keys, local_changes
 from trioetcd.standby.fence import fence_id_for, raise_fence
-from trioetcd.standby.problems import DISCARD_ADVICE, UNFINISHED, UNPROVEN, divergence_in
+from trioetcd.standby.problems import DISCARD_ADVICE, TRUST_ADVICE, UNFINISHED, UNPROVEN, divergence_in
 from trioetcd.standby.session import Blocked, StandbySession, check_ready, header_of, read_status
 from trioetcd.standby.snapshots import read_history, read_position, read_stream
 from trioetcd.standby.source import Caller, Runtime, Source, call
@@ -76,7 +76,7 @@ async def _check_snapshot(
         raise Diverged(f"{describe_divergence(session.history, revision, history)}. {DISCARD_ADVICE}")
     needs_keys = relation is Relation.UNKNOWN and consent is Consent.PROVEN
     if needs_keys and await lacks_keys(source, snapshot_revision, session.standby, revision):
-        raise Diverged(f"{UNPROVEN}. {DISCARD_ADVICE}")
+        raise Diverged(f"{UNPROVEN}. {TRUST_ADVICE}. {DISCARD_ADVICE}")
 
 
 async def data_bytes(source: Source) -> int:
@@ -120,7 +120,7 @@ async def rejoin(*, source: Client, standby: Caller, may_discard: bool, runtime:
 
 
 def _how_to_pass(revision: int, source_revision: int) -> str:
-    how = "create this standby anew with `trioetcd standby init`"
+    how = "create this standby again with `trioetcd standby init`"
     if source_revision > revision:
         how = f"run `trioetcd compaction {source_revision}` on the source and repeat this command, or {how}"
     return f"To discard its data in place, the source must be compacted at a revision above {revision}: {how}"
