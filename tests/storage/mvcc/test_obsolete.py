@@ -11,6 +11,7 @@ from trioetcd.api import messages as m
 from trioetcd.storage.engine import MemoryEngine, Reader
 from trioetcd.storage.machine import EMPTY_BYTES, StateMachine
 from trioetcd.storage.mvcc.compaction import HELD_SLICES_MAX
+from trioetcd.storage.mvcc.records import decode_record
 
 
 def records(reader: Reader) -> list[tuple[bytes, bytes]]:
@@ -76,3 +77,16 @@ def test_a_stuck_reader_delays_only_one_compaction_and_only_until_a_timeout() ->
         assert not compaction.run_slice()
         do(machine, m.CompactionRequest(revision=8))
         assert not compaction.run_slice()
+
+
+def test_compaction_removes_a_tombstone_even_if_the_key_is_recreated_meanwhile() -> None:
+    machine = StateMachine.open(engine=MemoryEngine())
+    store = machine.store
+    for op in (m.PutRequest(b"c"), m.DeleteRangeRequest(b"c"), m.PutRequest(b"a"), m.CompactionRequest(revision=3)):
+        do(machine, op)
+    store.compaction.finish()  # only the tombstone of `c` is left
+    do(machine, m.CompactionRequest(revision=4))
+    do(machine, m.PutRequest(b"c"))
+    store.compaction.finish()
+    stored = [decode_record(raw) for _, raw in store.records(0, store.revision)]
+    assert [(kv.key, kv.mod_revision) for kv in stored] == [(b"a", 4), (b"c", 5)]
