@@ -142,7 +142,7 @@ class Supervisor:
 
     def _as_storage_failure(self, error: Exception) -> Exception | None:
         if isinstance(error, OSError) and error.errno in _FILE_ERRNOS:
-            failure = DiskFailure(Path(str(error.filename or self._data_dir)), "accessing", error)
+            failure = DiskFailure(Path(str(error.filename or self._data_dir / "member")), "accessing", error)
             failure.__cause__ = error
             return failure
         return error if isinstance(error, STORAGE_FAILURES) else None

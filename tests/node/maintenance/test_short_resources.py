@@ -17,6 +17,7 @@ from tests.node.maintenance.real_disks import Lines, cluster_on, only_failure
 from tests.process.small_disk import filled, small_disk
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
+from trioetcd.config import StartRefused
 from trioetcd.node.background import file_descriptors
 from trioetcd.node.maintenance import disk_space
 from trioetcd.storage.engine import EngineDamage, leveldb_files
@@ -172,3 +173,24 @@ async def test_an_idle_member_survives_without_a_free_file_descriptor(
         await member.client.put("still", "running")
         await member.stop()
         assert member.failure is None
+
+
+@pytest.mark.parametrize(
+    ("number", "remedy"),
+    [
+        (errno.ENOSPC, "`df -h /data` shows it"),  # the directory may be a mount point
+        (errno.EMFILE, "raise the limit on open files"),
+        (errno.EROFS, "mount the file system read-write"),
+        (errno.EIO, "check the disk"),
+    ],
+)
+async def test_a_restart_during_the_same_fault_repeats_the_remedy(autojump_clock, number, remedy):
+    def fail(_):
+        raise OSError(number, os.strerror(number))
+
+    async with MemoryCluster(1) as cluster:
+        (member,) = cluster.members
+        await member.stop()
+        member.before_operation = fail
+        with pytest.raises(StartRefused, match=remedy):
+            await member.start()

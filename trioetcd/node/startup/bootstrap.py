@@ -14,10 +14,12 @@ belongs to another program, or if the WAL or the engine is missing or damaged.
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from itertools import takewhile
+from pathlib import Path
 
 import msgpack
 
@@ -36,10 +38,9 @@ from trioetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, Ha
 from trioetcd.storage.claims import BOOTSTRAP_TERM
 from trioetcd.storage.engine import Engine, EngineDamage
 from trioetcd.storage.filesystem import (
-    NO_SPACE_ERRNOS,
     DirectoryInUse,
     DiskFailure,
-    how_to_free_space,
+    how_to_fix,
     how_to_grant_access,
 )
 from trioetcd.storage.machine import StateMachine
@@ -112,10 +113,12 @@ def recover(config: MemberConfig, environment: Environment, joining: Joining | N
 def unusable_directory(config: MemberConfig, error: OSError) -> StartRefused:
     """Explain a file system error during startup."""
     hint = "choose a --data-dir that this user can create and write to"
-    if error.errno in NO_SPACE_ERRNOS:
-        hint = how_to_free_space(config.data_dir)
-    elif isinstance(error, PermissionError):
+    if isinstance(error, PermissionError):
         hint += f"; {how_to_grant_access()}"
+    elif error.errno == errno.EIO:
+        hint = "check the disk"
+    elif remedy := how_to_fix(error.errno, Path(error.filename or config.data_dir / "member")):
+        hint = f"{hint}, or {remedy}" if error.errno == errno.EROFS else remedy
     path = error.filename or config.data_dir
     return StartRefused(f"{path} cannot be used to store data: {error.strerror or error}; {hint}")
 
