@@ -19,6 +19,7 @@ from trioetcd.client.core import lease
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
 from trioetcd.testing.server import MemoryServer
+from trioetcd.testing.virtual import VirtualEtcd
 
 NEVER = 3600.0
 """Replaces the client's own limits, so that a wait that ignores the caller's timeout fails the test by hanging."""
@@ -151,6 +152,24 @@ def test_the_timeout_of_a_transaction_covers_all_attempts(etcd):
 
     with etcd.connect() as client, pytest.raises(TimeoutError):
         client.within(2.1).transact(always_conflict)  # longer than any one backoff
+
+
+async def test_short_timeouts_on_healthy_members_do_not_lead_back_to_an_isolated_member(autojump_clock):
+    async with VirtualEtcd().running() as etcd:
+        isolated = (await etcd.leader() + 1) % 3
+        async with etcd.connect(isolated, (isolated + 1) % 3, (isolated + 2) % 3) as client:
+            await client.put("k", "v")
+            await etcd.partition(isolated)
+            with trio.move_on_after(2):
+                await client.get("k")
+            for number in range(3):
+                await etcd.slow_disk(number, 0.1)
+            for _ in range(3):
+                with trio.move_on_after(0.05) as scope:
+                    await client.put("k", "v")
+                assert scope.cancelled_caught
+                with trio.fail_after(2):
+                    await client.get("k")
 
 
 # -- forks

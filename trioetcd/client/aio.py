@@ -387,7 +387,7 @@ class Client(facade.Facade[Runner, core.Client]):
         return Barrier(self.runner, self._derive(lambda inner: inner.barrier(key)))
 
     def queue(self, name: Text) -> Queue:
-        """Return the named FIFO queue."""
+        """Return the named queue."""
         return Queue(self.runner, self._derive(lambda inner: inner.queue(name)))
 
     def register(self, key: Text, value: Text = b"", *, ttl: int = 10) -> AbstractAsyncContextManager[Registration]:

@@ -54,6 +54,10 @@ class Runner(BaseRunner):
         runner.seconds = seconds
         return runner
 
+    def close(self) -> None:
+        """Stop the thread. A forked child that has none starts none, which would fail in an `atexit` handler."""
+        self._thread.newest().stop()
+
     def raise_deferred(self) -> None:
         """Raise an interrupt that `take` deferred. Only the main thread receives signals."""
         if self._deferred and threading.current_thread() is threading.main_thread():
@@ -387,7 +391,7 @@ class ClientBase(Facade[Runner, core.Client]):
     def close(self) -> None:
         """Cancel pending calls, close the connections, and stop the background thread."""
         if self._held is not None:
-            self.runner.thread.stop()
+            self.runner.close()
 
     def within(self: ClientT, seconds: float | None) -> ClientT:  # noqa: PYI019 # as in `__enter__`
         """Return a view of this client whose calls raise TimeoutError after `seconds`: `client.within(2).get("key")`.

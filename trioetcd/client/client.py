@@ -241,7 +241,7 @@ class Client(Calls):
         return Barrier(self, key)
 
     def queue(self, name: Text) -> Queue:
-        """Return the named FIFO queue."""
+        """Return the named queue."""
         return Queue(self, self._random, name, self._contention)
 
     def register(self, key: Text, value: Text = b"", *, ttl: int = 10) -> AbstractAsyncContextManager[Registration]:

@@ -241,6 +241,10 @@ class Handle(Generic[T]):
         part._pid = self._pid
         return part
 
+    def newest(self) -> T:
+        """Return the object of this process if there is one, and otherwise the inherited object."""
+        return self._replacements.get(os.getpid(), self).value
+
     def current(self, *, may_recreate: bool = True) -> Handle[T]:
         """Return the handle for this process. Raises RuntimeError if the object cannot cross a fork."""
         pid = os.getpid()
@@ -281,6 +285,7 @@ class TrioThread:
 
     def stop(self) -> None:
         """Cancel all work and, unless this is the Trio thread, wait for it to exit."""
+        self.is_stopping = True
         if not self.is_gone:
             self.request_stop()
             if not self.is_current:

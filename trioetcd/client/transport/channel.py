@@ -283,7 +283,9 @@ class Channel:
         raise _AllEndpointsFailed(failures) from failures[-1]
 
     def _note_cancelled(self, link: Link, started_at: float) -> None:
-        if trio.current_time() - started_at >= _SUSPECT_SECONDS:
+        if (seconds := trio.current_time() - started_at) >= _SUSPECT_SECONDS:
+            if len(self._links) > 1:
+                link.contact.abandoned(seconds)
             self._links.avoid(link)
 
     def _record_or_raise(self, link: Link, error: Exception, failures: list[Exception], *, repeatable: bool) -> None:

@@ -11,6 +11,9 @@ import trio
 LOGGER: Final = logging.getLogger("trioetcd.client")
 LOGGER.addHandler(logging.NullHandler())  # a library prints nothing unless the program configures logging
 
+_SUSPECT_SECONDS: Final = 30.0
+_STALL_SECONDS: Final = 1.0
+
 
 class Contact:
     """The state of one endpoint. Other threads may read `seconds_since`."""
@@ -20,6 +23,7 @@ class Contact:
         self._now = trio.lowlevel.current_clock().current_time
         self._is_serving: bool | None = None  # unknown until the first request
         self._at = -math.inf
+        self._failed_at = -math.inf
 
     @property
     def seconds_since(self) -> float:
@@ -27,9 +31,14 @@ class Contact:
         at = self._at
         return self._now() - at
 
+    @property
+    def is_suspect(self) -> bool:
+        """True if the endpoint has recently failed or stalled, and has not responded since."""
+        return self._now() - self._failed_at < _SUSPECT_SECONDS
+
     def served(self) -> None:
         """Record a response."""
-        self._at = self._now()
+        self._at, self._failed_at = self._now(), -math.inf
         if not self._is_serving:
             LOGGER.info("connected to %s" if self._is_serving is None else "%s is available again", self._url)
             self._is_serving = True
@@ -39,7 +48,13 @@ class Contact:
         if self._is_serving:
             self._at = self._now()
 
+    def abandoned(self, seconds: float) -> None:
+        """Record that a caller gave up after waiting this long."""
+        if seconds >= _STALL_SECONDS:
+            self._failed_at = self._now()
+
     def failed(self, reason: str) -> None:
+        self._failed_at = self._now()
         if self._is_serving is not False:
             LOGGER.warning("%s is unavailable: %r", self._url, reason)  # quoted, because a server wrote parts of it
             self._is_serving = False

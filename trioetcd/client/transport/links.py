@@ -36,9 +36,12 @@ class Links:
         raise ValueError(f"{url!r} is not an endpoint of this client: expected one of {known}")
 
     def prefer_next(self) -> None:
-        """Fail over to the next endpoint."""
-        order = self.in_order()
-        self.preferred = order[1 % len(order)]
+        """Fail over to the next endpoint, if possible to one that has not just failed itself.
+
+        Otherwise a few short timeouts on healthy members would lead back to a frozen one.
+        """
+        current, *others = self.in_order()
+        self.preferred = min(others, key=lambda link: link.contact.is_suspect, default=current)
 
     def avoid(self, link: Link) -> None:
         """Stop preferring an endpoint that failed. Repeated failures of one endpoint cause only one failover."""
