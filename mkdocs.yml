@@ -56,6 +56,7 @@ nav:
   - Python:
       - docs/CLIENT.md
       - docs/RECIPES.md
+      - docs/FRAMEWORKS.md
       - docs/PYTEST.md
       - docs/EMBEDDING.md
       - examples/README.md

@@ -1,6 +1,7 @@
 """Correct uses and typical mistakes. Type checkers must report exactly the lines that end in `# mistake`."""
 
 import asyncio
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import assert_type
 
 from trioetcd import client as core
@@ -88,3 +89,15 @@ def with_the_checks_that_earlier_releases_needed(response: m.PutResponse, event:
     response = m.PutResponse(header=header)
     assert response.header is not None
     return response.header.revision if m.Event(kv=None).kv else event.kv.mod_revision
+
+
+async def with_reusable_locks(client: blocking.Client, async_client: aio.Client, trio_client: core.Client) -> int:
+    block: AbstractContextManager[blocking.Lock] = client.lock("name")
+    async_block: AbstractAsyncContextManager[aio.Lock] = async_client.read_lock("name")
+    trio_block: AbstractAsyncContextManager[core.Lock] = trio_client.write_lock("name")
+    assert_type(client.lock("name").acquire(timeout=1), bool)
+    async_client.lock("name").release()  # mistake
+    async with async_block, trio_block, async_client.queue("q").claim() as claim:
+        assert_type(claim.attempt, int)
+    with block, client.lock("name") as lock:
+        return lock.revision

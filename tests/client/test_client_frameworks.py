@@ -1,0 +1,204 @@
+"""The programs and commands of docs/FRAMEWORKS.md, under the real uvicorn, gunicorn and Celery."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
+from pathlib import Path
+
+import pytest
+from fastapi import Depends, FastAPI
+from fastapi.testclient import TestClient
+
+from tests.harness.calls import wait_for
+from tests.harness.servers import free_ports
+from trioetcd.testing.server import MemoryServer
+
+pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(400)]
+
+ROOT = Path(__file__).parents[2]
+PAGE = (ROOT / "docs/FRAMEWORKS.md").read_text()
+PATIENCE_SECONDS = 120
+CELERY_CONFIG = """
+broker_url = "filesystem://"
+broker_transport_options = {"data_folder_in": "broker", "data_folder_out": "broker", "control_folder": "control"}
+
+# The filesystem transport can read a message before it is written. Publish each one with a rename instead.
+import os, time, uuid
+from kombu.transport import filesystem
+from kombu.utils.json import dumps
+
+def put(channel, queue, payload, **_):
+    name = f"{time.time_ns()}_{uuid.uuid4()}.{queue}.msg"
+    with open(name, "w") as file:
+        file.write(dumps(payload))
+    os.rename(name, f"broker/{name}")
+
+filesystem.Channel._put = put
+"""
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("project")
+    subprocess.run([sys.executable, "-m", "django", "startproject", "shop", folder], check=True)
+    for name, code in re.findall(r"^```python frameworks\n# (\S+)\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL):
+        (folder / name).write_text(code)
+    (folder / "celeryconfig.py").write_text(CELERY_CONFIG)
+    (folder / "broker").mkdir()
+    return folder
+
+
+def environment(project, **variables):
+    return (
+        os.environ | {"PYTHONPATH": f"{ROOT}{os.pathsep}{project}", "CELERY_CONFIG_MODULE": "celeryconfig"} | variables
+    )
+
+
+@contextmanager
+def serving(program, project, etcd, **variables):
+    """Run the page's command for a program, and stop it with SIGTERM. Yield a function that returns its log."""
+    (line,) = re.findall(rf"^```sh\n({program} .*)$", PAGE, re.MULTILINE)
+    log = project / f"{program}.log"
+    variables = environment(project, ETCD_ENDPOINTS=",".join(etcd.endpoints), **variables)
+    command = [sys.executable, "-m", *shlex.split(line)]
+    with log.open("w") as output:
+        process = subprocess.Popen(
+            command, cwd=project, env=variables, stdout=output, stderr=output, start_new_session=True
+        )
+    try:
+        yield log.read_text
+        process.terminate()
+        assert process.wait(PATIENCE_SECONDS) == 0
+        assert "Traceback" not in log.read_text()
+    finally:
+        print(log.read_text())  # noqa: T201 # shown if the test fails
+        if process.poll() is None:
+            os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
+
+
+def request(port, path, method="GET"):
+    with closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE_SECONDS)) as connection:
+        try:
+            connection.request(method, path)
+        except ConnectionRefusedError:
+            return None, b""
+        response = connection.getresponse()
+        return response.status, response.read()
+
+
+def until(what, condition):
+    wait_for(lambda: condition() or None, what, seconds_max=PATIENCE_SECONDS, every=0.1)
+
+
+def next_cleanup(client):
+    """Wait for the leader's next write, and return its process ID."""
+    with client.watch("cleaned-by") as watch:
+        return int(next(watch).value)
+
+
+def test_the_fastapi_service_survives_a_leader_kill_and_an_outage_and_hands_over_on_sigterm(project):
+    (port,) = free_ports(1)
+    with MemoryServer(3) as etcd, etcd.connect() as root:
+        client = root.within(PATIENCE_SECONDS)
+        with serving("uvicorn", project, etcd, UVICORN_PORT=str(port)) as log:
+            until("both workers", lambda: client.get("cleanup/", prefix=True).count == 2)
+            until("the port", lambda: request(port, "/ready")[0] == 200)
+
+            etcd.kill(killed := etcd.leader())
+            with etcd.connect(etcd.leader()) as writer:
+                writer.put("config/greeting", "Hi")
+            until("the new greeting", lambda: {request(port, "/greeting") for _ in range(10)} == {(200, b'"Hi"')})
+            until("a shipment", lambda: request(port, "/orders/1/ship", "POST")[0] == 200)
+
+            for number in {0, 1, 2} - {killed}:
+                etcd.kill(number)
+            assert request(port, "/orders/2/ship", "POST")[0] == 503
+            until("the probe to fail", lambda: request(port, "/ready")[0] == 503)
+            assert request(port, "/greeting") == (200, b'"Hi"')
+            assert "is unavailable" in log()
+            assert "campaigning again" in log()
+
+            for number in range(3):
+                etcd.start(number)
+            etcd.leader()
+            next_cleanup(client)  # after the leases from before the outage have expired
+            until("the probe to pass", lambda: request(port, "/ready")[0] == 200)
+            until("both workers", lambda: client.get("cleanup/", prefix=True).count == 2)
+
+            leader = int(client.get_value("cleaned-by"))
+            with client.watch("cleaned-by") as watch:
+                started_at = time.monotonic()
+                os.kill(leader, signal.SIGTERM)
+                next(event for event in watch if int(event.value) != leader)
+                seconds = time.monotonic() - started_at
+            print(f"another worker led {seconds:.2f} s after SIGTERM")  # noqa: T201
+            assert seconds < 6, "a lease of 10 s that is renewed every 3.3 s was left to expire"
+            until("uvicorn to replace the worker", lambda: client.get("cleanup/", prefix=True).count == 2)
+        assert client.leases().leases == []
+
+
+def test_a_lock_that_a_def_dependency_loses_fails_only_its_own_request():
+    def hold():
+        with client.lock("name") as lock:
+            yield lock
+
+    app = FastAPI()
+
+    def lose(lock):
+        client.lease_revoke(lock.lease)
+        lock.lease.lost.wait()
+        return [http.get("/unrelated").status_code for _ in range(20)]
+
+    def loser(lock=Depends(hold, scope="function")):  # noqa: B008 # FastAPI's way
+        statuses.extend(lose(lock))
+
+    app.get("/lose")(loser)
+    app.get("/unrelated")(lambda: client.get("k").count)
+    statuses = []
+    with MemoryServer() as etcd, etcd.connect() as client, TestClient(app, raise_server_exceptions=False) as http:
+        assert http.get("/lose").status_code == 500
+    assert statuses == [200] * 20
+
+
+def test_the_django_view_works_in_preloaded_gunicorn_workers(project):
+    (port,) = free_ports(1)
+    options = f"--bind 127.0.0.1:{port} --no-control-socket"
+    with MemoryServer() as etcd, serving("gunicorn", project, etcd, GUNICORN_CMD_ARGS=options):
+        until("the first response", lambda: request(port, "/visit")[0] == 200)
+        with ThreadPoolExecutor(3) as pool:
+            responses = [*pool.map(lambda _: request(port, "/visit"), range(12))]
+        counts = [int(body) for status, body in responses if status == 200]
+        assert len(counts) == len(set(counts)) > 0
+        assert {status for status, _ in responses} <= {200, 503}  # a busy machine can exceed the timeout
+        etcd.kill(0)
+        assert request(port, "/visit")[0] == 503
+
+
+def test_the_celery_task_waits_for_its_lock_in_a_prefork_worker(project):
+    send = [sys.executable, "-c", "from shop.tasks import report; report.delay('monday')"]
+    with MemoryServer() as etcd, etcd.connect() as client:
+        with serving("celery", project, etcd) as log:
+            until("the worker", lambda: "celery@" in log())
+            with client.lock("locks/report-monday", ttl=600) as lock, client.watch("locks/", prefix=True) as watch:
+                subprocess.run(send, cwd=project, env=environment(project), check=True)
+                while not (event := next(watch)).is_delete:  # the task tries the lock, and gives up
+                    assert event.key != lock.key
+                assert client.get_value("reports/monday") is None
+            until("the report", lambda: client.get_value("reports/monday"))
+        assert client.leases().leases == []
+
+
+def test_the_documented_tests_pass(project):
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "trioetcd.testing.fixtures"]
+    done = subprocess.run(command, cwd=project, env=environment(project), capture_output=True, text=True, check=False)
+    assert "3 passed" in done.stdout, done.stdout + done.stderr
