@@ -112,7 +112,12 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
     add("--faults", type=int, default=3, help="leader failures per round (default: 3)")
 
     add = parser.add_argument_group("options for the other benchmarks").add_argument
-    add("--scale", type=float, default=1.0, help="size factor for stress, rewrite, capacity and standby")
+    add(
+        "--scale",
+        type=float,
+        default=1.0,
+        help="size factor for stress, rewrite, capacity, standby, restore and browse",
+    )
     add("--soak-minutes", type=float, help="run `rewrite` for this long, with live data at 70%% of the quota")
     return parser
 

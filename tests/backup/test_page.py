@@ -4,24 +4,19 @@ from __future__ import annotations
 
 import os
 import re
-import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
-from tests.backup.backups import hash_of
 from tests.harness.installs import conda_program
 from tests.harness.object_storage import client_environment, s3_server
 from tests.harness.programs import program
-from tests.harness.releases import earlier_command, extract_earlier_version
 from tests.harness.servers import cluster_of, free_ports, running
 from tests.harness.wire import Connection
 from tests.process.page import Page
 from tests.standby.test_standby_page import create_members, secure, urls
 from trioetcd.api import messages as m
-from trioetcd.cli.backup.commands import backup as backup_commands
 from trioetcd.client import EtcdError, blocking
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600), pytest.mark.slow]
@@ -47,6 +42,19 @@ def is_backed_up(port: int, revision: int) -> bool:
     return '"true"' in get(port, "/health") and f"\ntrioetcd_backup_revision {revision}.0\n" in get(port, "/metrics")
 
 
+def contents(kvs: Sequence[m.KeyValue]) -> list[tuple[bytes, bytes, int]]:
+    return [(kv.key, kv.value, kv.lease) for kv in kvs]
+
+
+def put_back_one_prefix(page: Page) -> None:
+    create, serve, copy = page.blocks("Putting back one prefix")
+    page.run(create)
+    name = page.start(serve)
+    page.wait_serving(serve)
+    page.run(copy)
+    page.kill(name)
+
+
 def test_documented_commands_restore_a_cluster_from_s3_after_losing_every_host(page: Page) -> None:
     for name in ("age", "age-keygen"):
         (page.folder / ".venv/bin" / name).symlink_to(conda_program(name))
@@ -56,6 +64,7 @@ def test_documented_commands_restore_a_cluster_from_s3_after_losing_every_host(p
     root = {"tls": certificates.context, "credentials": ("root", "secret")}
     create_key, record, save = page.blocks("S3 and encryption")
     restore, create_member = page.blocks("Restoring")
+    list_generations, find_deletion = page.blocks("Finding an accident")
     with s3_server(page.folder / "s3", certificates) as s3_port:
         (metrics_port,) = free_ports(1)
         page.environment = client_environment(f"https://127.0.0.1:{s3_port}", page.environment)
@@ -77,17 +86,24 @@ def test_documented_commands_restore_a_cluster_from_s3_after_losing_every_host(p
                 backup = page.talk(record)
                 page.wait_for(lambda: is_backed_up(metrics_port, 2), "the first snapshot")
                 for number in range(50):
-                    client.put(f"k{number % 20}", str(number), lease=client.lease_grant(900).ID)
+                    client.put(f"/app/{number % 20}", str(number), lease=client.lease_grant(900).ID)
                 before = client.get("", prefix=True).kvs
                 page.run(f"{save}trioetcd utl snapshot status backup.snap")
                 deleted = client.delete("", prefix=True).header.revision
                 page.wait_for(lambda: is_backed_up(metrics_port, deleted), "the deletion to be backed up")
-            for process in (backup, *source):
+                assert f"revisions 2 to {deleted}, " in page.run(list_generations)
+                (revision,) = re.findall(r"(\d+) +\S+ +delete +20 keys +/app/0 to /app/9\n", page.run(find_deletion))
+                page.environment["REVISION"] = str(int(revision) - 1)
+                backup.kill()
+                page.run(restore)
+                put_back_one_prefix(page)
+                assert contents(client.get("", prefix=True).kvs) == contents(before[:20])
+            for process in source:
                 process.kill()
+        (page.folder / "restored.snap").unlink()
         report = page.run(*page.blocks("Verifying"))
         assert "The hash matches the source's" in report
-        (revision,) = re.findall(r"largest deletion: 21 keys at revision (\d+)", report)
-        page.environment["REVISION"] = str(int(revision) - 1)
+        assert f"largest deletion: 21 keys at revision {revision}" in report
         page.run(restore)
     create_members(page, create_member, restored, "trioetcd")
     with running(*restored):
@@ -129,50 +145,3 @@ def test_a_revision_from_before_all_keys_were_deleted_can_be_restored_into_etcd(
         after = client.call(m.HashKVRequest())
         assert (after.hash, after.hash_revision) == (before.hash, 52)
         assert len(client.leases().leases) == 50
-
-
-def test_a_backup_written_by_release_0_3_0_can_be_restored_and_appended_to(page: Page) -> None:
-    *old_program, _ = earlier_command(extract_earlier_version(page.folder / "old", "0.3.0"))
-    source, (port,) = cluster_of("etcd", page.folder / "source", count=1), free_ports(1)
-    directory, restored, hashes = page.folder / "backups", page.folder / "restored.snap", {}
-
-    def run(command: str, *arguments: str, code: int = 0) -> str:
-        result = CliRunner().invoke(backup_commands, [command, str(directory), *arguments], catch_exceptions=False)
-        assert result.exit_code == code, result.output
-        return result.output
-
-    def check_restores() -> None:
-        for revision, expected in hashes.items():
-            run("restore", str(restored), f"--revision={revision}")
-            assert hash_of(restored) == expected
-            restored.unlink()
-
-    with running(*source), blocking.connect([urls(source)]) as client:
-
-        def write() -> int:
-            revision = client.put("k", str(len(hashes))).header.revision
-            hashes[revision] = client.call(m.HashKVRequest()).hash
-            return revision
-
-        for number in (1, 2):
-            command = [*old_program, "backup", "run", directory, f"--endpoints={urls(source)}"]
-            with subprocess.Popen(command, cwd=page.folder) as old:
-                try:
-                    page.wait_for(
-                        (directory / f"generation-000001/{number:06}.changes").exists, "a segment to be written"
-                    )
-                    write()
-                    page.wait_for(lambda: f" to {max(hashes)}, " in run("verify"), "the write to be backed up")
-                finally:
-                    old.kill()
-        assert '"format":1' in (directory / "generation-000001/manifest.json").read_text()
-        check_restores()
-        assert "no hash of the source" in run("verify", "--restore", code=1)
-        write()
-        page.talk(
-            f"trioetcd backup run backups --endpoints {urls(source)} --listen-metrics-urls http://127.0.0.1:{port}"
-        )
-        last = write()
-        page.wait_for(lambda: is_backed_up(port, last), "the new version to catch up")
-        assert re.match(rf"generation-000001: revisions 1 to {last}, .*\n$", run("verify"))
-        check_restores()

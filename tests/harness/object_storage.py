@@ -43,6 +43,20 @@ def _redirects_clients(name: str) -> bool:
     return name.startswith(("AWS_", "SSL_CERT_")) or name.endswith("_PROXY")
 
 
+def explicit_client(port: int, *, seconds_max: float, retries: int = 0) -> S3Store:
+    """Return a client for `BUCKET` that ignores the endpoint and credentials in the environment."""
+    endpoint = f"http://127.0.0.1:{port}"
+    return S3Store(
+        BUCKET,
+        endpoint=endpoint,
+        aws_endpoint_url_s3=endpoint,
+        access_key_id=ACCESS_KEY,
+        secret_access_key=SECRET_KEY,
+        client_options={"allow_http": True, "timeout": timedelta(seconds=seconds_max)},
+        retry_config={"max_retries": retries},
+    )
+
+
 @contextmanager
 def s3_server(folder: Path, certificates: Certificates | None = None) -> Iterator[int]:
     """Run a server that has `BUCKET`, and yield its port. With `certificates`, that port uses TLS."""
@@ -81,15 +95,7 @@ def s3_server(folder: Path, certificates: Certificates | None = None) -> Iterato
     command = [conda_program("weed"), "server", *(f"-{name}={value}" for name, value in flags.items())]
     with (folder / "weed.log").open("wb") as log:
         process = subprocess.Popen(command, cwd=folder, env=client_environment(endpoint), stdout=log, stderr=log)
-    client = S3Store(
-        BUCKET,
-        endpoint=endpoint,
-        aws_endpoint_url_s3=endpoint,
-        access_key_id=ACCESS_KEY,
-        secret_access_key=SECRET_KEY,
-        client_options={"allow_http": True, "timeout": timedelta(seconds=5)},
-        retry_config={"max_retries": 0},
-    )
+    client = explicit_client(ports["s3.port"], seconds_max=5)
 
     def is_ready() -> bool | None:
         if process.poll() is not None:
