@@ -24,8 +24,8 @@ SDIST = f"trioetcd-{__version__}.tar.gz"
 PROGRAM_OUTPUT = "b'hello'\nother/ is not allowed\n"
 
 
-def blocks() -> Iterator[str]:
-    page = (REPOSITORY / "docs/TUTORIAL.md").read_text()
+def blocks(name: str = "TUTORIAL.md") -> Iterator[str]:
+    page = (REPOSITORY / "docs" / name).read_text()
     return iter(re.findall(r"^```sh\n(.*?)^```$", page, re.MULTILINE | re.DOTALL))
 
 
@@ -104,6 +104,11 @@ def test_the_tutorial_works_as_written(reader: Session, tmp_path: Path, promethe
     assert "etcdserver" in reader.run(peer_port.format("$HOST1"))
     assert reader.attempt(peer_port.format("app")).returncode != 0
     assert "Permission denied" in reader.attempt("cat /etc/trioetcd/member.key").stderr
+
+    reader.run("trioetcd cert renew --days 20\n" + next(block for block in blocks("TLS.md") if "$HOSTS" in block))
+    soon = 'trioetcd_certificate_lifetime_seconds{kind="certificate",endpoint="peer"} < 21 * 86400'
+    reader.repeat(f"promtool query instant http://127.0.0.1:9090 '{soon}'", {"=>": 3})
+    assert "=>" not in reader.run("""promtool query instant http://127.0.0.1:9090 'ALERTS{alertstate="firing"}'""")
 
 
 def test_the_source_distribution_runs_the_tutorials_cluster(reader: Session) -> None:

@@ -6,11 +6,15 @@ import re
 import shutil
 import socket
 import ssl
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.harness.programs import program
+from tests.harness.servers import REPOSITORY
+from tests.harness.tiers import require
 from tests.process.page import Page
 from tests.process.writer import Writer
 from trioetcd.client import EtcdError, Tls
@@ -61,6 +65,21 @@ def is_served(client: Client) -> bool:
     except (EtcdError, TimeoutError):
         return False
     return True
+
+
+def test_the_documented_clients_reach_the_documented_member(page: Page) -> None:
+    require("curl")
+    (page.folder / ".venv/bin/etcdctl").symlink_to(program("etcdctl"))
+    url = page.environment.pop("ETCDCTL_ENDPOINTS")  # etcdctl refuses a flag together with its variable
+    page.run(page.blocks("Creating certificates")[0])
+    serve, clients = page.blocks("Client connections")
+    page.start(serve)
+    with connect([url], tls=Tls(ca=page.folder / "certs/ca.pem")) as client:
+        page.wait_for(lambda: is_served(client), "the member to serve requests")
+    assert page.run(clients).endswith("foo\nbar\n")
+    (code,) = re.findall(r"^```python\n(.*?)^```$", (REPOSITORY / "docs/TLS.md").read_text(), re.MULTILINE | re.DOTALL)
+    (page.folder / "example.py").write_text(page.here(code))
+    assert "b'bar'" in page.run(f"{sys.executable} example.py")
 
 
 def test_renewal_and_ca_replacement_fail_no_request(page: Page) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import ssl
+import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -15,6 +17,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from structlog.testing import LogCapture
 
 from tests.harness.certificates import issue_for_days
+from tests.harness.servers import free_ports
 from tests.net.tls.test_tls_server import revocation_list, serving, shake
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.net.tls.certificate import Certificate, parse_certificate
@@ -117,3 +120,16 @@ async def test_warnings_start_30_days_before_the_expiry(autojump_clock, nursery,
         *[("error", f"{subject} has expired; renew it")] * 2,
     ]
     assert capture.entries[0]["expires"] == "1971-01-01T00:00:00Z"
+
+
+@pytest.mark.process
+def test_the_grpc_proxy_warns_about_its_certificate(tmp_path: Path) -> None:
+    file, key = issue_for_days(CA, tmp_path / "proxy", name="proxy", days=(-345, 20))
+    port, nobody = free_ports(2)
+    command = [sys.executable, "-m", "trioetcd", "grpc-proxy", "start", f"--cert-file={file}", f"--key-file={key}"]
+    command += [f"--listen-addr=127.0.0.1:{port}", f"--endpoints=127.0.0.1:{nobody}"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE) as process:
+        try:
+            assert b"a certificate expires soon" in process.stderr.readline()
+        finally:
+            process.kill()

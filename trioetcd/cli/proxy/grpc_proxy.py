@@ -27,6 +27,7 @@ from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.frontend.grpc import Keepalive
 from trioetcd.log import Logger, make_logger, open_sink
 from trioetcd.net.tls.server import TlsServer
+from trioetcd.node.background.certificates import CertificateMonitor
 from trioetcd.production.certificates import CertificateGenerator
 from trioetcd.production.profiler import Profiler
 from trioetcd.production.tcp import TcpNetwork
@@ -77,7 +78,8 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
     if options["cert"]:
         _reject_common_name(Path(options["cert"]))
     jitter = random.Random()  # noqa: S311 # only for backoff jitter
-    network = TcpNetwork(tls=None if tls is None else TlsServer(tls, endpoint="client", log=log))
+    tls_server = None if tls is None else TlsServer(tls, endpoint="client", log=log)
+    network = TcpNetwork(tls=tls_server)
     stop = trio.Event()
     endpoints = await _endpoints(options, log)
     async with open_channel(
@@ -100,6 +102,11 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
         metrics_listeners = await network.listen(metrics_urls)
         async with trio.open_nursery() as nursery:
             await nursery.start(partial(stop_on_signals, stop.set, log=log))
+            if tls_server is not None:
+                monitor = CertificateMonitor(
+                    read=tls_server.expiries, wall_seconds=lambda: datetime.now(UTC).timestamp(), log=log
+                )
+                await nursery.start(monitor.run)
             if interval_seconds := options["endpoints_auto_sync_interval"]:
                 nursery.start_soon(partial(upstream.follow_members, interval_seconds=interval_seconds, log=log))
 
