@@ -17,6 +17,9 @@ from tests.harness.programs import program
 from tests.harness.servers import Server, lone_member, running, trioetcd_command
 from tests.process.client import Refused, b64, call, revision_of
 from tests.process.test_backup import save
+from trioetcd.storage.etcd_files.bolt_reader import BoltReader
+from trioetcd.storage.etcd_files.state import history_of
+from trioetcd.storage.history import Relation, compare
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -162,3 +165,21 @@ def test_snapshots_round_trip_through_etcd(etcd: Server, tmp_path: Path) -> None
     subprocess.run([etcdutl, "snapshot", "restore", tmp_path / "saved", *new_member(restored)], check=True)
     with running(restored):
         assert state_of(restored) == before
+
+
+@pytest.mark.parametrize("kind", ["etcd", "newest-etcd"])
+def test_the_history_in_a_snapshot_proves_nothing_about_later_writes_to_etcd(kind: str, tmp_path: Path) -> None:
+    member, restored = lone_member("trioetcd", tmp_path / "member"), lone_member(kind, tmp_path / "restored")
+    with running(member):
+        call(member, "/v3/kv/put", {"key": b64("by trioetcd")})
+        save(member, tmp_path / "saved")
+    etcdutl = program("etcdutl") if kind == "newest-etcd" else released_etcdctl().with_name("etcdutl")
+    subprocess.run([etcdutl, "snapshot", "restore", tmp_path / "saved", *new_member(restored)], check=True)
+    with running(restored):
+        later = revision_of(call(restored, "/v3/kv/put", {"key": b64("by etcd")}))
+        save(restored, tmp_path / "continued")
+    with BoltReader(tmp_path / "saved") as saved, BoltReader(tmp_path / "continued") as continued:
+        own, inherited = history_of(saved), history_of(continued)
+    assert (bool(own.origin), inherited.origin) == (True, 0)
+    assert compare(own, own.revision, inherited) is Relation.CONTINUES
+    assert compare(own, later, inherited) is Relation.UNKNOWN  # etcd kept the bucket, but opened no branch

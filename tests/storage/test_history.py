@@ -103,8 +103,9 @@ def branch(number, start, end=None):
         (History(1, 10, (branch(7, 1),)), History(1, 90, (branch(7, 1, 20), branch(8, 20)))),
         (History(1, 50, (branch(7, 1, 20),)), History(1, 90, (branch(7, 1, 20), branch(8, 60)))),
         (History(1, 50, (branch(7, 1),)), History(1, 90, (branch(8, 60),))),
+        (History(0, 20, (branch(7, 1, 20),)), History(0, 20, (branch(7, 1, 20),))),
     ],
-    ids=["no copy", "etcd", "the copy missed an election", "an earlier release led", "trimmed"],
+    ids=["no copy", "etcd", "the copy missed an election", "an earlier release led", "trimmed", "etcd continued"],
 )
 def test_missing_evidence_proves_nothing(copy, source):
     assert compare(copy, 50, source) is Relation.UNKNOWN

@@ -106,7 +106,8 @@ def compare(copy: History, revision: int, source: History) -> Relation:
     if 0 < revision <= shared_revision(copy, revision, source):
         return Relation.CONTINUES
     common = _ids(copy) & _ids(source)
-    if source.revision < revision or (not common and 0 != copy.origin != source.origin != 0):
+    # Without an origin, `source` may describe only the snapshot from which etcd has since continued.
+    if source.origin and (source.revision < revision or (not common and 0 != copy.origin != source.origin)):
         return Relation.DIVERGED
     # An open branch may have ended since `copy` was read, so it contradicts others only up to `copy.revision`.
     own = cut(_from_last(copy, common), min(revision, copy.revision))
