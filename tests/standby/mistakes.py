@@ -287,8 +287,7 @@ class Operator:
                 assert "--discard-local-data" in error, f"no remedy in: {error}"
                 await self._discard(standby.pair)
             async with standby.pair.following():
-                await self._use(standby)
-                await trio.sleep(SETTLE_SECONDS)
+                await standby.pair.source_client.put(f"repaired/{trio.current_time()}", "")
 
     async def _discard(self, pair: Pair) -> None:
         try:

@@ -21,7 +21,7 @@ from trioetcd.standby.source import Caller, Runtime, Source, WrongCluster, is_pe
 from trioetcd.standby.tracking import Tracker
 from trioetcd.storage.changes import Changes, Diverged
 from trioetcd.storage.history import encode_history
-from trioetcd.storage.standby import READ_ONLY
+from trioetcd.storage.standby import ABANDONED, READ_ONLY
 
 TAKEOVER_SECONDS: Final = 5.0
 """How long another session must be idle before a replicator takes over. This affects only progress, not safety."""
@@ -114,7 +114,8 @@ class Follower:
         self._error = error.message
         self.interruptions += 1
         if isinstance(error, Blocked):
-            await self._record(BLOCKED + error.message)
+            if not error.message.startswith(ABANDONED):  # which the members have recorded
+                await self._record(BLOCKED + error.message)
         elif READ_ONLY[1] in error.message and not is_fenced(self.status.error):
             try:
                 if await is_demoted(self._source, self.status):
