@@ -33,6 +33,7 @@ _HEAD_BYTES: Final = f.HEAD_BYTES
 _DATA: Final = f.DATA
 _HEADERS: Final = f.HEADERS
 _STREAM_MAX: Final = f.STREAM_MAX
+_HAS_EXTRAS: Final = f.PADDED | f.PRIORITY_FLAG
 _TOO_LARGE: Final = f.FRAME_BYTES_MAX + 1 << 8
 
 _FINAL_PING: Final = b"goingoff"
@@ -168,12 +169,12 @@ class ServerConnection(Responses):
     # -- requests
 
     def _read_headers(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
-        if (
-            flags & f.PRIORITY_FLAG
-            and int.from_bytes(payload[bool(flags & f.PADDED) :][:4]) & f.STREAM_MAX == stream_id
-        ):
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a stream cannot depend on itself")
-        block = f.without_padding(flags, payload)
+        block = payload
+        if flags & _HAS_EXTRAS:
+            parent = int.from_bytes(payload[bool(flags & f.PADDED) :][:4]) & f.STREAM_MAX
+            if flags & f.PRIORITY_FLAG and parent == stream_id:
+                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a stream cannot depend on itself")
+            block = f.without_padding(flags, payload)
         if flags & f.END_HEADERS:
             self._read_request(stream_id, block, flags, events)
         else:
