@@ -9,6 +9,7 @@ import trio
 
 from trioetcd.config import MemberConfig
 from trioetcd.metrics import Durations
+from trioetcd.net.sockets import EpollReader
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.auth.passwords import Passwords
 from trioetcd.node.auth.tokens import make_tokens
@@ -69,7 +70,9 @@ class AssembledComponents(Components):
         recovered: Recovered,
         transport: Transport,
         durations: Durations,
+        reader: EpollReader | None,
     ) -> None:
+        self._outbox = None if reader is None else reader.outbox
         self._config = config
         self._environment = environment
         self._recovered = recovered
@@ -287,6 +290,7 @@ class AssembledComponents(Components):
             write_behind=self.write_behind,
             clock=self._environment.stopwatch,
             slow_seconds=self._config.slow_apply_seconds,
+            outbox=self._outbox,
             note_slow=self.slow_work.note_apply,
         )
 
@@ -320,6 +324,7 @@ class AssembledComponents(Components):
             next_id=self._ids.next,
             membership=self.membership,
             timeout_seconds=self._config.request_timeout_seconds,
+            outbox=self._outbox,
         )
 
     def _make_lessor(self) -> Lessor:

@@ -93,6 +93,7 @@ class Assembly:
             recovered=recovered,
             transport=self.transport,
             durations=durations,
+            reader=self.reader,
         )
         components = self.components
         services = make_services(config, environment, components, self.transport, self._lease_forwarder)

@@ -46,14 +46,12 @@ async def test_responses_queued_while_flushing_is_paused_are_sent_by_an_explicit
     async with trio.open_nursery() as nursery:
         await nursery.start(outbox.run)
         await trio.testing.wait_all_tasks_blocked()
-        outbox.is_held = True
         answered = [Sender(), Sender(), Sender(is_full=True)]
-        outbox.add(answered[0])
-        for sender in answered[1:]:
-            outbox.add_to_group(sender)
-        assert not any(sender.flushes for sender in answered)
-        outbox.is_held = False
-        outbox.flush()
+        with outbox:
+            outbox.add(answered[0])
+            for sender in answered[1:]:
+                outbox.add_to_group(sender)
+            assert not any(sender.flushes for sender in answered)
         assert [sender.flushes for sender in answered] == [1, 1, 1]
         await trio.testing.wait_all_tasks_blocked()
         assert [sender.is_finished for sender in answered] == [False, False, True]

@@ -212,12 +212,10 @@ class EpollReader:
         return not (self._has_woken or self.calls.count) and len(ready) == 1
 
     def _serve_all(self, ready: Sequence[tuple[int, int]]) -> None:
-        outbox = self.outbox
-        self._burst, outbox.is_held = len(ready), True
-        self._serve_each(ready)
-        self._burst, outbox.is_held = 0, False
-        if outbox.streams or outbox.group:
-            outbox.flush()
+        with self.outbox:
+            self._burst = len(ready)
+            self._serve_each(ready)
+            self._burst = 0
 
     def _serve_each(self, ready: Sequence[tuple[int, int]]) -> None:
         serving = self._serving

@@ -1,8 +1,8 @@
 """Batches the sends of one event loop iteration.
 
 Each send can wake a local client, which then preempts us to handle a single response. To reduce context switches,
-responses are collected and sent back to back, either after the reader has served all ready sockets or in the next
-iteration.
+responses are collected and sent back to back, at the end of a batch of socket reads, applied entries or confirmed
+reads, or otherwise in the next iteration.
 
 A gRPC client spends about as much CPU time on a response as the member does. If all responses waited for the end of the
 iteration, the two would alternate instead of running in parallel, so gRPC output is flushed in smaller groups.
@@ -43,8 +43,16 @@ class Outbox:
         """If this list is not empty, a flush is already scheduled and appending is equivalent to `add`."""
         self.group: list[BufferedOutput] = []
         self._due = Signal()
-        self.is_held = False
-        """Suppresses wakeups. The code that sets it must clear it and call `flush` before yielding."""
+        self._is_held = False
+
+    def __enter__(self) -> None:
+        """Collect the output of a synchronous block and flush it at the end, which saves waking `run`."""
+        self._is_held = True
+
+    def __exit__(self, *_: object) -> None:
+        self._is_held = False
+        if self.streams or self.group:
+            self.flush()
 
     def flush(self) -> None:
         """Flush all streams now, leaving any remainder to `run`."""
@@ -55,7 +63,7 @@ class Outbox:
     def add(self, stream: BufferedOutput) -> None:
         """Flush the stream in the next event loop iteration."""
         self.streams.append(stream)
-        if not self.is_held:
+        if not self._is_held:
             self._due.set()
 
     def add_to_group(self, stream: BufferedOutput) -> None:
@@ -65,7 +73,7 @@ class Outbox:
             self.streams.extend([one for one in group if not one.flush()])
             group.clear()
         group.append(stream)
-        if not self.is_held:
+        if not self._is_held:
             self._due.set()
 
     def _take(self) -> list[BufferedOutput]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import Final, NamedTuple, Protocol
 
 import trio
@@ -77,7 +78,10 @@ class Applier:
         clock: Callable[[], float],
         slow_seconds: float = SLOW_SECONDS,
         note_slow: Callable[[float, Sequence[Committed]], None] = lambda _, __: None,
+        outbox: AbstractContextManager[None] | None = None,
     ) -> None:
+        """`outbox` sends the responses and events of a batch when its block ends."""
+        self._outbox = outbox or nullcontext()
         self._machine = machine
         self._raw_node = raw_node
         self._wal_writer = wal_writer
@@ -176,7 +180,8 @@ class Applier:
             queue.popleft()
             size_bytes += len(data)
             batch.append(committed)
-        self._machine.apply(batch, self._proposals.resolve)
+        with self._outbox:
+            self._machine.apply(batch, self._proposals.resolve)
         self._note(batch, started)
 
     async def _apply_large(self, entry: Committed) -> None:

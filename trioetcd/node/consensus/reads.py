@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple, Protocol
@@ -88,7 +89,10 @@ class LinearizableReads:
         next_id: Callable[[], int],
         membership: SoleVoter,
         timeout_seconds: float,
+        outbox: AbstractContextManager[None] | None = None,
     ) -> None:
+        """`outbox` sends the responses of a round when its block ends."""
+        self._outbox = outbox or nullcontext()
         self._core = core
         self._leadership = leadership
         self._applied = applied
@@ -143,7 +147,8 @@ class LinearizableReads:
         while True:
             await self._due.wait()
             if self._round is not None and self._round.is_applied:
-                self._serve(self._round.reads)
+                with self._outbox:
+                    self._serve(self._round.reads)
                 self._round = None
                 if self._waiting:
                     await trio.lowlevel.checkpoint()  # the responses leave first, and more reads join the next round
