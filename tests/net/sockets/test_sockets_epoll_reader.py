@@ -559,3 +559,18 @@ async def test_busy_polling_for_one_client_does_not_starve_a_second_client(reade
         nursery.start_soon(brisk.run)
         nursery.start_soon(other.run)
     assert brisk.served == other.served == 100
+
+
+@pytest.mark.parametrize("is_shared", [True, False])
+async def test_a_hang_up_is_detected_while_no_task_is_reading(reader: EpollReader, *, is_shared: bool) -> None:
+    ours, theirs = socket.socketpair()
+    ours.setblocking(False)
+    async with LeanSocketStream(ours, reader=reader if is_shared else None) as stream:
+        assert not stream.has_hung_up()
+        theirs.send(b"a")
+        await wait_all_tasks_blocked()
+        assert not stream.has_hung_up()
+        assert await stream.receive_some() == b"a"
+        theirs.close()
+        await wait_all_tasks_blocked()
+        assert stream.has_hung_up()
