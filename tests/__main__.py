@@ -12,6 +12,8 @@ RUNNERS = {
     "mutants": ("tests.simulation.mutants", "planted bugs that the randomized tests must find"),
     "standby": ("tests.standby.simulation", "failover and failback between two simulated clusters"),
     "backup": ("tests.backup.simulation", "a simulated continuous backup and its restores"),
+    "member-mistakes": ("tests.node.startup.test_random_mistakes", "an operator's mistakes with members"),
+    "standby-mistakes": ("tests.standby.mistakes", "an operator's mistakes with standbys"),
     "raft": ("tests.raft.simulate", "the Raft core on its own"),
     "engine": ("tests.storage.model", "the storage stack on real LevelDB"),
     "state": ("tests.storage.state_model", "the state machine and its sliced work"),
@@ -30,7 +32,7 @@ def main(arguments: list[str]) -> int:
         # A seed repeats a run only if the order of sets is fixed too, which must happen before Python starts.
         command = [sys.executable, "-m", RUNNERS[arguments[0]][0], *arguments[1:]]
         os.execve(sys.executable, command, {"PYTHONHASHSEED": "0"} | dict(os.environ))
-    print(__doc__, "", *(f"  {name:12}{what}" for name, (_, what) in RUNNERS.items()), sep="\n")
+    print(__doc__, "", *(f"  {name:18}{what}" for name, (_, what) in RUNNERS.items()), sep="\n")
     return 0 if arguments in ([], ["--help"], ["-h"]) else 2
 
 

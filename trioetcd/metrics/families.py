@@ -81,7 +81,11 @@ STANDBY_GAUGES: Final = (
         "Last revision at which the hashes matched.",
         lambda s: s.verified_revision,
     ),
-    Row("trioetcd_standby_failed", "1 if the replicator has exited with an error.", lambda s: bool(s.error)),
+    Row(
+        "trioetcd_standby_failed",
+        "1 if replication has stopped, or the source was fenced for another standby.",
+        lambda s: bool(s.error),
+    ),
 )
 
 STORE_GAUGES: Final = (

@@ -11,6 +11,7 @@ Run more seeds with `python -m tests.harness.seeds tests.node.startup.test_rando
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
 from contextlib import suppress
 from dataclasses import replace
@@ -24,6 +25,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.harness.mistakes import clone, copy_disk, failure_of, restore_member, save_snapshot, set_disk, try_start
+from tests.harness.seeds import run_seeds
 from trioetcd.client import EtcdError
 from trioetcd.config import StartRefused
 from trioetcd.raft import LogLost
@@ -179,3 +181,7 @@ def run_seed(seed):
 @pytest.mark.parametrize("seed", range(12))
 def test_random_mistakes(seed):
     assert run_seed(seed)["start"]
+
+
+if __name__ == "__main__":
+    sys.exit(run_seeds(run_seed, __doc__))
