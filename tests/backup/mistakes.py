@@ -178,9 +178,9 @@ class Mistakes:
             for name in re.findall(r"generation-(\d+): revisions", archive.list()):
                 archive.restore(f"--generation={name}")
                 assert self._restored_token() in ancestors, f"generation {name} has writes that this lacks: {output}"
-        elif output.startswith("Warning"):
+        elif "Restored" in output:
             self.reached["warnings"] += 1
-            assert "Restored" in output, output
+            assert output.startswith("Warning"), output
         else:
             self.reached["refusals"] += 1
             assert "choose one with --generation" in output, output

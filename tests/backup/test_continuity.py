@@ -125,3 +125,34 @@ async def test_a_redeployment_during_which_two_backups_run_is_not_a_replacement(
 @pytest.mark.slow
 def test_operator_mistakes_are_detected_and_restarts_are_not_mistaken_for_them(seed: int) -> None:
     assert run_seed(seed)["restores"]
+
+
+@pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
+async def test_an_upgrade_is_not_a_gap_although_the_earlier_release_did_not_publish_its_last_revision(
+    autojump_clock: MockClock, archive: Backups, pair: Pair
+) -> None:
+    await replace_source(pair, None)
+    with hidden_identity(is_hidden=True):
+        async with archive.recording():
+            await archive.write(3)
+    objects, manifest = archive.store.objects, "generation-000001/manifest.json"
+    for name in [name for name in objects if ".has-" in name]:
+        del objects[name]
+    objects[manifest] = objects[manifest].replace(b',"has_summaries":true', b"")
+    async with archive.recording():
+        await archive.write(1)
+    assert ("Restored revision 5 " in archive.restore(), archive.status().gaps) == (True, 0)
+
+
+@pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
+async def test_retention_keeps_a_generation_that_outlasted_the_next_one(
+    autojump_clock: MockClock, archive: Backups, pair: Pair
+) -> None:
+    async with archive.recording():
+        async with archive.recording():
+            await archive.write(1)
+        await archive.write(5)
+    await pair.source.members[0].stop()
+    async with archive.recording(retention_seconds=0.1):
+        pass
+    assert "Restored revision 8 from generation-000001" in archive.restore()

@@ -144,6 +144,19 @@ async def test_log_finds_a_deletion_and_reads_only_the_segments_in_its_time_rang
     assert [json.loads(line)["revision"] for line in archive.log("k", "-w=json").splitlines()] == [*range(4, 207)]
 
 
+async def test_log_skips_the_generations_of_a_plain_directory_outside_its_time_range(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
+    archive = Backups(pair)
+    async with archive.recording(snapshot_seconds=2, segment_bytes=1 << 20, hash_seconds=0.3):
+        await trio.sleep(5)
+        since = archive.now()
+        await archive.write(1)
+    for segment in archive.first.glob("*.changes"):
+        segment.write_bytes(b"reading this would fail")
+    assert archive.log(f"--since={since}").count(" put ") == 1
+
+
 async def test_log_prints_keys_as_text(autojump_clock: MockClock, archive: Backups, pair: Pair) -> None:
     async with archive.recording():
         for key in ("\x1b[2J\n\u009b\u202eé".encode(), b"\xff"):

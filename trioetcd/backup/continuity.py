@@ -100,7 +100,9 @@ def _compare_witness(earlier: Generation, later: Generation) -> Link:
         return Link.CONTINUES
     name = later.manifest.witness_name
     if name not in later.names:
-        return Link.UNRELATED
+        # Without summaries, the writer knew only the first revision of an encrypted generation.
+        is_searched = earlier.manifest.has_summaries or not earlier.manifest.is_encrypted
+        return Link.UNRELATED if is_searched else Link.UNPROVEN
     try:
         witness = msgspec.msgpack.decode(later.read(name), type=Revision)
     except msgspec.DecodeError as error:

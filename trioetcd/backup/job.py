@@ -71,6 +71,8 @@ class _Previous(NamedTuple):
     source_id: int
     history: History
     revision: int
+    is_exact: bool = True
+    """False if the revision is only that of the snapshot, because the later ones are encrypted and have no summary."""
 
 
 class _Snapshot(NamedTuple):
@@ -170,7 +172,9 @@ class Backup:
             last = self._last_generation()
             if last is None:
                 return None
-            return _Previous(last.number, last.manifest.source_id, last.read_history(), last.end.revision)
+            return _Previous(
+                last.number, last.manifest.source_id, last.read_history(), last.end.revision, last.is_end_known
+            )
         except BackupError as error:
             self._runtime.log.warning("cannot compare the source with the last generation", error=str(error))
             return None
@@ -271,7 +275,8 @@ class Backup:
 
     def _report_break(self, previous: _Previous, gap: Diverged | None, relation: Relation, snapshot: _Snapshot) -> None:
         log = self._runtime.log.bind(previous_generation=previous.number, previous_revision=previous.revision)
-        is_unrelated = relation is Relation.UNKNOWN and snapshot.witness is None and previous.revision > 1
+        expects_witness = relation is Relation.UNKNOWN and previous.is_exact and previous.revision > 1
+        is_unrelated = expects_witness and snapshot.witness is None
         if relation is Relation.DIVERGED:
             log.error("the source was wiped, restored or replaced since the previous generation")
         elif is_unrelated:
@@ -361,6 +366,8 @@ def _relate(previous: _Previous | None, gap: Diverged | None, snapshot: _Snapsho
     if gap is not None and not isinstance(gap, FellBehind | Unproven | WrongCluster):
         return Relation.DIVERGED
     relation = compare(previous.history, previous.revision, snapshot.history)
+    if relation is Relation.CONTINUES and not previous.is_exact:
+        relation = Relation.UNKNOWN
     is_contradicted = source_id != previous.source_id or snapshot.position.revision < previous.revision
     return Relation.DIVERGED if relation is Relation.UNKNOWN and is_contradicted else relation
 

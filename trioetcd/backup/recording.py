@@ -255,6 +255,8 @@ class Recording:
         # A hash depends on the compact revision, and the compact revision itself has one only while it is the latest.
         if compacted == self._compact_revision and (compacted < revision or revision == self._position.revision):
             self._buffer += encode_record(SourceHash(revision, response.hash))
+            if self._summary is None and self._clock.is_settled:  # a batch without a time could never be skipped
+                self._summary = Summary.of(Changes(observed_ms=self._runtime.now_ms() + 1))
             self._hash_at = trio.current_time() + self._schedule.hash_seconds
             self._notify()
 

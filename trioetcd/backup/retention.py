@@ -21,17 +21,14 @@ def delete_expired(store: Store, *, oldest_ms: float, running: int | None, log: 
     archive = Archive(store)
     numbers, marks = archive.numbers(), archive.expiry_marks()
     old: list[Generation] = []
-    reached = 0  # by the last generation in `old`
     for number, found in archive.open_each([one for one in numbers if running is None or one <= running]):
         if isinstance(found, BackupError):
             if not archive.has_expired(number, found):
                 log.error("a generation is damaged", error=str(found))
         elif found.manifest.created_ms > oldest_ms + _COPY_MS:
             break
-        elif found.is_complete:
-            revision = max((one.revision for one in found.summaries.values()), default=0)
-            if not (old and found.manifest.history == old[-1].manifest.history and 0 < revision < reached):
-                old, reached = [*old, found], revision
+        elif found.is_complete and (not old or number == running or not _is_outlasted(found, old[-1])):
+            old.append(found)
     old = [generation for generation in old if generation.number > numbers[0]]
     if old and old[-1].number - 1 not in marks:
         store.create(f"expiring-{old[-1].number - 1:06}", b"")
@@ -48,6 +45,13 @@ def delete_expired(store: Store, *, oldest_ms: float, running: int | None, log: 
             if mark < numbers[0]:
                 store.delete(f"expiring-{mark:06}")
         return
+
+
+def _is_outlasted(later: Generation, earlier: Generation) -> bool:
+    """Return whether `later` failed to take over, or belongs to a second process that stopped first."""
+    if not (later.manifest.has_summaries and earlier.manifest.has_summaries) or later.manifest.is_replacement:
+        return False
+    return later.end.revision < earlier.end.revision and later.last_ms < earlier.last_ms
 
 
 def _delete(store: Store, numbers: list[int], log: Logger) -> None:
