@@ -115,42 +115,47 @@ def for_each_client(test: Callable[..., Any]) -> Callable[..., None]:
     return pytest.mark.parametrize("flavor", FLAVORS.values(), ids=list(FLAVORS))(run)
 
 
+def _invoke(function: Callable[[], Any], *, is_exit: bool = False) -> Any:
+    return function()
+
+
 class AsyncSyntax:
     """Lets `await`, `async with` and `anext` be written for an object of the blocking client. Calls still block."""
 
-    def __init__(self, target: Any) -> None:
-        self._target = target
+    def __init__(self, target: Any, invoke: Callable[..., Any] = _invoke) -> None:
+        """`invoke` makes the calls that can block."""
+        self.target = target
+        self._invoke = invoke
 
     def __getattr__(self, name: str) -> Any:
-        value = getattr(self._target, name)
+        value = getattr(self.target, name)
         if not inspect.ismethod(value):
-            return _wrap(value)
+            return self._wrap(value)
 
         async def call(*args: Any, **kwargs: Any) -> Any:
-            return value(*args, **kwargs)
+            return self._invoke(partial(value, *args, **kwargs))
 
-        if inspect.iscoroutinefunction(getattr(getattr(aio, type(self._target).__name__, None), name, None)):
+        if inspect.iscoroutinefunction(getattr(getattr(aio, type(self.target).__name__, None), name, None)):
             return call
-        return lambda *args, **kwargs: _wrap(value(*args, **kwargs))
+        return lambda *args, **kwargs: self._wrap(value(*args, **kwargs))
 
     def __getitem__(self, key: Any) -> Any:
-        return self._target[key]
+        return self.target[key]
 
     async def __aenter__(self) -> Any:
-        return _wrap(self._target.__enter__())
+        return self._wrap(self._invoke(self.target.__enter__))
 
     async def __aexit__(self, *error: object) -> Any:
-        return self._target.__exit__(*error)
+        return self._invoke(partial(self.target.__exit__, *error), is_exit=True)
 
     def __aiter__(self) -> AsyncSyntax:
         return self
 
     async def __anext__(self) -> Any:
         try:
-            return next(self._target)
+            return next(self.target)
         except StopIteration:
             raise StopAsyncIteration from None
 
-
-def _wrap(value: Any) -> Any:
-    return AsyncSyntax(value) if isinstance(value, Facade | AbstractContextManager) else value
+    def _wrap(self, value: Any) -> Any:
+        return AsyncSyntax(value, self._invoke) if isinstance(value, Facade | AbstractContextManager) else value

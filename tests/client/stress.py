@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import itertools
 import threading
 import time
@@ -10,13 +11,15 @@ from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from contextvars import Context
 from functools import partial
 from random import Random
 from typing import Any, NamedTuple
 
 import trio
 
-from tests.client.flavors import FLAVORS, AsyncSyntax
+from tests.client.flavors import AsyncSyntax
+from tests.client.stress_hosts import Host
 from trioetcd.api import messages as m
 from trioetcd.client import (
     DeadlineExceeded,
@@ -29,16 +32,32 @@ from trioetcd.client import (
     put_op,
 )
 
-WORKERS = 3  # for each of the three clients
-RECIPES = ("lock", "read_lock", "write_lock", "campaign", "barrier", "transfer", "audit", "get", "work", "register")
+WORKERS = 2  # for each client
+RECIPES = (
+    "lock",
+    "read_lock",
+    "write_lock",
+    "campaign",
+    "barrier",
+    "transfer",
+    "audit",
+    "get",
+    "work",
+    "register",
+    "acquire",
+    "drop",
+)
 ACCOUNTS = [f"data/account/{number}".encode() for number in range(4)]
 BALANCE = 100
 COUNTER, END, SERVICE = b"data/counter", b"data/end", b"service"
 ELECTION = "jobs/scheduler"  # under the name of a queue, which must leave it alone
-# Each timeout moves a client to its next endpoint. With shorter ones, the clients on a busy machine would keep
-# returning to the isolated member.
-TTL = 6
-OPERATION_SECONDS = 6.0
+# On a busy machine, a request can take a third of a second, and waiting for a lock takes dozens of requests.
+TTL = 12
+OPERATION_SECONDS = 12.0
+CANCELLED_SHARE, CANCEL_SECONDS_MAX = 0.1, 0.02
+OVERRUN_SECONDS_MAX = 12.0
+"""Cleanup takes at most 4 s, and the rest allows for a busy machine. A wait that ignores its timeout takes 30 s."""
+SHUTDOWN_TTL = 3600  # of the leases that only a clean shutdown removes
 OUTAGES = (Unavailable, DeadlineExceeded, TimeoutError, LeaseLost, LeaseNotFound)
 
 
@@ -64,17 +83,17 @@ class History:
         self.started: list[bytes] = []  # by `work`
         self.removed: list[bytes] = []
         self.failed_gets: list[BaseException] = []
-        self.events: dict[str, list[m.Event]] = {flavor: [] for flavor in FLAVORS}
-        self.observed: dict[str, list[int]] = {flavor: [] for flavor in FLAVORS}
+        self.events: dict[str, list[m.Event]] = defaultdict(list)
+        self.observed: dict[str, list[int]] = defaultdict(list)
         self.mirrored: dict[str, dict[bytes, bytes]] = {}
 
 
 class Program:
     """One client that is shared by workers, and by followers of a watch, a mirror and an election."""
 
-    def __init__(self, flavor: str, endpoints: list[str], history: History, seed: int) -> None:
-        self._name, self._flavor = flavor, FLAVORS[flavor]
-        self._seed = f"{seed} {flavor}"
+    def __init__(self, name: str, host: Host, endpoints: list[str], history: History, seed: int) -> None:
+        self._name, self._host, self._flavor = name, host, host.flavor
+        self._seed = f"{seed} {name}"
         self._endpoints = Random(self._seed).sample(endpoints, len(endpoints))
         self._history = history
         self._items = itertools.count()
@@ -99,6 +118,7 @@ class Program:
                 partial(self._follow_leaders, leaders),
                 partial(self._run_workers, client),
             )
+            assert await client.lock(f"left {self._name}", ttl=SHUTDOWN_TTL).acquire()
 
     async def _run_workers(self, client: Any) -> None:
         await self._together(*(partial(self._work_loop, client, Random(f"{self._seed} {n}")) for n in range(WORKERS)))
@@ -110,9 +130,17 @@ class Program:
             if self.may_work.is_set():
                 recipe = random.choice(RECIPES)
                 operation = partial(getattr(self, f"_{recipe}"), random=Random(random.random()))
+                is_cancelled = random.random() < CANCELLED_SHARE
+                seconds = random.uniform(0, CANCEL_SECONDS_MAX) if is_cancelled else OPERATION_SECONDS
                 with suppress(*OUTAGES, LockTimeout, FailedPrecondition):
-                    await self._flavor.within(OPERATION_SECONDS, client, operation)
+                    await self._host.within(seconds, client, operation)
                     self._history.completed.append(recipe)
+            # Full collections are rare, because they also pause the relays between the members.
+            collect = partial(gc.collect, 2 if random.random() < 0.005 else 1)
+            if random.random() < 0.2:
+                collect()
+            elif random.random() < 0.2 and self._host.kind != "trio":
+                getattr(client, "target", client).runner.thread.run_soon(collect)
 
     # -- followers
 
@@ -141,6 +169,43 @@ class Program:
                 with hold():
                     value = int(await client.get_value(COUNTER))
                     await client.txn(compare=[lock.guard], success=[put_op(COUNTER, str(value + 1))])
+
+    async def _acquire(self, client: Any, random: Random) -> None:
+        lock = client.lock("lock", ttl=TTL)
+        with self._recording("lock") as hold:
+            if not await lock.acquire(timeout=random.choice([None, 0.05])):
+                raise LockTimeout("not acquired")
+            try:
+                with hold():
+                    await self._sleep(random.uniform(0, 0.05))
+            finally:
+                await lock.release()
+
+    async def _drop(self, client: Any, random: Random) -> None:
+        """Leave a block to the garbage collector. If that did not release its lock, `_lock` would never succeed."""
+        block = client.lock("lock", ttl=TTL) if random.random() < 0.5 else client.watch("data/", prefix=True)
+
+        def paused() -> Iterator[None]:
+            with block.target:
+                yield
+
+        async def paused_async() -> Any:
+            async with block:
+                yield
+
+        async def start() -> None:
+            await anext(generator)
+
+        if self._host.kind == "trio":  # Trio does not allow a generator to pause inside a cancel scope
+            await self._sleep(0)
+            return
+        if self._host.kind == "blocking":
+            Context().run(next, generator := paused())
+        else:
+            generator = paused_async()
+            await asyncio.create_task(start())
+        cycle: list[Any] = [generator]
+        cycle.append(cycle)
 
     async def _read_lock(self, client: Any, random: Random) -> None:
         await self._hold("rw", client.read_lock("rw", ttl=TTL), random, is_shared=True)
@@ -176,10 +241,13 @@ class Program:
 
     async def _get(self, client: Any, random: Random) -> None:
         await self._put(client, "mails")
+        started_at = time.monotonic()
         try:
             self._history.removed.append(await client.queue("mails").get())
         except BaseException as error:
-            self._history.failed_gets.append(error)
+            is_cancelled = isinstance(error, TimeoutError) or not isinstance(error, Exception)
+            if not is_cancelled or time.monotonic() - started_at >= 2:  # a prompt cancellation loses nothing
+                self._history.failed_gets.append(error)
             raise
 
     async def _work(self, client: Any, random: Random) -> None:
@@ -231,24 +299,24 @@ class Program:
         return [values[key] for key in keys]
 
     async def _transact(self, client: Any, function: Callable[[Any], Awaitable[Any]]) -> Any:
-        if self._name == "blocking":
+        if self._host.kind == "blocking":
             return await client.transact(lambda txn: run_blocking(partial(function, AsyncSyntax(txn))))
         return await client.transact(function)
 
     async def _sleep(self, seconds: float) -> None:
-        if self._name == "blocking":
+        if self._host.kind == "blocking":
             time.sleep(seconds)  # noqa: ASYNC251 # there is no event loop
         else:
-            await (trio if self._name == "trio" else asyncio).sleep(seconds)
+            await (trio if self._host.kind == "trio" else asyncio).sleep(seconds)
 
     async def _together(self, *functions: Callable[[], Awaitable[None]]) -> None:
         """Run functions in tasks or threads, and raise the first error."""
         try:
-            if self._name == "trio":
+            if self._host.kind == "trio":
                 async with trio.open_nursery() as nursery:
                     for function in functions:
                         nursery.start_soon(function)
-            elif self._name == "asyncio":
+            elif self._host.kind == "asyncio":
                 async with asyncio.TaskGroup() as tasks:
                     for function in functions:
                         tasks.create_task(function())
@@ -279,7 +347,7 @@ def finish(client: blocking.Client, history: History) -> None:
         pass
     with client.mirror(SERVICE) as service:
         for _ in service.changes():
-            if service.get(SERVICE, b"").decode() in FLAVORS:
+            if service.get(SERVICE, b"").decode() in history.events:
                 break
     for queue in ("mails", "jobs"):
         while any(pair.value.startswith(queue.encode()) for pair in client.get(f"{queue}/", prefix=True).kvs):
@@ -289,7 +357,12 @@ def finish(client: blocking.Client, history: History) -> None:
         pass
 
 
-def check(client: blocking.Client, history: History) -> None:
+def check(client: blocking.Client, history: History, hosts: dict[str, Host]) -> None:
+    assert history.events.keys() == hosts.keys()
+    for name, host in hosts.items():
+        assert max(host.overruns) < OVERRUN_SECONDS_MAX, f"a call of the {name} client outlived its timeout"
+    ttls = [client.lease_time_to_live(lease.ID).grantedTTL for lease in client.leases().leases]
+    assert SHUTDOWN_TTL not in ttls, "a lease outlived the clean shutdown of its client"
     check_mutual_exclusion(history)
     assert set(history.totals) == {BALANCE * len(ACCOUNTS)}, (
         "the account balances read by a transaction or mirror did not add up to the initial total"
@@ -319,8 +392,7 @@ def check_queues(history: History) -> None:
 
 
 def check_streams(history: History, final: dict[bytes, m.KeyValue]) -> None:
-    for flavor in FLAVORS:
-        events = history.events[flavor]
+    for flavor, events in history.events.items():
         assert events == history.events["trio"]
         versions = defaultdict(list)
         for event in events:

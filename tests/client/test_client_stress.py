@@ -1,13 +1,20 @@
 """Every recipe, from the threads and tasks of all three clients, while leaders are killed and partitioned.
 
+The clients also run under anyio, in a thread pool that mixes requests, and in forked processes. Workers cancel calls,
+drop unfinished blocks and collect garbage at random.
+
 The seed chooses the operations and faults; thread scheduling still varies. `TRIOETCD_STRESS_SEEDS=10` runs more seeds.
 """
 
 from __future__ import annotations
 
+import gc
 import os
+import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
 from functools import partial
 from itertools import permutations
 from pathlib import Path
@@ -18,7 +25,7 @@ import pytest
 import trio
 
 from tests.client import stress
-from tests.client.flavors import FLAVORS
+from tests.client.stress_hosts import Host, hosts
 from tests.harness.relays import Relays
 from tests.harness.servers import Server, cluster_of, running
 from trioetcd.client import Client, EtcdError, blocking, connect
@@ -78,9 +85,36 @@ async def inject_faults(servers: list[Server], relays: Relays, history: stress.H
         await wait_progress(history)
 
 
-async def run_programs(servers: list[Server], relays: Relays, seed: int) -> None:
+@asynccontextmanager
+async def forking(endpoints: list[str], seed: int) -> AsyncIterator[None]:
+    """Run `stress_forks` during the block. One of its children must succeed before the block, and one after it."""
+    module = "tests.client.stress_forks"
+    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-m", module, str(seed), *endpoints]
+    process = await trio.lowlevel.open_process(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+
+    async def wait_success() -> None:
+        with trio.fail_after(WAIT_SECONDS_MAX):
+            while b"succeeded" not in (output := await process.stdout.receive_some()):
+                assert output, "the forking program has failed"
+
+    try:
+        await wait_success()
+        yield
+        await process.stdout.receive_some()  # the children that ran during the block
+        await wait_success()
+        await process.stdin.aclose()
+        assert await process.wait() == 0
+    finally:
+        process.kill()
+        with trio.CancelScope(shield=True):
+            await process.wait()
+            await process.stdin.aclose()
+            await process.stdout.aclose()
+
+
+async def run_programs(servers: list[Server], relays: Relays, seed: int, hosts: dict[str, Host]) -> None:
     endpoints, history = [server.client_url for server in servers], stress.History()
-    programs = [stress.Program(flavor, endpoints, history, seed) for flavor in FLAVORS]
+    programs = [stress.Program(name, host, endpoints, history, seed) for name, host in hosts.items()]
 
     def with_client(function: Callable[..., None], *args: Any) -> None:
         with blocking.connect(endpoints) as client:
@@ -94,7 +128,8 @@ async def run_programs(servers: list[Server], relays: Relays, seed: int) -> None
             await wait_for_all("clients to start", lambda: [one for one in programs if not one.is_ready.is_set()])
             for program in programs:
                 program.may_work.set()
-            await inject_faults(servers, relays, history, Random(seed))
+            async with forking(endpoints, seed):
+                await inject_faults(servers, relays, history, Random(seed))
         finally:
             for program in programs:
                 program.must_stop.set()
@@ -104,7 +139,7 @@ async def run_programs(servers: list[Server], relays: Relays, seed: int) -> None
     assert not nursery.cancel_scope.cancelled_caught, (
         "timed out waiting for the watch, mirror and election observer clients to see the final write"
     )
-    await in_thread(with_client, stress.check, history)
+    await in_thread(with_client, stress.check, history, hosts)
     print(f"{len(history.completed)} operations, {len(history.totals)} totals, {len(history.stored)} items")  # noqa: T201
 
 
@@ -115,5 +150,9 @@ def test_concurrency_recipes_stay_correct_when_leaders_are_killed_or_partitioned
 ) -> None:
     servers = cluster_of(kind, tmp_path, count=3)
     relays = Relays(servers)
-    with relays.running(), running(*servers):
-        trio.run(run_programs, servers, relays, seed)
+    gc.freeze()  # makes the workers' collections cheap
+    try:
+        with relays.running(), running(*servers), ThreadPoolExecutor(stress.WORKERS) as pool:
+            trio.run(run_programs, servers, relays, seed, hosts(pool))
+    finally:
+        gc.unfreeze()
