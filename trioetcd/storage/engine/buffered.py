@@ -9,6 +9,7 @@ of the accepted batches, and a crash loses only a suffix, which the write-ahead 
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from itertools import islice
@@ -167,7 +168,8 @@ def _merge(
     base: Reader, changes: Mapping[bytes, bytes | None], start: bytes, end: bytes | None
 ) -> Iterator[tuple[bytes, bytes]]:
     """Iterate over a range of `base` with `changes` applied. `base` may already contain some of them."""
-    keys = sorted([key for key in changes if key >= start and (end is None or key < end)])
+    keys = sorted(changes)  # cheaper than filtering first, because records are added in key order
+    keys = keys[bisect_left(keys, start) : None if end is None else bisect_left(keys, end)]
     if not keys:
         return base.range(start, end)
     return _interleave(base.range(start, end), [(key, changes[key]) for key in keys])
