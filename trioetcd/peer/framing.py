@@ -14,6 +14,7 @@ negative number, a local message type or trailing bytes.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from operator import attrgetter
 from typing import Annotated, Final
 
@@ -61,6 +62,7 @@ _fields_of: Final = attrgetter(
     *("type", "to", "from_", "term", "log_term", "index", "commit", "vote"),
     *("reject", "reject_hint", "context", "entries", "snapshot"),
 )
+_make_entry: Final = partial(make, Entry)
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[int, _Messages]).decode
 
@@ -105,7 +107,7 @@ def _message(fields: _Message) -> Message:
     kind, to, from_, term, log_term, index, commit, vote, reject, hint, context, raw_entries, raw_snapshot = fields
     if kind in LOCAL_TYPES:
         raise DamagedFrame(f"{kind.name} is a local message type, which peers must not send")
-    entries = tuple([make(Entry, entry) for entry in raw_entries]) if raw_entries else ()
+    entries = tuple(map(_make_entry, raw_entries)) if raw_entries else ()
     snapshot = None
     if raw_snapshot is not None:
         (conf_state, snapshot_index, snapshot_term), data = raw_snapshot

@@ -42,9 +42,7 @@ def handle_heartbeat(core: Core, message: Message) -> None:
     _follow_sender(core, message)
     core.log.commit_to(message.commit)
     note_heartbeat(core, message)
-    response = Message(HEARTBEAT_RESP, message.from_, core.id, core.term)
-    response.context = message.context
-    core.messages.append(response)
+    core.messages.append(Message(HEARTBEAT_RESP, message.from_, core.id, core.term, context=message.context))
 
 
 def handle_snapshot(core: Core, message: Message) -> None:

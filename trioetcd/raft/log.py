@@ -39,8 +39,7 @@ class RaftLog:
 
     def last_index(self) -> int:
         """Return the index of the last entry, durable or not."""
-        unstable = self.unstable
-        return unstable.offset + len(unstable.entries) - 1
+        return self.unstable.last_index
 
     def last_term(self) -> int:
         return self.term(self.last_index())
@@ -137,18 +136,18 @@ class RaftLog:
         """Append entries after (index, term). Return the last new index, or None if that entry does not match."""
         if not self.match_term(index, term):
             return None
-        if entries and (entries[0].index, entries[-1].index) != (index + 1, index + len(entries)):
-            raise RaftInvariantError(
-                f"{len(entries)} entries {entries[0].index}..{entries[-1].index} were sent to follow index {index}"
-            )
-        conflict = self.find_conflict(entries)
-        if conflict:
-            if conflict <= self.committed:
-                raise RaftInvariantError(
-                    f"entry {conflict} conflicts with a committed one (committed {self.committed})"
-                )
-            self.append(entries[conflict - index - 1 :])
         last_new = index + len(entries)
+        if entries:
+            if entries[0].index != index + 1 or entries[-1].index != last_new:
+                raise RaftInvariantError(
+                    f"{len(entries)} entries {entries[0].index}..{entries[-1].index} were sent to follow index {index}"
+                )
+            if conflict := self.find_conflict(entries):
+                if conflict <= self.committed:
+                    raise RaftInvariantError(
+                        f"entry {conflict} conflicts with a committed one (committed {self.committed})"
+                    )
+                self.unstable.truncate_and_append(entries[conflict - index - 1 :])
         self.commit_to(min(committed, last_new))
         return last_new
 

@@ -38,7 +38,6 @@ from trioetcd.raft.types import (
     HardState,
     Message,
     MessageType,
-    Snapshot,
     make,
 )
 
@@ -104,7 +103,7 @@ class RawNode:
 
     def propose(self, data: bytes) -> None:
         """Propose appending `data` to the log. May raise `ProposalDropped`."""
-        self._propose(Entry(0, 0, NORMAL, data))
+        self._propose(make(Entry, (0, 0, NORMAL, data)))
 
     def propose_conf_change(self, change: ConfChange | ConfChangeV2) -> None:
         """Propose a configuration change. May raise `ProposalDropped`.
@@ -137,9 +136,7 @@ class RawNode:
 
         `context` must be unique among pending requests. Requests can be lost, so retry after a timeout.
         """
-        request = Message(READ_INDEX)
-        request.entries = (make(Entry, (0, 0, NORMAL, context)),)
-        step.step(self._core, request)
+        step.step(self._core, Message(READ_INDEX, entries=(make(Entry, (0, 0, NORMAL, context)),)))
 
     def is_commit_unsent(self, index: int) -> bool:
         """Return whether a follower has not been sent this commit index yet."""
@@ -187,15 +184,8 @@ class RawNode:
             return True
         if log.applying < log.committed and log.has_next_committed(allow_unstable=not self._async):
             return True
-        # Compare field by field to avoid allocating state tuples on this hot path.
-        term, vote, commit = self._last_hard_state
-        lead, state = self._last_soft_state
-        return (
-            commit != log.committed
-            or term != core.term
-            or vote != core.vote
-            or lead != core.lead
-            or state is not core.state
+        return (core.term, core.vote, log.committed) != self._last_hard_state or (
+            (core.lead, core.state) != self._last_soft_state
         )
 
     def ready(self) -> Ready:
@@ -204,60 +194,42 @@ class RawNode:
             raise RaftInvariantError("ready() was called again before advance() was called for the previous Ready")
         core = self._core
         log, unstable = core.log, core.log.unstable
-        before = self._last_hard_state
-        ballot_changed = core.term != before.term or core.vote != before.vote
-        hard_state = core.hard_state() if ballot_changed or log.committed != before.commit else None
-        lead, state = self._last_soft_state
-        soft_state = core.soft_state() if core.lead != lead or core.state is not state else None
-        entries = unstable.next_entries()
-        snapshot = unstable.next_snapshot()
-        committed: Sequence[Entry] = ()
-        if log.applying < log.committed:
-            committed = log.next_committed(allow_unstable=not self._async)
-        if self._async:
-            now, after = self._async_messages(entries, hard_state, snapshot, committed)
-        else:
+        hard_state = soft_state = snapshot = None
+        term, vote, commit = self._last_hard_state
+        ballot_changed = core.term != term or core.vote != vote
+        if ballot_changed or log.committed != commit:
+            hard_state = self._last_hard_state = core.hard_state()
+        if (core.lead, core.state) != self._last_soft_state:
+            soft_state = self._last_soft_state = core.soft_state()
+        entries: Sequence[Entry] = ()
+        if unstable.entries or unstable.snapshot is not None:
+            entries, snapshot = unstable.next_entries(), unstable.next_snapshot()
+            unstable.accept_in_progress()
+        committed = log.next_committed(allow_unstable=not self._async) if log.applying < log.committed else ()
+        now: Sequence[Message] = core.messages
+        after: Sequence[Message] = ()
+        if not self._async:
             now, after = self._sync_messages(ballot_changed=ballot_changed)
+        elif entries or hard_state or snapshot or core.messages_after_save:
+            core.messages.append(append_request(core, entries, hard_state, snapshot))
+        if committed and self._async:
+            core.messages.append(apply_request(core, committed))
+            log.accept_applying(committed, allow_unstable=False)
         must_sync = bool(entries) or ballot_changed
-        # Positional arguments are faster than keywords.
-        ready = Ready(soft_state, hard_state, core.read_states, entries, snapshot, committed, now, after, must_sync)
-        self._accept(ready)
+        reads = core.read_states
+        ready = make(Ready, (soft_state, hard_state, reads, entries, snapshot, committed, now, after, must_sync))
+        core.messages, core.messages_after_save, core.read_states = [], [], []
+        if not self._async:
+            self._await_advance(ready)
         return ready
 
-    def _accept(self, ready: Ready) -> None:
-        core = self._core
-        log = core.log
-        self._last_hard_state = ready.hard_state or self._last_hard_state
-        self._last_soft_state = ready.soft_state or self._last_soft_state
-        core.messages = []
-        core.messages_after_save = []
-        core.read_states = []
-        log.unstable.accept_in_progress()
-        if self._async:
-            if ready.committed_entries:
-                log.accept_applying(ready.committed_entries, allow_unstable=False)
-            return
+    def _await_advance(self, ready: Ready) -> None:
+        log = self._core.log
         if ready.committed_entries:
             log.applying = ready.committed_entries[-1].index  # no other batch is delivered before `advance`
         self._accepted = ready
-        self._accepted_term = core.term
+        self._accepted_term = self._core.term
         self._accepted_last = log.unstable.last_entry or _NO_ENTRY
-
-    def _async_messages(
-        self,
-        entries: Sequence[Entry],
-        hard_state: HardState | None,
-        snapshot: Snapshot | None,
-        committed: Sequence[Entry],
-    ) -> tuple[Sequence[Message], Sequence[Message]]:
-        core = self._core
-        messages = core.messages
-        append = append_request(core, entries, hard_state, snapshot)
-        if append is not None:
-            messages.append(append)
-        if committed:
-            messages.append(apply_request(core, committed))
-        return messages, ()
 
     def _sync_messages(self, *, ballot_changed: bool) -> tuple[Sequence[Message], Sequence[Message]]:
         """Split messages into (send now, send after saving), holding self-addressed messages until `advance`.

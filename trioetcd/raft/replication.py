@@ -8,7 +8,7 @@ from trioetcd.raft.core import Core
 from trioetcd.raft.errors import Compacted, RaftInvariantError, SnapshotTemporarilyUnavailable
 from trioetcd.raft.progress import Progress, ProgressState
 from trioetcd.raft.sizes import payload_size
-from trioetcd.raft.types import Entry, Message, MessageType
+from trioetcd.raft.types import Entry, Message, MessageType, make
 
 _PROBE = ProgressState.PROBE
 _REPLICATE = ProgressState.REPLICATE
@@ -19,7 +19,7 @@ def append(core: Core, entries: Sequence[Entry]) -> None:
     """Append entries to the leader's log in the current term. The leader acknowledges them once they are durable."""
     index = core.log.last_index()
     term = core.term
-    stamped = [Entry(term, index + n, entry.type, entry.data) for n, entry in enumerate(entries, 1)]
+    stamped = [make(Entry, (term, index + n, entry.type, entry.data)) for n, entry in enumerate(entries, 1)]
     core.acknowledge_append(core.id, core.log.append(stamped))
 
 
@@ -58,18 +58,7 @@ def send_append(core: Core, to: int, *, if_empty: bool = True) -> bool:
     if not entries and not if_empty:
         return False
     committed = log.committed
-    core.messages.append(
-        Message(
-            _APP,
-            to=to,
-            from_=core.id,
-            term=core.term,
-            log_term=previous_term,
-            index=previous,
-            entries=tuple(entries),
-            commit=committed,
-        )
-    )
+    core.messages.append(Message(_APP, to, core.id, core.term, previous_term, previous, tuple(entries), committed))
     progress.sent_entries(len(entries), payload_size(entries) if entries else 0)
     progress.sent_commit = committed
     return True

@@ -9,9 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from itertools import accumulate, takewhile
+from operator import attrgetter
 
 from trioetcd.raft.types import NO_LIMIT, Entry
 from trioetcd.varint import varint_size
+
+_data_of = attrgetter("data")
 
 
 def entry_size(entry: Entry) -> int:
@@ -26,7 +29,7 @@ def entries_size(entries: Iterable[Entry]) -> int:
 
 
 def payload_size(entries: Iterable[Entry]) -> int:
-    return sum([len(entry.data) for entry in entries])
+    return sum(map(len, map(_data_of, entries)))
 
 
 def limit_size(entries: Sequence[Entry], size_bytes_max: int) -> Sequence[Entry]:

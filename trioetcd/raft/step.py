@@ -112,12 +112,12 @@ def tick(core: Core) -> None:
 
 def step(core: Core, message: Message) -> None:
     """Process one message. A message with term 0 is valid in any term."""
-    if message.term > core.term:
+    if message.term and message.term != core.term:
+        if message.term < core.term:
+            _handle_earlier_term(core, message)
+            return
         if not _enter_later_term(core, message):
             return
-    elif 0 < message.term < core.term:
-        _handle_earlier_term(core, message)
-        return
     HANDLERS[core.state][message.type](core, message)
 
 

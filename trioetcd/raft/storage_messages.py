@@ -29,52 +29,32 @@ from trioetcd.raft.types import (
     Snapshot,
 )
 
-
-def append_response(core: Core, snapshot: Snapshot | None) -> Message | None:
-    """Build the response that marks the current unstable entries and snapshot as saved, or None if there are none."""
-    unsaved = core.log.unstable.entries
-    if not unsaved and snapshot is None:
-        return None
-    response = Message(
-        MessageType.STORAGE_APPEND_RESP, to=core.id, from_=LOCAL_APPEND_THREAD, term=core.term, snapshot=snapshot
-    )
-    if unsaved:
-        response.index, response.log_term = unsaved[-1].index, unsaved[-1].term
-    return response
+_APPEND, _APPEND_RESP = MessageType.STORAGE_APPEND, MessageType.STORAGE_APPEND_RESP
+_APPLY, _APPLY_RESP = MessageType.STORAGE_APPLY, MessageType.STORAGE_APPLY_RESP
 
 
 def append_request(
-    core: Core,
-    entries: Sequence[Entry],
-    hard_state: HardState | None,
-    snapshot: Snapshot | None,
-) -> Message | None:
-    """Build the STORAGE_APPEND message, or return None if there is nothing to save and no response is waiting."""
-    if not entries and hard_state is None and snapshot is None and not core.messages_after_save:
-        return None
-    saved = hard_state or HardState()
+    core: Core, entries: Sequence[Entry], hard_state: HardState | None, snapshot: Snapshot | None
+) -> Message:
+    """Build the STORAGE_APPEND message. Its last response marks the unstable entries and snapshot, if any, as saved."""
     # The leader's own acknowledgement goes first, so that it can look up entries before they leave the unstable log.
-    responses = list(core.messages_after_save)
-    report = append_response(core, snapshot)
-    if report is not None:
-        responses.append(report)
-    return Message(
-        MessageType.STORAGE_APPEND,
-        to=LOCAL_APPEND_THREAD,
-        from_=core.id,
-        term=saved.term,
-        vote=saved.vote,
-        commit=saved.commit,
-        entries=tuple(entries),
-        snapshot=snapshot,
-        responses=tuple(responses),
+    responses = tuple(core.messages_after_save)
+    unsaved = core.log.unstable.entries
+    if unsaved or snapshot is not None:
+        saved = Message(_APPEND_RESP, core.id, LOCAL_APPEND_THREAD, core.term, snapshot=snapshot)
+        if unsaved:
+            saved.log_term, saved.index, _, _ = unsaved[-1]
+        responses += (saved,)
+    request = Message(
+        _APPEND, LOCAL_APPEND_THREAD, core.id, entries=tuple(entries), snapshot=snapshot, responses=responses
     )
+    if hard_state is not None:
+        request.term, request.vote, request.commit = hard_state
+    return request
 
 
 def apply_request(core: Core, entries: Sequence[Entry]) -> Message:
     """Build the STORAGE_APPLY message for `entries`, including its response."""
     committed = tuple(entries)
-    report = Message(MessageType.STORAGE_APPLY_RESP, to=core.id, from_=LOCAL_APPLY_THREAD, entries=committed)
-    return Message(
-        MessageType.STORAGE_APPLY, to=LOCAL_APPLY_THREAD, from_=core.id, entries=committed, responses=(report,)
-    )
+    report = Message(_APPLY_RESP, core.id, LOCAL_APPLY_THREAD, entries=committed)
+    return Message(_APPLY, LOCAL_APPLY_THREAD, core.id, entries=committed, responses=(report,))

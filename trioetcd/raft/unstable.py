@@ -24,6 +24,7 @@ class Unstable:
         self.offset = offset  # entries[i] has index offset + i
         self.in_progress = offset  # offset <= in_progress <= offset + len(entries); those before it are being saved
         self.entries: list[Entry] = []
+        self.last_index = offset - 1  # always offset + len(entries) - 1
         self.snapshot: Snapshot | None = None
         self.snapshot_in_progress = False
 
@@ -41,7 +42,7 @@ class Unstable:
         """Whether any entries or a snapshot still need to be submitted to storage."""
         if self.snapshot is not None and not self.snapshot_in_progress:
             return True
-        return self.in_progress - self.offset < len(self.entries)
+        return self.in_progress <= self.last_index
 
     def next_snapshot(self) -> Snapshot | None:
         """Return the snapshot unless it has already been submitted to storage."""
@@ -49,7 +50,7 @@ class Unstable:
 
     def accept_in_progress(self) -> None:
         """Mark all entries and the snapshot as submitted to storage."""
-        self.in_progress = self.offset + len(self.entries)
+        self.in_progress = self.last_index + 1
         self.snapshot_in_progress = self.snapshot is not None
 
     def stable_to(self, index: int, term: int) -> None:
@@ -75,15 +76,15 @@ class Unstable:
     def restore(self, snapshot: Snapshot) -> None:
         """Replace all unstable state with `snapshot`."""
         self.offset = self.in_progress = snapshot.metadata.index + 1
-        self.entries = []
+        self.entries, self.last_index = [], snapshot.metadata.index
         self.snapshot = snapshot
         self.snapshot_in_progress = False
 
     def truncate_and_append(self, entries: Sequence[Entry]) -> None:
         """Append entries, replacing any overlapping suffix."""
         first = entries[0].index
-        if first > self.offset + len(self.entries):
-            raise RaftInvariantError(f"entry {first} leaves a gap after {self.offset + len(self.entries) - 1}")
+        if first > self.last_index + 1:
+            raise RaftInvariantError(f"entry {first} leaves a gap after {self.last_index}")
         if first < self.offset:
             # The replaced entries are already in storage, which must be rewritten starting at `first`.
             self.offset = first
@@ -91,11 +92,12 @@ class Unstable:
         else:
             self.entries[first - self.offset :] = entries
         self.in_progress = min(self.in_progress, first)
+        self.last_index = first + len(entries) - 1
 
     def slice(self, lo: int, hi: int) -> Sequence[Entry]:
         """Return the entries in [lo, hi), all of which must be unstable."""
-        if not self.offset <= lo <= hi <= self.offset + len(self.entries):
+        if not self.offset <= lo <= hi <= self.last_index + 1:
             raise RaftInvariantError(
-                f"unstable entries [{lo}, {hi}) lie outside [{self.offset}, {self.offset + len(self.entries)})"
+                f"unstable entries [{lo}, {hi}) lie outside [{self.offset}, {self.last_index + 1})"
             )
         return self.entries[lo - self.offset : hi - self.offset]

@@ -7,9 +7,11 @@ and snapshots are applied individually, between batches.
 from __future__ import annotations
 
 import math
+from bisect import bisect_right, insort
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from operator import itemgetter
 from typing import Final, NamedTuple, Protocol
 
 import trio
@@ -33,6 +35,7 @@ SLICE_BYTES_MAX: Final = 256 << 10
 SLOW_SECONDS: Final = 0.1
 """Threshold for a slow apply (etcd's `--experimental-warning-apply-duration`)."""
 
+_INDEX: Final = itemgetter(0)
 _NO_OP_CHANGE: Final = ConfChange(ConfChangeType.UPDATE_NODE, NO_NODE)
 
 
@@ -100,7 +103,7 @@ class Applier:
         self._queue: deque[Entry | SnapshotMetadata] = deque()
         self._queued = Signal()
         self.is_waiting_for_engine = False
-        self._applied_waiters: list[tuple[int, Callable[[], None]]] = []
+        self._applied_waiters: list[tuple[int, Callable[[], None]]] = []  # by index, then in arrival order
         self.applied_index = machine.applied.index  # read-only outside this class
         self.applied_term = machine.applied.term
 
@@ -134,7 +137,7 @@ class Applier:
 
         `LinearizableReads.confirm` and `RaftDriver` use this to continue without a task of their own.
         """
-        self._applied_waiters.append((index, call))
+        insort(self._applied_waiters, (index, call), key=_INDEX)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Apply one batch per event loop iteration until cancelled. An engine error stops the member."""
@@ -236,11 +239,11 @@ class Applier:
         """Publish the applied index, notify waiters, and trigger compaction or a snapshot if due."""
         self.applied_index, self.applied_term, _ = self._machine.applied
         self._proposals.note_applied_term(self.applied_term)
-        if self._applied_waiters:
-            applied = [one for one in self._applied_waiters if one[0] <= self.applied_index]
-            self._applied_waiters = [one for one in self._applied_waiters if one[0] > self.applied_index]
-            for _, call in applied:
-                call()
+        waiters = self._applied_waiters
+        count = bisect_right(waiters, self.applied_index, key=_INDEX)
+        applied, waiters[:count] = waiters[:count], ()
+        for _, call in applied:
+            call()
         if self._machine.store.compaction.is_pending:
             self._wake_compactor()
         self._snapshotter.begin_if_due()

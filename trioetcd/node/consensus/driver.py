@@ -128,11 +128,11 @@ class RaftDriver:
     def _handle(self, ready: Ready) -> None:
         """One Raft round: queue the WAL write, hand over committed entries, send, and confirm reads."""
         self._rounds += 1
-        if ready.hard_state is not None:
-            self._wal_writer.hard_state = ready.hard_state
-            self._leadership.term = ready.hard_state.term  # the term can change while the leader stays the same
+        if (hard_state := ready.hard_state) is not None:
+            self._wal_writer.hard_state = hard_state
+            self._leadership.term = hard_state.term  # the term can change while the leader stays the same
             if self._leadership.is_leader:
-                self._commit_notices.note(ready.hard_state.commit)
+                self._commit_notices.note(hard_state.commit)
         if ready.soft_state is not None:
             self._update_leader(ready.soft_state)
 
@@ -151,11 +151,13 @@ class RaftDriver:
             else:
                 immediately.append(message)
 
-        if self._wal_writer.is_idle:
-            immediately += when_durable
-        elif when_durable:
-            self._wal_writer.next_batch().hold(when_durable)
-        self._deliver(immediately)
+        if immediately:
+            self._transport.send(immediately)
+        if when_durable:
+            if self._wal_writer.is_idle:
+                self._deliver(when_durable)
+            else:
+                self._wal_writer.next_batch().hold(when_durable)
         if ready.read_states:
             self._reads.confirm(ready.read_states)
 
@@ -182,7 +184,8 @@ class RaftDriver:
         """Propose all waiting requests. They keep waiting during an election or a leadership transfer."""
         if not self._leadership.has_leader or self._raw_node.is_transferring:
             return
-        self._step_forwarded()
+        if self._forwarded:
+            self._step_forwarded()
         while (batch := self._proposals.take_batch(self._raw_node.term)) is not None:
             try:
                 self._raw_node.propose(batch.data)

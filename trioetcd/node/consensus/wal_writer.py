@@ -10,9 +10,9 @@ entries. Configuration changes are the exception: see `wait_commit_durable`.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 
+import msgspec
 import trio
 
 from trioetcd.node.environment import RunBlocking
@@ -23,15 +23,14 @@ from trioetcd.storage.snapshots import SnapshotFiles
 from trioetcd.storage.wal import WalSnapshot, WriteAheadLog
 
 
-@dataclass(slots=True)
-class WalBatch:
+class WalBatch(msgspec.Struct):
     """The records of one fsync, and the messages that must not be delivered before it."""
 
     local_snapshot: SnapshotMetadata | None = None
     received_snapshot: Snapshot | None = None
-    entries: list[Entry] = field(default_factory=list)
+    entries: list[Entry] = msgspec.field(default_factory=list)
     must_sync: bool = False
-    messages: dict[object, Message] = field(default_factory=dict)
+    messages: dict[object, Message] = msgspec.field(default_factory=dict)
 
     def add_entries(self, entries: Sequence[Entry]) -> None:
         """Append entries, replacing any earlier leader's entries at or after their first index."""
