@@ -116,7 +116,7 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
         "--scale",
         type=float,
         default=1.0,
-        help="size factor for stress, rewrite, capacity, standby, restore and browse",
+        help="size factor for stress, rewrite, capacity, burst, standby, restore and browse",
     )
     add("--soak-minutes", type=float, help="run `rewrite` for this long, with live data at 70%% of the quota")
     return parser

@@ -8,6 +8,8 @@ import sys
 
 import pytest
 
+from trioetcd import garbage
+
 PROGRAM = """
 import gc, sys
 from trioetcd import garbage
@@ -35,3 +37,12 @@ def test_full_gc_of_a_large_heap_is_deferred_until_the_heap_grows(live_objects: 
         [sys.executable, "-c", PROGRAM, str(live_objects)], capture_output=True, text=True, check=True
     )
     assert (done.stdout.strip(), done.stderr) == (expected, "")
+
+
+def test_free_lists_are_cleared_once_after_a_large_heap_has_become_small(monkeypatch):
+    free_lists, collected = garbage.FreeLists(), []
+    monkeypatch.setattr(garbage.gc, "collect", lambda: collected.append(blocks))
+    for blocks in (200_000, 150_000, 4_000_000, 1_000_000, 200_000, 200_000):
+        monkeypatch.setattr(garbage.sys, "getallocatedblocks", lambda blocks=blocks: blocks)
+        free_lists.clear_if_due()
+    assert collected == [200_000]

@@ -46,6 +46,21 @@ class FullCollections:
                 gc.set_threshold(young, middle, full + _CHECK_INTERVAL)
 
 
+class FreeLists:
+    """Empties Python's lists of reusable objects after a burst. Each such object keeps an arena of 1 MiB in use."""
+
+    def __init__(self) -> None:
+        self._peak_blocks = 0
+
+    def clear_if_due(self) -> None:
+        """Run a full collection, which clears them, once a large heap has become small enough for that to be quick."""
+        blocks = sys.getallocatedblocks()
+        self._peak_blocks = max(self._peak_blocks, blocks)
+        if blocks < _SMALL_HEAP_BLOCKS and 2 * blocks < self._peak_blocks:
+            self._peak_blocks = blocks
+            gc.collect()
+
+
 @contextmanager
 def paused() -> Iterator[None]:
     """Disable garbage collection within the block."""

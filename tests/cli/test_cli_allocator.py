@@ -37,3 +37,42 @@ print(sum(count_faults() for _ in range(10)) / first)
 def test_malloc_reuses_freed_buffers_unless_environment_variables_override_the_tuning(environment, is_reused) -> None:
     output = subprocess.check_output([sys.executable, "-c", PROGRAM], env=environment, text=True)
     assert (float(output) < 1) == is_reused
+
+
+BURSTS = """
+import os, trio, trio.testing
+from trioetcd.cli.process import allocator
+
+def resident_megabytes():
+    return int(open("/proc/self/statm").read().split()[1]) * os.sysconf("SC_PAGE_SIZE") >> 20
+
+async def check():
+    clock.jump(allocator.RELEASE_INTERVAL_SECONDS)
+    await trio.testing.wait_all_tasks_blocked()
+    await trio.testing.wait_all_threads_completed()
+    await trio.testing.wait_all_tasks_blocked()
+
+async def main():
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(allocator.release_free_memory, os.environ)
+        await check()
+        kept = []
+        for spans_a_check in (True, False):
+            buffers = [b"x" * 100_000 for _ in range(1000)]
+            kept.append(buffers.pop())  # the others are then in the middle of the heap
+            if spans_a_check:
+                await check()
+            del buffers
+            before = resident_megabytes()
+            await check()
+            print(before - resident_megabytes())
+        nursery.cancel_scope.cancel()
+
+allocator.tune_allocator(os.environ)
+trio.run(main, clock=(clock := trio.testing.MockClock()))
+"""
+
+
+def test_the_memory_of_long_and_short_bursts_is_returned_to_the_kernel() -> None:
+    output = subprocess.check_output([sys.executable, "-c", BURSTS], env={}, text=True)
+    assert [int(released) > 50 for released in output.split()] == [True, True], output

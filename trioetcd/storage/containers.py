@@ -27,12 +27,23 @@ T = TypeVar("T", bytes, int)
 V = TypeVar("V")
 
 SHARDS: Final = 251  # 40,000 keys each at ten million keys
+_SPARSE_BYTES: Final = 128  # per key; a dict that has only grown uses less than half of that
 
 Shards = tuple[dict[bytes, V], ...]
 
 
 def empty_shards() -> Shards[V]:
     return tuple({} for _ in range(SHARDS))
+
+
+def pop_and_shrink(shard: dict[bytes, V], key: bytes) -> V | None:
+    """Remove a key if it is present, and rebuild a mostly empty shard, because a dict never shrinks on removal."""
+    value = shard.pop(key, None)
+    if shard.__sizeof__() > _SPARSE_BYTES * (len(shard) + 8):
+        items = dict(shard.items())
+        shard.clear()
+        shard.update(items)
+    return value
 
 
 def untracked(items: list[T]) -> list[T]:

@@ -19,7 +19,7 @@ import msgpack
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.storage.containers import SHARDS, Shards, SortedKeys, untracked
+from trioetcd.storage.containers import SHARDS, Shards, SortedKeys, pop_and_shrink, untracked
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.schema import LEASE_PREFIX, id_key, prefix_end, unsigned_id
 from trioetcd.storage.writes import PendingWrites
@@ -242,7 +242,7 @@ class Leases:
 
     def detach(self, key: bytes) -> None:
         """Detach a key from its lease, if it has one."""
-        lease = self._lease_of[crc32(key) % SHARDS].pop(key, None)
+        lease = pop_and_shrink(self._lease_of[crc32(key) % SHARDS], key)
         if lease is not None:
             lease.detach([key])
 
@@ -253,7 +253,7 @@ class Leases:
             return
         by_lease: dict[Lease, list[bytes]] = {}
         for key in keys:
-            lease = lease_of[crc32(key) % SHARDS].pop(key, None)
+            lease = pop_and_shrink(lease_of[crc32(key) % SHARDS], key)
             if lease is not None:
                 by_lease.setdefault(lease, []).append(key)
         for lease, some in by_lease.items():

@@ -17,7 +17,7 @@ import trio
 from trioetcd import __version__
 from trioetcd.cli.commands import product_name
 from trioetcd.cli.process import UMASK
-from trioetcd.cli.process.allocator import tune_allocator
+from trioetcd.cli.process.allocator import release_free_memory, tune_allocator
 from trioetcd.cli.process.log_control import handle_log_signals, tend_log_files
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
@@ -138,6 +138,7 @@ async def _run_with_signals(
         await nursery.start(partial(stop_on_signals, stop.set, log=log))
         await nursery.start(partial(handle_log_signals, log=log, files=files, tasks=progress.tasks))
         nursery.start_soon(tend_log_files, files, log)
+        nursery.start_soon(release_free_memory, os.environ)
         nursery.start_soon(ServiceManager(os.environ, log=log).ping_watchdog)
         await run(config, log=log, stop=stop, task_status=progress)
         nursery.cancel_scope.cancel()

@@ -5,9 +5,10 @@ The history provides the latency breakdown of a slow request, so requests need n
 
 from __future__ import annotations
 
-from collections import deque
+import math
+from array import array
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from trioetcd.log import Logger, Throttle
 from trioetcd.node.diagnostics.subjects import subject_of
@@ -21,12 +22,6 @@ LOG_INTERVAL_SECONDS: Final = 1.0
 _REMEMBERED: Final = 256
 
 
-class _Work(NamedTuple):
-    kind: str
-    began: float
-    ended: float
-
-
 class SlowWork:
     """Records recent slow operations. `clock` must be thread-safe."""
 
@@ -35,7 +30,10 @@ class SlowWork:
         self._log = log
         self._apply_seconds = apply_seconds
         self._throttle = Throttle(interval_seconds=LOG_INTERVAL_SECONDS, clock=clock)
-        self._recent: deque[_Work] = deque(maxlen=_REMEMBERED)
+        # A ring without objects of its own: those that a burst left behind would each keep an arena of memory in use.
+        self._kinds = [""] * _REMEMBERED
+        self._began, self._ended = array("d", [-math.inf]) * _REMEMBERED, array("d", [-math.inf]) * _REMEMBERED
+        self._next = 0
 
     def note_sync(self, seconds: float) -> None:
         """Record the duration of a WAL fsync."""
@@ -64,16 +62,17 @@ class SlowWork:
             )
 
     def _remember(self, kind: str, seconds: float) -> None:
-        now = self._clock()
-        self._recent.append(_Work(kind, now - seconds, now))
+        now, slot = self._clock(), self._next
+        self._kinds[slot], self._began[slot], self._ended[slot] = kind, now - seconds, now
+        self._next = (slot + 1) % _REMEMBERED
 
     def within(self, seconds: float) -> dict[str, str]:
         """Break down the last `seconds` by kind of work. `elsewhere` covers peers, the client and queueing."""
         now = self._clock()
         found: dict[str, float] = {}
-        for work in tuple(self._recent):
-            overlap = work.ended - max(work.began, now - seconds)
+        for kind, began, ended in zip(self._kinds, self._began, self._ended, strict=True):
+            overlap = ended - max(began, now - seconds)
             if overlap > 0:
-                found[work.kind] = found.get(work.kind, 0.0) + overlap
+                found[kind] = found.get(kind, 0.0) + overlap
         found["elsewhere"] = max(seconds - sum(found.values()), 0.0)
         return {kind: f"{spent:.3f}s" for kind, spent in found.items()}

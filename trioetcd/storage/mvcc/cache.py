@@ -52,3 +52,6 @@ class RecordCache:
         self._young_bytes += len(data) + _OVERHEAD_BYTES
         if self._young_bytes > self._half_bytes:
             self._old, self._young, self._young_bytes = self._young, _empty(), 0
+
+    def clear(self) -> None:
+        self._old, self._young, self._young_bytes = _empty(), _empty(), 0

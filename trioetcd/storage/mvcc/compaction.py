@@ -17,7 +17,9 @@ from contextlib import contextmanager
 from typing import Final, Protocol
 
 from trioetcd.storage.engine import Engine
+from trioetcd.storage.mvcc.cache import RecordCache
 from trioetcd.storage.mvcc.counts import OpCounts
+from trioetcd.storage.mvcc.etcd_records import clear_caches
 from trioetcd.storage.mvcc.index import KeyIndex
 from trioetcd.storage.mvcc.obsolete import ObsoleteRecords
 from trioetcd.storage.mvcc.records import HEAD_BYTES
@@ -28,6 +30,7 @@ from trioetcd.storage.writes import PendingWrites
 
 NEVER: Final = -1
 _SLICE_RECORDS: Final = 500  # 2 to 3 ms
+_MASS_DELETION_KEYS: Final = 50_000
 _DELETIONS_PER_WRITE: Final = 2000
 HELD_SLICES_MAX: Final = 30_000
 """How long readers may delay a compaction: about a minute. A client that stops reading would hold it forever."""
@@ -43,8 +46,11 @@ class HistoryReader(Protocol):
 class Compaction:
     """The compact revision, and the progress of discarding older history."""
 
-    def __init__(self, *, engine: Engine, writes: PendingWrites, counts: OpCounts, sizes: RecordSizes) -> None:
+    def __init__(
+        self, *, engine: Engine, writes: PendingWrites, counts: OpCounts, sizes: RecordSizes, cache: RecordCache
+    ) -> None:
         self._sizes = sizes
+        self._cache = cache
         self._engine = engine
         self._counts = counts
         self._writes = writes
@@ -116,6 +122,10 @@ class Compaction:
     def _begin(self, revision: int) -> None:
         self.kept_revision, self._held_slices = revision, 0
         self._remaining = self._index.compactable()
+        if self._index.dead_count > max(self._index.live_count, _MASS_DELETION_KEYS):
+            # Python releases an arena only once it is empty, and cached objects are scattered among the deleted keys.
+            self._cache.clear()
+            clear_caches()
 
     def run_slice(self, records_max: int = _SLICE_RECORDS) -> bool:
         """Compact up to `records_max` keys and revisions, and return whether work remains. Call between batches."""

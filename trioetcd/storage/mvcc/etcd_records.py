@@ -11,7 +11,7 @@ from functools import lru_cache
 
 from trioetcd.storage.mvcc.records import HEAD_BYTES, read_head
 from trioetcd.storage.mvcc.revision import TOMBSTONE
-from trioetcd.varint import varint
+from trioetcd.varint import HIGH_BITS, varint
 
 
 @lru_cache(1024)
@@ -51,3 +51,9 @@ def etcd_records(records: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes
         if lease:
             parts += (b"\x30", varint(lease & 2**64 - 1))
         yield record_key, join(parts)
+
+
+def clear_caches() -> None:
+    """Forget the encodings of revisions and sizes that were seen so far."""
+    _sub_of.cache_clear()
+    HIGH_BITS.clear()

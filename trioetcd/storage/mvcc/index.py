@@ -17,7 +17,15 @@ from typing import TypeVar
 from zlib import crc32
 
 from trioetcd.slicing import Slices
-from trioetcd.storage.containers import SHARDS, Shards, SortedKeys, empty_shards, sort_in_slices, untracked
+from trioetcd.storage.containers import (
+    SHARDS,
+    Shards,
+    SortedKeys,
+    empty_shards,
+    pop_and_shrink,
+    sort_in_slices,
+    untracked,
+)
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, NO_REVISION, TOMBSTONE, position_after
 from trioetcd.storage.mvcc.sort_runs import drain
 
@@ -39,6 +47,11 @@ class KeyIndex:
     @property
     def live_count(self) -> int:
         return len(self._live)
+
+    @property
+    def dead_count(self) -> int:
+        """The number of deleted keys that have not been compacted."""
+        return len(self._dead)
 
     # -- changes
 
@@ -203,9 +216,9 @@ class KeyIndex:
         if len(revs) > 1:
             self._earlier[shard][key] = untracked(revs[:-1])
             return
-        self._earlier[shard].pop(key, None)
+        pop_and_shrink(self._earlier[shard], key)
         if not revs:
-            del self._newest[shard][key]
+            pop_and_shrink(self._newest[shard], key)
             self._dead.remove(key)
 
     # -- loading

@@ -98,10 +98,10 @@ class Versions:
         self._writes = writes
         self._leases = leases
         self.counts = counts
-        self.compaction = Compaction(engine=engine, writes=writes, counts=counts, sizes=scanned.sizes)
+        self.cache: Final = RecordCache(self._read, cache_bytes)
+        self.compaction = Compaction(engine=engine, writes=writes, counts=counts, sizes=scanned.sizes, cache=self.cache)
         self._sizes = scanned.sizes
         self.changes: list[Change] = []  # for `take_changes`
-        self.cache: Final = RecordCache(self._read, cache_bytes)
         self.record: Final = self.cache.peek
         self.is_watched = True
         """True if changes are collected for watchers."""
