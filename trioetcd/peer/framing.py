@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 from operator import attrgetter
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -51,7 +51,7 @@ LOCAL_TYPES: Final = LOCAL_MESSAGES | {MessageType.FORGET_LEADER}
 
 _Uint = Annotated[int, msgspec.Meta(ge=0)]  # msgpack has no integers beyond 64 bits
 _Ids = Annotated[tuple[_Uint, ...], msgspec.Meta(max_length=ARRAY_LENGTH_MAX)]
-_Entries = Annotated[list[tuple[_Uint, _Uint, EntryType, bytes]], msgspec.Meta(max_length=ARRAY_LENGTH_MAX)]
+_Entries = Annotated[tuple[tuple[_Uint, _Uint, EntryType, bytes], ...], msgspec.Meta(max_length=ARRAY_LENGTH_MAX)]
 _Snapshot = tuple[tuple[tuple[_Ids, _Ids, _Ids, _Ids, bool], _Uint, _Uint], bytes]
 _Message = tuple[
     MessageType, _Uint, _Uint, _Uint, _Uint, _Uint, _Uint, _Uint, bool, _Uint, bytes, _Entries, _Snapshot | None
@@ -103,13 +103,14 @@ def decode_frame(data: bytes) -> list[Message]:
     return list(map(_message, messages))
 
 
-def _message(fields: _Message) -> Message:
-    kind, to, from_, term, log_term, index, commit, vote, reject, hint, context, raw_entries, raw_snapshot = fields
-    if kind in LOCAL_TYPES:
-        raise DamagedFrame(f"{kind.name} is a local message type, which peers must not send")
-    entries = tuple(map(_make_entry, raw_entries)) if raw_entries else ()
-    snapshot = None
-    if raw_snapshot is not None:
-        (conf_state, snapshot_index, snapshot_term), data = raw_snapshot
-        snapshot = Snapshot(SnapshotMetadata(ConfState(*conf_state), snapshot_index, snapshot_term), data)
-    return Message(kind, to, from_, term, log_term, index, entries, commit, vote, snapshot, reject, hint, context)
+def _message(fields: Any) -> Message:
+    """Build a message from fields of the shape `_Message`, replacing their plain tuples with the core's types."""
+    message = Message(*fields)
+    if message.type in LOCAL_TYPES:
+        raise DamagedFrame(f"{message.type.name} is a local message type, which peers must not send")
+    if message.entries:
+        message.entries = tuple(map(_make_entry, message.entries))
+    if message.snapshot is not None:
+        (conf_state, index, term), data = message.snapshot
+        message.snapshot = Snapshot(SnapshotMetadata(ConfState(*conf_state), index, term), data)
+    return message

@@ -27,13 +27,12 @@ class Inbox:
         """Deliver the valid messages. `sender` is the connected peer, which may be forwarding for another member."""
         accepted = []
         for message in messages:
-            reason = self.refusal_of(message, sender)
-            if reason is None and message.type is SNAP:
-                reason = "snapshots must be sent through /raft/snapshot"
-            if reason is None:
-                accepted.append(message)
-            else:
+            if reason := self.refusal_of(message, sender):
                 self._note_refused(sender, reason)
+            elif message.type is SNAP:
+                self._note_refused(sender, "snapshots must be sent through /raft/snapshot")
+            else:
+                accepted.append(message)
         if accepted:
             self._handler.process(accepted)
 

@@ -66,16 +66,17 @@ class MessageReader:
                 if end > size:
                     break
                 length = int.from_bytes(data[start + 2 : end])
-            is_whole = kind == _UNFRAGMENTED and self._fragments is None
-            if not is_whole or length > self._message_bytes_max:
+            if kind != _UNFRAGMENTED or self._fragments is not None or length > self._message_bytes_max:
                 self.problem = self._problem_of(kind, length)
                 if self.problem:
                     return messages
-            end += length
+            payload_start, end = end, end + length
             if end > size:
                 break
-            payload = data[end - length : end]
-            messages += [payload] if is_whole else self._add_fragment(kind, payload)
+            if kind == _UNFRAGMENTED:
+                messages.append(data[payload_start:end])
+            else:
+                messages += self._add_fragment(kind, data[payload_start:end])
             start = end
         if start < size:
             self._unread += data[start:]

@@ -30,7 +30,8 @@ def forward_proposal(core: Core, message: Message) -> None:
     if message.term:
         raise ProposalDropped(f"member {core.id} is not the leader of term {message.term}")
     if core.next_forward and message.from_ == core.id:
-        forward = Message(MessageType.PROP, core.lead, core.id, core.term, 0, core.next_forward, message.entries)
+        forward = Message(MessageType.PROP, core.lead, core.id, core.term, 0, core.next_forward)
+        forward.entries = message.entries
         core.messages.append(forward)
         core.next_forward += 1
     else:

@@ -19,7 +19,7 @@ def broadcast_heartbeat(core: Core, context: bytes, *, quorum: Collection[int] =
     for member, progress in core.tracker.progress.items():
         if member != core.id:
             commit = min(progress.match, committed)
-            beat = Message(HEARTBEAT, member, core.id, core.term, 0, lowest_accepted(core, member), (), commit)
+            beat = Message(HEARTBEAT, member, core.id, core.term, 0, lowest_accepted(core, member), commit)
             beat.context, beat.may_wait = context, bool(quorum) and member not in quorum
             core.messages.append(beat)
             progress.sent_commit = commit

@@ -24,6 +24,10 @@ class ProgressState(IntEnum):
     SNAPSHOT = 2
 
 
+PROBE, REPLICATE, SNAPSHOT = ProgressState
+"""Aliases that avoid enum lookups on hot paths."""
+
+
 class Progress:
     """A follower's replication progress. Only the leader's handlers modify it."""
 
@@ -85,19 +89,16 @@ class Progress:
 
     def sent_entries(self, count: int, size_bytes: int) -> None:
         """Record that `count` entries totaling `size_bytes` were sent, starting at `next`."""
-        match self.state:
-            case ProgressState.REPLICATE:
-                if count:
-                    self.next += count
-                    self.inflights.add(self.next - 1, size_bytes)
-                # The append that fills the window acts as a probe: pause until the follower responds.
-                self.probe_sent = self.inflights.full
-            case ProgressState.PROBE:
-                self.probe_sent = self.probe_sent or count > 0
-            case _:
-                raise RaftInvariantError(
-                    f"{count} entries are sent from index {self.next} while a snapshot is in flight"
-                )
+        if self.state is REPLICATE:
+            if count:
+                self.next += count
+                self.inflights.add(self.next - 1, size_bytes)
+            # The append that fills the window acts as a probe: pause until the follower responds.
+            self.probe_sent = self.inflights.full
+        elif self.state is PROBE:
+            self.probe_sent = self.probe_sent or count > 0
+        else:
+            raise RaftInvariantError(f"{count} entries are sent from index {self.next} while a snapshot is in flight")
 
     def can_bump_commit(self, commit: int) -> bool:
         """Return whether sending `commit` could advance the follower's commit index."""
@@ -131,4 +132,4 @@ class Progress:
     @property
     def paused(self) -> bool:
         """Whether appends are paused by an outstanding probe, a full window or a pending snapshot."""
-        return self.probe_sent or self.state is ProgressState.SNAPSHOT
+        return self.probe_sent or self.state is SNAPSHOT

@@ -6,12 +6,10 @@ from collections.abc import Sequence
 
 from trioetcd.raft.core import Core
 from trioetcd.raft.errors import Compacted, RaftInvariantError, SnapshotTemporarilyUnavailable
-from trioetcd.raft.progress import Progress, ProgressState
+from trioetcd.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from trioetcd.raft.sizes import payload_size
 from trioetcd.raft.types import Entry, Message, MessageType, make
 
-_PROBE = ProgressState.PROBE
-_REPLICATE = ProgressState.REPLICATE
 _APP = MessageType.APP
 
 
@@ -51,14 +49,15 @@ def send_append(core: Core, to: int, *, if_empty: bool = True) -> bool:
     try:
         previous_term = log.term(previous)
         entries: Sequence[Entry] = ()
-        if not is_caught_up and (progress.state is not _REPLICATE or not progress.inflights.full):
+        if not is_caught_up and (progress.state is not REPLICATE or not progress.inflights.full):
             entries = log.entries(progress.next, core.config.max_size_per_msg)
     except Compacted:
         return _send_snapshot(core, to, progress)
     if not entries and not if_empty:
         return False
     committed = log.committed
-    core.messages.append(Message(_APP, to, core.id, core.term, previous_term, previous, tuple(entries), committed))
+    message = Message(_APP, to, core.id, core.term, previous_term, previous, committed, entries=tuple(entries))
+    core.messages.append(message)
     progress.sent_entries(len(entries), payload_size(entries) if entries else 0)
     progress.sent_commit = committed
     return True
@@ -114,7 +113,7 @@ def handle_append_rejected(core: Core, progress: Progress, message: Message) -> 
         # The follower has `log_term` at the hint, so none of our entries from later terms can match.
         hint, _ = core.log.find_conflict_by_term(hint, message.log_term)
     if progress.maybe_decrease(message.index, hint):
-        if progress.state is _REPLICATE:
+        if progress.state is REPLICATE:
             progress.become_probe()
         send_append(core, message.from_)
 
@@ -122,11 +121,11 @@ def handle_append_rejected(core: Core, progress: Progress, message: Message) -> 
 def note_accepted(core: Core, progress: Progress, index: int) -> bool:
     """Record an acknowledgement up to `index`. Return False if it is stale."""
     # A probed follower that is already caught up repeats its match index, but can resume pipelining.
-    if not progress.maybe_update(index) and not (progress.match == index and progress.state is _PROBE):
+    if not progress.maybe_update(index) and not (progress.match == index and progress.state is PROBE):
         return False
-    if progress.state is _PROBE:
+    if progress.state is PROBE:
         progress.become_replicate()
-    elif progress.state is _REPLICATE:
+    elif progress.state is REPLICATE:
         progress.inflights.free_through(index)
     elif progress.match + 1 >= core.log.first_index():
         # The follower can now catch up from the log, regardless of which snapshot it received.
@@ -138,14 +137,14 @@ def note_accepted(core: Core, progress: Progress, index: int) -> bool:
 def handle_unreachable(core: Core, message: Message) -> None:
     """Stop pipelining, because an append was probably lost."""
     progress = core.tracker.progress.get(message.from_)
-    if progress is not None and progress.state is _REPLICATE:
+    if progress is not None and progress.state is REPLICATE:
         progress.become_probe()
 
 
 def handle_snapshot_status(core: Core, message: Message) -> None:
     """Return to probing after a snapshot transfer, and pause until the follower next responds."""
     progress = core.tracker.progress.get(message.from_)
-    if progress is None or progress.state is not ProgressState.SNAPSHOT:
+    if progress is None or progress.state is not SNAPSHOT:
         return
     if message.reject:
         progress.pending_snapshot = 0

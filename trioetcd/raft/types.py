@@ -168,7 +168,8 @@ class Message(msgspec.Struct):
     threads, which deliver them when the work is done. `may_wait` is a local hint that the message is not urgent and is
     superseded by a later message with the same type, term and recipient.
 
-    A write creates about twenty messages, and a `Struct` is constructed several times faster than a dataclass.
+    A write creates about twenty messages, and a `Struct` is constructed several times faster than a dataclass. The
+    fields up to `snapshot` are in the order of the wire format (`peer/framing.py`).
     """
 
     type: MessageType
@@ -177,13 +178,13 @@ class Message(msgspec.Struct):
     term: int = 0
     log_term: int = 0
     index: int = 0
-    entries: tuple[Entry, ...] = ()
     commit: int = 0
     vote: int = NO_NODE
-    snapshot: Snapshot | None = None
     reject: bool = False
     reject_hint: int = 0
     context: bytes = b""
+    entries: tuple[Entry, ...] = ()
+    snapshot: Snapshot | None = None
     responses: tuple[Message, ...] = ()
     may_wait: bool = False
 

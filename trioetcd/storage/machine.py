@@ -60,6 +60,7 @@ from trioetcd.storage.writes import PendingWrites
 EMPTY_BYTES: Final = 16 << 10
 """The size of an empty database, and the minimum of `used_bytes`. As in etcd, a smaller quota admits nothing."""
 
+_MOD: Final = int(m.CompareTarget.MOD)
 _FLUSH_SLICE_KEYS: Final = 5000  # about a millisecond
 
 _PACKER: Final = msgpack.Packer()
@@ -224,7 +225,7 @@ class StateMachine:
             for compare in op.compare:
                 if compare.range_end:
                     keys += self.store.index.count_live(compare.key, end_of(compare.range_end))
-                elif compare.target != m.CompareTarget.MOD:  # reads a record
+                elif compare.target != _MOD:  # reads a record
                     keys += 1
             for one in op.success + op.failure:
                 if (inner := one.request_delete_range or one.request_txn) is not None:

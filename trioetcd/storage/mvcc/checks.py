@@ -215,7 +215,7 @@ def check_work(store: Versions, request: m.TxnRequest) -> None:
             f"etcdserver: too many range deletions for a transaction of {work.operations} operations: "
             "split it into smaller transactions",
         )
-    if _records_exceed(store, work.copied_keys, COPIED_BYTES_MAX):
+    if work.copied_keys and _records_exceed(store, work.copied_keys, COPIED_BYTES_MAX):
         raise ApiError(
             Code.INVALID_ARGUMENT,
             f"etcdserver: a transaction may rewrite at most {COPIED_BYTES_MAX} bytes with ignore_value: "

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator, Sequence
-from operator import attrgetter, itemgetter
+from operator import itemgetter
 from typing import Any, Final, TypeVar
 
 from trioetcd.api import messages as m
@@ -49,12 +49,8 @@ _KEY: Final = int(m.SortTarget.KEY)
 _MOD: Final = int(m.SortTarget.MOD)
 _VALUE: Final = int(m.SortTarget.VALUE)
 
-_SORT_FIELDS: Final[dict[int, Callable[[m.KeyValue], Any]]] = {
-    m.SortTarget.VERSION: attrgetter("version"),
-    m.SortTarget.CREATE: attrgetter("create_revision"),
-    m.SortTarget.VALUE: attrgetter("value"),
-}
-"""Sort targets that need the record. The index alone gives the order by key and by mod revision."""
+_HEAD_FIELDS: Final = {int(m.SortTarget.CREATE): 0, int(m.SortTarget.VERSION): 2}
+"""Where `read_head` returns a sort target. The index alone gives the order by key and by mod revision."""
 
 
 def read_range(
@@ -235,17 +231,17 @@ class Reader:
 
     def _sort_keys(self, revs: list[int], target: int) -> Iterator[list[tuple[Any, int]]]:
         """Yield (sort key, revision) pairs, one list per slice."""
-        field = _SORT_FIELDS[target]
-        decode = decode_record if target == _VALUE else decode_without_value
         run: list[tuple[Any, int]] = []
         for rev in revs:
             if self._allowance.is_spent:
                 yield run
                 run = []
-            kv = decode(self._record(rev))
-            if kv.value:
-                self._hold(len(kv.value))
-            run.append((field(kv), rev))
+            if target == _VALUE:
+                value = decode_record(self._record(rev)).value
+                self._hold(len(value))
+                run.append((value, rev))
+            else:
+                run.append((read_head(self._record(rev))[_HEAD_FIELDS[target]], rev))
         yield run
 
     def _load_now(self, revs: list[int], request: m.RangeRequest, encoding: Encoding | None) -> list[Any] | None:
