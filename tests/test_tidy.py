@@ -73,6 +73,7 @@ BANS = (
         "blocking work is passed in",
         owners=(
             "production/environment.py",
+            "cli/process/allocator.py",
             "cli/process/log_control.py",
             "cli/replication/runtime.py",
             "cli/ctl/snapshot.py",
