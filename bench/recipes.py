@@ -43,7 +43,7 @@ def measure(url: str, pid: int, *, sizes: tuple[int, ...] = SIZES, items: int = 
     scenarios: dict[str, Callable[[str, Client], Awaitable[Figures]]] = {}
     for workers in WORKERS:
         scenarios[f"queue, {workers} busy workers"] = partial(_busy, url, pid, workers, items)
-    scenarios[f"queue, {WORKERS[-1]} idle workers"] = partial(_idle, url, pid, WORKERS[-1], items)
+    scenarios[f"queue, {WORKERS[-1]} idle workers"] = partial(_idle, url, pid, WORKERS[-1], items // 5)
     for size in sizes:
         scenarios[f"queue, {size:,} waiting items"] = partial(_backlog, url, pid, size, min(items, *sizes) // 2)
     for size, pattern in ((0, "item-%d"), (sizes[-1], "item-%d"), (sizes[-1], "%d")):
