@@ -134,3 +134,12 @@ async def test_a_client_that_half_closes_after_its_request_gets_the_response(aut
         await stream.send_all(http(b"/v3/kv/put", PUT))
         await stream.send_eof()
         assert (await stream.receive_some()).startswith(b"HTTP/1.1 200 OK")
+
+
+async def test_a_watch_client_that_half_closes_after_its_request_gets_the_first_response(autojump_clock, system):
+    async with MemoryCluster(1) as cluster:
+        for _ in range(20):  # the order of the stream's two tasks is random
+            stream = await cluster.network.host("client").dial(cluster.members[0].client_url)
+            await stream.send_all(http(b"/v3/watch", b'{"create_request": {"key": "YQ=="}}'))
+            await stream.send_eof()
+            assert b'"created":true' in b"".join([part async for part in stream])

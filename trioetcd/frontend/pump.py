@@ -30,6 +30,7 @@ from trioetcd.node.calls import CallContext
 from trioetcd.node.methods import InlineSender
 
 _GONE: Final = (HttpError, trio.BrokenResourceError)
+_FIRST_RESPONSE_SECONDS: Final = 0.05
 _REQUESTS_PER_ITERATION: Final = 16
 """Requests handled per stream and event loop iteration, so that a burst cannot block other tasks."""
 
@@ -127,6 +128,7 @@ class Pump(InlineSender):
         self._error: ApiError | None = None
         self._refused: ApiError | None = None
         self._responded = False
+        self._has_sent = False  # unlike `_responded`, set only once a response is complete
         self._gone = False
         self._is_over = False  # the reader or the writer has finished
 
@@ -191,6 +193,8 @@ class Pump(InlineSender):
                     await trio.lowlevel.checkpoint()
             self._call.finish_requests()
             await self._wire.wait_disconnect()
+            if not self._has_sent:  # the client may only have half-closed, as `nc` does
+                await trio.sleep(_FIRST_RESPONSE_SECONDS)
             self._gone = True
         except _GONE:
             self._gone = True
@@ -203,7 +207,7 @@ class Pump(InlineSender):
     def send_nowait(self, response: object) -> bool:
         if not self._wire.send_nowait(response):
             return False
-        self._responded = True
+        self._responded = self._has_sent = True
         return True
 
     async def _write(self, scope: trio.CancelScope) -> None:
@@ -212,6 +216,7 @@ class Pump(InlineSender):
             while (response := await self._call.next_response(self)) is not None:
                 self._responded = True
                 await self._wire.send(response)
+                self._has_sent = True
         except ApiError as error:
             self._error = error
         except _GONE:
