@@ -164,7 +164,10 @@ class _Tree:
     async def _start_peers(self, nursery: trio.Nursery, listeners: Listeners) -> None:
         """Start the listener before the transport, because a dialed peer may connect back immediately."""
         # Peers are judged by the membership and the history, which a forced start changes at the end of the log.
-        await self._components.applier.wait_applied(self._recovered.membership_index)
+        applier, index = self._components.applier, self._recovered.membership_index
+        while applier.applied_index < index and not self._components.machine.standby.status.is_installing:
+            with trio.move_on_after(1):  # a standby that cannot build its new database applies nothing more
+                await applier.wait_applied(index)
         await self._supervisor.start(nursery, Role.RAFT, self._components.standing.run)
         await self._supervisor.start(nursery, Role.RAFT, self._member.make_peer_listener(listeners).run)
         await self._supervisor.start(nursery, Role.RAFT, self._member.own_address.run)

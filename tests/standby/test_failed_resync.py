@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from pathlib import Path
 from random import Random
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -18,6 +19,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.standby import Action, StandbyRequest
 from trioetcd.client import EtcdError, InvalidArgument
 from trioetcd.client.blocks import background
+from trioetcd.node.reconfig.changes import Reconfiguration
 from trioetcd.standby.session import StandbySession, read_status
 from trioetcd.standby.snapshots import Position
 from trioetcd.storage import schema
@@ -140,11 +142,16 @@ async def test_members_that_cannot_build_keep_running_while_another_member_is_do
         assert "abandoned" in await wait_error(behind)
     else:
         if remedy.startswith("remove"):  # an unapplied configuration change prevents elections after the restart
-            with suppress(EtcdError), trio.move_on_after(10):
-                await standby.members[0].client.call(m.MemberRemoveRequest(ID=standby.members[2].id))
+            removal = m.MemberRemoveRequest(ID=standby.members[2].id)
+            with pytest.raises(EtcdError, match="while a resync is being installed"), trio.fail_after(10):
+                await standby.members[0].client.call(removal)
+            # A member that has not reached the INSTALL entry yet can still propose the change.
+            with patch.object(Reconfiguration, "_refuse_during_install"), suppress(EtcdError), trio.move_on_after(10):
+                await standby.members[0].client.call(removal)
             for member in standby.running:
-                await member.kill()
-                await member.start()
+                await member.stop()
+                with trio.fail_after(60):
+                    await member.start()
         mend_builds(*standby.members)
         await wait_resynced(behind)
     await standby.wait_converged()

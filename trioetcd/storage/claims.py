@@ -57,7 +57,8 @@ def contradiction(own: Claim, record: Record, theirs: Claim) -> str | None:
     if own.seed != theirs.seed:
         if own.seed and theirs.seed:
             return "the two members were restored from different snapshots or with different options"
-        return f"{'this member' if own.seed else 'the peer'} was restored from a snapshot, and the other was not"
+        restored = "this member" if own.seed else "the peer"
+        return f"{restored} was restored from a snapshot, and the other was not, or by a release before 0.5.0"
     if 0 != own.origin != theirs.origin != 0:
         return (
             f"the peer has history {theirs.origin:x}, and this member has {own.origin:x}: one of them was wiped, "

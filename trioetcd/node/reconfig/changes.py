@@ -17,7 +17,7 @@ from typing import cast
 
 import trio
 
-from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.parking import Parked, Signal
 from trioetcd.raft.types import ConfChange, ConfChangeType
 from trioetcd.storage.machine import Outcome, StateMachine
@@ -79,6 +79,7 @@ class Reconfiguration:
         Raises `ApiError` if `admit` or apply rejects the change, or a timeout error if a received snapshot makes the
         outcome unknown. Waits indefinitely for a quorum. The change may still be applied after cancellation.
         """
+        self._refuse_during_install()
         admit()
         waiting = _Waiting(self._next_id(), kind, member, admit, is_promote=is_promote)
         waiting.based_on = self._machine.members.changed_at
@@ -90,6 +91,15 @@ class Reconfiguration:
             with suppress(ValueError):  # `take` may have removed it already
                 self._waiting.remove(waiting)
             raise
+
+    def _refuse_during_install(self) -> None:
+        """A change could not be applied, and it would keep the resync from being abandoned (`resync_votes.py`)."""
+        if self._machine.standby.status.is_installing:
+            raise ApiError(
+                Code.FAILED_PRECONDITION,
+                "etcdserver: members cannot be changed while a resync is being installed; if it is stuck, free disk "
+                "space or start the missing member",
+            )
 
     # -- for the driver
 
