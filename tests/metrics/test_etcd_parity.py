@@ -146,6 +146,7 @@ def test_real_etcd_exports_each_of_our_metric_families_with_the_same_type(tmp_pa
 
 async def test_duration_histograms_count_each_request_once_by_type_and_success(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, disk_seconds=0.05) as cluster:
+        await trio.sleep(5)  # until the entries of a new cluster are written
         for key in "abc":
             await cluster.client.put(key, "1")
         await cluster.client.get("a")
@@ -157,7 +158,8 @@ async def test_duration_histograms_count_each_request_once_by_type_and_success(a
         assert total(text, "etcd_server_request_duration_seconds_count", type="Put", success=success) == puts
         assert total(text, "etcd_server_apply_duration_seconds_count", op="Put", success=success) == puts
         assert total(text, "etcd_server_range_duration_seconds_count", success=success) == 1
-    assert 0.199 < total(text, "etcd_server_request_duration_seconds_sum", type="Put") < 0.5
+    # The simulated stopwatch adds each sync to the virtual time that the put waited for it.
+    assert total(text, "etcd_server_request_duration_seconds_sum", type="Put") == pytest.approx(4 * 2 * 0.05)
 
 
 async def test_health_checks_alarms_v2_requests_and_failed_calls_update_their_metrics(
