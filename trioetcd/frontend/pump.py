@@ -164,6 +164,8 @@ class Pump(InlineSender):
             scope = nursery.cancel_scope
             if timeout_seconds is not None:
                 scope.relative_deadline = max(timeout_seconds, 0)
+                if scope.deadline <= trio.current_time():  # Trio would notice only in its next iteration
+                    scope.cancel()
             nursery.start_soon(self._write, scope)
             await self._read(scope)
         if not self._is_over:
