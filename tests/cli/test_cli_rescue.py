@@ -6,6 +6,7 @@ import errno
 import os
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -257,3 +258,11 @@ def test_offline_defragmentation_refuses_to_fill_the_disk(data, monkeypatch):
         result = run("utl", "defrag", "--data-dir", data)
     assert (result.exit_code, "of free space" in result.output) == (1, True)
     assert run("utl", "defrag", "--data-dir", data).exit_code == 0
+
+
+def test_sigterm_leaves_no_copy_of_the_database(data, tmp_path, monkeypatch):
+    (tmp_path / "scratch").mkdir()
+    monkeypatch.setenv("TMPDIR", str(tmp_path / "scratch"))
+    monkeypatch.setattr("trioetcd.storage.machine.StateMachine.open", lambda **_: signal.raise_signal(signal.SIGTERM))
+    assert run("check", data).exit_code == 128 + signal.SIGTERM
+    assert not list((tmp_path / "scratch").iterdir())

@@ -16,9 +16,9 @@ import click
 from trioetcd.backup.generation import Archive
 from trioetcd.backup.reader import Patience
 from trioetcd.backup.stores import Cipher, Outage
-from trioetcd.cli.backup.stopping import exit_on_signals
 from trioetcd.cli.ctl.output.terminal import escape_line, escape_text
 from trioetcd.cli.ctl.settings import Duration
+from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.cli.replication.runtime import explained_failures
 from trioetcd.cli.stores import identity_option, open_store
 

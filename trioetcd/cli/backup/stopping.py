@@ -56,25 +56,6 @@ class Threads:
 
 
 @contextmanager
-def exit_on_signals() -> Iterator[None]:
-    """Raise `SystemExit` on the first signal, so that cleanup runs. Later signals are ignored."""
-
-    def stop(number: int, _: object) -> None:
-        for one in previous:
-            signal.signal(one, signal.SIG_IGN)
-        raise SystemExit(128 + number)
-
-    previous = {one: handler for one in _SIGNALS if (handler := signal.getsignal(one)) != signal.SIG_IGN}  # for nohup
-    try:
-        for one in previous:
-            signal.signal(one, stop)
-        yield
-    finally:
-        for one, handler in previous.items():
-            signal.signal(one, handler)
-
-
-@contextmanager
 def scratch_directory(parent: Path | None) -> Iterator[Path]:
     """Provide a private directory, which is removed even if the signal arrives during its removal."""
     path = Path(tempfile.mkdtemp(dir=parent, prefix="trioetcd-restore-"))

@@ -15,6 +15,7 @@ from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.new_member import create_member, new_member
 from trioetcd.cli.files.stopped import stopped_member, suggesting_salvage
 from trioetcd.cli.output_file import output_file
+from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.config import LogConfig, MemberConfig
 from trioetcd.log import Logger, make_logger, open_sink
 from trioetcd.node.startup.ownership import OWN_NAME, owner_of
@@ -123,6 +124,7 @@ def _with_progress(source: Source) -> Iterable[bytes]:
 
 
 @explained()
+@exit_on_signals()
 def export_files(paths: Sequence[Path], target: Path, *, wal_directory: Path | None, skip_hash_check: bool) -> None:
     """Write an etcd snapshot from a snapshot, or from the most up-to-date of a stopped cluster's data directories."""
     if target.exists():
@@ -137,6 +139,7 @@ def export_files(paths: Sequence[Path], target: Path, *, wal_directory: Path | N
 
 
 @explained()
+@exit_on_signals()
 def salvage_files(paths: Sequence[Path], target: Path, *, wal_directory: Path | None) -> None:
     """Write an etcd snapshot of the last consistent state in a damaged data directory, and report what it may lack."""
     if target.exists():

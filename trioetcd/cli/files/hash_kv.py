@@ -15,6 +15,7 @@ from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.output import Row, show
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.cli.files.waiting import when_free
+from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.node.startup.ownership import OWNER_FILE
 from trioetcd.slicing import run_to_completion
 from trioetcd.storage.engine.read_only import ReadOnlyEngine
@@ -28,6 +29,7 @@ _SERVER: Final = "etcdserver: "
 
 
 @explained()
+@exit_on_signals()
 def hash_files(source: Path, *, revision: int, write_out: str, wait_seconds: float) -> None:
     """Print the hash of the key-value history up to `revision`; 0 means the latest."""
     with when_free(partial(_opened, source), wait_seconds) as machine:

@@ -13,6 +13,7 @@ from trioetcd.cli.ctl.exits import Exit
 from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.cli.files.waiting import when_free
+from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.config import LogConfig
 from trioetcd.config.version import API_VERSION
 from trioetcd.log import make_logger, open_sink
@@ -52,6 +53,7 @@ def defragment(data_dir: Path, *, wait_seconds: float) -> None:
 
 
 @explained()
+@exit_on_signals()
 def migrate(data_dir: Path, *, target: str, wait_seconds: float) -> None:
     """Check the target version. No files change, because the storage format does not depend on the etcd version."""
     wanted = _minor(target)

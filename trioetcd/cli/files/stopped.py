@@ -13,6 +13,7 @@ import click
 
 from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.files.errors import explained
+from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.config import LogConfig
 from trioetcd.log import make_logger, open_sink
 from trioetcd.node.startup.force_new_cluster import NOTE, lineage_at_end, members_at_end
@@ -48,6 +49,7 @@ def suggesting_salvage(member: StoppedMember) -> Iterator[None]:
 @click.argument("directory", type=click.Path(path_type=Path))
 @click.option("--wal-dir", type=click.Path(path_type=Path), help="WAL directory, if outside the data directory.")
 @explained()
+@exit_on_signals()
 def check(directory: Path, wal_dir: Path | None) -> None:
     """Verify the files of the stopped member in DIRECTORY.
 
@@ -84,6 +86,7 @@ class _Candidate(NamedTuple):
 @click.command("recover")
 @click.argument("directories", nargs=-1, required=True, type=click.Path(path_type=Path))
 @explained()
+@exit_on_signals()
 def recover(directories: Sequence[Path]) -> None:
     """Explain how to recover from quorum loss using the surviving data DIRECTORIES, and what would be lost.
 
