@@ -11,7 +11,7 @@ from random import Random
 from threading import Thread
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-from tests.backup.memory_bucket import MemoryBucket
+from tests.harness.memory_bucket import MemoryBucket
 from trioetcd.backup.archive import Manifest, Summary, encode_record, path_of
 from trioetcd.backup.archive_writer import SEGMENT_BYTES, GenerationWriter
 from trioetcd.backup.stores import Cipher

@@ -24,9 +24,16 @@ from bench.backups import SEGMENT_MS, START_MS, VALUE_BYTES, read_only_s3, start
 from bench.measure import BenchError
 from bench.options import Options
 from bench.tables import table
-from tests.backup.backups import new_key
-from tests.backup.memory_bucket import MemoryBucket
-from tests.harness.object_storage import BUCKET, SLOW_DOWN, Relay, client_environment, explicit_client, s3_server
+from tests.harness.memory_bucket import MemoryBucket
+from tests.harness.object_storage import (
+    BUCKET,
+    SLOW_DOWN,
+    Relay,
+    client_environment,
+    explicit_client,
+    new_key,
+    s3_server,
+)
 from tests.harness.servers import REPOSITORY
 from trioetcd.backup.archive import format_time
 from trioetcd.backup.archive_writer import SEGMENT_BYTES, GenerationWriter

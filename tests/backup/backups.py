@@ -6,12 +6,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-import pyrage
 import pytest
 import trio
 from click.testing import CliRunner
 
-from tests.backup.memory_bucket import MemoryBucket
+from tests.harness.memory_bucket import MemoryBucket
+from tests.harness.object_storage import new_key
 from tests.standby.rig import Pair
 from trioetcd.backup.archive import format_time
 from trioetcd.backup.generation import Archive, Generation
@@ -27,13 +27,6 @@ from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs
 from trioetcd.storage.machine import StateMachine
-
-
-def new_key(path: Path) -> str:
-    """Write a private key to `path`, and return its public key."""
-    identity = pyrage.x25519.Identity.generate()
-    path.write_text(f"# a comment\n{identity}\n")
-    return str(identity.to_public())
 
 
 def hash_of(snapshot: Path) -> int:

@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 import trio
 
-from tests.backup.backups import new_key
+from tests.harness.object_storage import new_key
 from tests.harness.seeds import run_seeds
 from tests.standby.history import History, keys_of
 from tests.standby.rig import Pair

@@ -16,7 +16,7 @@ from random import Random
 import pytest
 import trio
 
-from tests.backup.backups import Backups, hash_of, new_key
+from tests.backup.backups import Backups, hash_of
 from tests.harness.calls import wait_for
 from tests.harness.installs import conda_program
 from tests.harness.object_storage import (
@@ -27,6 +27,7 @@ from tests.harness.object_storage import (
     client_environment,
     create_locked_bucket,
     error_response,
+    new_key,
     s3_server,
 )
 from tests.harness.servers import cluster_of, running

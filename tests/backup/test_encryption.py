@@ -12,7 +12,8 @@ import trio
 from click.testing import CliRunner
 from trio.testing import MockClock
 
-from tests.backup.backups import Backups, new_key
+from tests.backup.backups import Backups
+from tests.harness.object_storage import new_key
 from tests.standby.rig import Pair, machine_of, start_from
 from trioetcd.backup.archive import BackupError
 from trioetcd.backup.stores.directory import Directory

@@ -13,7 +13,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.backup.backups import Backups
-from tests.backup.memory_bucket import MemoryBucket
+from tests.harness.memory_bucket import MemoryBucket
 from tests.standby.rig import Pair
 from trioetcd.backup import reader
 from trioetcd.backup.reader import Patience, Reader

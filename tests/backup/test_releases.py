@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from tests.backup.backups import hash_of, new_key
+from tests.backup.backups import hash_of
 from tests.harness.calls import wait_for
-from tests.harness.object_storage import BUCKET, client_environment, s3_server
+from tests.harness.object_storage import BUCKET, client_environment, new_key, s3_server
 from tests.harness.releases import earlier_command, extract_earlier_version
 from tests.harness.servers import cluster_of, running
 from trioetcd.api import messages as m

@@ -20,6 +20,7 @@ from hashlib import sha256
 from pathlib import Path
 from socketserver import BaseRequestHandler, ThreadingTCPServer
 
+import pyrage
 from obstore.exceptions import BaseError
 from obstore.store import S3Store
 
@@ -37,6 +38,13 @@ def client_environment(endpoint: str, base: Mapping[str, str] = os.environ) -> d
     """Return an environment with `endpoint` instead of any AWS or proxy settings."""
     kept = {name: value for name, value in base.items() if not _redirects_clients(name.upper())}
     return kept | {"AWS_ENDPOINT_URL": endpoint, "AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
+
+
+def new_key(path: Path) -> str:
+    """Write a private age key to `path`, and return its public key."""
+    identity = pyrage.x25519.Identity.generate()
+    path.write_text(f"# a comment\n{identity}\n")
+    return str(identity.to_public())
 
 
 def _redirects_clients(name: str) -> bool:
