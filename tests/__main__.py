@@ -14,6 +14,7 @@ RUNNERS = {
     "backup": ("tests.backup.simulation", "a simulated continuous backup and its restores"),
     "member-mistakes": ("tests.node.startup.test_random_mistakes", "an operator's mistakes with members"),
     "standby-mistakes": ("tests.standby.mistakes", "an operator's mistakes with standbys"),
+    "backup-mistakes": ("tests.backup.mistakes", "an operator's mistakes with backups"),
     "raft": ("tests.raft.simulate", "the Raft core on its own"),
     "engine": ("tests.storage.model", "the storage stack on real LevelDB"),
     "state": ("tests.storage.state_model", "the state machine and its sliced work"),
