@@ -8,6 +8,7 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from itertools import count
 
 import pytest
@@ -129,6 +130,10 @@ def send_snapshot_to_full_disk(servers, disks):
     call(follower, "/v3/maintenance/defragment", {})  # its restart then has little to write
     assert follower.stop() == 0
     others = [server for server in servers if server is not follower]
+    # The restart can free a part of the follower's database, so the snapshot must be larger than all of it.
+    stored_bytes = sum(path.stat().st_size for path in (disk / "data/member/db").iterdir())
+    for number in range(stored_bytes // 700_000 + 1):
+        until(partial(put, leader, f"ballast{number}", 700_000 * "x"), "a write")
     saved, applied = logged(leader, "compacted Raft logs"), logged(follower, "applied snapshot")
     until(lambda: logged(leader, "compacted Raft logs") >= saved + 2, "the follower to need a snapshot")
     failed = sum(logged(one, "failed to send a snapshot") for one in others)
