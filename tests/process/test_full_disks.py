@@ -125,6 +125,8 @@ def fill_until_exit(servers, disks):
 
 
 def send_snapshot_to_full_disk(servers, disks):
+    for server in servers:
+        server.wait_ready()
     leader = until(lambda: wait_leader(servers), "a leader")
     follower, disk = next(pair for pair in zip(servers, disks, strict=True) if pair[0] is not leader)
     call(follower, "/v3/maintenance/defragment", {})  # its restart then has little to write
