@@ -19,6 +19,7 @@ from trioetcd.api import proto_codec
 T = TypeVar("T")
 
 _WINDOW_BYTES = 1 << 30
+_PAUSE_SECONDS = 0.0005  # a few rounds of lockstep
 
 
 async def _dial(port: int, context: ssl.SSLContext, protocol: str) -> trio.SSLStream[trio.SocketStream]:
@@ -117,7 +118,11 @@ async def open_channel(port: int, context: ssl.SSLContext) -> AsyncIterator[Chan
         channel = Channel(stream)
         nursery.start_soon(channel.read)
         nursery.start_soon(channel.write)
+        # Like Go's client, exchange settings before the first call. The pauses also fix the order of the frames.
+        channel.flush()
+        await trio.sleep(_PAUSE_SECONDS)
         yield channel
+        await trio.sleep(_PAUSE_SECONDS)
         nursery.cancel_scope.cancel()
 
 

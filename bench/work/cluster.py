@@ -96,7 +96,8 @@ async def count_line(name: str, traffic: Traffic, members: list[Member]) -> list
         await trio.sleep_until(int(trio.current_time()) + 2)  # periodic tasks get the same phase in every run
         for number, member in enumerate(members):
             member.counts, member.label = Counts(), f"{name}/{number}"
-        await repeat(operation, range(line.operations), callers=line.callers)
+        with seeded_scheduler(0):  # the order of tasks does not depend on earlier lines
+            await repeat(operation, range(line.operations), callers=line.callers)
         await trio.sleep(_SETTLE_SECONDS)
         counts = [member.counts.by_function() for member in members]
         for member in members:
