@@ -65,9 +65,17 @@ def test_files_and_ranges_are_read_concurrently_but_only_a_bounded_number_ahead(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(reader, "RANGE_BYTES", 10)
-    store, requests, together = MemoryBucket(), count(), threading.Barrier(16, timeout=60)
+    store, together = MemoryBucket(), threading.Barrier(16, timeout=60)
     store.objects = {str(number): b"small" for number in range(200)} | {"large": Random(0).randbytes(2000)}
-    store.before = lambda *_: 100 <= next(requests) % 200 < 116 and together.wait()
+    read_range = store.read
+
+    def read_together(name: str, start: int, end: int):
+        """Sixteen consecutive files or ranges wait for each other, in whatever order their threads start."""
+        if 100 <= (start // 10 if name == "large" else int(name)) < 116:
+            together.wait()
+        return read_range(name, start, end)
+
+    store.read = read_together
     for number, read in enumerate(Reader(store).read_each([*map(str, range(200))])):
         assert read() == b"small"
         assert len(store.reads) <= number + reader.REQUESTS_MAX

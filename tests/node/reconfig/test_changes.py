@@ -27,10 +27,11 @@ class World:
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.members = SimpleNamespace(changed_at=5)
+        standby = SimpleNamespace(status=SimpleNamespace(is_installing=False))
         self.told: list[object] = []
         numbers = iter(range(100, 200))
         self.queue = Reconfiguration(
-            machine=SimpleNamespace(members=self.members),  # type: ignore[arg-type] # what the queue asks of it
+            machine=SimpleNamespace(members=self.members, standby=standby),  # type: ignore[arg-type] # what the queue asks of it
             next_id=lambda: next(numbers),
             work=Signal(),
             repeat_ticks=REPEAT_TICKS,
