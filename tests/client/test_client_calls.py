@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import MagicMock
+
 import pytest
 import trio
 
@@ -9,7 +11,7 @@ from tests.client.fake_cluster import Call, cluster_of
 from trioetcd import client as etcd
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
-from trioetcd.client.core.snapshot import Snapshot
+from trioetcd.client.core.snapshot import Snapshot, open_snapshot
 from trioetcd.client.errors import error_of
 from trioetcd.client.transport import ServerGone, Untouched
 
@@ -237,3 +239,12 @@ async def test_a_snapshot_download_raises_an_unavailable_error_when_the_connecti
 
     with pytest.raises(etcd.Unavailable, match="the connection broke"):
         await anext(Snapshot(Messages()))
+
+
+@pytest.mark.parametrize("cause", [trio.BrokenResourceError(), ServerGone("gone")])
+async def test_a_snapshot_request_raises_an_unavailable_error_when_the_connection_breaks(cause: Exception) -> None:
+    channel = MagicMock()
+    channel.stream.return_value.__aenter__.side_effect = cause
+    with pytest.raises(etcd.Unavailable, match="the connection broke"):
+        async with open_snapshot(channel):
+            pass

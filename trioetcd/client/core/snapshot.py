@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
@@ -31,10 +31,8 @@ class Snapshot:
         return self
 
     async def __anext__(self) -> bytes:
-        try:
+        with _breaks_as_unavailable():
             piece: m.SnapshotResponse | None = await self._reads.run(self._messages.receive)
-        except (*BROKEN, Untouched) as error:
-            raise Unavailable(Code.UNAVAILABLE, f"the connection broke during the snapshot: {error}") from error
         if piece is None:
             if self.remaining_bytes:
                 raise Unavailable(Code.UNAVAILABLE, f"the snapshot ended {self.remaining_bytes} bytes too early")
@@ -47,9 +45,18 @@ class Snapshot:
 @asynccontextmanager
 async def open_snapshot(channel: Caller) -> AsyncIterator[Snapshot]:
     """Stream the connected member's current state during the block."""
-    async with channel.stream(m.SnapshotRequest()) as messages:
-        snapshot = Snapshot(messages)
+    async with AsyncExitStack() as stack:
+        with _breaks_as_unavailable():
+            snapshot = Snapshot(await stack.enter_async_context(channel.stream(m.SnapshotRequest())))
         try:
             yield snapshot
         finally:
             await snapshot._reads.aclose()  # noqa: SLF001 # the snapshot's own block
+
+
+@contextmanager
+def _breaks_as_unavailable() -> Iterator[None]:
+    try:
+        yield
+    except (*BROKEN, Untouched) as error:
+        raise Unavailable(Code.UNAVAILABLE, f"the connection broke during the snapshot: {error}") from error
