@@ -17,7 +17,7 @@ DAMAGE = EngineDamage(Path("db"), "checksum mismatch")
 NO_DESCRIPTOR = OSError(errno.EMFILE, "Too many open files")
 
 
-async def supervise(role, error, *, contains_defects=True, is_started=True):
+async def supervise(role, error, *, contains_defects=True, is_started=True, bystander=trio.sleep_forever):
     """Run a task that always raises `error` for ten seconds. Return the events, the log and the member's error."""
     events, log = [], Lines()
     supervisor = Supervisor(data_dir=Path("data"), contains_defects=contains_defects, log=log.logger)
@@ -43,6 +43,7 @@ async def supervise(role, error, *, contains_defects=True, is_started=True):
         async with supervisor.supervising(hand_over), trio.open_nursery() as nursery:
             supervisor.start_soon(nursery, Role.RAFT, wait, "Raft")
             supervisor.start_soon(nursery, Role.ESSENTIAL, wait, "clients")
+            supervisor.start_soon(nursery, Role.ESSENTIAL, bystander)
             await supervisor.start(nursery, role, fail)
             await trio.sleep(10)
             nursery.cancel_scope.cancel()
@@ -83,3 +84,20 @@ async def test_a_bug_propagates_unless_it_may_be_contained(autojump_clock, role,
     events, _, failure = await supervise(role, KeyError("a bug"), contains_defects=contains_defects)
     assert isinstance(failure, KeyError)
     assert "handed over" not in events
+
+
+@pytest.mark.parametrize("error", [DAMAGE, NO_DESCRIPTOR])
+async def test_a_task_that_fails_while_it_is_cancelled_does_not_prevent_the_handover(autojump_clock, error):
+    """Its nursery raises the error together with `Cancelled`, in a group that is not an `Exception`."""
+
+    async def listener():
+        async with trio.open_nursery() as connections:
+            connections.start_soon(trio.sleep_forever)
+            try:
+                await trio.sleep_forever()
+            finally:
+                raise error
+
+    events, _, failure = await supervise(Role.ESSENTIAL, DAMAGE, bystander=listener)
+    assert events == ["run", "clients ended", "handed over", "Raft ended"]
+    assert failure is DAMAGE

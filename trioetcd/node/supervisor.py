@@ -111,17 +111,22 @@ class Supervisor:
                     await run(task_status=status)
                     return
                 except Exception as error:
-                    if not self._handle(role, trio.lowlevel.current_task().name, error):
+                    if not self._handle(role, error):
                         raise
+                except BaseExceptionGroup as group:  # a nursery in which a task failed while it was being cancelled
+                    errors, cancellation = group.split(Exception)
+                    if errors is None or cancellation is None or not self._handle(role, errors):
+                        raise
+                    raise cancellation from None
                 if self.failure is not None:
                     break
                 status.started()
                 await trio.sleep(RESTART_SECONDS)
         await trio.sleep_forever()  # keeps `nursery.start` from continuing the startup
 
-    def _handle(self, role: Role, task: str, error: Exception) -> bool:
+    def _handle(self, role: Role, error: Exception) -> bool:
         """Log an error or record it as the member's failure. Return False if it must propagate instead."""
-        causes = list(_leaves(error))
+        causes, task = list(_leaves(error)), trio.lowlevel.current_task().name
         if role is Role.ADVISORY and not is_fatal(error):
             is_bug = not all(isinstance(cause, OSError | EngineClosed) for cause in causes)
             if is_bug and not self._contains_defects:
