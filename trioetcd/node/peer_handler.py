@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final, Protocol
 
 from trioetcd.api import messages as m
@@ -25,9 +26,17 @@ class HasComponents(Protocol):
     components: Components
 
 
-class _SupervisedSnapshot:
-    """Reports damage that a transfer finds, which the transport would treat as a reason to retry."""
+@contextmanager
+def _reporting_damage(supervisor: Supervisor) -> Iterator[None]:
+    """Report damage that a transfer finds, which the transport would treat as a reason to retry."""
+    try:
+        yield
+    except EngineDamage as damage:
+        supervisor.fail(damage)
+        raise
 
+
+class _SupervisedSnapshot:
     def __init__(self, snapshot: OutgoingSnapshot, supervisor: Supervisor) -> None:
         self.message = snapshot.message
         self.close = snapshot.close
@@ -35,11 +44,8 @@ class _SupervisedSnapshot:
         self._supervisor = supervisor
 
     def chunks(self) -> Iterator[bytes]:
-        try:
+        with _reporting_damage(self._supervisor):
             yield from self._snapshot.chunks()
-        except EngineDamage as damage:
-            self._supervisor.fail(damage)
-            raise
 
 
 class PeerHandler:
@@ -89,7 +95,8 @@ class PeerHandler:
     def open_snapshot(self, message: Message) -> _SupervisedSnapshot:
         if self._supervisor.failure is not None:
             raise TransferDamage(_STOPPING)
-        return _SupervisedSnapshot(self._member.components.snapshotter.open_outgoing(message), self._supervisor)
+        with _reporting_damage(self._supervisor):
+            return _SupervisedSnapshot(self._member.components.snapshotter.open_outgoing(message), self._supervisor)
 
     def receive_snapshot(self, message: Message) -> IncomingSnapshot:
         return self._member.components.snapshotter.open_incoming(message)

@@ -498,7 +498,11 @@ class StateMachine:
     def view(self) -> tuple[AppliedPosition, View]:
         """Return a view of the engine for a snapshot, without compacted history. The caller closes it."""
         view = self.store.compaction.obsolete.hide_from(self._engine.view())
-        return _load_position(view), view
+        try:
+            return _load_position(view), view
+        except BaseException:
+            view.close()
+            raise
 
     @property
     def is_written(self) -> bool:

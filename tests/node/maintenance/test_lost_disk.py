@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from contextlib import suppress
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -138,6 +139,23 @@ async def test_a_leader_that_finds_damage_hands_over_and_exits(tmp_path, autojum
         await healthy.client.put("after", "the failure")
         await cluster.wait_converged()
         assert set(cluster.running) == {healthy, lagging}
+
+
+async def test_damage_that_is_found_while_opening_a_snapshot_stops_the_leader(tmp_path, autojump_clock, monkeypatch):
+    damage = EngineDamage(tmp_path, "the block with the applied index is damaged")
+    async with cluster_on(tmp_path, 3, Lines(), snapshot_count=5, snapshot_catchup_entries=1) as cluster:
+        leader = await cluster.wait_leader()
+        _, lagging = cluster.others(leader)
+        await lagging.stop()
+        for number in range(20):
+            await leader.client.put(f"key{number}", "value")
+        monkeypatch.setattr(leader.parts.machine, "view", Mock(side_effect=damage))
+        await lagging.start()
+        with trio.move_on_after(10):
+            await leader.wait_ended()
+        assert not leader.is_running
+        assert only_failure(leader) is damage
+        await cluster.wait_converged()
 
 
 async def test_a_failed_leader_serves_neither_clients_nor_snapshots_while_it_hands_over(tmp_path, autojump_clock):
