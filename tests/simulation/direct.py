@@ -212,4 +212,8 @@ class _Call(UnaryCall):
                 self.refuse(error)
 
     def abort(self, error: Exception) -> None:
-        self._result.fail(error)
+        async def fail() -> None:
+            raise error
+
+        self.disconnect()
+        self._member.parts.driver._transport._nursery.start_soon(fail)

@@ -59,6 +59,14 @@ _ERRORS = {
     },
 }
 _BUSIEST = ("RaftDriver.run", "WriteBehind.run", "Snapshotter.run")
+DISK_TASKS = (
+    *_BUSIEST,
+    *("Applier.run", "Compactor.run", "WatchResync.run", "LinearizableReads.run", "SnapshotSender.run"),
+    *("PeerListener._serve_connection", "ClientListener._serve", "EpollReader._serve", "Pump._write"),
+    *("<locals>.serve_call", "Defragmenter.run", "DiskSpace.run", "DirectoryMonitor.run", "Purge.run"),
+    *("CorruptionCheck.run", "SpaceMonitor.run"),
+)
+"""The tasks that are known to use the disk. Many do so too rarely to meet an error that they share with the others."""
 _WHEN_MISSING = {"exists": False, "identify": None, "list_directory": []}
 _TRANSPARENT = {f"tests.simulation.{name}" for name in ("system", "member", "direct", "disk_errors")}
 
@@ -67,11 +75,14 @@ class DiskErrors:
     """One error number on one member's disk. `may_fail` is set only by an error that may stop the member.
 
     ENOENT hides `missing` from all tasks, while open files keep working. `hit` receives the name of each affected task.
+    If `only` names a task, that task gets EIO and the others are spared.
     """
 
-    def __init__(self, member: ThreadedMember, random: Random, hit: Callable[[str], None]) -> None:
+    def __init__(self, member: ThreadedMember, random: Random, hit: Callable[[str], None], only: str | None) -> None:
         self.member = member
-        self.number = random.choice([*REMEDIES, EIO])  # only EIO fails reads
+        self.number = EIO if only else random.choice([*REMEDIES, EIO])  # only EIO fails reads
+        self.damage_found_by: str | None = None
+        self._only = only
         self.missing = random.choice([member.config.data_dir, member.config.wal_directory])
         self._random = random
         self._hit = hit
@@ -90,6 +101,8 @@ class DiskErrors:
         if (found := _supervised_task()) is None:
             return None
         task, role = found
+        if self._only:
+            self._victims[task] = task == self._only
         if self.number == ENOENT:
             self.member.may_fail = True
             if name in _WHEN_MISSING:
@@ -104,6 +117,8 @@ class DiskErrors:
         is_failed_sync = name == "sync_directory" and self.number != EMFILE
         if isinstance(error, EngineDamage) or is_failed_sync or (role is not Role.ADVISORY and name != "size_bytes"):
             self.member.may_fail = True
+        if isinstance(error, EngineDamage):
+            self.damage_found_by = task
         self._hit(task)
         raise error
 

@@ -18,7 +18,7 @@ from tests.simulation import watchers
 from tests.simulation.alarms import Alarms
 from tests.simulation.clients import TIMEOUT_SECONDS, Clients
 from tests.simulation.direct import DirectPeers
-from tests.simulation.disk_errors import ENOENT, DiskErrors, Injector, delete_unneeded_files
+from tests.simulation.disk_errors import DISK_TASKS, ENOENT, DiskErrors, Injector, delete_unneeded_files
 from tests.simulation.health import Health
 from tests.simulation.member import Jitter
 from tests.simulation.model import Model
@@ -32,8 +32,10 @@ from trioetcd.api.errors import ErrorKind
 from trioetcd.client import Client, EtcdError
 from trioetcd.config import StartRefused
 from trioetcd.node.background import directories
+from trioetcd.node.maintenance import space_monitor
 from trioetcd.storage.etcd_files.summary import summarize_database
 from trioetcd.storage.members import Member
+from trioetcd.storage.mvcc.watch_stream import WatchStream
 from trioetcd.testing.cluster import MemoryCluster, _peer_url
 from trioetcd.testing.disk import CrashMode
 from trioetcd.testing.member import MemoryMember
@@ -139,18 +141,56 @@ class Operations(Faults):
             nursery.start_soon(self._call, member, m.StatusRequest())
             await self._end_and_restart(member, partial(self._inject_disk_errors, member), seconds)
 
-    async def _inject_disk_errors(self, member: MemoryMember) -> None:
+    async def break_task(self, member: MemoryMember, seconds: float) -> None:
+        """Fail the disk operations of a single task, while every task has work."""
+        task = self._random.choice(DISK_TASKS)
+        follower = self._random.choice([one for one in self._cluster.members if not one.is_leader] or [member])
+        needs_snapshot = task in ("Applier.run", "PeerListener._serve_connection")
+        member = follower if needs_snapshot else self._cluster.leader() or member
+        read = self.compact if self._rig.world.is_storm else self.backup
+        async with trio.open_nursery() as nursery:
+            for work in (self._replay, self.compact, self.defragment, read):
+                nursery.start_soon(work, member, 0.5)
+            nursery.start_soon(self._miss_writes, follower)
+            if task == "SpaceMonitor.run":
+                nursery.start_soon(self._rig.alarms.fill, member)
+            for _ in range(4):
+                nursery.start_soon(self._workload.write_then_read, self._clients.route(member))
+                nursery.start_soon(self._call, member, m.RangeRequest(**ALL_KEYS, serializable=True))
+            inject = partial(self._inject_disk_errors, member, task, space_monitor.INTERVAL_SECONDS + 1)
+            await self._end_and_restart(member, inject, seconds)
+        if task == "SpaceMonitor.run":
+            await self._rig.alarms.free_space()
+
+    async def _miss_writes(self, member: MemoryMember) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._write_steadily, self._clients.voter(self._cluster.others(member)), 16, 0.04)
+            await self.isolate(member, 0.8)
+            await self.drop(member)
+
+    async def _replay(self, member: MemoryMember, seconds: float) -> None:
+        if member.serves_peers:
+            machine = member.parts.machine
+            with closing(WatchStream(machine.watch_hub, lambda: None, events_max=10**6)) as stream:
+                stream.create(m.WatchCreateRequest(**ALL_KEYS, start_revision=max(1, machine.store.compact_revision)))
+                await trio.sleep(seconds)
+
+    async def _inject_disk_errors(
+        self, member: MemoryMember, only: str | None = None, seconds: float = 2 * directories.INTERVAL_SECONDS + 0.1
+    ) -> None:
         note = self._monitor.note
-        errors = DiskErrors(member, self._random, lambda task: note(f"disk error in {task}"))
+        errors = DiskErrors(member, self._random, lambda task: note(f"disk error in {task}"), only)
         if member.serves_peers:
             delete_unneeded_files(member)
-        with self._injector.injecting(errors), trio.move_on_after(2 * directories.INTERVAL_SECONDS + 0.1):
+        with self._injector.injecting(errors), trio.move_on_after(seconds):
             await member.wait_ended()
         if errors.number == ENOENT and member.serves_peers and not member.parts.membership.removed.is_set():
             assert member.has_failed, f"a member did not notice missing files: {errors.missing}"
         if member.may_fail:
             with trio.move_on_after(2):
                 await member.wait_ended()
+        if errors.damage_found_by and member.serves_peers and not member.parts.membership.removed.is_set():
+            assert member.has_failed, f"a member kept running with known damage: found by {errors.damage_found_by}"
         if member.failure is not None:
             failure, member.failure = member.failure, None
             errors.check_exit(failure)

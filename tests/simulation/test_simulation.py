@@ -9,7 +9,9 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from tests.simulation import operations
 from tests.simulation.__main__ import attempt, reduce_schedule
+from tests.simulation.disk_errors import DISK_TASKS
 from tests.simulation.health import Health
 from tests.simulation.model import Model
 from tests.simulation.monitor import Monitor
@@ -17,7 +19,7 @@ from tests.simulation.mutants import mutate
 from tests.simulation.operations import Operations
 from tests.simulation.planted_bugs import BUGS, Bug
 from tests.simulation.run import run_world
-from tests.simulation.world import KINDS, LIMITS, STORM_LIMITS, Fault, draw_world
+from tests.simulation.world import KINDS, LIMITS, STORM_LIMITS, TIGHT_QUOTA_BYTES, Fault, draw_world
 from trioetcd.raft.types import Message, MessageType
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
@@ -43,6 +45,23 @@ def test_a_run_that_focuses_on_latency_has_one_fault_and_bounds_its_requests():
     report = run_world(draw_world(1, "latency"))
     assert report.faults == {"flood": 1}
     assert report.requests["with a latency bound"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("task", DISK_TASKS)
+def test_disk_errors_reach_each_task_that_uses_the_disk(monkeypatch, task):
+    """The task must use the disk while the fault lasts, which depends on the seed."""
+    monkeypatch.setattr(operations, "DISK_TASKS", [task])
+    settings = {
+        "snapshot_count": 3,
+        "snapshot_catchup_entries": 1,
+        "quota_backend_bytes": TIGHT_QUOTA_BYTES if task == "SpaceMonitor.run" else 0,
+        "corrupt_check_interval_seconds": 1.0,
+    }
+    schedule = {number: Fault(1.0 + 9 * number, "break_task", "leader", 0.1) for number in range(2)}
+    worlds = (replace(draw_world(seed), size=3, has_auth=False, schedule=schedule) for seed in range(2, 22, 2))
+    reports = (run_world(replace(world, settings=world.settings | settings)) for world in worlds)
+    assert any(report.states[f"disk error in {task}"] for report in reports)
 
 
 class Steps(trio.abc.Instrument):

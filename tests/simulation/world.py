@@ -20,7 +20,7 @@ DISRUPTIONS = (
     *("kill_all", "kill_during_io", "abort", "fail_sync", "fill_disk", "slow_down", "slow_engine", "freeze"),
     *("split", "cut_one_way", "drop", "slow_link", "move_leader", "add_member", "remove_member", "fall_behind"),
     *("update_members", "diverge", "stall_engine", "slow_slices", "garble", "exceed_quota", "raise_alarm"),
-    *("add_learner", "promote_learner", "lose_forwards", "fail_over", "break_disk", "post_slowly"),
+    *("add_learner", "promote_learner", "lose_forwards", "fail_over", "break_disk", "break_task", "post_slowly"),
 )
 _STORM_ONLY = ("jitter", "stop_clock", "rotate_leader", "need_snapshots", "stall_wal")
 KINDS = OUTAGES + HARMLESS + DISRUPTIONS + _STORM_ONLY
@@ -184,7 +184,7 @@ _FOCUS_KINDS = {
     "membership": ("add_member", "add_learner", "promote_learner", "remove_member", "update_members"),
     "leases": ("rotate_leader", "stop_clock", "renew_late", "stall_wal", "stall_engine"),
     "maintenance": ("exceed_quota", "raise_alarm", "defragment", "backup", "slow_slices"),
-    "disk": ("break_disk",),
+    "disk": ("break_disk", "break_task"),
 }
 _STORM_PHASES = 3
 _STORM_SECONDS = 3.5
@@ -325,7 +325,7 @@ def _draw_limits(seed: int, limits: dict[str, list[Any]]) -> dict[str, Any]:
 def _draw_schedule(random: Random, opening: _Opening, size: int, has_learner: bool, quota_bytes: int) -> list[Fault]:
     """Draw from a subset of the kinds, because rare combinations are more likely when few kinds compete."""
     kinds = [*random.sample(OUTAGES, 2), *random.sample(DISRUPTIONS, 5), *random.sample(HARMLESS, 2), "fall_behind"]
-    kinds += ["break_disk"]  # it has many variants
+    kinds += ["break_disk", "break_task"]  # they have many variants
     if has_learner:
         kinds += ["stall_engine", random.choice(["freeze", "diverge", "promote_learner"])]
     at = opening.seconds
