@@ -111,7 +111,7 @@ def test_all_deployment_files_use_the_same_local_image_name() -> None:
     assert (container["image"], container.get("imagePullPolicy")) == (IMAGE, "Never")
     texts = [
         (REPOSITORY / file).read_text()
-        for file in ("contrib/docker/Dockerfile", "docs/KUBERNETES.md", "docs/OPERATING.md", "docs/MIGRATION.md")
+        for file in ("contrib/docker/Dockerfile", "docs/KUBERNETES.md", "docs/INSTALLATION.md", "docs/MIGRATION.md")
     ]
     assert set(re.findall(r"(?:image: |--tag )(\S+)", "".join(texts))) == {IMAGE}
     assert set(re.findall(r"\btrioetcd:\d+\.[\d.]*\d", "".join(texts))) == {IMAGE}
