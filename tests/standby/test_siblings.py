@@ -132,7 +132,7 @@ async def test_only_one_of_two_concurrent_forced_promotions_from_a_corrupt_sourc
     await first.source_client.call(
         m.AlarmRequest(m.AlarmAction.ACTIVATE, first.source.members[0].id, m.AlarmType.CORRUPT)
     )
-    with pytest.raises(PromotionFailed, match="is corrupt: repair it, or use --force"):
+    with pytest.raises(PromotionFailed, match="a member of the source is corrupt"):
         await first.promote()
 
     async def let_first_win(request: object) -> object:

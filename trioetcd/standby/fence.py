@@ -41,9 +41,14 @@ async def own_fences(source: Source, status: StandbyResponse) -> set[int]:
     return {one for one in await source.corrupt_alarms() if is_own_fence(one, status)}
 
 
+def may_be_foreign_fence(alarm_id: int, status: StandbyResponse) -> bool:
+    """A corruption check that cannot tell which member is corrupt raises an alarm with ID 0, which no fence has."""
+    return alarm_id != 0 and not is_own_fence(alarm_id, status)
+
+
 async def has_foreign_fence(source: Source, alarms: Iterable[int], status: StandbyResponse) -> bool:
     """Return whether another standby raised any of these alarms. The alarm of a corrupt member has that member's ID."""
-    others = {one for one in alarms if not is_own_fence(one, status)}
+    others = {one for one in alarms if may_be_foreign_fence(one, status)}
     return bool(others) and not others <= {one.ID for one in (await source.call(m.MemberListRequest())).members}
 
 

@@ -14,7 +14,14 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.standby import StandbyResponse
 from trioetcd.client import Client, EtcdError
-from trioetcd.standby.fence import has_foreign_fence, is_demoted, is_own_fence, lift_fence, new_fence_id, raise_fence
+from trioetcd.standby.fence import (
+    has_foreign_fence,
+    is_demoted,
+    lift_fence,
+    may_be_foreign_fence,
+    new_fence_id,
+    raise_fence,
+)
 from trioetcd.standby.problems import FENCED, is_fenced
 from trioetcd.standby.promotion import PromotionFailed, check_writable
 from trioetcd.standby.session import StandbySession, header_of, read_status
@@ -81,7 +88,7 @@ class _Probe:
             listed = await self.member.call(m.MemberListRequest(), CALL_SECONDS)
             self.voters = [one for one in listed.members if not one.isLearner]
             self.alarms = await self.member.corrupt_alarms(CALL_SECONDS)
-            others = {one for one in self.alarms if not is_own_fence(one, self._status)}
+            others = {one for one in self.alarms if may_be_foreign_fence(one, self._status)}
             self.is_overtaken = not others <= {one.ID for one in listed.members}
             if not self.alarms:
                 self.is_overtaken = await is_demoted(self.member.client, self._status)

@@ -29,6 +29,10 @@ _CAUGHT_UP_SECONDS: Final = 0.25
 _CATCH_UP_ROUNDS: Final = 20
 _RECHECK_SECONDS: Final = 0.5
 _RECOVERY: Final = "run `trioetcd standby promote` again, or `trioetcd standby unfence` to keep using the source"
+_CORRUPT: Final = (
+    "a member of the source is corrupt: stop it, replace it and run `trioetcd alarm disarm` on the source, or use "
+    "--force instead of --fence-source"
+)
 _UNSAFE_FENCE: Final = (
     "the source runs etcd older than 3.5.36, which stops checking permissions while it is fenced: anyone who can "
     "connect could change its users and passwords. Upgrade the source, or, if only trusted clients can connect, pass "
@@ -176,7 +180,7 @@ class Promotion:
         if await has_foreign_fence(self._source, alarms, session.status):
             raise PromotionFailed(FENCED.rstrip("."))
         if not all(is_own_fence(one, session.status) for one in alarms):
-            raise PromotionFailed("a member of the source is corrupt: repair it, or use --force")
+            raise PromotionFailed(_CORRUPT)
         return alarms
 
     async def _check_fence(self, session: StandbySession, revision: int) -> None:
