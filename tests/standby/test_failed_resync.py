@@ -296,3 +296,62 @@ async def test_a_rejoin_that_a_dead_member_blocks_fences_the_old_source_and_name
         await pair.reversed().rejoin()
         await pair.reversed().promote()
         assert await writable(pair) == ["source"]
+
+
+@pytest.mark.parametrize("remedy", ["free disk space", "start the missing member"])
+async def test_members_can_be_changed_again_once_a_stuck_resync_is_resolved(
+    autojump_clock: MockClock, behind: Pair, remedy: str
+) -> None:
+    standby = behind.standby
+    await standby.members[2].kill()
+    break_builds(*standby.members[:2])
+    async with background() as nursery:
+        nursery.start_soon(behind.follow)
+        await trio.sleep(15)
+    removal = m.MemberRemoveRequest(ID=standby.members[2].id)
+    with pytest.raises(EtcdError, match=f"while a resync is being installed.*{remedy}"):
+        await standby.members[0].client.call(removal)
+    if remedy == "free disk space":
+        mend_builds(*standby.members)
+        await wait_resynced(behind)
+    else:
+        await standby.start_all()
+        await wait_error(behind)
+    await trio.sleep(10)
+    assert len((await standby.members[0].client.call(removal)).members) == 2
+    assert machine_of(standby).store.get(b"first")
+
+
+@pytest.mark.parametrize("when", ["before the download", "before the install", "during the install"])
+async def test_a_rejoin_that_lacks_space_succeeds_when_it_is_repeated_with_more(
+    autojump_clock: MockClock, pair: Pair, when: str
+) -> None:
+    await pair.promote()
+    back = pair.reversed()
+    (member,) = back.standby.members
+    for number in range(3):  # the space is measured before each step of the build
+        await back.source_client.put(f"large/{number}", bytes(1_000_000))
+    await write_and_compact(back.source_client)
+    receive = member.engines.receive
+
+    async def fill_then_send(request: object) -> object:
+        await leave_spare(member, 0)
+        return await back.standby_client.call(request)
+
+    def fill_then_receive(index: int) -> object:
+        member.filesystem.capacity_bytes = 50_000_000  # less than the member's reserve
+        return receive(index)
+
+    client = back.standby_client
+    if when == "during the install":
+        member.engines.receive = fill_then_receive
+    else:
+        client = Intercepted(client, Action.CHECK if "download" in when else Action.INSTALL, fill_then_send)
+    with pytest.raises(EtcdError, match=r"or enlarge its disk\. Then run `trioetcd standby rejoin` again"):
+        await back._replace(standby_client=client).rejoin()
+    assert not machine_of(back.standby).standby.status.snapshot_chunks, "defrag could not reclaim their space"
+    mend_builds(member)
+    member.filesystem.capacity_bytes = None
+    await trio.sleep(3)
+    assert (await back.rejoin()).has_resynced
+    await back.wait_equal()

@@ -6,10 +6,12 @@ import json
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -24,10 +26,13 @@ from tests.harness.releases import earlier_command, extract_earlier_version
 from tests.harness.servers import Server, cluster_of, command_of, free_ports, running
 from tests.harness.wire import Connection
 from tests.process.page import Page
+from tests.process.small_disk import filled, small_disk
 from tests.ui.browser import browsing, chromium
 from trioetcd.api import messages as m
 from trioetcd.api.standby import Action, StandbyRequest
 from trioetcd.client import EtcdError, blocking
+from trioetcd.node.maintenance.disk_space import DATABASE_RESERVE_BYTES
+from trioetcd.storage.wal.segment import SEGMENT_BYTES
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600), pytest.mark.slow]
 
@@ -91,6 +96,11 @@ def set_switch(page: Page, script: str) -> None:
 def wait_verified(page: Page, standby_variable: str = "STANDBY") -> None:
     status = page.blocks("Monitoring")[0].replace("STANDBY", standby_variable)
     wait_for(lambda: re.search(r"verified revision: \d", page.run(status)), "a hash check", seconds_max=90, every=0.5)
+
+
+def wait_error(standby: blocking.Client) -> str:
+    request = StandbyRequest(Action.STATUS)
+    return wait_for(lambda: standby.call(request).error or None, "an error in the status", seconds_max=90, every=0.5)
 
 
 def test_kube_apiserver_migrates_from_etcd_and_back_under_load_without_losing_events(page: Page) -> None:
@@ -264,19 +274,59 @@ def test_a_second_standby_follows_the_promoted_one(page: Page) -> None:
             page.wait_for(lambda: "verified revision: 3\nerror: -" in page.run(status), "the new source to be followed")
 
 
-def test_defrag_reclaims_the_space_of_an_unfinished_resync(page: Page) -> None:
+@pytest.mark.parametrize("command", ["follow", "rejoin"])
+def test_defrag_reclaims_the_space_that_an_unfinished_resync_takes_from_the_next(page: Page, command: str) -> None:
     source = cluster_of("etcd", page.folder / "source", count=1)
-    standby = cluster_of("trioetcd", page.folder / "standby", count=1)
-    with running(*source):
+    (member,) = standby = cluster_of("trioetcd", page.folder / "standby", count=1)
+    resync = f'trioetcd standby {command} --endpoints "$STANDBY" --source-endpoints "$SOURCE"'
+    with small_disk(page.folder / "disk") as disk, running(*source), blocking.connect([urls(source)]) as client:
         create_standby(page, source, standby).kill()
-    with running(*standby), blocking.connect([urls(standby)]) as copy:
-        session = copy.call(StandbyRequest(Action.CLAIM)).session
-        for number in range(40):
-            copy.call(StandbyRequest(Action.LOAD, session, number + 1, os.urandom(1 << 20), revision=number))
-        copy.call(StandbyRequest(Action.CLAIM))
-        assert copy.call(m.StatusRequest()).dbSize > 20 << 20
-        page.run('trioetcd defrag --endpoints "$STANDBY" --command-timeout 90s')
-        assert copy.call(m.StatusRequest()).dbSize < 5 << 20
+        member.command = [*member.command, f"--data-dir={shutil.move(page.folder / 'm1.trioetcd', disk)}"]
+        for number in range(6):
+            revision = client.put(f"large/{number}", os.urandom(1 << 20)).header.revision
+        client.compact(revision)
+        with running(member), blocking.connect([urls(standby)]) as copy:
+            session = copy.call(StandbyRequest(Action.CLAIM)).session
+            for number in range(40):
+                copy.call(StandbyRequest(Action.LOAD, session, number + 1, os.urandom(1 << 20), revision=number))
+
+            def has_space() -> bool:
+                with suppress(EtcdError):
+                    return bool(copy.call(StandbyRequest(Action.CHECK, bump=7 << 20)))
+                return False
+
+            with filled(disk, left_bytes=DATABASE_RESERVE_BYTES + SEGMENT_BYTES):
+                page.wait_for(lambda: not has_space(), "the disk to be measured")
+                if command == "follow":
+                    page.talk(resync)
+                    message = wait_error(copy)
+                else:
+                    message = page.run(f"! {resync} 2>&1")
+                (remedy,) = re.findall(r"free some space \(`(.*?)`", message)
+                page.run(f'{remedy} --endpoints "$STANDBY" --command-timeout 90s')
+                assert copy.call(m.StatusRequest()).dbSize < 20 << 20
+                if command == "rejoin":
+                    page.wait_for(has_space, "the disk to be measured")
+                    page.run(resync)
+                page.wait_for(lambda: bool(copy.get("large/5", serializable=True).kvs), "the resync")
+
+
+def test_a_resync_that_a_member_of_0_3_0_blocks_continues_when_that_member_is_upgraded(page: Page) -> None:
+    source = cluster_of("etcd", page.folder / "source", count=1)
+    current, earlier = standby = cluster_of("trioetcd", page.folder / "standby", count=2)
+    earlier.use_program(earlier_command(extract_earlier_version(page.folder / "earlier", "0.3.0")))
+    with running(*source), blocking.connect([urls(source)]) as client:
+        client.put("old", "v")
+        create_standby(page, source, standby).kill()
+        client.compact(client.put("missed", "v").header.revision)
+        page.environment["STANDBY"] = current.client_url
+        with running(*standby), blocking.connect([current.client_url]) as copy:
+            page.talk(page.blocks("Creating a standby")[2])
+            assert re.search(rf"member {earlier.name} .*upgrade it first", wait_error(copy))
+            earlier.stop()
+            earlier.use_program(command_of("trioetcd"))
+            earlier.spawn()
+            page.wait_for(lambda: copy.get("", prefix=True, serializable=True).count == 2, "the resync")
 
 
 def test_a_standby_upgraded_from_release_0_3_0_keeps_replicating_and_can_resync(page: Page) -> None:

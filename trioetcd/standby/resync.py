@@ -22,7 +22,7 @@ from trioetcd.client.blocks import background
 from trioetcd.standby.ancestry import describe_divergence, history_of_data, lacks_keys, local_changes
 from trioetcd.standby.fence import fence_id_for, raise_fence
 from trioetcd.standby.problems import DISCARD_ADVICE, TRUST_ADVICE, UNFINISHED, UNPROVEN, divergence_in
-from trioetcd.standby.session import Blocked, StandbySession, check_ready, header_of, read_status
+from trioetcd.standby.session import Blocked, NotStandby, StandbySession, check_ready, header_of, read_status
 from trioetcd.standby.snapshots import read_history, read_position, read_stream
 from trioetcd.standby.source import Caller, Runtime, Source, call
 from trioetcd.storage.changes import Diverged
@@ -106,17 +106,31 @@ async def rejoin(*, source: Client, standby: Caller, may_discard: bool, runtime:
         initial.error = UNFINISHED  # cleared by INSTALL
     else:
         initial.checksum = (own if own.active else await read_status(source)).checksum
+    is_standby = own.active
     try:
         await check_ready(standby, await data_bytes(cluster) if is_behind else 0)
-        session = await StandbySession.demote(standby, own, initial)
+        session, is_standby = await StandbySession.demote(standby, own, initial), True
+        if is_behind:
+            async with background() as nursery:
+                nursery.start_soon(session.keep)
+                await resync(session, cluster, runtime, Consent.ANY if may_discard else Consent.PROVEN)
     except Blocked as error:
-        outcome = "" if own.active else await _fence_former_source(standby, cluster.cluster_id, runtime)
+        outcome = ""
+        if is_standby:
+            await _discard_staged_snapshot(standby, runtime)
+        else:
+            outcome = await _fence_former_source(standby, cluster.cluster_id, runtime)
         raise Blocked(error.code, f"{error.message}. Then run `trioetcd standby rejoin` again{outcome}") from error
-    if is_behind:
-        async with background() as nursery:
-            nursery.start_soon(session.keep)
-            await resync(session, cluster, runtime, Consent.ANY if may_discard else Consent.PROVEN)
     return Rejoined(header_of(session.status).revision, has_resynced=is_behind)
+
+
+async def _discard_staged_snapshot(standby: Caller, runtime: Runtime) -> None:
+    """The chunks of an unfinished resync are live data until the next claim, so `defrag` could not reclaim them."""
+    try:
+        if (await read_status(standby)).snapshot_chunks:
+            await StandbySession.claim(standby)
+    except (EtcdError, NotStandby) as error:
+        runtime.log.warning("failed to discard the snapshot of an unfinished resync", error=str(error))
 
 
 def _how_to_pass(revision: int, source_revision: int) -> str:
