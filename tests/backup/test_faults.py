@@ -61,7 +61,10 @@ async def test_restore_by_time_is_refused_if_a_backward_clock_jump_makes_the_tim
         await archive.write(3)
         archive.clock_error_seconds = -100
         await trio.sleep(101)
-    assert "could mean revision 5 or 8" in archive.restore(f"--time={moment}", code=1)
+    assert "could mean revision 5 or 8: use --revision" in archive.restore(f"--time={moment}", code=1)
+    for revision in (5, 8):
+        expected = machine_of(archive.pair.source).store.hash_kv(revision).hash
+        assert archive.restored_hash(f"--revision={revision}") == expected
 
 
 @pytest.mark.parametrize("writes", [0, 9])

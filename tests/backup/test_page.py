@@ -69,10 +69,12 @@ def test_documented_commands_restore_a_cluster_from_s3_after_losing_every_host(p
         (metrics_port,) = free_ports(1)
         page.environment = client_environment(f"https://127.0.0.1:{s3_port}", page.environment)
         page.run(create_key)
+        refusal = page.run('! trioetcd backup run unused --recipient "$(tail -n 1 backup.key)" 2>&1')
+        (print_public_key,) = re.findall(r"as printed by `(.*)`", refusal)
         page.environment.update(
             SSL_CERT_FILE=str(certificates.ca),
             SOURCE=urls(source),
-            RECIPIENT=page.run("age-keygen -y backup.key").strip(),
+            RECIPIENT=page.run(print_public_key.replace("FILE", "backup.key")).strip(),
             METRICS_URL=f"http://127.0.0.1:{metrics_port}",
             ETCDCTL_USER="root:secret",
         )

@@ -95,11 +95,13 @@ def test_a_backup_of_an_earlier_release_lists_verifies_restores_and_continues(
         check(record(old))
         if version == "0.3.0":
             assert '"format":1' in Path(location, "generation-000001/manifest.json").read_text()
-            assert "no hash of the source" in run("verify", "--restore", code=1)
+            assert "`backup run` records one when it starts" in run("verify", "--restore", code=1)
         if read_flags:
             assert "its end cannot be read without its private key" in run("list", flags=[])
             assert "checking its age needs --identity" in run("verify", "--max-age=1h", code=1, flags=[])
+            run("verify", "--max-age=1h")
         check(last := record([sys.executable, "-m", "trioetcd"]))
+    assert "The hash matches" in run("verify", "--restore")
     assert run("list").count(": revisions ") == (3 if read_flags else 1)
     run("verify", "--max-age=1h", flags=[])
     if version == "0.4.0":  # rolling back

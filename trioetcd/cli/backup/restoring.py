@@ -118,14 +118,18 @@ def verify(
 
 def _check_age(generations: list[Generation], *, oldest_ms: float, now_ms: int) -> Iterator[str]:
     newest = generations[-1]
-    synced_ms = max(one.end.synced_ms for one in overlapping(generations))
+    latest_ms = now_ms + 1000 * _CLOCK_SKEW_SECONDS
+    ends_ms = [one.end.synced_ms for one in overlapping(generations)]
+    if 0 < newest.end.synced_ms <= latest_ms:  # earlier generations keep the times of a clock that was since corrected
+        ends_ms = [end_ms for end_ms in ends_ms if end_ms <= latest_ms]
+    synced_ms = max(ends_ms)
     if not newest.is_end_known and not newest.manifest.has_summaries:
         yield f"{newest.name} was written by an earlier release, so checking its age needs --identity"
     elif not synced_ms:
         yield "the backup has not caught up with the source since its last snapshot"
     elif synced_ms < oldest_ms:
         yield f"the backup is stale: it was last complete at {format_time(synced_ms)}"
-    elif synced_ms - now_ms > 1000 * _CLOCK_SKEW_SECONDS:
+    elif synced_ms > latest_ms:
         yield f"the backup ends in the future, at {format_time(synced_ms)}: check both hosts' clocks"
 
 
