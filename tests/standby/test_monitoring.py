@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 from types import SimpleNamespace
 
 import click
@@ -47,3 +48,20 @@ def test_an_https_or_malformed_metrics_url_is_rejected(url: str, message: str) -
         click.command()(metrics_option(lambda metrics_urls: None)), ["--listen-metrics-urls", url]
     )
     assert (result.exit_code, message in result.output) == (2, True)
+
+
+@pytest.mark.parametrize("scheme", ["http", "unix"])
+async def test_both_schemes_that_the_refusal_of_tls_names_are_served(scheme: str, tmp_path: Path) -> None:
+    command = click.command()(metrics_option(lambda metrics_urls: metrics_urls))
+    (port,), path = free_ports(1), tmp_path / "s"
+    with pytest.raises(click.BadParameter, match="use an http or unix URL"):
+        command.main([f"--listen-metrics-urls=https://127.0.0.1:{port}"], standalone_mode=False)
+    url = f"unix://{path}" if scheme == "unix" else f"http://127.0.0.1:{port}"
+    urls = command.main([f"--listen-metrics-urls={url}"], standalone_mode=False)
+    async with serving_status(urls, status=lambda: SimpleNamespace(problem=""), rows=(), log=null_logger()):
+        stream = (
+            await trio.open_unix_socket(path) if scheme == "unix" else await trio.open_tcp_stream("127.0.0.1", port)
+        )
+        async with stream:
+            await stream.send_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            assert (await stream.receive_some()).startswith(b"HTTP/1.1 200")

@@ -1,0 +1,84 @@
+"""The advice that the `trioetcd standby` commands print about their own flags and results."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+
+import pytest
+from click.testing import CliRunner
+
+from trioetcd.cli import main
+from trioetcd.cli.ctl.exits import Exit
+from trioetcd.testing.server import MemoryServer
+
+
+class Clusters:
+    def __init__(self, source: MemoryServer, standby: MemoryServer) -> None:
+        self.source, self.standby = source, standby
+
+    def arguments(self, command: str) -> list[str]:
+        words = command.replace("SOURCE", f"--source-endpoints={self.source.endpoints[0]}").split()
+        return ["standby", *words, f"--endpoints={self.standby.endpoints[0]}"]
+
+    def run(self, command: str, *, fails: bool = False) -> str:
+        result = CliRunner().invoke(main, self.arguments(command), catch_exceptions=False)
+        assert bool(result.exit_code) == fails, result.output
+        return result.output
+
+
+@pytest.fixture
+def clusters() -> Iterator[Clusters]:
+    with MemoryServer() as source, MemoryServer(2) as standby:  # the size changes the cluster ID
+        with source.connect() as client:
+            client.compact(client.put("k", "v").header.revision)
+        clusters = Clusters(source, standby)
+        clusters.run("rejoin SOURCE --discard-local-data")
+        yield clusters
+
+
+@pytest.mark.parametrize(
+    ("mistake", "advice", "corrected"),
+    [
+        ("SOURCE", "pass either --fence-source", "SOURCE --fence-source"),
+        ("--force --fence-source", "or --force if the source is lost", "--force"),
+        ("--fence-source", "--source-endpoints is required", "SOURCE --fence-source"),
+        ("SOURCE --force --switch=true", "--switch requires --fence-source", "SOURCE --fence-source --switch=true"),
+        ("--fence-source --ignore-fence", "--ignore-fence requires --force", "--force --ignore-fence"),
+    ],
+)
+def test_promote_succeeds_with_the_flags_that_its_usage_error_names(
+    clusters: Clusters, mistake: str, advice: str, corrected: str
+) -> None:
+    assert advice in clusters.run(f"promote {mistake}", fails=True)
+    assert "Promoted" in clusters.run(f"promote {corrected}")
+    with clusters.standby.connect() as client:
+        assert client.get_value("k") == b"v"
+
+
+@pytest.mark.parametrize(
+    ("flags", "advice"),
+    [
+        ("SOURCE --fence-source", "or make it a standby"),
+        ("--force", "until `trioetcd standby rejoin` has succeeded"),
+    ],
+)
+def test_the_former_source_becomes_a_standby_after_a_promotion(clusters: Clusters, flags: str, advice: str) -> None:
+    assert advice in clusters.run(f"promote {flags}")
+    back = Clusters(clusters.standby, clusters.source)
+    assert "This cluster is a standby" in back.run("rejoin SOURCE")
+    with clusters.source.connect() as client:
+        assert client.get("k", serializable=True).kvs
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_status_shows_that_an_interrupted_promotion_had_no_effect(clusters: Clusters) -> None:
+    command = [sys.executable, "-m", "trioetcd", *clusters.arguments("promote SOURCE --fence-source")]
+    done = subprocess.run([*command, "--switch=kill $PPID; sleep 60"], capture_output=True, text=True, check=False)
+    assert done.returncode == Exit.INTERRUPTED
+    (advice,) = re.findall(r"interrupted; check `trioetcd standby (\w+)`", done.stderr)
+    assert "state: standby" in clusters.run(advice)
+    assert "Promoted" in clusters.run("promote SOURCE --fence-source")
