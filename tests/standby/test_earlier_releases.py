@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import shutil
 import subprocess
@@ -128,3 +129,51 @@ def test_a_resync_that_0_4_0_left_unfinished_is_finished_or_abandoned(page: Page
                 replicator = page.talk(follow)
                 wait_copied(page, standby, client.put("k", state).header.revision)
                 stop(replicator)
+
+
+def test_a_standby_that_0_4_0_left_behind_a_compaction_is_resynced_only_with_evidence_or_consent(page: Page) -> None:
+    """The source has overwritten the standby's only key, so the data cannot show that the history is the same."""
+    tree = extract_earlier_version(page.folder / "old", "0.4.0")
+    source = cluster_of("trioetcd", page.folder / "source", count=1)
+    (member,) = standby = cluster_of("trioetcd", page.folder / "standby", count=1)
+    data, follow = page.folder / f"{member.name}.trioetcd", page.blocks("Creating a standby")[2].strip()
+    use_release(page, earlier_command(tree))
+    for one in (*source, member):
+        one.use_program(earlier_command(tree))
+    with running(*source), blocking.connect([urls(source)]) as client:
+        replicator = create_standby(page, source, standby)
+        with running(member):
+            wait_copied(page, standby, copied := client.put("k", "by 0.4.0").header.revision)
+            stop(replicator)
+        shutil.copytree(data, page.folder / "behind")
+        overwrite_and_compact(client)
+        with running(member), blocking.connect([urls(standby)]) as copy:
+            session = copy.call(StandbyRequest(Action.CLAIM)).session
+            copy.call(StandbyRequest(Action.LOAD, session, 1, b"the first chunk"))
+        shutil.copytree(data, page.folder / "staging")
+        member.use_program(with_full_disk(tree))
+        replicator = page.talk(follow)
+        assert member.run_until_exit() != 0
+        replicator.kill()
+        shutil.copytree(data, page.folder / "installing")
+
+    use_release(page, command_of("trioetcd"))
+    for one in (*source, member):
+        one.use_program(command_of("trioetcd"))
+    with running(*source), blocking.connect([urls(source)]) as client:
+        for state in ("installing", "staging", "behind"):
+            shutil.rmtree(data)
+            (page.folder / state).rename(data)
+            with running(member), blocking.connect([urls(standby)]) as copy:
+                flag = ""
+                if state != "installing":
+                    (flag,) = re.findall(r"nothing proves .* pass (\S+) to", page.run(f"! {follow} 2>&1"))
+                    kept = copy.get("k", serializable=True)
+                    assert (kept.header.revision, kept.kvs[0].value) == (copied, b"by 0.4.0")
+                replicator = page.talk(f"{follow} {flag}")
+                wait_copied(page, standby, client.put("k", state).header.revision)
+                stop(replicator)
+        revision = overwrite_and_compact(client)
+        with running(member):  # the flag was needed only once
+            page.talk(follow)
+            wait_copied(page, standby, revision)
