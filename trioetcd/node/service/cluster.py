@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from itertools import count
 
 from trioetcd.api import messages as m
 from trioetcd.node.calls import CallContext, peer_urls_of
@@ -71,14 +72,17 @@ class ClusterService:
         if request.isLearner and self._machine.members.learner_limit != self._max_learners:
             await self._known_requests.check(LearnerLimitSet)
             await self._proposals.submit(RaftRequest(LearnerLimitSet(self._max_learners)))
-        added = Member(
-            id=compute_member_id(urls, "", int(self._wall_clock())), peer_urls=urls, is_learner=request.isLearner
-        )
+        added = Member(id=self._new_member_id(urls), peer_urls=urls, is_learner=request.isLearner)
         kind = ConfChangeType.ADD_LEARNER_NODE if request.isLearner else ConfChangeType.ADD_NODE
         members = await self._reconfiguration.change(
             kind, added, admit=lambda: self._check.may_add(is_learner=request.isLearner)
         )
         return m.MemberAddResponse(header=self._headers.at(0), member=_message(added), members=_messages(members))
+
+    def _new_member_id(self, peer_urls: Sequence[str]) -> int:
+        """Skip the IDs of members that were added and removed within this second, as by a failed `trioetcd join`."""
+        candidates = (compute_member_id(peer_urls, "", seconds) for seconds in count(int(self._wall_clock())))
+        return next(one for one in candidates if not self._machine.members.is_removed(one))
 
     async def member_remove(self, request: m.MemberRemoveRequest, _: CallContext) -> m.MemberRemoveResponse:
         """Permanently remove a member. It shuts down, and its data directory cannot be reused."""
