@@ -225,7 +225,10 @@ class _Tree:
                 either.start_soon(cancel_at, event, either.cancel_scope)
         if self._components.membership.removed.is_set():
             self._log.warning("the member has been permanently removed from the cluster; stopping")
-            self._log.warning("this data directory cannot be reused: to rejoin, move it aside and run trioetcd join")
+            self._log.warning(
+                "this data directory cannot be reused: to rejoin, move it aside (and its --wal-dir, if any), and run "
+                "trioetcd join"
+            )
             if self._components.leadership.is_leader:
                 with trio.move_on_after(REMOVED_SECONDS):
                     await stop.wait()

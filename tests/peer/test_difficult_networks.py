@@ -44,6 +44,7 @@ class DropsUpgrades:
 
     def __init__(self, dialer) -> None:
         self._dialer = dialer
+        self.is_configured = False
 
     async def dial(self, url: str):
         stream = await self._dialer.dial(url)
@@ -53,7 +54,8 @@ class DropsUpgrades:
             send(re.sub(rb"(?im)^(upgrade|connection): .*\n", b"", bytes(data)))
             return len(data)
 
-        stream.send_nowait = strip
+        if not self.is_configured:
+            stream.send_nowait = strip
         return stream
 
 
@@ -68,6 +70,18 @@ async def test_both_members_log_a_warning_when_a_proxy_drops_websocket_upgrades(
     assert "status 426" in dialing[0]
     reported = {(e["peer_id"], e.get("status"), "cannot connect" in e["event"]) for e in warnings if e["member"] == 2}
     assert reported == {("1", 426, False), ("1", None, True)}
+
+
+async def test_the_warnings_stop_once_the_proxy_forwards_upgrades(autojump_clock, cluster) -> None:
+    proxy = DropsUpgrades(cluster.network.host("m1"))
+    one, two = await cluster.add(1, peers=[1, 2], dialer=proxy), await cluster.add(2, peers=[1, 2])
+    await trio.sleep(10)
+    assert "configure it to forward WebSockets or plain TCP" in str(cluster.capture.entries)
+    proxy.is_configured = True
+    await trio.sleep(10)
+    cluster.capture.entries.clear()
+    await trio.sleep(70)
+    assert (one.is_active(2), two.is_active(1), cluster.capture.entries) == (True, True, [])
 
 
 async def test_a_peer_cannot_flood_the_log_by_varying_its_error_responses(autojump_clock, cluster, nursery) -> None:

@@ -20,9 +20,9 @@ class StartRefused(Exception):
 def how_to_replace(member: str, peer_urls: Iterable[str] = ("PEER-URL",)) -> str:
     """Return instructions for replacing a member whose data is lost or corrupt, without deleting anything."""
     return (
-        f"if other members have the data: move its data directory aside, run `trioetcd member replace {member} "
-        f"{','.join(peer_urls)} --endpoints OTHER-MEMBER-URL`, and follow its instructions (if they have no quorum, "
-        "run `trioetcd recover` on their data directories instead)"
+        "if other members have the data: move its data directory aside (and its --wal-dir, if any), "
+        f"run `trioetcd member replace {member} {','.join(peer_urls)} --endpoints OTHER-MEMBER-URL`, and follow its "
+        "instructions (if they have no quorum, stop them and run `trioetcd recover` on their data directories instead)"
     )
 
 

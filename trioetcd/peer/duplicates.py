@@ -75,8 +75,8 @@ class OwnAddress:
             if _is_from(self._local, response):
                 raise StartRefused(
                     f"member {self._local.member_id:x} is already running at {url}, so {self._config.data_dir} is a "
-                    "copy of its data directory. To add a member, run `trioetcd join` with a new --data-dir; to move "
-                    "this one, stop it there first"
+                    "copy of its data directory. To add a member, run `trioetcd join` with a new --data-dir (and "
+                    "--wal-dir, if any); to move this one, stop it there first"
                 )
         return False
 

@@ -14,8 +14,9 @@ NETWORK_ERRORS = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, t
 
 
 _OF_ANOTHER_CLUSTER = (
-    "; that member belongs to another cluster. To add this member to it, run `trioetcd join` with "
-    "a new --data-dir; otherwise, one of the two is using the wrong data directory or peer URL"
+    "; that member belongs to another cluster. To add this member to it, run `trioetcd join` with a new --data-dir "
+    "(and --wal-dir, if any), after `trioetcd member remove` if that cluster already lists this peer URL; otherwise, "
+    "one of the two is using the wrong data directory or peer URL"
 )
 _OF_ANOTHER_HISTORY = "; one of the two members was wiped, restored, rolled back or started with --force-new-cluster"
 UPGRADE_DROPPED = (

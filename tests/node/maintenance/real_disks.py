@@ -30,16 +30,19 @@ class Lines(LogSink):
         return [line for line in self.lines if text in line["msg"]]
 
 
+def put_on_disk(member: MemoryMember, data_dir: Path) -> None:
+    """Give a stopped member a real data directory, and let it fail."""
+    member.config = replace(member.config, data_dir=data_dir)
+    member.filesystem, member.may_fail = OsFileSystem(), True
+    member.engines = LevelEngineFolder(directory=data_dir / "member", filesystem=member.filesystem, log=null_logger())
+
+
 @asynccontextmanager
 async def cluster_on(folder: Path, size: int, log: Lines, **settings) -> AsyncIterator[MemoryCluster]:
     """Start a cluster in which each member's data directory is `folder / name`. Its members may fail."""
     async with MemoryCluster(size, start=False, log=log.logger, **settings) as cluster:
         for member in cluster.members:
-            member.config = replace(member.config, data_dir=folder / member.name)
-            member.filesystem, member.may_fail = OsFileSystem(), True
-            member.engines = LevelEngineFolder(
-                directory=member.config.data_dir / "member", filesystem=member.filesystem, log=null_logger()
-            )
+            put_on_disk(member, folder / member.name)
         await cluster.start_all()
         await cluster.wait_leader()
         yield cluster

@@ -11,6 +11,7 @@ import pytest
 import trio
 
 from tests.node.maintenance.real_disks import Lines, cluster_on, only_failure
+from tests.node.remedies import assert_is_voter, replace_as_advised, write_witness
 from tests.storage.damage import flip
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
@@ -139,6 +140,12 @@ async def test_a_leader_that_finds_damage_hands_over_and_exits(tmp_path, autojum
         await healthy.client.put("after", "the failure")
         await cluster.wait_converged()
         assert set(cluster.running) == {healthy, lagging}
+
+        if find is read:
+            await write_witness(cluster)
+            leader.config.data_dir.rename(tmp_path / "aside")
+            await replace_as_advised(cluster, leader, healthy, str(failure))
+            await assert_is_voter(cluster, leader)
 
 
 async def test_damage_that_is_found_while_opening_a_snapshot_stops_the_leader(tmp_path, autojump_clock, monkeypatch):

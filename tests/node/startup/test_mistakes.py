@@ -26,8 +26,8 @@ from trioetcd.testing.cluster import MemoryCluster
 
 
 class Logs(LogCapture):
-    def cluster(self, size=3):
-        return MemoryCluster(size, log=structlog.wrap_logger(None, processors=[self]))
+    def cluster(self, size=3, **settings):
+        return MemoryCluster(size, log=structlog.wrap_logger(None, processors=[self]), **settings)
 
     def of(self, member, text):
         return [line for line in self.entries if line.get("logger") == member.name and text in str(line)]

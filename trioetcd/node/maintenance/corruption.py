@@ -123,7 +123,8 @@ async def refuse_corrupt_start(*, machine: StateMachine, member_id: int, source:
     if different:
         raise StartRefused(
             f"member {member_id:x} found data inconsistency with peers: its keys at revision {own.revision} differ "
-            f"from those of {', '.join(different)}; identify the corrupt member; then, {how_to_replace('MEMBER')}"
+            f"from those of {', '.join(different)}; identify the corrupt member, stop it and start the others; then, "
+            f"{how_to_replace('MEMBER')}"
         )
 
 
@@ -214,7 +215,12 @@ class CorruptionCheck:
             if member_id == UNKNOWN_MEMBER:
                 log.error("detected inconsistent keys, but no majority agrees, so the corrupt member is unknown")
             else:
-                log.error("detected inconsistent keys on a member", member_id=f"{member_id:x}")
+                log.error(
+                    "detected inconsistent keys on a member",
+                    member_id=f"{member_id:x}",
+                    remedy="stop that member, so that it cannot send its data to its replacement; then, "
+                    f"{how_to_replace(f'{member_id:x}')}; finally, run `trioetcd alarm disarm`",
+                )
             if not self._machine.alarms.is_raised(member_id, _CORRUPT):
                 alarm = AlarmRaised(member_id=member_id, alarm=_CORRUPT)
                 await self._proposals.submit(RaftRequest(alarm), bounded=False)

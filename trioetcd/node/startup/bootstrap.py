@@ -151,7 +151,7 @@ def _recover(config: MemberConfig, environment: Environment, joining: Joining | 
     if machine.members.is_removed(member_id):
         raise StartRefused(
             f"member {member_id:x} ({config.name}) has been permanently removed from its cluster: move "
-            f"{config.data_dir} aside, and start it with `trioetcd join` to rejoin"
+            f"{config.data_dir} aside (and its --wal-dir, if any), and start it with `trioetcd join` to rejoin"
         )
     if not (has_joined or contents.hard_state.term or contents.entries or snapshot.index):
         contents = _write_first_entries(wal, contents, _first_members(config, cluster_id))
@@ -294,7 +294,8 @@ def _first_members(config: MemberConfig, cluster_id: int) -> Sequence[Member]:
     if compute_cluster_id([one.id for one in members]) != cluster_id:
         raise StartRefused(
             f"the first start of this member was interrupted, and --initial-cluster or --initial-cluster-token have "
-            f"changed since: use the original values, or move {config.data_dir} aside (it holds no data yet)"
+            f"changed since: use the original values, or move {config.data_dir} aside (and its --wal-dir, if any); "
+            "it holds no data yet"
         )
     return members
 
