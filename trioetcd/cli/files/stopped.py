@@ -6,6 +6,7 @@ import shlex
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
@@ -101,6 +102,12 @@ def recover(directories: Sequence[Path]) -> None:
 def _candidate(directory: Path, stack: ExitStack) -> _Candidate:
     member = stopped_member(directory)
     stack.enter_context(member.held())
+    if not (wal := directory / "member" / "wal").exists():
+        raise click.ClickException(
+            f"{wal} does not exist. If this member runs with --wal-dir, link that directory and repeat this command:\n"
+            f"  ln -s WAL-DIR {shlex.quote(str(wal))}   # WAL-DIR must be an absolute path\n"
+            f"Otherwise its write-ahead log is lost. {member.how_to_salvage()}"
+        )
     with suggesting_salvage(member):
         log = member.read_log()
     with member.open_state(log) as machine:
@@ -147,12 +154,21 @@ def _advice(candidates: Sequence[_Candidate]) -> Iterator[str]:
     )
     directory = shlex.quote(str(best.data_dir))
     yield "Restart the other members if you can. Otherwise back up this one and start it as a single-member cluster:"
-    yield f"  cp -a {directory} {directory}.copy"
+    yield f"  {_backup_command(best.data_dir)}"
     if (note := best.data_dir / "member" / NOTE).exists():
         yield f"  rm {shlex.quote(str(note))}   # it was forced before, and this file disables the flag"
     yield f"  trioetcd serve --data-dir {directory} --force-new-cluster ...   # and its other flags"
     yield "With --config-file, flags are ignored. Add this line to the file instead, and remove it after the start:"
     yield "  force-new-cluster: true"
+
+
+def _backup_command(data_dir: Path) -> str:
+    """Copy to an unused name, because `cp` would put the copy inside an earlier one."""
+    if data_dir.name in ("", "..") or data_dir.is_symlink():
+        data_dir = data_dir.resolve()
+    copies = (Path(f"{data_dir}.copy{number if number > 1 else ''}") for number in count(1))
+    options = "-aL" if (data_dir / "member" / "wal").is_symlink() else "-a"
+    return shlex.join(["cp", options, str(data_dir), str(next(one for one in copies if not one.exists()))])
 
 
 # -- wal dump
