@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -56,6 +57,6 @@ def test_startup_fails_and_suggests_chown_while_data_files_are_owned_by_root(mem
         assert member.run_until_exit() == 1
         assert f"run `chown -R {UID}:{GID}`" in member.log_tail(1)
         assert "replace" not in member.log_tail(1)
-    own(*database)
+    subprocess.run([*member.log_tail(1).split("`")[1].split(), data], check=True)
     with running(member):
         assert set(everything(member)[1]) == {"before"}

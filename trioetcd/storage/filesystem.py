@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shlex
 import shutil
 import sys
 from collections.abc import Iterator
@@ -46,8 +47,8 @@ def is_media_error(error: OSError) -> bool:
 def how_to_free_space(path: Path) -> str:
     """Return the advice shown to an operator when the disk is full."""
     return (
-        f"free some space on its disk (`df -h {path.parent}` shows it), without touching the member's own files, then "
-        "start the member again"
+        f"free some space on its disk (`df -h {shlex.quote(str(path.parent))}` shows it), without touching the "
+        "member's own files, then start the member again"
     )
 
 
@@ -62,7 +63,7 @@ def how_to_fix(number: int | None, path: Path) -> str | None:
     if number in NO_SPACE_ERRNOS:
         return how_to_free_space(path)
     if number in NO_DESCRIPTOR_ERRNOS:
-        limit = "ulimit -n, or LimitNOFILE for systemd" if number == errno.EMFILE else "sysctl fs.file-max"
+        limit = "ulimit -n as root, or LimitNOFILE for systemd" if number == errno.EMFILE else "sysctl fs.file-max"
         return f"raise the limit on open files ({limit}), then start the member again"
     if number == errno.EROFS:
         return "check the kernel log for disk errors, mount the file system read-write, then start the member again"

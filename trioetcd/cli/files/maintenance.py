@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from pathlib import Path
 from typing import Final
 
@@ -42,8 +43,9 @@ def defragment(data_dir: Path, *, wait_seconds: float) -> None:
             assert isinstance(engine, Rewriting), "LevelDB rewrites its files"
             if has_less_free(data_dir / "member", needed := engine.rewrite_bytes()):
                 raise click.ClickException(
-                    f"defragmenting needs up to {needed / 1e6:,.0f} MB of free space in {data_dir}: free that much, or "
-                    "start the member, which reclaims space in smaller steps"
+                    f"defragmenting needs up to {needed / 1e6:,.0f} MB of free space in {data_dir}: free that much or, "
+                    "if most of the data is compacted history, start the member and run `trioetcd defrag`, which then "
+                    "needs less"
                 )
             StateMachine.open(engine=engine).store.compaction.finish()
             engine.compact()
@@ -65,7 +67,8 @@ def migrate(data_dir: Path, *, target: str, wait_seconds: float) -> None:
     if version is not None and wanted < _minor(version.rpartition(".")[0]):
         raise click.ClickException(
             f"the cluster of {data_dir} is at version {version} and cannot be downgraded in place. For etcd {target}: "
-            f"`trioetcd utl export {data_dir} etcd.snap`, then `etcdutl snapshot restore etcd.snap` of that version"
+            f"`trioetcd utl export {shlex.quote(str(data_dir))} etcd.snap`, then "
+            "`etcdutl snapshot restore etcd.snap` of that version"
         )
     click.echo(f"nothing to migrate: {data_dir} can be used unchanged", err=True)
 

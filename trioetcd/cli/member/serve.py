@@ -225,7 +225,7 @@ def _require_descriptors(limit: int) -> None:
     if client_connections_max(limit) < 1:
         raise ConfigError(
             f"the open file limit is {limit}, but a member reserves {RESERVED_FOR_MEMBER} for internal use; "
-            "raise it (ulimit -n 4096) to start"
+            "raise the hard limit (`ulimit -n 4096` as root, or LimitNOFILE for systemd) to start"
         )
 
 

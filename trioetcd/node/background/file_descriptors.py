@@ -90,7 +90,8 @@ class DescriptorMonitor:
         self._last = status = self._read()
         if status.is_short:
             self._log.warning(
-                "80% of the file descriptors are used; raise the limit (ulimit -n) or reduce client connections",
+                "80% of the file descriptors are used; reduce client connections, or raise the limit (ulimit -n as "
+                "root, or LimitNOFILE for systemd) and restart the member",
                 used=status.used,
                 limit=status.limit,
             )

@@ -86,7 +86,8 @@ class Quota:
             engine.write([(META_QUOTA_CREDIT, msgpack.packb(credit))])
         if credit:
             self._log.warning(
-                "extended the quota for data from a release that counted compressed sizes; raise --quota-backend-bytes",
+                "extended the quota for data from a release that counted compressed sizes; raise --quota-backend-bytes "
+                "to more than twice the size in use",
                 size_in_use_bytes=self._machine.used_bytes,
                 quota_size_bytes=self.limit_bytes,
             )

@@ -1,0 +1,96 @@
+"""Follows the remedies that need a real process: its limits, its mounts, its flags and etcd's tools."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import subprocess
+
+import pytest
+
+from tests.clients.etcdctl import released_etcdctl
+from tests.harness.servers import lone_member, running
+from tests.harness.tiers import require
+from tests.process.client import call, everything, put
+from tests.process.small_disk import small_disk
+from tests.process.test_cluster import wait_until
+from tests.process.test_joining import AT_ONCE, joiner
+from tests.process.test_mistakes import add_flags, run
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+
+def test_raising_the_open_file_limit(tmp_path):
+    """A member raises its soft limit itself, so the remedy is for a shell that may exceed the hard limit."""
+    member = lone_member("trioetcd", tmp_path)
+    member.wrapper = ["sh", "-c", 'ulimit -n 100 && exec "$@"', "sh"]
+    assert member.run_until_exit() == 1
+    (command,) = re.findall(r"raise the hard limit \(`(.*?)` as root", member.log_tail(1))
+    member.wrapper = ["sh", "-c", f'{command} && exec "$@"', "sh"]
+    with running(member):
+        put(member, "a", "1")
+
+
+@pytest.mark.parametrize("remedy", ["mount the file system read-write", "choose a --data-dir"])
+def test_a_read_only_file_system(tmp_path, remedy):
+    with small_disk(tmp_path / "disk") as disk:
+
+        def remount(mode):
+            inside = [require("nsenter"), "-t", disk.parts[2], "-U", "-m", "--preserve-credentials"]
+            subprocess.run([*inside, "mount", "-o", f"remount,{mode}", "tmpfs", tmp_path / "disk"], check=True)
+
+        member, has_data = lone_member("trioetcd", tmp_path), remedy.startswith("mount")
+        add_flags(member, f"--data-dir={disk / 'data'}")
+        if has_data:
+            with running(member):
+                put(member, "before", "1")
+        remount("ro")
+        assert member.run_until_exit() == 1
+        assert remedy in member.log_tail(1)
+        remount("rw") if has_data else add_flags(member, f"--data-dir={tmp_path / 'writable'}")
+        with running(member):
+            put(member, "after", "1")
+            assert ("before" in everything(member)[1]) == has_data
+
+
+def test_joining_a_cluster_that_requires_authentication(tmp_path):
+    first = lone_member("trioetcd", tmp_path, extra=[AT_ONCE, "--bcrypt-cost=4"])
+    second = joiner(tmp_path, "m2", first)
+    with running(first):
+        call(first, "/v3/auth/user/add", {"name": "root", "password": "secret"})
+        call(first, "/v3/auth/user/grant", {"user": "root", "role": "root"})
+        call(first, "/v3/auth/enable", {})
+        assert second.run_until_exit() == 1
+        (flags,) = re.findall(r"; use (--user NAME:PASSWORD)$", second.log_tail(1))
+        add_flags(second, *flags.replace("NAME:PASSWORD", "root:secret").split())
+        with running(second):
+            wait_until("the promotion", lambda: "promoted to voter" in second.log_tail(200))
+
+
+def test_downgrading_through_a_snapshot(tmp_path):
+    member, etcd = lone_member("trioetcd", tmp_path / "a folder"), lone_member("etcd", tmp_path / "etcd")
+    with running(member):
+        put(member, "a", "1")
+        wait_until("the cluster version", lambda: call(member, "/v3/maintenance/status", {}).get("storageVersion"))
+    refusal = run("utl", "migrate", "--data-dir", member.data_dir, "--target-version", "3.5")
+    export, restore = (
+        shlex.split(one.replace("etcd.snap", str(tmp_path / "etcd.snap"))) for one in re.findall("`(.*?)`", refusal)
+    )
+    run(*export[1:])
+    flags = [one for one in etcd.command if re.match("--(name|data-dir|initial-)", one)]
+    subprocess.run([released_etcdctl().with_name(restore[0]), *restore[1:], *flags], check=True, capture_output=True)
+    with running(etcd):
+        assert everything(etcd)[1].keys() == {"a"}
+
+
+def test_inspecting_and_importing_a_directory_of_etcd(tmp_path):
+    etcd, member = lone_member("etcd", tmp_path / "etcd"), lone_member("trioetcd", tmp_path)
+    with running(etcd):
+        put(etcd, "a", "1")
+    inspect, command = re.findall("`(.*?)`", run("check", etcd.data_dir))
+    status = [released_etcdctl().with_name(inspect), "snapshot", "status", etcd.data_dir / "member/snap/db"]
+    subprocess.run(status, check=True, capture_output=True)
+    flags = [one for one in member.command if re.match("--(name|data-dir|initial-)", one)]
+    run(*command.split()[1:], etcd.data_dir, *flags)
+    with running(member):
+        assert everything(member)[1].keys() == {"a"}
