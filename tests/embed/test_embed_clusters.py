@@ -96,3 +96,87 @@ async def test_invalid_join_settings_are_rejected_before_the_data_dir_is_created
         async with embed("data", join=["unix://b:2"], **settings):
             pass
     assert not await trio.Path("data").exists()
+
+
+@pytest.mark.parametrize("remedy", ["use an empty data directory", "To keep this data"])
+@pytest.mark.parametrize("joins", [False, True])
+async def test_the_remedies_for_a_directory_of_another_cluster(remedy: str, joins: bool) -> None:
+    async with embed("a") as a:
+        await a.put("k", "v")
+    other = {"name": "b", "listen_peer_urls": "unix://b:1", "listen_client_urls": "unix://b:2", **FAST}
+    wanted = {"join": ["unix://b:2"], "listen_peer_urls": "unix://a:1"} if joins else {"initial_cluster": peers("ab")}
+    with pytest.raises(StartRefused, match=remedy) as refusal:
+        async with embed("a", name="a", **wanted):
+            pass
+    if remedy == "To keep this data":
+        assert "listen_client_urls, and register the peer URL with a MemberUpdateRequest" in str(refusal.value)
+        async with embed("a", listen_peer_urls="unix://a:1", listen_client_urls="unix://a:2", **FAST) as a:
+            await a.call(m.MemberUpdateRequest((await a.member_list()).members[0].ID, ["unix://a:1"]))
+            async with embed("b", join=["unix://a:2"], **other) as b:
+                assert await b.get_value("k") == b"v"
+    else:
+        other |= {} if joins else wanted
+        async with embed("b", wait_ready=joins, **other) as b, embed("empty", name="a", **wanted, **FAST) as a:
+            await a.put("k", "new")
+            assert await b.get_value("k") == b"new"
+
+
+@pytest.mark.parametrize("remedy", [{"initial_cluster": peers("ab")}, {"listen_peer_urls": "unix://a:1"}], ids=str)
+async def test_a_member_of_a_cluster_restarts_with_its_peer_url(remedy: dict[str, Any]) -> None:
+    shared = {"initial_cluster": peers("ab"), **FAST}
+    async with embed("b", name="b", wait_ready=False, **shared):
+        async with embed("a", name="a", **shared) as a:
+            await a.put("k", "v")
+        with pytest.raises(StartRefused, match=f"pass the original .*{next(iter(remedy))}"):
+            async with embed("a", name="a"):
+                pass
+        async with embed("a", name="a", **remedy, **FAST) as a:
+            assert await a.get_value("k") == b"v"
+
+
+JOINING = {"join": ["unix://b:2"], "listen_peer_urls": "unix://a:1"}
+
+
+@pytest.mark.parametrize(
+    ("mistake", "remedy", "corrected"),
+    [
+        ({"discovery_srv": "cluster.invalid"}, "pass initial_cluster or join", {"initial_cluster": peers("a")}),
+        ({"discovery_srv": "cluster.invalid"}, "pass initial_cluster or join", JOINING),
+        ({"initial_cluster": peers("a"), **JOINING}, "not both", {"initial_cluster": peers("a")}),
+        ({"initial_cluster": peers("a"), **JOINING}, "not both", JOINING),
+        ({"join": ["unix://b:2"]}, "join needs listen_peer_urls", JOINING),
+        ({"config_file": "a.yaml"}, "pass its settings as keyword arguments", {"max_txn_ops": 5}),
+    ],
+)
+async def test_corrected_settings_are_accepted(mistake: dict[str, Any], remedy: str, corrected: dict[str, Any]) -> None:
+    async with embed("b", name="b", listen_peer_urls="unix://b:1", listen_client_urls="unix://b:2", **FAST) as b:
+        await b.put("k", "v")
+        with pytest.raises(ConfigError, match=remedy):
+            async with embed("a", name="a", **mistake):
+                pass
+        async with embed("a", name="a", **corrected, **FAST) as a:
+            await a.put("own", "v")
+            assert await a.get_value("k") == (b"v" if "join" in corrected else None)
+
+
+async def test_the_standard_logger_replaces_the_log_settings(caplog: pytest.LogCaptureFixture) -> None:
+    with pytest.raises(ConfigError, match="configure the standard logger") as refusal:
+        async with embed("a", log_level="info"):
+            pass
+    with caplog.at_level("INFO", logger=str(refusal.value).split("'")[-2]):
+        async with embed("a"):
+            assert "INFO" in {record.levelname for record in caplog.records}
+
+
+async def test_joining_with_credentials() -> None:
+    first = {"name": "b", "listen_peer_urls": "unix://b:1", "listen_client_urls": "unix://b:2", "bcrypt_cost": 4}
+    async with embed("b", **first, **FAST) as b:
+        await b.put("k", "v")
+        await b.call(m.AuthUserAddRequest(name="root", password="secret"))
+        await b.call(m.AuthUserGrantRoleRequest(user="root", role="root"))
+        await b.call(m.AuthEnableRequest())
+        with pytest.raises(StartRefused, match="pass credentials="):
+            async with embed("a", name="a", **JOINING, **FAST):
+                pass
+        async with embed("a", name="a", credentials=("root", "secret"), **JOINING, **FAST) as a:
+            assert await a.get_value("k") == b"v"

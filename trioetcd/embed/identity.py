@@ -12,7 +12,8 @@ from trioetcd.storage.members import compute_cluster_id
 
 _REMEDY = (
     "To become part of that cluster, use an empty data directory. To keep this data, restart with the original "
-    "settings, and start the other members with join="
+    "settings, and start the other members with join=. If this member had no URLs, first give it listen_peer_urls and "
+    "listen_client_urls, and register the peer URL with a MemberUpdateRequest (see docs/EMBEDDING.md)"
 )
 
 
