@@ -259,6 +259,23 @@ async def test_opening_the_firewall(autojump_clock):
         await assert_is_voter(cluster, member)
 
 
+async def test_correcting_the_peer_url_that_a_peer_cannot_reach(autojump_clock):
+    logs = Logs()
+    async with logs.cluster() as cluster:
+        member, leader = await follower_of(cluster)
+        await write_witness(cluster)
+        await member.stop()
+        at_address(member, "10.0.1.1")
+        await member.start()
+        await cluster.wait_for(lambda: logs.of(member, "check the firewall, the peer URLs"), "the warning")
+        await leader.client.call(m.MemberUpdateRequest(ID=member.id, peerURLs=[peer_url(member)]))
+        await trio.sleep(10)
+        logs.entries.clear()
+        await trio.sleep(70)
+        assert not logs.of(member, "cannot connect")
+        await assert_is_voter(cluster, member)
+
+
 # -- join
 
 
