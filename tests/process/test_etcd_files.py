@@ -11,12 +11,14 @@ from typing import Any
 from urllib.request import Request, urlopen
 
 import pytest
+from click.testing import CliRunner
 
 from tests.clients.etcdctl import released_etcdctl
 from tests.harness.programs import program
 from tests.harness.servers import Server, lone_member, running, trioetcd_command
 from tests.process.client import Refused, b64, call, revision_of
 from tests.process.test_backup import save
+from trioetcd.cli import main
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.state import history_of
 from trioetcd.storage.history import Relation, compare
@@ -116,7 +118,7 @@ def test_import_includes_writes_that_are_only_in_the_wal(etcd: Server, tmp_path:
         assert state_of(member) == state_of(etcd)
 
 
-def test_keys_of_the_v2_api_are_imported(tmp_path: Path) -> None:
+def test_keys_of_the_v2_api_are_imported(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     """Some v2 keys are in a snapshot file and others only in the WAL. The events of both remain available."""
     etcd = lone_member("etcd", tmp_path / "etcd", extra=["--enable-v2", "--snapshot-count=20"])
     with running(etcd):
@@ -126,7 +128,8 @@ def test_keys_of_the_v2_api_are_imported(tmp_path: Path) -> None:
         v2(etcd, "queue", "value=%C3%BC", method="POST")
         etcd.kill_after_wal_writes()
     member = lone_member("trioetcd", tmp_path / "member", extra=["--enable-v2"])
-    utl("import", etcd.data_dir, *new_member(member))
+    assert CliRunner().invoke(main, ["utl", "import", str(etcd.data_dir), *new_member(member)]).exit_code == 0
+    assert "use --enable-v2 to serve them" in capfd.readouterr().err
     with running(member, etcd):
         found = [[v2(one, path) for path in V2_READS] for one in (etcd, member)]
     assert found[0] == found[1]

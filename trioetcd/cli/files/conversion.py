@@ -15,6 +15,7 @@ A separate `--wal-dir` may be a mount point, so it has its own work directory an
 
 from __future__ import annotations
 
+import shlex
 import shutil
 from contextlib import ExitStack
 from dataclasses import replace
@@ -37,6 +38,7 @@ from trioetcd.storage.filesystem import FileSystem
 _CONVERTING: Final = "trioetcd-converting"
 _ORIGINAL: Final = "etcd-original"
 _NEW: Final = "new"
+_IMPORT_FLAGS: Final = "a new --data-dir and the member's --name, --initial-advertise-peer-urls and --initial-cluster"
 
 
 def convert_in_place(config: MemberConfig, filesystem: FileSystem, log: Logger) -> None:
@@ -62,14 +64,16 @@ def convert_in_place(config: MemberConfig, filesystem: FileSystem, log: Logger) 
 
 def _separate_wal_dir(config: MemberConfig) -> Path | None:
     member = config.data_dir.resolve() / "member"
+    sources = [str(config.data_dir), *([f"--source-wal-dir={config.wal_dir}"] if config.wal_dir else [])]
+    remedy = f"use `trioetcd utl import {shlex.join(sources)}` with {_IMPORT_FLAGS}"
     for path in (member, member / "wal", member / "snap"):
         if path.is_symlink() or path.is_mount():
-            raise StartRefused(f"{path} is a symlink or mount point; use `trioetcd utl import` with a new --data-dir")
+            raise StartRefused(f"{path} is a symlink or mount point; {remedy}")
     wal_dir = config.wal_directory.resolve()
     if wal_dir == member / "wal":
         return None
     if wal_dir.is_relative_to(member):
-        raise StartRefused(f"--wal-dir is inside {member}; use `trioetcd utl import` with a new --data-dir")
+        raise StartRefused(f"--wal-dir is inside {member}; {remedy}")
     return wal_dir
 
 
@@ -96,10 +100,11 @@ def _identity(source: Source, config: MemberConfig) -> Identity:
     if not own:
         raise StartRefused(f"member {own_id:x} was removed from its cluster, or never finished joining it")
     if len(members) > 1 and not never_had_leader(source) and not config.force_new_cluster:
+        wal = ", with each --wal-dir as member/wal" if config.wal_dir else ""
         raise StartRefused(
             f"it belongs to a cluster of {len(members)} members and may lack recent writes. trioetcd cannot join "
-            "etcd members. Stop every etcd member and copy their data directories to each host. Then run "
-            "`trioetcd utl import DIR1 DIR2 ...` with each member's flags and a new --data-dir (see docs/MIGRATION.md)"
+            f"etcd members. Stop every etcd member and copy their data directories to each host{wal}. On each host, "
+            f"run `trioetcd utl import DIR1 DIR2 ...` with {_IMPORT_FLAGS} (see docs/MIGRATION.md)"
         )
     return Identity(own_id, source.log.cluster_id, members)
 

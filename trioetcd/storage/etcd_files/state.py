@@ -160,7 +160,10 @@ def _name(kind: str, raw: bytes) -> str:
     try:
         return raw.decode()
     except UnicodeDecodeError as error:
-        raise StateDamage(f"the {kind} name {raw!r} is not valid UTF-8: delete that {kind} in etcd first") from error
+        raise StateDamage(
+            f"the {kind} name {raw!r} is not valid UTF-8: delete that {kind} in etcd first, with etcdctl 3.5 "
+            "(3.7 cannot send such a name)"
+        ) from error
 
 
 def _number(bucket: dict[bytes, bytes], name: bytes) -> int:
