@@ -67,7 +67,7 @@ def test_the_list_shows_names_hosts_and_days_left() -> None:
     ("line", "status", "message"),
     [
         ("ca", 1, "ca.key already exists; use `trioetcd cert rotate-ca`"),
-        ("member m1", 1, "m1.key already exists; use `trioetcd cert renew`"),
+        ("member m1", 1, "m1.key already exists; use `trioetcd cert renew m1`"),
         ("client m1", 1, "m1.key already exists"),
         ("client CA", 2, "reserved for the CA"),
         ("client ca-previous", 2, "reserved for the CA"),
@@ -136,7 +136,7 @@ def test_an_expired_ca_signs_nothing_but_can_be_replaced() -> None:
     files.create("ca", *old)
     files.create("app", old.issue_client(key.public_key(), "app", past), key)
     assert cert("list --dir old").count("EXPIRED") == 2
-    assert "replace it with `trioetcd cert rotate-ca`" in cert("renew --dir old", status=1)
+    assert "replace it with `trioetcd cert rotate-ca --dir old`" in cert("renew --dir old", status=1)
     for line in ("rotate-ca", "renew", "retire-ca"):
         cert(f"{line} --dir old")
     assert "EXPIRED" not in cert("list --dir old")

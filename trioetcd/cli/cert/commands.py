@@ -12,7 +12,7 @@ import click
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from trioetcd.cli.cert.directory import CertificateDirectory, check_replaceable, load, replace
+from trioetcd.cli.cert.directory import DEFAULT_PATH, CertificateDirectory, check_replaceable, load, replace
 from trioetcd.cli.cert.issuing import MEMBER_NAME, Period, is_authority, is_signed_by, new_authority, new_key
 from trioetcd.cli.ctl.output.tables import table
 from trioetcd.cli.ctl.output.terminal import escape_line
@@ -32,7 +32,7 @@ _directory: Final = click.option(
     "--dir",
     "directory",
     type=click.Path(file_okay=False, path_type=Path),
-    default="certs",
+    default=str(DEFAULT_PATH),
     show_default=True,
     callback=lambda _context, _option, path: CertificateDirectory(path),
     help="Directory of the CA and the certificates.",
@@ -71,7 +71,7 @@ def create_ca(directory: CertificateDirectory, period: Period) -> None:
     """
     authority = new_authority(period)
     directory.create("ca", *authority)
-    _report("Created", directory.ca_file, authority.certificate, period)
+    _report(directory, "Created", directory.ca_file, authority.certificate, period)
 
 
 @cert.command("member")
@@ -90,11 +90,11 @@ def create_member(hosts: Sequence[str], name: str | None, directory: Certificate
     the peer port, where it bypasses all permissions.
     """
     names = list(dict.fromkeys(map(_general_name, (*hosts, *_LOOPBACK))))
-    name = _file_name(str(names[0].value).replace(":", "_").replace("*", "_") if name is None else name)
+    name = _file_name(directory, str(names[0].value).replace(":", "_").replace("*", "_") if name is None else name)
     key = new_key()
     certificate = directory.authority(period.now).issue_member(key.public_key(), names, period)
     directory.create(name, certificate, key)
-    _report("Created", directory.path / f"{name}.pem", certificate, period)
+    _report(directory, "Created", directory.path / f"{name}.pem", certificate, period)
 
 
 @cert.command("client")
@@ -112,11 +112,11 @@ def create_client(user: str, name: str | None, directory: CertificateDirectory, 
         raise click.UsageError(f"{MEMBER_NAME} is reserved for members; choose another user name")
     if not user.isprintable() or not 0 < len(user.encode()) <= _COMMON_NAME_BYTES_MAX:
         raise click.UsageError(f"invalid user {user!r}; expected 1 to {_COMMON_NAME_BYTES_MAX} bytes of printable text")
-    name = _file_name(user if name is None else name)
+    name = _file_name(directory, user if name is None else name)
     key = new_key()
     certificate = directory.authority(period.now).issue_client(key.public_key(), user, period)
     directory.create(name, certificate, key)
-    _report("Created", directory.path / f"{name}.pem", certificate, period)
+    _report(directory, "Created", directory.path / f"{name}.pem", certificate, period)
 
 
 @cert.command("list")
@@ -148,7 +148,7 @@ def renew(names: Sequence[str], directory: CertificateDirectory, period: Period)
     files. Members load them without a restart.
     """
     authority, trusted = directory.authority(period.now), load(directory.ca_file)
-    files = [directory.path / f"{_file_name(name.removesuffix('.pem'))}.pem" for name in names]
+    files = [directory.path / f"{_file_name(directory, name.removesuffix('.pem'))}.pem" for name in names]
     leaves = {file: load(file)[0] for file in files or directory.certificate_files()}
     if not leaves:
         raise click.ClickException(f"{directory.path} contains no member or client certificates")
@@ -163,7 +163,7 @@ def renew(names: Sequence[str], directory: CertificateDirectory, period: Period)
     for file, old in leaves.items():
         new = authority.renew(old, period)
         replace(file, [new])
-        _report("Renewed", file, new, period)
+        _report(directory, "Renewed", file, new, period)
 
 
 @cert.command("rotate-ca")
@@ -177,8 +177,8 @@ def rotate_ca(directory: CertificateDirectory, period: Period) -> None:
     """
     authority = new_authority(period)
     directory.add_authority(authority)
-    _report("Added a new CA to", directory.ca_file, authority.certificate, period)
-    click.echo("Install this file on every member and client, and then run `trioetcd cert renew`.")
+    _report(directory, "Added a new CA to", directory.ca_file, authority.certificate, period)
+    click.echo(escape_line(f"Install this file on every member and client, and then run {directory.command('renew')}."))
 
 
 @cert.command("retire-ca")
@@ -199,9 +199,11 @@ def _now() -> datetime:
     return datetime.now(UTC)
 
 
-def _file_name(name: str) -> str:
+def _file_name(directory: CertificateDirectory, name: str) -> str:
     if name.lower() in ("ca", "ca-previous"):
-        raise click.UsageError(f"the file name {name!r} is reserved for the CA, which `cert rotate-ca` replaces")
+        raise click.UsageError(
+            f"the file name {name!r} is reserved for the CA, which {directory.command('rotate-ca')} replaces"
+        )
     if not _FILE_NAME.fullmatch(name):
         raise click.UsageError(
             f"{name!r} cannot be used as a file name; expected letters, digits and _.@- "
@@ -224,11 +226,14 @@ def _general_name(host: str) -> x509.GeneralName:
     return x509.DNSName(name)
 
 
-def _report(action: str, file: Path, certificate: x509.Certificate, period: Period) -> None:
+def _report(
+    directory: CertificateDirectory, action: str, file: Path, certificate: x509.Certificate, period: Period
+) -> None:
     end = certificate.not_valid_after_utc
     click.echo(escape_line(f"{action} {file}, valid until {end:%Y-%m-%d}."))
     if end < period.end:
-        click.echo("Warning: the CA expires on that day; replace it with `trioetcd cert rotate-ca`.", err=True)
+        warning = f"Warning: the CA expires on that day; replace it with {directory.command('rotate-ca')}."
+        click.echo(escape_line(warning), err=True)
 
 
 def _common_name(name: x509.Name) -> str:

@@ -10,10 +10,12 @@ Files are replaced atomically, because a running member may read them at any tim
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Mapping
 from contextlib import ExitStack
 from datetime import datetime
 from pathlib import Path
+from typing import Final
 
 from click import ClickException
 from cryptography import x509
@@ -25,6 +27,9 @@ from trioetcd.cli.output_file import output_file
 from trioetcd.config.tls import NamedFile
 from trioetcd.net.tls.files import read_certificates, read_key
 
+DEFAULT_PATH: Final = Path("certs")
+_MOVE_AWAY: Final = "move it away first"
+
 
 class CertificateDirectory:
     """Methods raise `ClickException`, `BadFile` or `OSError`."""
@@ -35,6 +40,11 @@ class CertificateDirectory:
         self.ca_key_file = path / "ca.key"
         self.previous_key_file = path / "ca-previous.key"
 
+    def command(self, line: str) -> str:
+        """Format a `cert` command for a message. Without `--dir`, it could change the CA of another cluster."""
+        option = "" if self.path == DEFAULT_PATH else f" --dir {shlex.quote(str(self.path))}"
+        return f"`trioetcd cert {line}{option}`"
+
     def certificate_files(self) -> list[Path]:
         """Return the files that hold certificates, other than the CA file. Other tools also name keys `.pem`."""
         files = (file for file in sorted(self.path.iterdir()) if file.suffix == ".pem" and file != self.ca_file)
@@ -42,31 +52,38 @@ class CertificateDirectory:
 
     def authority(self, now: datetime | None = None) -> Authority:
         """Return the CA that signs. If `now` is given, it must be valid at that time."""
-        for file in (self.ca_file, self.ca_key_file):
-            if not file.exists():
-                raise ClickException(
-                    f"{file} does not exist; pass the CA's directory as --dir, or create a CA with `trioetcd cert ca`"
-                )
+        if missing := [file for file in (self.ca_file, self.ca_key_file) if not file.exists()]:
+            other = "copy that file from it" if len(missing) == 1 else f"create a CA with {self.command('ca')}"
+            raise ClickException(f"{missing[0]} does not exist; pass the CA's directory as --dir, or {other}")
         key = _load_key(self.ca_key_file)
         matching = [one for one in load(self.ca_file) if one.public_key() == key.public_key() and is_authority(one)]
         if not matching:
             raise ClickException(f"{self.ca_key_file} is not the key of any CA in {self.ca_file}")
         certificate = max(matching, key=lambda one: one.not_valid_after_utc)
         if now is not None and (end := certificate.not_valid_after_utc) <= now:
-            raise ClickException(f"the CA expired on {end:%Y-%m-%d}; replace it with `trioetcd cert rotate-ca`")
+            # An unfinished replacement blocks `rotate-ca`, and an expired CA cannot finish it.
+            first = f"move {self.previous_key_file} away, then " if self.previous_key_file.exists() else ""
+            raise ClickException(
+                f"the CA expired on {end:%Y-%m-%d}; {first}replace it with {self.command('rotate-ca')}"
+            )
         return Authority(certificate, key)
 
     def create(self, name: str, certificate: x509.Certificate, key: SigningKey) -> None:
         """Write a new certificate and its key. Neither file may exist."""
         self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
-        _create({self.path / f"{name}.key": _key_bytes(key), self.path / f"{name}.pem": _pem([certificate])})
+        key_file, file = self.path / f"{name}.key", self.path / f"{name}.pem"
+        remedy = _MOVE_AWAY
+        if file.exists() and (name != "ca" or key_file.exists()):
+            command = self.command("rotate-ca" if name == "ca" else f"renew {name}")
+            remedy = f"use {command}, or move its certificate and key away first"
+        _create({key_file: _key_bytes(key), file: _pem([certificate])}, remedy=remedy)
 
     def add_authority(self, new: Authority) -> None:
         """Trust and sign with a new CA. After a crash at any step, `ca.key` still belongs to a CA in `ca.pem`."""
         if self.previous_key_file.exists():
             raise ClickException(
                 f"the CA is already being replaced, because {self.previous_key_file} exists; "
-                "finish with `trioetcd cert renew` and `trioetcd cert retire-ca`"
+                f"finish with {self.command('renew')} and {self.command('retire-ca')}"
             )
         previous = self.authority()
         check_replaceable(self.ca_file)
@@ -80,7 +97,9 @@ class CertificateDirectory:
         current = self.authority().certificate
         retired = [one for one in load(self.ca_file) if one != current]
         if not retired and not self.previous_key_file.exists():
-            raise ClickException(f"{self.ca_file} contains only the current CA; `trioetcd cert rotate-ca` adds another")
+            raise ClickException(
+                f"{self.ca_file} contains only the current CA; {self.command('rotate-ca')} adds another"
+            )
         leaves = {file: load(file)[0] for file in self.certificate_files()}
         if dependent := [
             str(file)
@@ -89,7 +108,7 @@ class CertificateDirectory:
         ]:
             raise ClickException(
                 f"the previous CA signed {', '.join(dependent)}; "
-                "run `trioetcd cert renew` and install the new certificates first, or delete those that are unused"
+                f"run {self.command('renew')} and install the new certificates first, or delete those that are unused"
             )
         replace(self.ca_file, [current])
         self.previous_key_file.unlink(missing_ok=True)
@@ -119,17 +138,14 @@ def replace(path: Path, certificates: Iterable[x509.Certificate]) -> None:
         file.write(_pem(certificates))
 
 
-def _create(files: Mapping[Path, bytes]) -> None:
-    """Create all of the files or none."""
+def _create(files: Mapping[Path, bytes], *, remedy: str = _MOVE_AWAY) -> None:
+    """Create all of the files or none. `remedy` is the advice if a file exists."""
     with ExitStack() as undo:
         for path in files:
             try:
                 path.touch(mode=0o600 if path.suffix == ".key" else 0o644, exist_ok=False)
             except FileExistsError:
-                remedy = "rotate-ca" if path.stem == "ca" else "renew"
-                raise ClickException(
-                    f"{path} already exists; use `trioetcd cert {remedy}`, or move its certificate and key away first"
-                ) from None
+                raise ClickException(f"{path} already exists; {remedy}") from None
             undo.callback(path.unlink)
         for path, content in files.items():
             with output_file(path, keep_mode=True) as file:
