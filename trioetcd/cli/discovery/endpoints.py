@@ -24,11 +24,11 @@ _VERIFY_SECONDS: Final = 5.0
 
 
 async def discover_endpoints(
-    discovery: SrvDiscovery, *, authorities: NamedFile | None, is_insecure: bool, log: Logger
+    discovery: SrvDiscovery, *, authorities: NamedFile | None, is_insecure: bool, log: Logger, ca_flag: str = "--cacert"
 ) -> Sequence[Record]:
     """Return the client SRV records. Unless `is_insecure`, keep only endpoints verified by the CAs in `authorities`.
 
-    Raises `StartRefused` if none remain.
+    Raises `StartRefused` if none remain. Its message names `ca_flag` as the flag that sets `authorities`.
     """
     records = await look_up(discovery, _SERVICES)
     if is_insecure:
@@ -38,8 +38,8 @@ async def discover_endpoints(
     if not records:
         trusted = "the system CAs" if authorities is None else str(authorities)
         raise StartRefused(
-            f"--discovery-srv={discovery.domain} found no member with a certificate trusted by {trusted}; add "
-            "--insecure-discovery to accept unverified members"
+            f"--discovery-srv={discovery.domain} found no member with a certificate trusted by {trusted}; "
+            f"set {ca_flag} to their CA, or add --insecure-discovery if they do not use TLS"
         )
     return records
 

@@ -141,7 +141,10 @@ def _make_resolver(discovery: SrvDiscovery) -> dns.asyncresolver.Resolver:
     try:
         resolver = dns.asyncresolver.Resolver(configure=discovery.nameserver is None)
     except dns.resolver.NoResolverConfiguration as error:
-        raise StartRefused(f"no DNS server is configured ({error}); add --discovery-srv-nameserver") from error
+        raise StartRefused(
+            f"no DNS server is configured ({error}); add a nameserver to /etc/resolv.conf, or start a member with "
+            "--discovery-srv-nameserver"
+        ) from error
     if discovery.nameserver is not None:
         resolver.nameservers = [discovery.nameserver.address]
         resolver.port = discovery.nameserver.port

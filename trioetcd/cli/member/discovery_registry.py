@@ -8,6 +8,7 @@ The first `size` members to register form the cluster.
 
 from __future__ import annotations
 
+import shlex
 import ssl
 from collections.abc import Mapping
 from typing import Final
@@ -82,15 +83,28 @@ async def _size(client: Client, registry: str, discovery: KeyDiscovery) -> int:
     found_text = f"the key {key} is {text!r}" if text else f"there is no key {key}"
     raise StartRefused(
         f"--discovery-token={discovery.token}: {found_text}; set the cluster size with: "
-        f"trioetcd put {key} 3 --endpoints {','.join(discovery.endpoints)}"
+        f"trioetcd put {shlex.quote(key)} SIZE {shlex.join(_client_flags(discovery))}"
     )
+
+
+def _client_flags(discovery: KeyDiscovery) -> list[str]:
+    """Return the flags with which a command connects as this member does. The command prompts for the password."""
+    values = {
+        "endpoints": ",".join(discovery.endpoints),
+        "cacert": discovery.authorities,
+        "cert": discovery.certificate,
+        "key": discovery.key,
+        "insecure-skip-tls-verify": None if discovery.verifies else "true",
+        "user": discovery.credentials and discovery.credentials[0],
+    }
+    return [f"--{name}={value}" for name, value in values.items() if value]
 
 
 def _refuse_full(own: bytes, keys: Keys, size: int, discovery: KeyDiscovery) -> None:
     if own not in _first(keys, size) and len(_first(keys, size)) == size:
         raise StartRefused(
-            f"--discovery-token={discovery.token}: the cluster already has its {size} members; use trioetcd join to "
-            "add this member, or a new token to create a new cluster"
+            f"--discovery-token={discovery.token}: the cluster already has its {size} members; use trioetcd join "
+            "without the --discovery-* flags to add this member, or a new token to create a new cluster"
         )
 
 

@@ -86,5 +86,6 @@ async def _discovered(options: GatewayOptions, *, log: Logger) -> Sequence[Endpo
         authorities=NamedFile("--trusted-ca-file", Path(ca_file)) if ca_file else None,
         is_insecure=options.insecure_discovery,
         log=log,
+        ca_flag="--trusted-ca-file",
     )
     return [Endpoint(one.url.host, one.url.port, one.priority, one.weight) for one in records]
