@@ -216,7 +216,8 @@ def _require_advertised_client_urls(settings: Settings) -> None:
         listening = _urls(settings, "listen-client-urls")
         example = settings.text("listen-client-urls")
         if any(url.is_unspecified for url in listening):
-            example = ",".join(f"http://HOST:{url.port}" for url in listening) + ", where clients can reach HOST"
+            urls = (url._replace(host="HOST") if url.is_unspecified else url for url in listening)
+            example = f"{','.join(map(str, urls))}, where clients can reach HOST"
         raise ConfigError(
             "--advertise-client-urls is required when --listen-client-urls is set explicitly; "
             f"add --advertise-client-urls={example}"

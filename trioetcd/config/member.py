@@ -284,9 +284,14 @@ def _check_timing(config: MemberConfig) -> Iterator[str]:
     if heartbeat <= 0 or election <= 0:
         yield f"--heartbeat-interval={heartbeat} and --election-timeout={election} must be above 0 (in ms)"
     elif election < ELECTION_TICKS_MIN * heartbeat:
+        remedy = f"set it to {ELECTION_TICKS_MIN * heartbeat} or more"
+        if ELECTION_TICKS_MIN * heartbeat > ELECTION_TIMEOUT_MS_MAX:
+            remedy = (
+                f"set --heartbeat-interval to {min(election, ELECTION_TIMEOUT_MS_MAX) // ELECTION_TICKS_MIN} or less"
+            )
         yield (
             f"--election-timeout[{election}ms] should be at least as 5 times as --heartbeat-interval[{heartbeat}ms]; "
-            f"set it to {ELECTION_TICKS_MIN * heartbeat} or more"
+            f"{remedy}"
         )
     if election > ELECTION_TIMEOUT_MS_MAX:
         yield (f"--election-timeout[{election}ms] is too long, and should be set less than {ELECTION_TIMEOUT_MS_MAX}ms")
