@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 import trustme
-from click.testing import CliRunner
+from click.testing import CliRunner, Result
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from tests.harness.calls import wait_for
 from tests.harness.servers import free_ports, lone_member, running
 from tests.net.tls.authority import Authority
 from tests.net.tls.test_tls_server import revocation_list
@@ -62,6 +65,24 @@ def test_the_cli_reports_that_the_server_rejected_the_client_certificate(
     assert result.exit_code != 0
     assert "rejected our certificate" in result.stderr
     assert "ConnectionClosed" not in result.stderr
+
+
+@pytest.mark.slow
+def test_the_log_of_the_member_has_the_reason_that_the_client_refers_to(authority: Authority, tmp_path: Path) -> None:
+    def put(host: str) -> Result:
+        certificate, key = authority.issue(host)
+        files = [f"--cacert={authority.file.path}", f"--cert={certificate.path}", f"--key={key.path}"]
+        return CliRunner().invoke(main, ["put", "k", "v", f"--endpoints={secure}", "--command-timeout=2s", *files])
+
+    secure = f"https://127.0.0.1:{free_ports(1)[0]}"
+    member = lone_member("trioetcd", tmp_path, extra=["--client-cert-allowed-hostname=other"])
+    own = authority.issue("127.0.0.1", into=tmp_path)
+    flags = [*map(str, (*own, authority.file)), f"--listen-client-urls={member.client_url},{secure}"]
+    member.command = [*member.command, *flags]
+    with running(member):
+        assert "its log has the reason" in put("localhost").stderr
+        found = wait_for(lambda: re.search(r"; expected .*?(other)", member.log_tail()), "the reason", seconds_max=60)
+        assert put(found[1]).stdout == "OK\n"
 
 
 @pytest.mark.parametrize("transport", ["auto", "grpc", "json"])

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import codecs
 import re
+import shlex
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -47,10 +48,13 @@ def read_key(file: NamedFile, read: ReadFile) -> str:
     if label.startswith("ENCRYPTED") or "Proc-Type: 4,ENCRYPTED" in block:
         raise BadFile(
             f"{file} contains a password-protected key; "
-            f"expected an unencrypted key: openssl pkey -in {file.path} -out NEW.key"
+            f"expected an unencrypted key: openssl pkey -in {_quoted(file)} -out NEW.key"
         )
     if label.startswith("OPENSSH"):
-        raise BadFile(f"{file} contains an OpenSSH key; expected PEM: ssh-keygen -p -m PEM -f {file.path}")
+        raise BadFile(
+            f"{file} contains an OpenSSH key; expected PEM: for Ed25519, create a new key and certificate; "
+            f"for RSA or ECDSA, run: ssh-keygen -p -m PEM -f {_quoted(file)}"
+        )
     return block + "\n"
 
 
@@ -92,7 +96,9 @@ def _blocks(file: NamedFile, read: ReadFile, *, expected: str, converter: str) -
     if content[:1] == bytes([_DER_SEQUENCE]):
         if content[4:7] == b"\x02\x01\x03":  # version 3 of a PFX, RFC 7292
             converter = "openssl pkcs12 -nodes"
-        raise BadFile(f"{file} is binary (DER); expected {expected} in PEM: {converter} -in {file.path} -out NEW.pem")
+        raise BadFile(
+            f"{file} is binary (DER); expected {expected} in PEM: {converter} -in {_quoted(file)} -out NEW.pem"
+        )
     blocks = [(match[1], match[0].replace("\r", "")) for match in _BLOCK.finditer(_text(file, content))]
     if not blocks:
         what = "is empty" if not content.strip() else "contains no PEM block"
@@ -117,6 +123,10 @@ def _text(file: NamedFile, content: bytes) -> str:
         return content.removeprefix(codecs.BOM_UTF8).decode(encoding)
     except UnicodeDecodeError as error:
         raise BadFile(f"{file} is not a text file ({error}); expected PEM") from error
+
+
+def _quoted(file: NamedFile) -> str:
+    return shlex.quote(str(file.path))
 
 
 def _names(blocks: list[tuple[str, str]]) -> str:
