@@ -97,5 +97,7 @@ def test_a_command_that_fails_without_quorum_reports_that_there_is_no_leader() -
             while client.status().leader:
                 time.sleep(0.01)
         found = run("member", "list", "--command-timeout=1s", f"--endpoints={server.endpoints[0]}")
+        server.start(1)
+        assert run("member", "list", "--command-timeout=60s", f"--endpoints={server.endpoints[0]}").exit_code == 0
     assert found.exit_code == 1
     assert "the cluster has no leader; a majority of its members must be running" in found.stderr

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from unittest.mock import AsyncMock
 
 import pytest
+import trio
 from trio.testing import MockClock
 
 from trioetcd.api import messages as m
@@ -22,7 +24,7 @@ class Refusing:
     """A client that raises the queued errors first, and then forwards requests normally."""
 
     def __init__(self, client: Client) -> None:
-        self.refusals: list[ErrorKind] = []
+        self.refusals: list[ErrorKind | None] = []
         self.ops_max = 128
         self._client = client
 
@@ -79,3 +81,59 @@ async def test_make_mirror_reports_the_first_uncopied_revision_as_the_resume_rev
         target.write.side_effect = [None, error_of(*ErrorKind.PERMISSION_DENIED.value)]
         with pytest.raises(Refusal, match=r"--rev=3$"):
             await Copy(source.client, target, b"", b"").run(2)
+
+
+class Mirroring:
+    """Runs `make-mirror` between two clusters. Each run starts without state, as the command does."""
+
+    def __init__(self, source: Client, destination: Client) -> None:
+        self._source = source
+        self._destination = destination
+        self.refusing = Refusing(destination)
+
+    async def run(self, revision: int = 0) -> str:
+        """Mirror until nothing is left to copy, and return the error message, if any."""
+        try:
+            with trio.move_on_after(10):
+                await Copy(self._source, Target(self.refusing, 1), b"", b"").run(revision)  # type: ignore[arg-type]
+        except Refusal as refusal:
+            return str(refusal)
+        return ""
+
+    async def differences(self) -> set[tuple[bytes, bytes]]:
+        one, other = [(await client.get("", prefix=True)).kvs for client in (self._source, self._destination)]
+        return {(kv.key, kv.value) for kv in one} ^ {(kv.key, kv.value) for kv in other}
+
+
+async def test_make_mirror_resumes_at_the_suggested_revision(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as source, MemoryCluster(1) as copied:
+        mirroring = Mirroring(source.client, copied.client)
+        await source.client.txn(success=[put_op("a", "1"), put_op("b", "1")])
+        await source.client.delete("a")
+        mirroring.refusing.refusals = [ErrorKind.PERMISSION_DENIED, None]  # in the middle of a revision
+        (revision,) = re.findall(r"to resume, add --rev=(\d+)", await mirroring.run(2))
+        assert await mirroring.run(int(revision)) == ""
+        assert await mirroring.differences() == set()
+
+
+@pytest.mark.parametrize("cause", ["compaction", "interrupted copy"])
+async def test_a_full_copy_and_the_removal_of_deleted_keys_repair_a_mirror(
+    autojump_clock: MockClock, cause: str
+) -> None:
+    async with MemoryCluster(1) as source, MemoryCluster(1) as copied:
+        mirroring = Mirroring(source.client, copied.client)
+        await source.client.txn(success=[put_op("a", "1"), put_op("b", "1")])
+        if cause == "interrupted copy":
+            mirroring.refusing.refusals = [ErrorKind.PERMISSION_DENIED, None]
+        message = await mirroring.run()
+        await source.client.delete("a")
+        await source.client.put("b", "2")
+        if cause == "compaction":
+            await source.client.compact(4)
+            message = await mirroring.run(3)
+        assert ("Run again without --rev" if cause == "compaction" else "run the command again") in message
+        assert await mirroring.run() == ""
+        assert await mirroring.differences() == {(b"a", b"1")}
+        assert "remove from the destination any keys that were deleted in the meantime" in message
+        await copied.client.delete("a")
+        assert await mirroring.differences() == set()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -15,9 +16,21 @@ from click.testing import CliRunner
 
 from tests.harness.servers import REPOSITORY
 from trioetcd.cli import main
+from trioetcd.cli.member.cluster_command import cluster
 from trioetcd.cli.member.local_cluster import configure
+from trioetcd.config import ConfigError
 
 pytestmark = pytest.mark.process
+
+
+def assert_restarts(message: str, endpoints: str) -> None:
+    (line,) = re.findall("m2 exited with code -9; to restart it: trioetcd (.*)", message)
+    with subprocess.Popen([sys.executable, "-m", "trioetcd", *shlex.split(line)], cwd=REPOSITORY) as member:
+        try:
+            get = ["get", "a", "--command-timeout=60s", "--endpoints", endpoints.split(",")[1]]
+            assert CliRunner().invoke(main, get).output == "a\nb\n"
+        finally:
+            member.kill()
 
 
 @pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGHUP])
@@ -53,6 +66,9 @@ def test_the_cluster_command_serves_requests_and_stops_its_members_on_sigint_or_
             result = CliRunner().invoke(main, [*words, "--endpoints", endpoints])
             assert result.exit_code == 0, result.output
         assert result.output == "b\n"
+        if stop is signal.SIGINT:
+            os.kill(pids[1], signal.SIGKILL)
+            assert_restarts(process.stdout.readline(), endpoints)
     finally:
         process.send_signal(stop)
         rest = process.communicate(timeout=60)[0]
@@ -73,7 +89,7 @@ def test_clusters_that_start_concurrently_choose_different_ports(tmp_path: Path)
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
-        (["3"], "has a 1-member cluster: run `trioetcd cluster 1`, or use another --folder"),
+        (["3"], "has a 1-member cluster"),
         (["1", "--max-wals=3"], "was not created with --max-wals=3"),
         (["1", "--name=a"], "--name differs between members"),
     ],
@@ -84,6 +100,27 @@ def test_arguments_that_conflict_with_the_existing_cluster_config_are_rejected(
     (tmp_path / "m1.yaml").write_text("name: m1")
     result = CliRunner().invoke(main, ["cluster", "--folder", str(tmp_path), *arguments])
     assert (result.exit_code, reason in result.output) == (1, True), result.output
+
+
+def test_a_conflict_with_an_existing_cluster_is_resolved_as_suggested(tmp_path: Path) -> None:
+    def refusal(size: int, flags: dict[str, str]) -> str:
+        with pytest.raises(ConfigError, match="or use another --folder") as refused:
+            configure(size, folder, flags, reserved)
+        assert len(configure(size, tmp_path / f"other {size}", flags, reserved)) == size
+        return str(refused.value)
+
+    folder = tmp_path / "a cluster"
+    with ExitStack() as reserved:
+        members = configure(2, folder, {}, reserved)
+        (line,) = re.findall("run `trioetcd cluster (.*)`", refusal(3, {}))
+        given = cluster.make_context("cluster", shlex.split(line)).params
+        assert given["folder"] == folder
+        assert configure(given["size"], folder, {}, reserved) == members
+
+        assert f"edit {members[0].file} and the other members' files" in refusal(2, {"max-wals": "3"})
+        for member in members:
+            member.file.write_text(f"{member.file.read_text()}\nmax-wals: 3\n")
+        assert configure(2, folder, {"max-wals": "3"}, reserved) == members
 
 
 def test_an_invalid_flag_leaves_no_files_behind(tmp_path: Path) -> None:

@@ -111,16 +111,15 @@ async def import_(call: Invocation, file: Path) -> None:
 
     FILE is validated before anything is written. Existing keys are overwritten, so an import can be repeated.
     """
-    if str(file) == "-":
-        lines = _numbered(sys.stdin)
-    else:
+    is_stdin = str(file) == "-"
+    if not is_stdin:
         with file.open(encoding="utf-8-sig") as text:
             for _ in _numbered(text):
                 pass
-        lines = _numbered(file.open(encoding="utf-8-sig"))
     count = _Count("imported")
     try:
-        await _import(call.client, lines, count)
+        with nullcontext(sys.stdin) if is_stdin else file.open(encoding="utf-8-sig") as source:
+            await _import(call.client, _numbered(source), count)
     finally:
         count.end()
 

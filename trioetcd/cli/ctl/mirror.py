@@ -38,6 +38,7 @@ _BATCH_BYTES: Final = 256 << 10  # for the initial copy; well below the 1.5 MiB 
 _TRANSIENT_ERRORS: Final = (Unavailable, DeadlineExceeded, NoSpace)
 """Transient errors. `_TOO_MANY` is also transient, but can only be identified by its message."""
 _TOO_MANY: Final = ErrorKind.REQUEST_TOO_MANY_REQUESTS.message
+_REMOVE_DELETED: Final = "manually remove from the destination any keys that were deleted in the meantime"
 
 
 @command("make-mirror", needs="make-mirror takes one destination argument")
@@ -147,7 +148,9 @@ class Copy:
             if revision <= 1:
                 revision = await self._copy_state() + 1
         except EtcdError as error:
-            raise Refusal(f"{error.message}; the initial copy is incomplete, so run the command again") from error
+            raise Refusal(
+                f"{error.message}; the initial copy is incomplete, so run the command again, and {_REMOVE_DELETED}"
+            ) from error
         async with self._source.watch(self._prefix, prefix=True, start_revision=revision) as watch:
             try:
                 async for events in watch.revisions():
@@ -158,7 +161,7 @@ class Copy:
             except Compacted as error:
                 raise Refusal(
                     f"{error.message}: cannot resume at revision {revision}. Run again without --rev for a full copy, "
-                    "and manually remove from the destination any keys that were deleted in the meantime"
+                    f"and {_REMOVE_DELETED}"
                 ) from error
             except EtcdError as error:
                 raise Refusal(f"{error.message}; to resume, add --rev={revision}") from error

@@ -8,6 +8,7 @@ FOLDER/m1/          the data directory
 from __future__ import annotations
 
 import json
+import shlex
 import signal
 import socket
 import subprocess
@@ -69,9 +70,8 @@ def configure(size: int, folder: Path, flags: Mapping[str, str], reserved: ExitS
     files = [folder / f"{name}.yaml" for name in names]
     found = sorted(folder.glob("m*.yaml"))
     if found and found != files:
-        raise ConfigError(
-            f"{folder} has a {len(found)}-member cluster: run `trioetcd cluster {len(found)}`, or use another --folder"
-        )
+        command = f"trioetcd cluster {len(found)} --folder {shlex.quote(str(folder))}"
+        raise ConfigError(f"{folder} has a {len(found)}-member cluster: run `{command}`, or use another --folder")
     requested = gather(flags, {})
     for file in found:
         stored = gather({"config-file": str(file)}, {})
@@ -197,7 +197,8 @@ async def _report_exits(
 
     async def report(member: _Member) -> None:
         code = await processes[member.name].wait()
-        click.echo(f"{member.name} exited with code {code}; to restart it: trioetcd serve --config-file {member.file}")
+        command = f"trioetcd serve --config-file {shlex.quote(str(member.file))}"
+        click.echo(f"{member.name} exited with code {code}; to restart it: {command}")
 
     async with trio.open_nursery() as nursery:
         for member in members:
