@@ -213,12 +213,17 @@ def _network(network: NetworkMetrics, member_id: int) -> Iterator[Metric]:
         yield from _snapshots_in_flight(network.peers)
 
 
-def _process(process: ProcessMetrics) -> Iterator[Metric]:
-    yield from _gauges(PROCESS_GAUGES, process)
+def certificate_families(process: ProcessMetrics) -> Iterator[Metric]:
+    """Yield the validity periods, which members and the gRPC proxy export."""
     if expiries := process.certificate_expiries:
         names, lifetimes = ("endpoint", "kind", "name", "serial"), process.certificate_lifetimes_seconds
         yield _gauge("trioetcd_certificate_expiry_timestamp_seconds", "End of the validity period.", names, expiries)
         yield _gauge("trioetcd_certificate_lifetime_seconds", "Length of the validity period.", names, lifetimes)
+
+
+def _process(process: ProcessMetrics) -> Iterator[Metric]:
+    yield from _gauges(PROCESS_GAUGES, process)
+    yield from certificate_families(process)
     if free := process.disk_free_bytes:
         labels, required = ("directory",), process.disk_required_bytes
         yield _gauge("trioetcd_disk_free_bytes", "Free space on the disk of the data or WAL directory.", labels, free)

@@ -22,6 +22,7 @@ from trioetcd.frontend.routes import Route, Routes, build_routes
 from trioetcd.log import Logger
 from trioetcd.metrics import CONTENT_TYPE, UNKNOWN_VERSION, RpcCalls
 from trioetcd.metrics.rpcs import RpcCounters
+from trioetcd.node.background.certificates import CertificateMonitor
 from trioetcd.node.calls import CallContext
 from trioetcd.node.diagnostics import task_tree
 from trioetcd.node.diagnostics.profiling import SampleStacks
@@ -52,9 +53,16 @@ def _log_every_call(log: Logger) -> CallMonitor:
 class ProxyView:
     """Implements `FrontendMember` for the proxy."""
 
-    def __init__(self, services: ProxyServices, upstream: Upstream, monitor: CallMonitor | None) -> None:
+    def __init__(
+        self,
+        services: ProxyServices,
+        upstream: Upstream,
+        monitor: CallMonitor | None,
+        certificates: CertificateMonitor | None = None,
+    ) -> None:
         self.services = services
         self._upstream = upstream
+        self._certificates = certificates
         self._counters = RpcCounters()
         if monitor is not None:
             self._counters.watch(monitor)
@@ -93,7 +101,12 @@ class ProxyView:
         return self._counters.of(rpc, client_version)
 
     def metrics_text(self) -> bytes:
-        return self._counters.text() + self.coalescing_metrics()
+        text = self._counters.text() + self.coalescing_metrics()
+        if self._certificates is None:
+            return text
+        from trioetcd.metrics.registry import certificates_text  # noqa: PLC0415 # prometheus_client is slow to import
+
+        return text + certificates_text(self._certificates.metrics())
 
     def coalescing_metrics(self) -> bytes:
         watches, cache = self.services.watches, self.services.cache
@@ -140,6 +153,7 @@ async def run_proxy(
     settings: ProxySettings,
     registry: Registry,
     sample_stacks: SampleStacks | None = None,
+    certificates: CertificateMonitor | None = None,
     log: Logger,
     stop: trio.Event,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
@@ -147,6 +161,7 @@ async def run_proxy(
     """Serve until `stop` is set, then give requests in flight `GRACE_SECONDS` to finish.
 
     `metrics_listeners` serve only metrics and health checks. `sample_stacks` enables pprof on `listeners`.
+    `/proxy/metrics` includes the validity periods that `certificates` has found.
     """
     async with trio.open_nursery() as background:
         services = ProxyServices(
@@ -156,7 +171,7 @@ async def run_proxy(
             is_ordered=settings.is_ordered,
             max_request_bytes=settings.max_request_bytes,
         )
-        view = ProxyView(services, upstream, _log_every_call(log) if settings.logs_calls else None)
+        view = ProxyView(services, upstream, _log_every_call(log) if settings.logs_calls else None, certificates)
         max_request_bytes = settings.max_request_bytes
         pages = _proxy_pages(view, upstream, Cors())
         if sample_stacks is not None:

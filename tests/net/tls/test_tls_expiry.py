@@ -14,15 +14,18 @@ import trio
 import trustme
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
+from prometheus_client.parser import text_string_to_metric_families
 from structlog.testing import LogCapture
 
 from tests.harness.certificates import issue_for_days
 from tests.harness.servers import free_ports
+from tests.harness.wire import Connection
 from tests.net.tls.test_tls_server import revocation_list, serving, shake
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.net.tls.certificate import Certificate, parse_certificate
 from trioetcd.net.tls.expiry import DAY_SECONDS, RECENT_MAX, Expiry, PresentedCertificates
 from trioetcd.node.background.certificates import CertificateMonitor
+from trioetcd.testing.server import MemoryServer
 
 CA = trustme.CA()
 
@@ -123,13 +126,25 @@ async def test_warnings_start_30_days_before_the_expiry(autojump_clock, nursery,
 
 
 @pytest.mark.process
-def test_the_grpc_proxy_warns_about_its_certificate(tmp_path: Path) -> None:
+def test_the_grpc_proxy_warns_about_its_certificate_and_exports_its_expiry(tmp_path: Path) -> None:
     file, key = issue_for_days(CA, tmp_path / "proxy", name="proxy", days=(-345, 20))
-    port, nobody = free_ports(2)
+    port, metrics_port = free_ports(2)
     command = [sys.executable, "-m", "trioetcd", "grpc-proxy", "start", f"--cert-file={file}", f"--key-file={key}"]
-    command += [f"--listen-addr=127.0.0.1:{port}", f"--endpoints=127.0.0.1:{nobody}"]
-    with subprocess.Popen(command, stderr=subprocess.PIPE) as process:
+    command += [f"--listen-addr=127.0.0.1:{port}", f"--metrics-addr=http://127.0.0.1:{metrics_port}"]
+    with (
+        MemoryServer() as server,
+        subprocess.Popen([*command, f"--endpoints={server.endpoints[0]}"], stderr=subprocess.PIPE) as process,
+    ):
         try:
             assert b"a certificate expires soon" in process.stderr.readline()
+            with Connection(("127.0.0.1", metrics_port)) as connection:
+                text = connection.request("GET", "/proxy/metrics").body.decode()
         finally:
             process.kill()
+    samples = {one.name: one for family in text_string_to_metric_families(text) for one in family.samples}
+    certificate = x509.load_pem_x509_certificate(file.read_bytes())
+    expiry = samples["trioetcd_certificate_expiry_timestamp_seconds"]
+    serial = f"{certificate.serial_number:x}"
+    assert expiry.labels == {"endpoint": "client", "kind": "certificate", "name": "proxy", "serial": serial}
+    assert expiry.value == certificate.not_valid_after_utc.timestamp()
+    assert samples["trioetcd_certificate_lifetime_seconds"].value == pytest.approx(365 * DAY_SECONDS, abs=60)

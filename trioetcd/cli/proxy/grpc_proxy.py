@@ -102,6 +102,7 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
         metrics_listeners = await network.listen(metrics_urls)
         async with trio.open_nursery() as nursery:
             await nursery.start(partial(stop_on_signals, stop.set, log=log))
+            monitor = None
             if tls_server is not None:
                 monitor = CertificateMonitor(
                     read=tls_server.expiries, wall_seconds=lambda: datetime.now(UTC).timestamp(), log=log
@@ -118,6 +119,7 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
                     settings=settings,
                     registry=registry,
                     sample_stacks=Profiler().sample if options["enable_pprof"] else None,
+                    certificates=monitor,
                     log=log,
                     stop=stop,
                     task_status=task_status,

@@ -12,6 +12,7 @@ from typing import Final
 import trio
 
 from trioetcd.log import Logger, Throttle
+from trioetcd.metrics import ProcessMetrics
 from trioetcd.net.tls.expiry import DAY_SECONDS, Expiry
 
 CHECK_INTERVAL_SECONDS: Final = 10.0
@@ -48,6 +49,18 @@ class CertificateMonitor:
             return None
         first = min(candidates, key=lambda one: (not one.is_due(now), one.expires_at))
         return {**first._asdict(), "is_due": first.is_due(now), "seconds_left": first.expires_at - now}
+
+    def metrics(self) -> ProcessMetrics:
+        """Return the result of the last check, in the certificate fields of `ProcessMetrics`."""
+        # Metrics need no login, so they do not name clients. Among equal labels, the earliest expiry comes last.
+        series: dict[tuple[str, ...], Expiry] = {
+            (one.endpoint, one.kind, *(("", "") if one.kind == "presented" else (one.name, one.serial))): one
+            for one in sorted(self.expiries, key=lambda one: -one.expires_at)
+        }
+        return ProcessMetrics(
+            certificate_expiries={labels: one.expires_at for labels, one in series.items()},
+            certificate_lifetimes_seconds={labels: one.lifetime_seconds for labels, one in series.items()},
+        )
 
     def _check(self) -> None:
         now = self._wall_seconds()

@@ -9,7 +9,6 @@ from trioetcd.api import messages as m
 from trioetcd.config import MemberConfig
 from trioetcd.metrics import NetworkMetrics, PeerMetrics, ProcessMetrics, ServerMetrics, StoreMetrics
 from trioetcd.metrics.source import StandbyMetrics
-from trioetcd.net.tls.expiry import Expiry
 from trioetcd.node.background.certificates import CertificateMonitor
 from trioetcd.node.background.file_descriptors import DescriptorMonitor
 from trioetcd.node.components import Components
@@ -145,14 +144,7 @@ class MemberMetricsSource:
     def process_metrics(self) -> ProcessMetrics:
         descriptors = self._descriptors.status()
         disks = self._components.disk_space.last.items()
-        # Metrics need no login, so they do not name clients. Among equal labels, the earliest expiry comes last.
-        certificates: dict[tuple[str, ...], Expiry] = {
-            (one.endpoint, one.kind, *(("", "") if one.kind == "presented" else (one.name, one.serial))): one
-            for one in sorted(self.certificates.expiries, key=lambda one: -one.expires_at)
-        }
-        return ProcessMetrics(
-            certificate_expiries={labels: one.expires_at for labels, one in certificates.items()},
-            certificate_lifetimes_seconds={labels: one.lifetime_seconds for labels, one in certificates.items()},
+        return self.certificates.metrics()._replace(
             descriptors_used=descriptors.used,
             descriptors_limit=descriptors.limit,
             wal_written_bytes=self._recovered.wal.status().written_bytes,
