@@ -91,6 +91,7 @@ def test_a_call_from_the_client_thread_is_refused_and_a_release_or_close_is_not(
     client = etcd.connect()
     with pytest.raises(RuntimeError, match="make this call from another thread"):
         in_client_thread(client, lambda: client.get("k"))
+    assert client.get("k").header.revision
     lock = client.lock("name", ttl=60)
     assert lock.acquire()
     in_client_thread(client, lock.release)

@@ -33,6 +33,8 @@ with connect(sys.argv[1:], random=random.Random(1)) as client:
                 next(watch)
             except RuntimeError as error:
                 print(error)
+            with view.watch("k", start_revision=1) as own:
+                assert next(iter(own)).key == b"k"
             sys.exit()  # leaves the parent's blocks
         assert os.waitpid(child, 0)[1] == 0
         assert client.txn(compare=[lock.guard]).succeeded

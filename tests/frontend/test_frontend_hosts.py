@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from trio.testing import MockClock
 
 from trioetcd.config import Url
+from trioetcd.config.build import member_config
+from trioetcd.config.sources import gather
 from trioetcd.net.http11 import ClientConnection, Response
 from trioetcd.testing.cluster import MemoryCluster
 
@@ -59,6 +63,16 @@ async def test_the_host_whitelist_is_enforced(autojump_clock: MockClock, host: s
                 assert len(response.body) == 362 + len(name)
                 assert response.headers[b"content-type"] == b"text/plain; charset=utf-8"
                 assert b"access-control-allow-origin" not in response.headers
+
+
+@pytest.mark.parametrize("host", ["stranger:2379", "ETCD", "[::2]:2379"])
+async def test_the_suggested_whitelist_admits_the_host(autojump_clock: MockClock, host: str) -> None:
+    async with MemoryCluster(1, **SETTINGS) as cluster:
+        refused = await ask(cluster, "GET", "/health", host=host)
+    flags = dict(re.findall(r'etcd --(\S+) "(.*)"', refused.body.decode()))
+    assert flags
+    async with MemoryCluster(1, host_whitelist=member_config(gather(flags, {})).host_whitelist) as cluster:
+        assert (await ask(cluster, "GET", "/health", host=host)).status == 200
 
 
 async def test_cors_headers_are_sent_only_to_allowed_origins(autojump_clock: MockClock) -> None:

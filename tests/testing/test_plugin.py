@@ -221,3 +221,39 @@ def test_a_failing_test_reports_member_logs_and_a_seed_to_reproduce_the_failure(
     assert "1 failed, 5 deselected" in again
     assert "leader" in seeded_log(again)
     assert seeded_log(again) == seeded_log(first)
+
+
+MISUSED = """
+import pytest, trio
+
+def test_sync({fixture}):
+    pass
+
+@pytest.mark.etcd(size=1, tls=True)
+{keyword}def test_tls({fixture}):
+    pass
+
+@pytest.mark.etcd({size})
+def test_marker(etcd):
+    pass
+
+@pytest.mark.etcd(size=1, virtual_timeout={seconds})
+async def test_slow(virtual_etcd):
+    await trio.sleep(10)
+"""
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_misused_fixtures_work_after_the_suggested_change(tmp_path: Path) -> None:
+    wrong = MISUSED.format(fixture="virtual_etcd", keyword="async ", size="1", seconds=5)
+    (tmp_path / "test_wrong.py").write_text(wrong)
+    (tmp_path / "test_right.py").write_text(
+        MISUSED.format(fixture="etcd_cluster", keyword="", size="size=1", seconds=20)
+    )
+    command = [sys.executable, "-m", "pytest", "-rA", "-p", "trioetcd.testing.fixtures"]
+    environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    output = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False).stdout
+    for advice in ("otherwise use etcd_cluster", "use etcd_cluster for tls=", "such as size=5", "virtual_timeout=..."):
+        assert advice in output
+    assert (output.count("PASSED test_wrong"), output.count("PASSED test_right")) == (0, 4)

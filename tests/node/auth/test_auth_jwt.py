@@ -13,7 +13,13 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
+from cryptography.hazmat.primitives.serialization import (
+    BestAvailableEncryption,
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    PublicFormat,
+)
 
 from trioetcd import json_text
 from trioetcd.api.errors import ApiError
@@ -51,6 +57,7 @@ def certificate(key: Any) -> bytes:
 FILES = {
     "rsa": pem(RSA),
     "rsa.old": RSA.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption()),
+    "rsa.locked": RSA.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"secret")),
     "rsa.pub": public_pem(RSA),
     "rsa.crt": certificate(RSA),
     "other": pem(rsa.generate_private_key(65537, 2048)),
@@ -231,6 +238,23 @@ def test_a_public_key_is_not_accepted_as_an_hmac_secret() -> None:
 def test_unusable_keys_prevent_startup(method: str, private: str, public: str, reason: str) -> None:
     with pytest.raises(StartRefused, match=reason):
         signed(method, private, public)
+
+
+@pytest.mark.parametrize(
+    ("method", "wrong", "advice", "corrected"),
+    [
+        ("HS256", "nowhere", "expected a key file", "secret"),
+        ("RS256", "rsa.locked", "an unencrypted PEM private key for RS256", "rsa"),
+        ("ES384", "p256", "an unencrypted PEM private key for ES384", "p384"),
+    ],
+)
+def test_the_kind_of_key_that_a_refusal_names_signs_tokens(
+    method: str, wrong: str, advice: str, corrected: str
+) -> None:
+    with pytest.raises(StartRefused, match=advice):
+        signed(method, wrong)
+    tokens = signed(method, corrected)
+    assert tokens.find(tokens.issue("", "alice", 3), 3) == AuthInfo("alice", 3)
 
 
 def test_the_signature_of_a_repeatedly_rejected_token_is_checked_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
