@@ -152,3 +152,14 @@ async def test_forwarded_keep_alives_reuse_one_connection_until_the_idle_timeout
     with pytest.raises(ForwardFailed):
         await forwarder.keep_alive(2, [7])
     assert await forwarder.keep_alive(2, [7]) == {7: 60}
+
+
+async def test_a_keep_alive_fails_cleanly_once_the_forwarder_has_stopped(cluster, autojump_clock):
+    """A member cancels its tasks together, so a client's task may run once more after the forwarder's."""
+    one, _ = await cluster.pair()
+    forwarder = LeaseForwarder(transport=one.transport)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(forwarder.run)
+        nursery.cancel_scope.cancel()
+    with pytest.raises(ForwardFailed, match="stopping"):
+        await forwarder.keep_alive(2, [7])

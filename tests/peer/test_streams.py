@@ -432,3 +432,14 @@ async def test_a_peer_is_down_only_if_the_latest_dial_to_each_address_was_refuse
     await connect(between)
     assert await connect("refused") is PeerFailure
     assert await connect("refused") is PeerGone
+
+
+async def test_peers_can_be_added_at_any_point_while_the_transport_is_stopping(autojump_clock, cluster) -> None:
+    for member_id in range(1, 20):  # the tasks of one scheduler pass run in random order
+        node = await cluster.add(member_id, peers=[member_id])
+        node.scope.cancel()
+        for count in range(1, 6):
+            await trio.lowlevel.checkpoint()
+            if count >= member_id % 4:
+                node.transport.reconcile([PeerInfo(100 + peer, (cluster.url(100),)) for peer in range(count)], ())
+        assert len(node.transport.status().peers) == 5

@@ -125,7 +125,10 @@ class LeaseForwarder:
         """Run the batch-sending tasks until cancelled."""
         async with trio.open_nursery() as self._nursery:
             task_status.started()
-            await trio.sleep_forever()
+            try:
+                await trio.sleep_forever()
+            finally:
+                self._nursery = None  # it closes before the callers have all seen their own cancellation
 
     async def keep_alive(self, member_id: int, lease_ids: Sequence[int]) -> dict[int, int]:
         """Renew leases and return their TTLs in seconds by ID, with 0 for a lease that does not exist."""
@@ -139,7 +142,8 @@ class LeaseForwarder:
 
     async def _join_batch(self, member_id: int, lease_ids: Sequence[int]) -> dict[int, int]:
         """Add leases to the next batch, and return the TTLs of the whole batch."""
-        assert self._nursery is not None, "the forwarder is not running"
+        if self._nursery is None:
+            raise ForwardFailed("the member is stopping")
         parked = Parked()
         self._waiting.setdefault(member_id, []).append((lease_ids, parked))
         if member_id not in self._sending:

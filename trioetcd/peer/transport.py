@@ -129,15 +129,14 @@ class Transport:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run the connections until cancelled, then close them all immediately."""
-        try:
-            async with trio.open_nursery() as nursery:
-                self._nursery = nursery
+        async with trio.open_nursery() as self._nursery:
+            try:
                 for peer in self._peers.values():
-                    nursery.start_soon(peer.run, name=f"peer {peer.link.peer_id:x}")
+                    self._nursery.start_soon(peer.run, name=f"peer {peer.link.peer_id:x}")
                 task_status.started()
                 await self._flush_delayed()
-        finally:
-            self._nursery = None
+            finally:
+                self._nursery = None  # other tasks can run between its closing and the end of the block
 
     async def _flush_delayed(self) -> None:
         """Flush non-urgent messages after `DELAY_SECONDS`, so a slower follower confirms many reads in one batch."""
