@@ -21,8 +21,12 @@ _EMPTY_AT_REST = (
 )
 
 
-async def check_at_rest(cluster: MemoryCluster, model: Model, learner_ids: set[int]) -> None:
+async def check_at_rest(cluster: MemoryCluster, model: Model, learner_ids: set[int], compaction_seconds: float) -> None:
     await cluster.wait_converged(timeout_seconds=15)
+    # A member that has just caught up may have to hash its whole history for each of the last ten compactions.
+    with trio.move_on_after(compaction_seconds):
+        while any("compaction_hashes" in name for name in _leftovers(cluster, model)):  # noqa: ASYNC110 # no event
+            await trio.sleep(0.1)
     with trio.move_on_after(10):
         while any(_leftovers(cluster, model)):  # noqa: ASYNC110 # no event covers all of them
             await trio.sleep(0.1)

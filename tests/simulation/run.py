@@ -23,7 +23,7 @@ from tests.simulation.crash_images import CrashImages
 from tests.simulation.direct import DirectPeers
 from tests.simulation.disaster_recovery import check_first_start, check_restore
 from tests.simulation.final_state import check_at_rest
-from tests.simulation.health import Health
+from tests.simulation.health import Health, compaction_seconds
 from tests.simulation.member import ThreadedMember
 from tests.simulation.model import GUEST, Model
 from tests.simulation.monitor import Monitor
@@ -136,7 +136,8 @@ class _Simulation:
         await self._set_up()
         async with proxied(cluster) if self._world.has_proxy else nullcontext(), self._connected():
             await self._run_clients()
-        await check_at_rest(cluster, self._model, {member.id for member in self._operations.learners})
+        learner_ids = {member.id for member in self._operations.learners}
+        await check_at_rest(cluster, self._model, learner_ids, compaction_seconds(self._world, self._model))
         self._check_new_disks()
         async with self._connected():
             await self._alarms.check_altered_records()
