@@ -7,7 +7,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from tests.harness.tiers import Unavailable, require
@@ -25,6 +25,15 @@ def small_disk(mount_point: Path, size_bytes: int = _DISK_BYTES) -> Iterator[Pat
         if not holder.stdout.readline():
             raise Unavailable("this machine does not allow mounting a tmpfs in a user namespace")
         yield Path(f"/proc/{holder.pid}/root{mount_point}")
+
+
+def removed_bytes(disk: Path) -> int:
+    """Return the space on a `small_disk` that is taken by deleted files, which are freed once they are closed."""
+    used_bytes = shutil.disk_usage(disk).used
+    for path in disk.rglob("*"):
+        with suppress(FileNotFoundError):
+            used_bytes -= path.stat().st_blocks * 512
+    return used_bytes
 
 
 @contextmanager

@@ -26,7 +26,7 @@ from tests.harness.releases import earlier_command, extract_earlier_version
 from tests.harness.servers import Server, cluster_of, command_of, free_ports, running
 from tests.harness.wire import Connection
 from tests.process.page import Page
-from tests.process.small_disk import filled, small_disk
+from tests.process.small_disk import filled, removed_bytes, small_disk
 from tests.ui.browser import browsing, chromium
 from trioetcd.api import messages as m
 from trioetcd.api.standby import Action, StandbyRequest
@@ -295,6 +295,10 @@ def test_defrag_reclaims_the_space_that_an_unfinished_resync_takes_from_the_next
                     return bool(copy.call(StandbyRequest(Action.CHECK, bump=7 << 20)))
                 return False
 
+            def has_released_logs() -> bool:
+                return len(list(disk.rglob("*.log"))) == 1 and not removed_bytes(disk)
+
+            page.wait_for(has_released_logs, "LevelDB's old logs to be freed")  # the resync would fit in their space
             with filled(disk, left_bytes=DATABASE_RESERVE_BYTES + SEGMENT_BYTES):
                 page.wait_for(lambda: not has_space(), "the disk to be measured")
                 if command == "follow":
