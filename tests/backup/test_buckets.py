@@ -318,6 +318,18 @@ async def test_one_backup_job_fails_if_two_jobs_write_to_the_same_destination(ar
     assert archive.restored_hash() == machine_of(pair.source).store.hash_kv().hash
 
 
+def test_a_snapshot_is_saved_once_its_url_names_an_object(url: str, tmp_path: Path) -> None:
+    def save(target: str) -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-m", "trioetcd", "snapshot", "save", target, f"--endpoints={member.client_url}"]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    (member,) = cluster_of("etcd", tmp_path / "source", count=1)
+    with running(member):
+        assert "must name an object, as in s3://BUCKET/backup.snap" in save(f"{url}/").stderr
+        assert save(f"{url}/backup.snap").returncode == 0
+    assert list(Bucket(url).list()) == ["backup.snap"]
+
+
 def test_periodic_snapshots_are_uploaded_encrypted_and_pruned(url: str, relay: Relay, tmp_path: Path) -> None:
     (member,) = cluster_of("etcd", tmp_path / "source", count=1)
     store, key = Bucket(url), tmp_path / "key"

@@ -18,6 +18,7 @@ from tests.harness.servers import free_ports, healthy
 from tests.net.tls.authority import Authority
 from tests.net.tls.test_tls_server import client_context
 from trioetcd.cli import main
+from trioetcd.client import blocking
 from trioetcd.config import ConfigError, LogConfig
 from trioetcd.log import Journal, make_logger, open_sink
 from trioetcd.testing.server import MemoryServer
@@ -65,3 +66,22 @@ def test_the_grpc_proxy_serves_with_the_suggested_flags(tmp_path: Path, remedy: 
                     wait_for(lambda check=is_healthy: check() or None, "the proxy", seconds_max=60)
             finally:
                 process.kill()
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_both_suggested_commands_replace_the_v2_proxy() -> None:
+    serve = [sys.executable, "-m", "trioetcd", "serve", "--proxy=on"]
+    refusal = subprocess.run(serve, capture_output=True, text=True, check=False, timeout=60).stderr
+    commands = re.findall(r"`trioetcd (\S+)`", refusal)
+    assert len(commands) == 2
+    with MemoryServer() as server:
+        for command, port in zip(commands, free_ports(2), strict=True):
+            flags = [f"--endpoints={server.endpoints[0]}", f"--listen-addr=127.0.0.1:{port}"]
+            with subprocess.Popen([*serve[:3], command, "start", *flags]) as process:
+                try:
+                    with blocking.connect([f"127.0.0.1:{port}"], retry_seconds=60) as client:
+                        client.put("through", command)
+                        assert client.get_value("through") == command.encode()
+                finally:
+                    process.kill()

@@ -64,12 +64,12 @@ def environment(project, **variables):
 
 
 @contextmanager
-def serving(program, project, etcd, **variables):
+def serving(program, project, etcd, flags="", **variables):
     """Run the page's command for a program, and stop it with SIGTERM. Yield a function that returns its log."""
     (line,) = re.findall(rf"^```sh\n({program} .*)$", PAGE, re.MULTILINE)
     log = project / f"{program}.log"
     variables = environment(project, ETCD_ENDPOINTS=",".join(etcd.endpoints), **variables)
-    command = [sys.executable, "-m", *shlex.split(line)]
+    command = [sys.executable, "-m", *shlex.split(f"{line} {flags}")]
     with log.open("w") as output:
         process = subprocess.Popen(
             command, cwd=project, env=variables, stdout=output, stderr=output, start_new_session=True
@@ -170,11 +170,13 @@ def test_a_lock_that_a_def_dependency_loses_fails_only_its_own_request():
     assert statuses == [200] * 20
 
 
-def test_the_django_view_works_in_preloaded_gunicorn_workers(project):
+@pytest.mark.parametrize(("flags", "worker"), [("", "gthread"), ("--threads 1", "sync")])
+def test_the_django_view_works_in_preloaded_gunicorn_workers(project, flags, worker):
     (port,) = free_ports(1)
     options = f"--bind 127.0.0.1:{port} --no-control-socket"
-    with MemoryServer() as etcd, serving("gunicorn", project, etcd, GUNICORN_CMD_ARGS=options):
+    with MemoryServer() as etcd, serving("gunicorn", project, etcd, flags, GUNICORN_CMD_ARGS=options) as log:
         until("the first response", lambda: request(port, "/visit")[0] == 200)
+        assert f"Using worker: {worker}" in log()
         with ThreadPoolExecutor(3) as pool:
             responses = [*pool.map(lambda _: request(port, "/visit"), range(12))]
         counts = [int(body) for status, body in responses if status == 200]

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import re
 import shlex
+import shutil
 import subprocess
 
 import pytest
+import trustme
 
 from tests.clients.etcdctl import released_etcdctl
-from tests.harness.servers import lone_member, running
+from tests.harness.certificates import Certificates, issue_for_days
+from tests.harness.servers import cluster_of, lone_member, running
 from tests.harness.tiers import require
 from tests.process.client import call, everything, put
 from tests.process.small_disk import small_disk
@@ -98,3 +101,27 @@ def test_inspecting_and_importing_a_directory_of_etcd(tmp_path):
     run(*command.split()[1:], etcd.data_dir, *flags)
     with running(member):
         assert everything(member)[1].keys() == {"a"}
+
+
+def test_correcting_the_certificate_that_a_peer_rejects(tmp_path):
+    """The member can dial its peers with a separate client certificate, so they can tell it about the problem."""
+
+    def streams(member):
+        return member.log_tail(1000).count("established TCP streaming connection")
+
+    members, certificates = (
+        cluster_of("trioetcd", tmp_path, count=3, extra=["--log-level=info"]),
+        Certificates(tmp_path),
+    )
+    certificates.secure(members)
+    good = certificates.member_certificate, certificates.member_key
+    served = issue_for_days(trustme.CA(), tmp_path / "served", name="member", days=(-1, 365))
+    add_flags(members[0], f"--peer-client-cert-file={good[0]}", f"--peer-client-key-file={good[1]}")
+    add_flags(members[0], f"--peer-cert-file={served[0]}", f"--peer-key-file={served[1]}")
+    with running(*members):
+        wait_until("the warning", lambda: "the peer URLs and the certificates" in members[0].log_tail(1000))
+        assert "is not signed by a trusted CA" in members[0].log_tail(1000)
+        assert max(map(streams, members[1:])) < 4
+        for source, target in zip(good, served, strict=True):
+            shutil.copyfile(source, target)
+        wait_until("two streams from each member to each other", lambda: min(map(streams, members)) >= 4)

@@ -82,8 +82,9 @@ async def test_dropping_a_connection_makes_both_ends_raise_a_broken_resource_err
 async def test_a_url_cannot_be_bound_again_until_its_listener_is_closed(autojump_clock) -> None:
     network = MemoryNetwork()
     _, _, listener = await connect(network)
-    with pytest.raises(OSError, match="already in use"):
+    with pytest.raises(OSError, match="already in use: use another URL, or close the other listener"):
         network.host("c").listen(URL)
+    network.host("c").listen("http://c:1")
     await listener.aclose()
     with pytest.raises(ConnectionRefusedError, match="no listener at"):
         await network.host("a").dial(URL)

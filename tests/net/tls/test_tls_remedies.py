@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import re
 import shlex
+import ssl
 import subprocess
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -24,6 +26,7 @@ from cryptography.hazmat.primitives.serialization import (
     pkcs12,
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID as Usage
+from OpenSSL import crypto
 
 from tests.harness.tiers import require
 from tests.net.tls.authority import Authority, connected
@@ -38,6 +41,7 @@ from trioetcd.log import null_logger
 from trioetcd.net.tls.client import TlsClient
 from trioetcd.net.tls.files import BadFile
 from trioetcd.net.tls.reasons import TlsFailure
+from trioetcd.net.tls.verification import weakness
 from trioetcd.production.certificates import member_tls
 from trioetcd.production.tcp import TcpDialer
 from trioetcd.storage.filesystem import OsFileSystem
@@ -159,6 +163,15 @@ async def test_a_corrected_certificate_is_accepted(tmp_path: Path, advice: str, 
     assert await dialer_verdict(corrected, tmp_path, "TLSv1_3") == ""
 
 
+@pytest.mark.parametrize("key", [rsa_key(2048), GOOD.key, EDWARDS_KEY], ids=["RSA", "ECDSA", "Ed25519"])
+async def test_a_certificate_with_an_unknown_algorithm_is_reissued(tmp_path: Path, key: object) -> None:
+    """OpenSSL refuses to present such a certificate, so the message comes from the check itself."""
+    oid = bytes.fromhex("06072a8648ce3d0201")  # id-ecPublicKey
+    der = ssl.PEM_cert_to_DER_cert(GOOD.pem).replace(oid, oid[:-1] + b"\x7f")
+    assert "reissue it with RSA, ECDSA or Ed25519" in weakness(crypto.load_certificate(crypto.FILETYPE_ASN1, der))
+    assert await dialer_verdict(leaf(key=key), tmp_path, "TLSv1_3") == ""
+
+
 async def test_a_client_that_is_rejected_for_its_key_usage_gets_the_right_one(tmp_path: Path) -> None:
     async def greeting(usage: x509.ObjectIdentifier) -> bytes:
         pair, ca = leaf(eku(usage)).write(tmp_path)
@@ -217,3 +230,31 @@ async def test_a_peer_with_tls_is_dialed_with_a_trusted_ca_file(authority: Autho
         (flag,) = re.findall("add --([a-z-]+)", str(refused.value))
         nursery.start_soon(serve)
         await (await dialer(**{flag: str(authority.file.path)}).dial(url)).aclose()
+
+
+async def test_a_peer_that_requires_a_certificate_is_dialed_with_one(authority: Authority, tmp_path: Path) -> None:
+    async def greeting(**flags: str) -> bytes:
+        config = member_config(gather({"data-dir": str(tmp_path), **flags}, {}))
+        tls = member_tls(config, filesystem=OsFileSystem(), wall_seconds=time.time, log=null_logger())
+        try:
+            async with await TcpDialer(tls=tls.dialling).dial(url) as stream:
+                return await stream.receive_some()
+        except (OSError, trio.BrokenResourceError) as error:
+            return str(error).encode()
+
+    async def greet(stream: trio.SocketStream) -> None:
+        with suppress(OSError):
+            async with await server.secure(stream) as secured:
+                await secured.send_all(b"hello")
+
+    own = authority.issue("127.0.0.1")
+    server, _ = serving(TlsConfig(own=own, trusted_ca=authority.file))
+    async with trio.open_nursery() as nursery:
+        (listener,) = await nursery.start(partial(trio.serve_tcp, greet, 0, host="127.0.0.1"))
+        url = f"https://127.0.0.1:{listener.socket.getsockname()[1]}"
+        assert b"and a client certificate if peers require one" in await greeting()
+        flags = {"peer-trusted-ca-file": str(authority.file.path)}
+        assert await greeting(**flags) != b"hello"
+        flags |= {"peer-cert-file": str(own.certificate.path), "peer-key-file": str(own.key.path)}
+        assert await greeting(**flags) == b"hello"
+        nursery.cancel_scope.cancel()

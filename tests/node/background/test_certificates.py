@@ -1,25 +1,77 @@
-"""Renewing a certificate ends the warnings about it."""
+"""Renewing a certificate or a CRL ends the warnings about it."""
 
 from __future__ import annotations
 
+import math
 import time
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 
 import pytest
 import trio
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.serialization import Encoding
 
-from tests.net.tls.test_tls_expiry import CA, KeyPair, NamedFile, TlsConfig, issue_for_days, serving
+from tests.net.tls.matrix import IS_CA, LOCALHOST, Case, issue
+from tests.net.tls.test_tls_expiry import CA, KeyPair, NamedFile, TlsConfig, issue_for_days, serving, shake
+from tests.net.tls.test_tls_matrix import presenting
 from tests.node.maintenance.real_disks import Lines
 from trioetcd.node.background.certificates import CertificateMonitor
 
+ROOT = issue("root", None, IS_CA)
 
-@pytest.mark.parametrize(("days_left", "message"), [(10, "expires soon; renew it"), (-1, "has expired; renew it")])
-async def test_the_warnings_stop_after_a_renewal(autojump_clock, nursery, tmp_path, days_left, message):
-    files = issue_for_days(CA, tmp_path / "own", name="own", days=(-300, days_left))
-    server, _ = serving(TlsConfig(own=KeyPair(*(NamedFile("own", one) for one in files))))
+
+def write_certificate(folder, days):
+    return TlsConfig(
+        own=KeyPair(*(NamedFile("own", one) for one in issue_for_days(CA, folder / "own", name="own", days=days)))
+    )
+
+
+def write_ca(folder, days):
+    file = NamedFile("ca", folder / "ca.pem")
+    file.path.write_text(issue("root", None, IS_CA, key=ROOT.key, days=days).pem)
+    return replace(write_certificate(folder, (-1, 365)), trusted_ca=file)
+
+
+def write_crl(folder, days):
+    file = NamedFile("crl", folder / "crl")
+    start, end = (datetime.now(UTC) + timedelta(days=one) for one in days)
+    crl = x509.CertificateRevocationListBuilder(x509.Name([]), start, end).sign(ROOT.key, hashes.SHA256())
+    file.path.write_bytes(crl.public_bytes(Encoding.PEM))
+    return replace(write_ca(folder, (-1, 365)), revoked=file)
+
+
+async def monitored(nursery, server):
     log = Lines()
     await nursery.start(CertificateMonitor(read=server.expiries, wall_seconds=time.time, log=log.logger).run)
     await trio.sleep(600)
+    return log
+
+
+@pytest.mark.parametrize("write", [write_certificate, write_ca, write_crl])
+@pytest.mark.parametrize(("days_left", "message"), [(10, "expires soon; renew it"), (-1, "has expired; renew it")])
+async def test_the_warnings_stop_after_a_renewal(autojump_clock, nursery, tmp_path, write, days_left, message):
+    server, _ = serving(write(tmp_path, (-300, days_left)))
+    log = await monitored(nursery, server)
     assert len(log.having(message)) == 1
-    issue_for_days(CA, tmp_path / "own", name="own", days=(-1, 365))
+    write(tmp_path, (-1, 365))
+    await trio.sleep(25 * 3600)
+    assert len(log.lines) == 1
+
+
+async def test_the_warnings_stop_after_a_peer_has_renewed_its_certificate(mock_clock, nursery, tmp_path):
+    async def connect(days):
+        mock_clock.autojump_threshold = math.inf  # the handshake uses real sockets
+        pair, _ = Case("", [issue("app", ROOT, LOCALHOST, days=days)], [], "").write(tmp_path)
+        await (await shake(server, presenting(pair, server=False))).aclose()
+        mock_clock.autojump_threshold = 0
+
+    server, _ = serving(write_ca(tmp_path, (-1, 365)))
+    await connect((-300, 10))
+    log = await monitored(nursery, server)
+    assert len(log.having("a peer's certificate expires soon; renew it")) == 1
+    await connect((-1, 365))
+    assert not any(one.is_due(time.time()) for one in server.expiries(time.time()))
     await trio.sleep(25 * 3600)
     assert len(log.lines) == 1
