@@ -127,9 +127,13 @@ def require_empty(config: MemberConfig, filesystem: FileSystem) -> None:
 
 def _receive(stream: Iterable[bytes], engine_folder: EngineFolder) -> None:
     receiver = engine_folder.receive(_RECEIVED_INDEX)
-    for data in stream:
-        receiver.feed(data)
-    receiver.finish()
+    try:
+        for data in stream:
+            receiver.feed(data)
+        receiver.finish()
+    except BaseException:
+        receiver.abort()  # an open database would keep its lock, and write to the directory during the cleanup
+        raise
     engine_folder.swap_in(_RECEIVED_INDEX)
 
 
