@@ -126,7 +126,7 @@ class DirectoryInUse(Exception):
     def __init__(self, path: Path, holder: str) -> None:
         super().__init__(
             f"data directory {path} is in use by process {holder or 'unknown'}: "
-            "stop that process, or give this member its own directory"
+            "stop that process, or give each process its own directory"
         )
         self.path = path
         self.holder = holder

@@ -303,7 +303,7 @@ async def test_choosing_another_data_directory(autojump_clock, tmp_path, obstacl
     assert file.read_text() == "not ours"
 
 
-@pytest.mark.parametrize("remedy", ["stop that process", "give this member its own directory"])
+@pytest.mark.parametrize("remedy", ["stop that process", "give each process its own directory"])
 async def test_a_directory_that_is_in_use(autojump_clock, tmp_path, remedy):
     async with cluster_on(tmp_path, 1, Lines()) as first, MemoryCluster(1, start=False) as second:
         (holder,), (member,) = first.members, second.members
