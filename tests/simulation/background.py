@@ -145,7 +145,8 @@ class BackgroundChecks:
             saved = parts.driver.status().snapshot_index
             yield "a snapshot", 2 * seconds, lambda: parts.driver.status().snapshot_index > saved
         if compaction.is_pending and not machine.is_behind:
-            seconds = 0.5 + compaction_seconds(self._world, self._model)
+            backlog = sum(due < revision for due in machine.store.compaction_hashes._due)
+            seconds = 0.5 + compaction_seconds(self._world, self._model, backlog=backlog)
             yield "a compaction", seconds, lambda: compaction.finished_revision >= revision
 
     def _watch_jobs(self, member: ThreadedMember) -> Iterator[_Job]:

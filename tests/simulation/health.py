@@ -25,10 +25,13 @@ _ELECTION_SECONDS = 3.0
 """The time allowed after each repeated election. Timeouts are random, so no fixed number of rounds always suffices."""
 
 
-def compaction_seconds(world: World, model: Model) -> float:
-    """Return the time allowed for a compaction. It pauses after each slice, and waits for watchers that keep up."""
+def compaction_seconds(world: World, model: Model, *, backlog: int = 0) -> float:
+    """Return the time allowed for a compaction. It pauses after each slice, and waits for watchers that keep up.
+
+    `backlog` counts the earlier compactions that are still to be hashed. Each hash scans the whole history.
+    """
     is_sliced = world.settings["slice_size"].keys < 10 or COMPACTION_SLICE in world.limits
-    slices = 10 + (8 * len(model.events) if is_sliced else 0)
+    slices = 10 + ((8 + backlog) * len(model.events) if is_sliced else 0)
     is_replayed_singly = REPLAY_BYTES in world.limits or world.watch_queue == 1
     replays = 40 + (len(model.events) if is_replayed_singly else 0)
     return slices * PAUSE_SECONDS + replays * world.catch_up_seconds
