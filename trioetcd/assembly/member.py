@@ -25,6 +25,7 @@ from trioetcd.node.background.watches import ProgressNotifier, WatchResync
 from trioetcd.node.components import Components
 from trioetcd.node.environment import Environment
 from trioetcd.node.maintenance.corruption import CorruptionCheck
+from trioetcd.node.maintenance.seed_check import SeedCheck
 from trioetcd.node.maintenance.space_monitor import SpaceMonitor
 from trioetcd.node.monitoring.member_view import MemberView
 from trioetcd.node.monitoring.metrics import MemberMetricsSource
@@ -258,6 +259,18 @@ class Assembly:
             what = config.auto_compaction
             runs.append(
                 AutoCompactor(what=what, machine=machine, leadership=leadership, proposals=proposals, log=log).run
+            )
+        if machine.history.record.seed:
+            runs.append(
+                SeedCheck(
+                    machine=machine,
+                    transport=self.transport,
+                    leadership=leadership,
+                    reads=components.reads,
+                    proposals=proposals,
+                    source=make_hash_fetcher(config, environment, recovered),
+                    log=log,
+                ).run
             )
         intervals = {False: config.corrupt_check_interval_seconds, True: config.compact_hash_check_interval_seconds}
         runs.extend(

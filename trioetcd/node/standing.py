@@ -34,6 +34,7 @@ LEADERLESS_TIMEOUTS: Final = 10
 """After this many election timeouts without a leader, one peer's report of a removal is believed."""
 
 EVICTED: Final = "the peer was removed when this cluster was started with --force-new-cluster"
+HOW_TO_CHOOSE: Final = f"choose the history to keep, and stop each member of the other; then, {how_to_replace('NAME')}"
 
 _VOTES: Final = frozenset({MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP})
 
@@ -129,7 +130,7 @@ class Standing:
                 "refusing a peer that has a different history",
                 peer_id=f"{peer_id:x}",
                 reason=reasons[peer_id],
-                remedy=f"choose the history to keep, and stop each member of the other; then, {how_to_replace('NAME')}",
+                remedy=HOW_TO_CHOOSE,
             )
         self._judged, self._foreign = record, set(reasons)
         self._furthest = max((claim.applied for one, claim in self._claims.items() if one not in reasons), default=0)

@@ -6,7 +6,7 @@
     X-Server-Version       sender's version (default 2.0.0, which predates this header)
     X-Min-Cluster-Version  oldest version that the sender supports (default 2.0.0)
     X-PeerURLs             sender's peer URLs, comma-separated
-    X-History              sender's `Report` (`storage/claims.py`): six hexadecimal numbers; absent before 0.5.0
+    X-History              sender's `Report` (`storage/claims.py`): 6 or 7 hexadecimal numbers; absent before 0.5.0
 
 A member that accepts a stream responds with X-Server-Version and X-Newest-Request, the highest request type number that
 it can apply (`storage/requests.py`). Versions without that header support types up to 51. It also sends
@@ -26,6 +26,7 @@ Version = tuple[int, int]
 
 _OLDEST: Final = b"2.0.0"
 _NEWEST_REQUEST_BEFORE: Final = 51
+_REPORT_NUMBERS_MIN: Final = 6
 _PEER_URLS_MAX: Final = 16
 _REQUEST_DIGITS_MAX: Final = 10
 
@@ -93,10 +94,9 @@ def read_report(fields: Mapping[bytes, bytes]) -> Report | None:
     """Parse the X-History header, or raise `BadHeader`. Later releases may append numbers."""
     if (value := fields.get(b"x-history")) is None:
         return None
-    count = 1 + len(Claim._fields)
-    numbers = [read_id(part, "X-History") for part in value.split()[:count]]
-    if len(numbers) < count:
-        raise BadHeader(f"X-History: expected {count} numbers, got {value[:40]!r}")
+    numbers = [read_id(part, "X-History") for part in value.split()[: 1 + len(Claim._fields)]]
+    if len(numbers) < _REPORT_NUMBERS_MIN:
+        raise BadHeader(f"X-History: expected {_REPORT_NUMBERS_MIN} numbers, got {value[:40]!r}")
     return Report(Claim(*numbers[1:]), numbers[0])
 
 

@@ -27,6 +27,7 @@ class Claim(NamedTuple):
     term: int = 0
     applied: int = 0
     branch: int = 0
+    is_seed_optional: int = 0  # a number, like every field of the header
 
 
 BLANK: Final = Claim()
@@ -47,14 +48,21 @@ def claim_of(machine: StateMachine, member_id: int) -> Claim:
         return BLANK
     branch = machine.history.open_branch(applied.term)
     elected = branch.id if branch is not None and branch.cause is Cause.ELECTION else 0
-    return Claim(record.origin, record.seed, applied.term, applied.index, elected)
+    return Claim(record.origin, record.seed, applied.term, applied.index, elected, record.is_seed_optional)
+
+
+def seeds_differ(*members: Claim | Record) -> bool:
+    seeds = {one.seed for one in members}
+    if any(one.seed and one.is_seed_optional for one in members):
+        seeds.discard(0)
+    return len(seeds) > 1
 
 
 def contradiction(own: Claim, record: Record, theirs: Claim) -> str | None:
     """Explain why a peer's history cannot be this member's, or return None if it can."""
     if BLANK in (own, theirs):
         return None
-    if own.seed != theirs.seed:
+    if seeds_differ(own, theirs):
         if own.seed and theirs.seed:
             return "the two members were restored from different snapshots or with different options"
         restored = "this member" if own.seed else "the peer"

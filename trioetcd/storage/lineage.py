@@ -32,6 +32,7 @@ class Announcement(msgspec.Struct, frozen=True, omit_defaults=True):
     branch: int = 0
     cause: Cause = Cause.ELECTION
     evicted: tuple[int, ...] = ()
+    is_seed_optional: bool = False
 
     def as_request(self) -> MemberAttributes:
         return MemberAttributes(member_id=ANNOUNCER, name=msgspec.json.encode(self).decode())
@@ -48,6 +49,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     """The log index at which this Raft group was restored, or 0."""
     evicted: tuple[int, ...] = ()
     """The members that forced starts have removed. They may still be running as a cluster."""
+    is_seed_optional: bool = False
+    """Whether members without a seed were found to have the same data (`node/maintenance/seed_check.py`)."""
 
     def history(self, *, term: int, revision: int) -> History:
         """Return the history of a store whose last applied entry has `term`."""
@@ -88,6 +91,8 @@ class Lineage(Component):
             return
         if announced.origin:
             self.record = replace(self.record, origin=announced.origin)
+        if announced.is_seed_optional:
+            self.record = replace(self.record, is_seed_optional=True)
         if announced.cause is Cause.FORCE:
             self.end_branch(term=term, revision=revision)
             self.record = replace(self.record, evicted=(*self.record.evicted, *announced.evicted))

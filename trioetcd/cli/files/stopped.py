@@ -21,6 +21,7 @@ from trioetcd.node.startup.force_new_cluster import NOTE, lineage_at_end, member
 from trioetcd.node.startup.inspection import StoppedLog, StoppedMember
 from trioetcd.raft import decode_conf_change
 from trioetcd.raft.types import Entry, EntryType
+from trioetcd.storage.claims import seeds_differ
 from trioetcd.storage.engine.closed_copy import CopyFailed
 from trioetcd.storage.filesystem import ReadOnlyFileSystem
 from trioetcd.storage.lineage import Record
@@ -120,7 +121,8 @@ def _advice(candidates: Sequence[_Candidate]) -> Iterator[str]:
     if len(clusters) > 1:
         names = ", ".join(f"{one.data_dir} of {one.log.cluster_id:x}" for one in candidates)
         raise click.ClickException(f"the data directories belong to different clusters: {names}")
-    if len({one.lineage.seed for one in candidates}) > 1 or len({one.lineage.origin for one in candidates} - {0}) > 1:
+    lineages = [one.lineage for one in candidates]
+    if seeds_differ(*lineages) or len({one.origin for one in lineages} - {0}) > 1:
         names = ", ".join(f"{one.data_dir} has {one.lineage.origin or one.lineage.seed:x}" for one in candidates)
         raise click.ClickException(
             f"the data directories have different histories ({names}), because some were wiped, restored or forced: "

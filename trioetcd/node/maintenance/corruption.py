@@ -128,6 +128,37 @@ async def refuse_corrupt_start(*, machine: StateMachine, member_id: int, source:
         )
 
 
+class Comparison(NamedTuple):
+    revision: int
+    states: dict[int, str]  # by member ID, for the members that could be compared
+    cluster_size: int
+    own_seconds: float
+
+    @property
+    def is_complete(self) -> bool:
+        return len(self.states) == self.cluster_size
+
+    def describe(self) -> list[str]:
+        return [f"{one:x}: {state}" for one, state in sorted(self.states.items())]
+
+
+async def compare_members(
+    machine: StateMachine, own_id: int, reads: LinearizableReads, source: HashSource, log: Logger
+) -> Comparison:
+    """Return each member's state at this member's revision. May raise `ApiError`."""
+    peers = _peers_of(machine, own_id)
+    own, hashes, own_seconds = await collect_hashes(machine, peers, source, log)
+    await reads.wait_linearizable()
+    states = {own_id: f"{own.hash:08x}"}
+    for member_id, peer in hashes.items():
+        # After the linearizable read, no peer with the same history can have reported a higher revision.
+        if peer.revision > machine.store.revision or peer.compact_revision > machine.store.compact_revision:
+            states[member_id] = f"{peer.hash:08x}, ahead of the leader"
+        elif _is_comparable(own, member_id, peer, log):
+            states[member_id] = f"{peer.hash:08x}"
+    return Comparison(own.revision, states, 1 + len(peers), own_seconds)
+
+
 def find_corrupt(states: Mapping[int, str], cluster_size: int) -> list[int]:
     """Return the members whose state differs from the majority's, or `UNKNOWN_MEMBER` if there is no majority."""
     (common, count), *others = Counter(states.values()).most_common()
@@ -192,25 +223,15 @@ class CorruptionCheck:
 
         May raise `ApiError`.
         """
-        machine, own_id = self._machine, self._leadership.member_id
-        peers = _peers_of(machine, own_id)
-        own, hashes, self._hash_seconds = await collect_hashes(machine, peers, self._source, self._log)
-        await self._reads.wait_linearizable()
-        states = {own_id: f"{own.hash:08x}"}
-        for member_id, peer in hashes.items():
-            # After the linearizable read, no peer with the same history can have reported a higher revision.
-            if peer.revision > machine.store.revision or peer.compact_revision > machine.store.compact_revision:
-                states[member_id] = f"{peer.hash:08x}, ahead of the leader"
-            elif _is_comparable(own, member_id, peer, self._log):
-                states[member_id] = f"{peer.hash:08x}"
-        is_complete = len(states) > len(peers)
-        if corrupt := find_corrupt(states, 1 + len(peers)):
-            await self._raise_alarms(corrupt, own.revision, states)
-            return "inconsistent", is_complete
-        return "consistent" if is_complete else "incomplete", is_complete
+        found = await compare_members(self._machine, self._leadership.member_id, self._reads, self._source, self._log)
+        self._hash_seconds = found.own_seconds
+        if corrupt := find_corrupt(found.states, found.cluster_size):
+            await self._raise_alarms(corrupt, found)
+            return "inconsistent", found.is_complete
+        return "consistent" if found.is_complete else "incomplete", found.is_complete
 
-    async def _raise_alarms(self, corrupt: list[int], revision: int, states: Mapping[int, str]) -> None:
-        log = self._log.bind(revision=revision, hashes=[f"{one:x}: {states[one]}" for one in sorted(states)])
+    async def _raise_alarms(self, corrupt: list[int], found: Comparison) -> None:
+        log = self._log.bind(revision=found.revision, hashes=found.describe())
         for member_id in corrupt:
             if member_id == UNKNOWN_MEMBER:
                 log.error("detected inconsistent keys, but no majority agrees, so the corrupt member is unknown")

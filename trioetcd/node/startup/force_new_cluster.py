@@ -119,7 +119,8 @@ def lineage_at_end(contents: WalContents, machine: StateMachine) -> Record:
             for op, _, _ in decode_proposal(data).requests:
                 if isinstance(op, MemberAttributes) and op.member_id == ANNOUNCER:
                     lineage.announce(op, term=term, index=index, revision=0)
-    return Record(origin=lineage.record.origin, seed=lineage.record.seed)
+    record = lineage.record
+    return Record(origin=record.origin, seed=record.seed, is_seed_optional=record.is_seed_optional)
 
 
 def members_at_end(contents: WalContents, machine: StateMachine) -> tuple[Member, ...]:

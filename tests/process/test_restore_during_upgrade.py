@@ -1,0 +1,119 @@
+"""A cluster is lost halfway through an upgrade, and each host restores it with the release that it has."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import shutil
+import subprocess
+
+import pytest
+
+from tests.harness.releases import earlier_command, extract_earlier_version
+from tests.harness.servers import cluster_of, lone_member, running, trioetcd_command
+from tests.process.client import everything, put
+from tests.process.test_cluster import wait_until
+from tests.process.test_joining import AT_ONCE
+from tests.process.test_mistakes import PROGRAM, history, run, state_hash
+from tests.process.test_upgrade import let_lead, restart_as, start_as
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+CONFIRMED = "the members of an earlier release have the same restored data"
+UNCONFIRMED = "members of an earlier release may have been restored from other data"
+REFUSED = "refusing a peer that has a different history"
+
+
+def restored_cluster(folder, *, upgraded, options=()):
+    """Return three restored members. The first `upgraded` use this release and `options`, and the others 0.4.0."""
+    earlier = earlier_command(extract_earlier_version(folder / "earlier", "0.4.0"))
+    with running(lost := lone_member("trioetcd", folder / "lost")):
+        put(lost, "saved", "1")
+        run("snapshot", "save", folder / "saved.db", "--endpoints", lost.client_url)
+    servers = cluster_of("trioetcd", folder, count=3, extra=["--log-level=info", AT_ONCE])
+    for number, server in enumerate(servers):
+        serve, extra = (trioetcd_command(), options) if number < upgraded else (earlier, ())
+        server.use_program(serve)
+        flags = [one for one in server.command if re.match("--(name|data-dir|initial-)", one)]
+        subprocess.run([*serve[:-1], "utl", "snapshot", "restore", folder / "saved.db", *flags, *extra], check=True)
+    return servers
+
+
+def logged(servers, message):
+    return [line for one in servers for line in one.log_path.read_text().splitlines() if f'"{message}' in line]
+
+
+@pytest.mark.parametrize("upgraded", [1, 2])
+@pytest.mark.parametrize("leader", [0, 2], ids=["upgraded leader", "earlier leader"])
+def test_the_upgrade_can_be_finished(tmp_path, upgraded, leader):
+    servers = restored_cluster(tmp_path, upgraded=upgraded)
+    with running(*servers):
+        let_lead(servers[leader], servers)
+        wait_until("the comparison", lambda: logged(servers, CONFIRMED))
+        for server in (*servers[upgraded:], servers[0]):
+            assert server.stop() == 0
+            for other in servers:
+                if other is not server:
+                    other.wait_ready()
+                    put(other, other.name, "1")
+            start_as(server, trioetcd_command())
+        wait_until("an identity", lambda: all(history(one).origin for one in servers))
+        assert len({history(one).origin for one in servers}) == 1
+        wait_until("equal hashes", lambda: len({state_hash(one) for one in servers}) == 1)
+        assert everything(servers[2])[1].keys() == {"saved", "m1", "m2", "m3"}
+    assert not logged(servers, REFUSED)
+    assert "Start them normally" in run("recover", *(one.data_dir for one in servers))
+
+
+def test_a_member_that_was_upgraded_too_early_is_accepted_after_a_rollback(tmp_path):
+    *others, early = servers = restored_cluster(tmp_path, upgraded=2)
+    earlier = early.command[: early.command.index("serve") + 1]
+    with running(*others):
+        early.use_program(trioetcd_command())
+        early.spawn()
+        try:
+            wait_until("the refusal", lambda: logged([early], REFUSED))
+            restart_as(early, earlier)
+            wait_until("the comparison", lambda: logged(servers, CONFIRMED))
+            restart_as(early, trioetcd_command())
+            put(early, "later", "1")
+            wait_until("equal hashes", lambda: len({state_hash(one) for one in servers}) == 1)
+        finally:
+            early.stop()
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_different_options_are_reported_before_the_upgrade_and_refused_after_it(tmp_path, is_replaced):
+    servers = restored_cluster(tmp_path, upgraded=1, options=["--bump-revision=1000", "--mark-compacted"])
+    bumped, *others = servers
+    with running(*servers):
+        wait_until("the warning", lambda: logged([bumped], UNCONFIRMED))
+        if is_replaced:
+            assert bumped.stop() == 0
+            shutil.move(bumped.data_dir, tmp_path / "aside")
+            (command,) = re.findall("`trioetcd (member replace .*?)`", logged([bumped], UNCONFIRMED)[0])
+            values = {
+                "NAME": bumped.name,
+                "PEER-URL": f"http://127.0.0.1:{bumped.peer_port}",
+                "OTHER-MEMBER-URL": others[0].client_url,
+            }
+            replace(bumped, [values.get(word, word) for word in shlex.split(command)])
+        let_lead(others[-1], servers)  # an upgraded member would not follow the bumped one
+        for server in others:
+            restart_as(server, trioetcd_command())
+        if is_replaced:
+            put(bumped, "later", "1")
+            wait_until("equal hashes", lambda: len({state_hash(one) for one in servers}) == 1)
+        else:
+            wait_until("the refusal", lambda: all(logged([one], REFUSED) for one in servers))
+    assert not logged(servers, CONFIRMED)
+
+
+def replace(server, words):
+    with subprocess.Popen([*PROGRAM, *words], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as command:
+        try:
+            assert any("start the new member" in line for line in command.stdout)
+            server.spawn()
+            assert command.wait(120) == 0
+        finally:
+            command.kill()
