@@ -6,18 +6,24 @@ import os
 import re
 import shlex
 import signal
+import socket
 import subprocess
 import sys
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from itertools import takewhile
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 from click.testing import CliRunner
 
 from tests.harness.servers import REPOSITORY
+from trioetcd.api import messages as m
 from trioetcd.cli import main
 from trioetcd.cli.member.cluster_command import cluster
 from trioetcd.cli.member.local_cluster import configure
+from trioetcd.client.blocking import connect
 from trioetcd.config import ConfigError
 
 pytestmark = pytest.mark.process
@@ -77,6 +83,56 @@ def test_the_cluster_command_serves_requests_and_stops_its_members_on_sigint_or_
         with pytest.raises(ProcessLookupError):
             os.kill(pid, 0)
     assert 'max-txn-ops: "7"' in (folder / "m2.yaml").read_text()
+
+
+@contextmanager
+def started(folder: Path, size: int) -> Iterator[str]:
+    """Run the command during the block, and yield its output up to the list of endpoints."""
+    command = [sys.executable, "-m", "trioetcd", "cluster", str(size), "--folder", folder]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+        try:
+            yield "".join(takewhile(lambda line: "Ctrl+C" not in line, process.stdout))
+        finally:
+            process.terminate()
+            process.communicate(timeout=60)
+
+
+@pytest.mark.slow
+def test_the_logs_explain_why_members_are_not_ready(tmp_path: Path) -> None:
+    with ExitStack() as reserved:
+        first, second = configure(2, tmp_path, {}, reserved)
+        with socket.create_server(("127.0.0.1", urlsplit(second.client_url).port)), started(tmp_path, 2) as output:
+            assert "check their logs" in output
+            waiting, failed = (
+                Path(one).read_text() for one in re.findall(r"^m\d +\d+ +\S+ +(.*)", output, re.MULTILINE)
+            )
+            assert "could not be established" in waiting
+            assert "already in use" in failed
+        with started(tmp_path, 2) as output, connect([first.client_url]) as client:
+            assert "not ready" not in output
+            client.put("a", "b")
+
+
+@pytest.mark.slow
+def test_a_cluster_that_requires_authentication_is_reported_as_ready(tmp_path: Path) -> None:
+    with ExitStack() as reserved:
+        (member,) = configure(1, tmp_path, {"bcrypt-cost": "4"}, reserved)
+        with started(tmp_path, 1), connect([member.client_url]) as client:
+            client.call(m.AuthUserAddRequest(name="root", password="secret"))
+            client.call(m.AuthUserGrantRoleRequest(user="root", role="root"))
+            client.call(m.AuthEnableRequest())
+        with started(tmp_path, 1) as output, connect([member.client_url], credentials=("root", "secret")) as client:
+            assert "not ready" not in output
+            client.put("a", "b")
+
+
+@pytest.mark.slow
+def test_a_member_that_cannot_start_does_not_delay_the_others(tmp_path: Path) -> None:
+    with ExitStack() as reserved:
+        first, *_ = configure(3, tmp_path, {}, reserved)
+        with socket.create_server(("127.0.0.1", urlsplit(first.client_url).port)), started(tmp_path, 3) as output:
+            assert "m1 exited with code 1" in output
+            assert "not ready" not in output
 
 
 def test_clusters_that_start_concurrently_choose_different_ports(tmp_path: Path) -> None:

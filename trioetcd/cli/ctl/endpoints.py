@@ -74,7 +74,7 @@ async def _check_health_page(call: Invocation, one: str) -> Health:
     started = trio.current_time()
     seconds = call.settings.command_seconds or call.settings.COMMAND_SECONDS
     try:
-        response = await fetch_page(call.settings, one, "/health", seconds=seconds)
+        response = await fetch_page(call.settings.tls, one, "/health", seconds=seconds)
     except UNREADABLE as failure:
         return Health(one, is_healthy=False, took=_took(started), error=str(failure) or type(failure).__name__)
     error = "" if response.status == 200 else f"HTTP {response.status}: {response.body[:200].decode(errors='replace')}"

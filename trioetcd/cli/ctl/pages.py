@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import ssl
 from typing import Final
 
 import trio
 
-from trioetcd.cli.ctl.settings import Settings
+from trioetcd.client import Tls
 from trioetcd.client.transport.endpoints import network, parse_endpoint
 from trioetcd.net.http11 import ClientConnection, HttpError, Response
 
@@ -14,11 +15,10 @@ UNREADABLE: Final = (OSError, trio.BrokenResourceError, trio.TooSlowError, HttpE
 """The errors that `fetch_page` raises."""
 
 
-async def fetch_page(settings: Settings, endpoint: str, path: str, *, seconds: float) -> Response:
-    """GET `path` with the command's TLS settings."""
-    place = parse_endpoint(endpoint, scheme="https" if settings.tls else "http")
+async def fetch_page(tls: Tls | ssl.SSLContext | None, endpoint: str, path: str, *, seconds: float) -> Response:
+    place = parse_endpoint(endpoint, scheme="https" if tls else "http")
     with trio.fail_after(seconds):
-        connection = ClientConnection(await network(settings.tls, has_grpc=False)(place), host=place.authority)
+        connection = ClientConnection(await network(tls, has_grpc=False)(place), host=place.authority)
         try:
             return await connection.request("GET", path)
         finally:

@@ -15,20 +15,22 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
+from http import HTTPStatus
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import click
 import trio
 
+from trioetcd.cli.ctl.pages import UNREADABLE, fetch_page
 from trioetcd.cli.process.signals import STOP_SIGNALS
-from trioetcd.client import EtcdError, connect
 from trioetcd.config import ConfigError
 from trioetcd.config.build import member_config
 from trioetcd.config.sources import gather
 
 START_SECONDS: Final = 60.0
 STOP_SECONDS: Final = 15.0
+_PROBE_SECONDS: Final = 2.0
 
 _USUAL_PORTS: Final = ((2379, 2380), (22379, 22380), (32379, 32380), (42379, 42380), (52379, 52380))
 """The (client, peer) ports used in etcd's examples."""
@@ -206,16 +208,20 @@ async def _report_exits(
     scope.cancel()
 
 
+async def _wait_ready(member: _Member, process: trio.Process) -> None:
+    """Wait until the member has a quorum or has exited. Unlike a request, the page needs no login."""
+    while process.returncode is None:
+        with suppress(*UNREADABLE):  # it is not listening yet
+            page = await fetch_page(None, member.client_url, "/readyz/linearizable_read", seconds=_PROBE_SECONDS)
+            if page.status == HTTPStatus.OK:
+                return
+        await trio.sleep(0.1)
+
+
 async def _report_ready(members: Sequence[_Member], processes: Mapping[str, trio.Process]) -> None:
     with trio.move_on_after(START_SECONDS) as startup:
         for member in members:
-            async with connect([member.client_url], retry_seconds=START_SECONDS) as client:
-                while processes[member.name].returncode is None:
-                    try:
-                        await client.get("-", count_only=True)
-                        break
-                    except EtcdError:
-                        await trio.sleep(0.1)
+            await _wait_ready(member, processes[member.name])
     click.echo(f"{'member':<8}{'pid':<9}{'clients':<28}log")
     for member in members:
         pid = processes[member.name].pid

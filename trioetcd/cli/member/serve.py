@@ -75,12 +75,16 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
             return _refuse_command_line(error)
         return _refuse(*error.args)
     _log_start(log, config, settings)
+    progress, failures = _Progress(), []
     try:
         _convert_etcd_directory(config, log)
-        failures = _run_until_stopped(config, log, sink.files, run)
+        failures = _run_until_stopped(config, log, sink.files, run, progress)
     except StartRefused as error:
         failures = [str(error)]
     finally:
+        # Operators look for the reason in the log, unless they are watching a start on the terminal.
+        if failures and (progress.is_up or sink.files):
+            log.critical("the member exited with an error", reason="; ".join(failures))
         sink.flush()  # the log must precede the error message
     return _refuse(*failures) if failures else 0
 
@@ -112,9 +116,10 @@ def has_log(directory: Path) -> bool:
         return True  # startup will report the problem
 
 
-def _run_until_stopped(config: MemberConfig, log: Logger, files: Sequence[LogFile], run: Run) -> list[str]:
+def _run_until_stopped(
+    config: MemberConfig, log: Logger, files: Sequence[LogFile], run: Run, progress: _Progress
+) -> list[str]:
     """Run the member, and return the messages of any expected failures."""
-    progress = _Progress()
     try:
         trio.run(_run_with_signals, config, log, files, run, progress, clock=PlainClock())
     except BaseException as error:
@@ -122,10 +127,7 @@ def _run_until_stopped(config: MemberConfig, log: Logger, files: Sequence[LogFil
         if not reasons or None in reasons:
             log.critical("the member failed", exc_info=error)
             raise
-        messages = [*filter(None, dict.fromkeys(reasons))]
-        if progress.is_up:  # after startup, operators expect the reason in the log
-            log.critical("the member exited with an error", reason="; ".join(messages))
-        return messages
+        return [*filter(None, dict.fromkeys(reasons))]
     log.info("stopped", name=config.name)
     return []
 
