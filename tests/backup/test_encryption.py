@@ -169,4 +169,4 @@ def test_the_cli_suggests_installing_the_backup_extra_if_pyrage_is_missing(
     monkeypatch.setitem(sys.modules, "pyrage", None)
     monkeypatch.delitem(sys.modules, "trioetcd.backup.stores.encryption")
     result = CliRunner().invoke(backup, ["verify", str(tmp_path), "--identity=key"], catch_exceptions=False)
-    assert "needs pyrage: install trioetcd[backup]" in result.output
+    assert "needs pyrage, from trioetcd[backup]" in result.output

@@ -146,6 +146,24 @@ async def test_verify_passes_once_the_wrong_clock_is_corrected(
     assert "the backup is stale" in archive.verify(1, "--max-age=5s")
 
 
+@pytest.mark.parametrize("is_encrypted", [False, True])
+@pytest.mark.parametrize("writes", [0, 2])
+async def test_verify_passes_once_the_clock_of_a_running_backup_is_corrected(
+    autojump_clock: MockClock, archive: Backups, writes: int, is_encrypted: bool
+) -> None:
+    if is_encrypted:
+        archive.use_encryption()
+    archive.clock_error_seconds = 86400
+    async with archive.recording(upload_seconds=1):
+        await trio.sleep(3)
+        assert "check both hosts' clocks" in archive.verify(1, "--max-age=5s")
+        archive.clock_error_seconds = 0
+        await archive.write(writes)
+        await trio.sleep(65)
+        archive.verify(0, "--max-age=5s")
+    assert is_current(archive)
+
+
 @pytest.mark.parametrize(("package", "importer"), [("pyrage", "encryption"), ("obstore", "bucket")])
 async def test_the_extra_that_the_error_names_has_the_missing_package(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch, package: str, importer: str
@@ -158,7 +176,7 @@ async def test_the_extra_that_the_error_names_has_the_missing_package(
         patch.setitem(sys.modules, package, None)
         patch.delitem(sys.modules, f"trioetcd.backup.stores.{importer}", raising=False)
         patch.setattr(archive, "path", "s3://bucket" if importer == "bucket" else archive.path)
-        (extra,) = re.findall(rf"needs {package}\S*: install trioetcd\[(\w+)\]", archive.verify(1))
+        (extra,) = re.findall(rf"needs {package}, from trioetcd\[(\w+)\]", archive.verify(1))
     extras = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     assert any(requirement.startswith(package) for requirement in extras[extra])
     assert is_current(archive)

@@ -13,6 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.object_storage import BUCKET, client_environment, explicit_client, new_key, s3_server
+from tests.harness.servers import lone_member, running
 from tests.harness.tiers import require, require_full_run
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
@@ -115,6 +117,23 @@ def test_client_and_server_work_with_the_minimum_declared_dependency_versions(wh
     (click_minimum,) = re.findall(r'"click>=([\d.]+)', (ROOT / "pyproject.toml").read_text())
     assert f"click=={click_minimum}" in uv("pip", "freeze", "--python", python)
     run(python, SMOKE, "client", "server", cwd=tmp_path)
+
+
+@pytest.mark.parametrize("installer", ["pip", "uv"])
+def test_the_suggested_commands_install_the_backup_extra(wheel: Path, tmp_path: Path, installer: str) -> None:
+    python = install(tmp_path / "a project", wheel, *PINNED, *(["pip"] if installer == "pip" else []))
+    key = new_key(tmp_path / "key")
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"  # has uv, and another environment's pip
+    with running(member := lone_member("trioetcd", tmp_path)), s3_server(tmp_path / "s3") as port:
+        save = [python, "-m", "trioetcd", "snapshot", "save", f"s3://{BUCKET}/saved", "--recipient", key]
+        save += ["--endpoints", member.client_url]
+        environment = client_environment(f"http://127.0.0.1:{port}")
+        for package in ("pyrage", "obstore"):
+            refused = subprocess.run(save, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+            (command,) = re.findall(f"needs {package}.*`(.*)`", refused.stderr)
+            run("env", f"PATH={path}", "sh", "-c", command, cwd=tmp_path)
+        subprocess.run(save, cwd=tmp_path, env=environment, check=True)
+        assert bytes(explicit_client(port, seconds_max=60).get("saved").bytes()).startswith(b"age-encryption.org")
 
 
 def find_python(version: str, folder: Path) -> str | Path:

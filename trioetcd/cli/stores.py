@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from importlib.util import find_spec
 from pathlib import Path
 
 import click
@@ -36,7 +39,11 @@ def _backup_extra(feature: str) -> Iterator[None]:
     try:
         yield
     except ModuleNotFoundError as error:
-        raise click.ClickException(f"{feature} needs {error.name}: install trioetcd[backup]") from error
+        # The `pip` on PATH may belong to another environment, and would look for trioetcd in the package index.
+        package = str(error.name).partition(".")[0]
+        pip, uv = [sys.executable, "-m", "pip", "install"], ["uv", "pip", "install", "--python", sys.executable]
+        command = shlex.join([*(pip if find_spec("pip") else uv), package])
+        raise click.ClickException(f"{feature} needs {package}, from trioetcd[backup]: run `{command}`") from error
 
 
 def _recipients(_: click.Context, __: click.Parameter, keys: tuple[str, ...]) -> Cipher | None:
