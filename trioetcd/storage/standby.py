@@ -57,7 +57,6 @@ SUPERSEDED: Final = (Code.ABORTED, "etcdserver: another process has taken over t
 ABANDONED: Final = "the resync was abandoned, and the standby kept its data: "
 NOT_READY: Final = "etcdserver: member "
 """The start of an error that names a member whose state prevents a resync or a DEMOTE."""
-SPACE_ADVICE: Final = "free some space (`trioetcd defrag` reclaims that of an earlier attempt), or enlarge its disk"
 
 BUMP_MAX: Final = 1 << 40
 _STAGED_BYTES_MAX: Final = 1 << 30

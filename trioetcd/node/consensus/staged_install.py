@@ -24,7 +24,7 @@ from trioetcd.storage.engine.transfer import TransferDamage, write_pairs
 from trioetcd.storage.filesystem import DiskFailure
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.resync_votes import Tally, Vote
-from trioetcd.storage.standby import ABANDONED, SPACE_ADVICE
+from trioetcd.storage.standby import ABANDONED
 
 _POLL_SECONDS: Final = 0.02
 _REVOTE_SECONDS: Final = 2.0
@@ -113,7 +113,8 @@ class StagedInstall:
     async def _write(self, incoming: IncomingSnapshot, data: bytes) -> None:
         try:
             if (spare_bytes := await self._spare_bytes()) is not None and spare_bytes < len(data):
-                raise _BuildFailed(f"ran out of disk space for the new database: {SPACE_ADVICE}")
+                # `defrag` is no remedy here: it needs a login, which is not applied until the install ends.
+                raise _BuildFailed("ran out of disk space for the new database: free some space, or enlarge its disk")
             await incoming.write(data)
         except (DiskFailure, EngineDamage, OSError) as error:
             reason = error.reason if isinstance(error, EngineDamage) else getattr(error, "cause", error)

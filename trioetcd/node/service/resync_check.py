@@ -11,7 +11,7 @@ from trioetcd.api.errors import ApiError, Code
 from trioetcd.node.components import Components
 from trioetcd.storage.internal_ops import StandbyReset
 from trioetcd.storage.members import Member
-from trioetcd.storage.standby import NOT_READY, SPACE_ADVICE
+from trioetcd.storage.standby import NOT_READY
 
 FetchSpareBytes = Callable[[Sequence[str]], Awaitable[int | None]]
 """Returns the spare disk space of the member at these peer URLs, or None if that is unknown."""
@@ -55,7 +55,8 @@ class ResyncCheck:
                 raise ApiError(
                     Code.FAILED_PRECONDITION,
                     f"{NOT_READY}{member.name} ({member.id:x}) needs {-(-needed // 10**6)} MB of disk space for the "
-                    f"resync, and can spare {max(spare_bytes, 0) // 10**6} MB: {SPACE_ADVICE}",
+                    f"resync, and can spare {max(spare_bytes, 0) // 10**6} MB: free some space (`trioetcd defrag` "
+                    "reclaims that of an earlier attempt), or enlarge its disk",
                 )
 
     async def _ask(self, member: Member, spare: dict[int, int | None]) -> None:

@@ -1,0 +1,82 @@
+"""Follows the advice of a member whose real disk fills up while it builds the database for a resync."""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack
+from random import Random
+
+import pytest
+import trio
+
+from tests.node.maintenance.real_disks import Lines, put_on_disk
+from tests.process.small_disk import filled, small_disk
+from tests.standby.rig import (
+    Pair,
+    enable_auth,
+    machine_of,
+    root_client,
+    save_snapshot,
+    simulated_runtime,
+    start_from,
+    write_and_compact,
+)
+from tests.standby.test_failed_resync import wait_resynced
+from trioetcd.api import messages as m
+from trioetcd.client import Unavailable
+from trioetcd.client.blocks import background
+from trioetcd.node.maintenance.disk_space import DATABASE_RESERVE_BYTES
+from trioetcd.standby.session import StandbySession
+from trioetcd.standby.snapshots import make_standby
+from trioetcd.testing.cluster import MemoryCluster
+
+
+@pytest.mark.parametrize("size", [1, 3], ids=["abandoned", "stuck while a member is down"])
+async def test_the_resync_finishes_after_the_advice_is_followed(autojump_clock, tmp_path, size):
+    log = Lines()
+    with small_disk(tmp_path / "disk") as disk, ExitStack() as filler:
+        async with (
+            MemoryCluster(1, bcrypt_cost=4) as source,
+            MemoryCluster(size, seed=1, start=False, initial_cluster_token="standby", log=log.logger) as standby,
+            root_client(source) as client,
+            root_client(standby) as copy,
+            background() as nursery,
+        ):
+            await client.put("first", "1")
+            await enable_auth(client)
+            pair = Pair(source, standby, client, copy, await save_snapshot(client, tmp_path / "s"), simulated_runtime())
+            for member in standby.members:
+                put_on_disk(member, disk / member.name)
+                member.wipe = lambda: None
+            await start_from(standby, pair.snapshot, make_standby)
+            await trio.sleep(5)
+            for member in standby.members[2:]:
+                await member.stop()
+            await (await StandbySession.claim(copy)).load(Random(0).randbytes(20_000_000))  # an earlier attempt
+            for number in range(3):
+                await client.put(f"large/{number}", Random(number).randbytes(1_000_000))
+            await write_and_compact(client)
+
+            for member in standby.running:
+
+                def fill_then_receive(index, receive=member.engines.receive):
+                    if not (disk / "filler").exists():
+                        filler.enter_context(filled(disk, left_bytes=DATABASE_RESERVE_BYTES))
+                    return receive(index)
+
+                member.engines.receive = fill_then_receive
+            nursery.start_soon(pair.follow)
+            failure, *_ = await standby.wait_for(lambda: log.having("failed to build"), "a failure", timeout_seconds=60)
+            await trio.sleep(10)
+            assert machine_of(standby).standby.status.is_installing == (size == 3)
+            assert failure["error"].endswith("for the new database: free some space, or enlarge its disk")
+            if size == 3:  # no command can help, because it could not log in
+                async with root_client(standby) as operator:
+                    with pytest.raises(Unavailable, match="timed out"):
+                        await operator.call(m.DefragmentRequest())
+                os.truncate(disk / "filler", 0)
+            else:  # the replicator's next check suggests one
+                assert "`trioetcd defrag` reclaims" in machine_of(standby).standby.status.error
+                await copy.call(m.DefragmentRequest())
+            await wait_resynced(pair)
+            await pair.wait_equal()
