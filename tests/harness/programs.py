@@ -36,6 +36,7 @@ class Program(NamedTuple):
 
 PROGRAMS = {
     "etcd": Program("go", "go.etcd.io/etcd/server/v3"),
+    "etcd-3.5.36": Program("etcd-3.5", "go.etcd.io/etcd/server/v3"),
     "etcdctl": Program("go", "go.etcd.io/etcd/etcdctl/v3"),
     "etcdutl": Program("go", "go.etcd.io/etcd/etcdutl/v3"),
     "benchmark": Program("go", "go.etcd.io/etcd/v3/tools/benchmark"),
@@ -82,7 +83,7 @@ def module_folder(name: str) -> Path:
 
 
 def _build(go: str, wanted: Program, path: Path) -> None:
-    unfinished = path.with_suffix(".unfinished")
+    unfinished = path.with_name(f"{path.name}.unfinished")
     command = [go, *(("test", "-c") if wanted.test else ("build",)), "-buildvcs=false", "-ldflags=-s -w"]
     done = subprocess.run(
         [*command, "-o", str(unfinished), wanted.package],

@@ -27,6 +27,7 @@ from tests.harness.servers import Server, cluster_of, command_of, free_ports, ru
 from tests.harness.wire import Connection
 from tests.process.page import Page
 from tests.process.small_disk import filled, removed_bytes, small_disk
+from tests.process.test_upgrade import start_as
 from tests.ui.browser import browsing, chromium
 from trioetcd.api import messages as m
 from trioetcd.api.standby import Action, StandbyRequest
@@ -188,6 +189,57 @@ def test_promotion_works_over_tls_with_auth_after_failed_attempts(page: Page, ki
             old.get("k")
             with pytest.raises(EtcdError, match="corrupt"):
                 old.put("k", "the fence survives a crash")
+
+
+def test_upgrading_etcd_makes_its_fence_safe(page: Page) -> None:
+    (etcd,) = source = cluster_of("etcd", page.folder / "source", count=1, extra=["--bcrypt-cost=4"])
+    standby, promote = cluster_of("trioetcd", page.folder / "standby", count=1), page.blocks("Promoting")[0].strip()
+    set_switch(page, "true")
+    with running(etcd), blocking.connect([urls(source)]) as anonymous:
+        anonymous.put("k", "v")
+        enable_auth(anonymous)
+        page.environment["ETCDCTL_USER"] = "root:secret"
+        replicator = create_standby(page, source, standby)
+        with running(*standby):
+            wait_verified(page)
+            (version,) = re.findall(r"older than ([\d.]+),.* Upgrade the source", page.run(f"! {promote} 2>&1"))
+            etcd.stop()
+            start_as(etcd, [str(program(f"etcd-{version}"))])
+            assert "hashes matched at revision 2" in page.run(promote)
+            assert replicator.wait(60) == 0
+            with blocking.connect([urls(source)]) as stranger, pytest.raises(EtcdError, match="user name is empty"):
+                stranger.call(m.AuthUserChangePasswordRequest(name="root", password="other"))
+            assert page.run('trioetcd put k new --prev-kv --endpoints "$STANDBY"') == "OK\nk\nv\n"
+
+
+@pytest.mark.parametrize(("kind", "remedy"), [("etcd", "stop"), ("trioetcd", "stop"), ("trioetcd", "rejoin")])
+def test_the_advice_after_a_promotion_ends_the_stale_reads(page: Page, kind: str, remedy: str) -> None:
+    source = cluster_of(kind, page.folder / "source", count=1)
+    standby = cluster_of("trioetcd", page.folder / "standby", count=1)
+    set_switch(page, "true")
+    with running(*source):
+        page.run(f"trioetcd put k old --endpoints {urls(source)}")
+        create_standby(page, source, standby).kill()
+        with running(*standby):
+            advice = page.run(page.blocks("Promoting")[0])
+            page.run('trioetcd put k new --endpoints "$STANDBY"')
+            assert page.run('trioetcd get k --endpoints "$SOURCE"') == "k\nold\n"
+            rejoin, follow, _ = page.blocks("Failing back")
+            if kind == "etcd":
+                assert "If it runs trioetcd" in advice
+                assert "etcd cannot be a standby" in page.run(f"! {rejoin.strip()} 2>&1")
+                assert "etcd cannot be a standby" in page.run(f"! {follow.strip()} 2>&1")
+            if remedy == "stop":
+                assert "Stop the source now" in advice
+                source[0].stop()
+            else:
+                assert "make it a standby with `trioetcd standby rejoin`" in advice
+                assert "Run `trioetcd standby follow`" in page.run(rejoin)
+                page.talk(follow)
+                read = 'trioetcd get k --consistency s --endpoints "$SOURCE"'
+                page.wait_for(lambda: page.run(read) == "k\nnew\n", "the new value")
+            page.run('! trioetcd get k --endpoints "$SOURCE"')
+            assert page.run('trioetcd get k --endpoints "$SOURCE,$STANDBY"') == "k\nnew\n"
 
 
 def test_a_standby_reports_lag_and_can_be_promoted_after_the_source_is_lost(page: Page) -> None:

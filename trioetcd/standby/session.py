@@ -13,6 +13,7 @@ from trioetcd.api.errors import Code
 from trioetcd.api.proto_codec import encode
 from trioetcd.api.standby import CHUNK_BYTES, Action, StandbyRequest, StandbyResponse
 from trioetcd.client import AuthFailed, EtcdError, InvalidArgument
+from trioetcd.client.errors import Unimplemented
 from trioetcd.standby import problems
 from trioetcd.standby.snapshots import Position
 from trioetcd.standby.source import SCAN_SECONDS, Caller, call, is_permanent
@@ -199,6 +200,9 @@ async def _send(
         except EtcdError as error:
             if (error.code, error.message) == NOT_STANDBY:
                 raise NotStandby("the cluster is not a standby, or it has already been promoted") from error
+            if isinstance(error, Unimplemented):
+                reason = "etcd cannot be a standby, nor can trioetcd before 0.3.0"
+                raise Unimplemented(error.code, f"{reason} ({error.message})") from error
             if error.message.startswith(NOT_READY):
                 raise Blocked(error.code, error.message.removeprefix("etcdserver: ")) from error
             if error.code is Code.DATA_LOSS:

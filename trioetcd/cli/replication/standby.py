@@ -236,7 +236,8 @@ async def promote(call: Invocation, *, fence_source: bool, force: bool, switch: 
             click.echo(f"Promoted at revision {promoted.revision}. Writes paused for {promoted.pause_seconds:.3f} s.")
             click.echo(f"The hashes matched at revision {promoted.verified_revision}.")
             click.echo(
-                "Stop the source now, or make it a standby: it rejects writes, but its reads are becoming stale."
+                "Stop the source now: it rejects writes, but its reads are becoming stale. If it runs trioetcd 0.4.0 "
+                "or later, you can instead make it a standby with `trioetcd standby rejoin`."
             )
             return
     raise Refusal("interrupted; check `trioetcd standby status`", Exit.INTERRUPTED)
