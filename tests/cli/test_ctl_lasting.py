@@ -189,6 +189,19 @@ def test_top_prints_one_table_and_exits_when_stdout_is_not_a_terminal(server: Se
 
 
 @pytest.mark.slow
+def test_top_on_a_terminal_outlasts_the_command_timeout(server: Server) -> None:
+    screen, terminal = pty.openpty()
+    process = start(server, "top", "--interval=6s", "--command-timeout=5s", stdout=terminal)
+    os.close(terminal)
+    try:
+        assert any(b"MEMBER" in os.read(screen, 4096) for _ in range(10))
+    finally:
+        code = end(process)
+        os.close(screen)
+    assert code == 5
+
+
+@pytest.mark.slow
 def test_shell_completion_offers_keys_and_values(server: Server) -> None:
     for key in ("complete/a/1", "complete/a/2", "complete/b"):
         run(server, "put", key, f"value of {key}")

@@ -74,6 +74,7 @@ async def run(
     call: Invocation, location: str, *, encrypt: Cipher | None, metrics_urls: Sequence[Url], **options: Any
 ) -> None:
     """Write snapshots and changes to DESTINATION until interrupted."""
+    call.lift_timeout()
     threads = Threads()
     runtime = real_runtime()._replace(run_blocking=threads.run)
     schedule = Schedule(

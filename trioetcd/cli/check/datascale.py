@@ -48,6 +48,7 @@ async def datascale(call: Invocation, load: str, prefix: str, *, auto_compact: b
 
     Memory is measured on the first endpoint. The keys are deleted afterwards.
     """
+    call.lift_timeout()
     scale = _SCALES[LOAD_NAMES[load]]
     await refuse_used_prefix(call, prefix)
     before = await _memory_bytes(call, "before")

@@ -45,6 +45,7 @@ async def perf(call: Invocation, load: str, prefix: str, *, auto_compact: bool, 
 
     The test takes one minute. Its keys are deleted afterwards.
     """
+    call.lift_timeout()
     await refuse_used_prefix(call, prefix)
     writer = _Writer(call, prefix, _LOADS[LOAD_NAMES[load]])
     try:

@@ -40,6 +40,10 @@ class Invocation:
         self.deadline = trio.CancelScope()
         """The cancel scope that enforces --command-timeout."""
 
+    def lift_timeout(self) -> None:
+        """Let a long-running command outlast --command-timeout, as in etcdctl. It still limits each call's retries."""
+        self.deadline.deadline = inf
+
     @contextmanager
     def outside_timeout(self) -> Iterator[None]:
         """Pause the command timeout, for example while waiting for user input."""

@@ -64,6 +64,8 @@ async def list_leases(call: Invocation) -> None:
 async def keep_alive(call: Invocation, text: str, *, once: bool) -> None:
     """Keep LEASE (hexadecimal) alive until interrupted."""
     number = lease_id(text)
+    if not once:
+        call.lift_timeout()
     sent_at = trio.current_time()
     renewed = await call.client.lease_keep_alive(number)
     if once and renewed.TTL <= 0:

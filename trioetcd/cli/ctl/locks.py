@@ -45,6 +45,7 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int) 
 
     COMMAND runs with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment, and its exit code is passed through.
     """
+    call.lift_timeout()
     exit_code = 0
 
     async def hold() -> None:
@@ -74,6 +75,7 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int) 
 @unbounded
 async def elect(call: Invocation, name: str, proposal: str | None, *, listen: bool) -> None:
     """Campaign in the election NAME with the value PROPOSAL until interrupted, or observe it with --listen."""
+    call.lift_timeout()
     if proposal is None and not listen:
         raise bad_arguments("no proposal argument but -l not set")
     if proposal is not None and listen:

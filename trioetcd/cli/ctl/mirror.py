@@ -65,6 +65,7 @@ async def make_mirror(call: Invocation, destination: str, **options: Any) -> Non
     Prints the number of copied changes every 30 seconds. Writes are retried while DESTINATION is unreachable or out of
     space. After a permanent error, the message gives the --rev from which to resume.
     """
+    call.lift_timeout()
     if options["no_dest_prefix"] and options["dest_prefix"]:
         raise bad_arguments("`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one")
     prefix = os.fsencode(options["prefix"])

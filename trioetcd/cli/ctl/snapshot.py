@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from datetime import UTC, datetime
 from io import BufferedIOBase
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -71,13 +72,17 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
     if every is None:
         await _save(call, store, name, encrypt)
         return
-    stem, suffix = Path(name).stem, Path(name).suffix
+    call.lift_timeout()
+    stem, suffix, seconds = Path(name).stem, Path(name).suffix, call.settings.command_seconds or inf
     while True:
         started = trio.current_time()
         stamp = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
         try:
-            await _save(call, store, f"{stem}-{stamp}{suffix}", encrypt)
-            if keep:
+            with trio.move_on_after(seconds) as timeout:
+                await _save(call, store, f"{stem}-{stamp}{suffix}", encrypt)
+            if timeout.cancelled_caught:
+                click.echo(f"Error: no response within {seconds:g}s (--command-timeout)", err=True)
+            elif keep:
                 with _refusing(file):
                     await trio.to_thread.run_sync(_remove_old, store, stem, suffix, keep, abandon_on_cancel=True)
         except Refusal as error:

@@ -89,6 +89,7 @@ async def top(call: Invocation, interval: float, *, once: bool) -> None:
     elif once or not sys.stdout.isatty():
         click.echo("\n".join(_lines(await next_rows(), is_colored=False)))
     else:
+        call.lift_timeout()
         click.echo(_ALTERNATE_SCREEN, nl=False)
         try:
             while True:

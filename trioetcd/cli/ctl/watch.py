@@ -54,6 +54,7 @@ async def watch(call: Invocation, key: str | None, range_end: str | None, **opti
     COMMAND is run for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE
     in its environment.
     """
+    call.lift_timeout()
     command = click.get_current_context().meta.get("command", [])
     if options.pop("interactive"):
         await _read_watches(call)

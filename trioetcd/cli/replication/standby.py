@@ -131,6 +131,7 @@ def init(snapshot: Path, **settings: str) -> None:
 @unbounded
 async def follow(call: Invocation, hash_interval: float, **options: Any) -> None:
     """Copy the source's changes until the standby is promoted."""
+    call.lift_timeout()
     runtime = real_runtime()
     with explained_failures():
         async with _open_both(call, _source_settings(call, options)) as (source, copy), until_signal(runtime):

@@ -1,0 +1,80 @@
+"""As in etcdctl, --command-timeout does not end a command that runs until it is stopped."""
+
+from __future__ import annotations
+
+import shlex
+from contextlib import asynccontextmanager
+from functools import partial
+
+import pytest
+import trio
+from click.testing import CliRunner
+from trio.testing import MockClock
+
+from trioetcd.cli import main
+from trioetcd.client.transport.channel import Channel
+from trioetcd.log import null_logger
+
+
+@pytest.fixture
+def run(monkeypatch, tmp_path):
+    """Run a command whose requests never finish, and press Ctrl-C after a minute of virtual time."""
+
+    async def interrupted(command):
+        with trio.move_on_after(60):
+            return await command()
+        raise KeyboardInterrupt
+
+    async def call(*_, **__):
+        await trio.sleep_forever()
+
+    @asynccontextmanager
+    async def stream(*_):
+        yield await call()
+
+    async def run_inline(work, *arguments, **_):  # virtual time would pass while a thread works
+        await trio.lowlevel.checkpoint()
+        return work(*arguments)
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("trioetcd.cli.replication.runtime.make_logger", lambda *_, **__: null_logger())
+    monkeypatch.setattr(Channel, "call", call)
+    monkeypatch.setattr(Channel, "stream", stream)
+    monkeypatch.setattr(trio.to_thread, "run_sync", run_inline)
+    monkeypatch.setattr(trio, "run", partial(trio.run, interrupted, clock=MockClock(autojump_threshold=0)))
+    environment = {"ETCDCTL_COMMAND_TIMEOUT": "2s", "ETCDCTL_ENDPOINTS": "127.0.0.1:1"}
+    return lambda line: CliRunner().invoke(main, shlex.split(line), env=environment)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "backup run backup",
+        "check datascale",
+        "check perf",
+        "elect name value",
+        "elect name --listen",
+        "lease keep-alive 1f",
+        "lock name",
+        "make-mirror 127.0.0.1:1",
+        "standby follow --source-endpoints 127.0.0.1:1",
+        "watch key",
+    ],
+)
+def test_a_long_running_command_outlasts_the_timeout(run, line):
+    result = run(line)
+    assert result.exit_code == 5, result.output
+
+
+@pytest.mark.parametrize(
+    "line", ["get key", "defrag", "lease keep-alive --once 1f", "snapshot save file", "top --once"]
+)
+def test_other_commands_time_out(run, line):
+    result = run(line)
+    assert (result.exit_code, "no response within 2s" in result.output) == (1, True), result.output
+
+
+def test_each_scheduled_snapshot_has_its_own_timeout(run, tmp_path):
+    result = run("snapshot save file --every 25s")
+    assert (result.exit_code, result.output.count("no response within 2s")) == (5, 3), result.output
+    assert not [*tmp_path.iterdir()]
