@@ -70,6 +70,14 @@ def prometheus_package() -> Path:
     return _installed("prometheus", ["sh", "-c", f"{script} && for one in *.deb; do dpkg-deb -x $one .; done"])
 
 
+def guest_kernel() -> Path:
+    """Return a directory with the unpacked files of Debian's kernel and of a static BusyBox."""
+    require("apt-get")
+    kernel = "$(apt-cache depends linux-image-amd64 | awk '/Depends/ {print $2}')"
+    script = f"apt-get -qq download busybox-static {kernel} && for one in *.deb; do dpkg-deb -x $one .; done"
+    return _installed("kernel", ["sh", "-ec", script])
+
+
 def _installed(name: str, command: list[str]) -> Path:
     folder = cache_folder() / name
     folder.mkdir(parents=True, exist_ok=True)

@@ -17,5 +17,5 @@ def lock_memory() -> None:
     if ctypes.CDLL(None, use_errno=True).mlockall(_FLAGS):
         raise StartRefused(
             f"--memory-mlock: this process cannot lock its memory ({os.strerror(ctypes.get_errno())}); raise the "
-            "limit (ulimit -l unlimited, LimitMEMLOCK=infinity in a unit file), or remove the flag"
+            "limit (`ulimit -l unlimited` as root, or LimitMEMLOCK=infinity for systemd), or remove the flag"
         )
