@@ -62,6 +62,8 @@ def test_an_unterminated_value_is_rejected_at_the_size_limit() -> None:
     assert decoder.feed(b'{"x":"' + b"y" * 900) == []
     with pytest.raises(json_codec.JsonError, match="larger than 1000 bytes"):
         decoder.feed(b"y" * 200)
+    smaller = json_codec.StreamDecoder(m.WatchRequest, value_size_max=1000)
+    assert [len(smaller.feed(b'{"x":"' + b"y" * 550 + b'"}')) for _ in range(2)] == [1, 1]
 
 
 @pytest.mark.parametrize(

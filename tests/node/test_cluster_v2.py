@@ -35,7 +35,7 @@ async def connected(cluster: MemoryCluster, member: MemoryMember) -> AsyncIterat
 async def ask(cluster: MemoryCluster, member: MemoryMember, method: str, path: str, form: str = "") -> Any:
     async with connected(cluster, member) as connection:
         response = await connection.request(method, f"/v2/{path}", FORM, form.encode())
-        return json.loads(response.body)
+        return json.loads(response.body) if response.body else None
 
 
 async def wait_event(cluster: MemoryCluster, member: MemoryMember, path: str, found: list[Any]) -> None:

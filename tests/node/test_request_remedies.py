@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import json
+from contextlib import aclosing
+from functools import partial
+from hashlib import sha256
 
 import pytest
 import trio
 
+from tests.node.maintenance.real_disks import Lines, cluster_on
 from tests.node.test_cluster_v2 import ask
 from tests.storage.test_apply_bounds import txn
 from trioetcd.api import messages as m
+from trioetcd.api.errors import ApiError
 from trioetcd.client import EtcdError
+from trioetcd.node.calls import CallContext
 from trioetcd.node.service import lease
 from trioetcd.storage.mvcc import checks
 from trioetcd.testing.cluster import MemoryCluster
@@ -66,6 +72,48 @@ async def test_range_requests_find_the_keys_of_a_large_lease(autojump_clock, mon
         with pytest.raises(EtcdError, match="use range requests, which return each key's lease"):
             await cluster.client.lease_time_to_live(granted.ID, keys=True)
         assert [one.key for one in (await cluster.client.get("", prefix=True)).kvs if one.lease == granted.ID] == KEYS
+
+
+@pytest.mark.parametrize("kind", ["range", "snapshot"])
+async def test_retrying_a_stream_whose_store_was_replaced(autojump_clock, tmp_path, kind):
+    async with cluster_on(tmp_path, 3, Lines(), snapshot_count=5, snapshot_catchup_entries=2) as cluster:
+        leader = await cluster.wait_leader()
+        member = cluster.others(leader)[0]
+        for key in KEYS:
+            await leader.client.put(key, bytes(100_000))
+        await cluster.wait_converged()
+
+        def open_stream():
+            if kind == "range":
+                return aclosing(member.services.kv.range_stream(m.RangeRequest(b"k", b"l"), CallContext()))
+            return aclosing(member.services.maintenance.snapshot(m.SnapshotRequest(), CallContext()))
+
+        async with open_stream() as stream:
+            await anext(stream)
+            cluster.isolate(member)
+            for _ in range(30):
+                await leader.client.call(DONE)
+                await trio.sleep(1)
+            cluster.heal()
+            await cluster.wait_converged()
+            with pytest.raises(ApiError, match="during the read; please retry"):
+                _ = [part async for part in stream]
+        async with open_stream() as stream:
+            parts = [part async for part in stream]
+        if kind == "range":
+            assert [kv.key for part in parts for kv in part.range_response.kvs] == KEYS
+        else:
+            content = b"".join(part.blob for part in parts)
+            assert sha256(content[:-32]).digest() == content[-32:]
+
+
+async def test_enabling_v2_auth_after_creating_root(autojump_clock):
+    async with MemoryCluster(1, enable_v2=True, bcrypt_cost=4) as cluster:
+        request = partial(ask, cluster, cluster.members[0])
+        assert "No root user available, please create one" in (await request("PUT", "auth/enable"))["message"]
+        await request("PUT", "auth/users/root", json.dumps({"user": "root", "password": "p"}))
+        await request("PUT", "auth/enable")
+        assert await request("GET", "auth/enable") == {"enabled": True}
 
 
 READ = {"kv": {"read": ["/open"], "write": []}}

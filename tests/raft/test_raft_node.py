@@ -60,6 +60,14 @@ def test_invalid_config_settings_are_rejected(settings: dict[str, Any], reason: 
         Config(storage=MemoryStorage(), random=Zero(), **{**sound, **settings})
 
 
+@pytest.mark.parametrize("limit", [100, 0])
+def test_the_suggested_inflight_limits_are_accepted(limit: int) -> None:
+    settings: dict[str, Any] = {"id": 1, "election_tick": 10, "heartbeat_tick": 1, "max_size_per_msg": 100}
+    with pytest.raises(ConfigInvalid, match="raise it, or set 0 for no limit"):
+        Config(storage=MemoryStorage(), random=Zero(), max_inflight_bytes=99, **settings)
+    assert Config(storage=MemoryStorage(), random=Zero(), max_inflight_bytes=limit, **settings).id == 1
+
+
 def test_raft_invariant_error_is_not_a_subclass_of_raft_error() -> None:
     assert not issubclass(RaftInvariantError, RaftError)
     assert issubclass(ConfigInvalid, RaftError)

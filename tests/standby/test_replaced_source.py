@@ -85,6 +85,11 @@ async def test_a_source_that_is_wiped_just_before_the_download_does_not_erase_th
     with pytest.raises(Diverged, match="restored or replaced"), trio.fail_after(60):
         await pair.follow(standby=Intercepted(pair.standby_client, Action.CHECK, wipe_first))
     assert has_keys(pair)
+    with pytest.raises(Diverged, match="run `trioetcd compaction"):
+        await pair.rejoin(may_discard=True)
+    await pair.source_client.compact(machine_of(pair.source).store.revision)
+    await pair.rejoin(may_discard=True)
+    await pair.wait_equal()
 
 
 @pytest.mark.parametrize("has_identity", [True, False])

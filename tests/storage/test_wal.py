@@ -327,6 +327,9 @@ def test_create_does_not_overwrite_an_existing_log() -> None:
         created(fs)
     with pytest.raises(WalDamage, match="there is no segment"):
         WriteAheadLog.open(fs=fs, directory=Path("/elsewhere"), start=START)
+    WriteAheadLog.open(fs=fs, directory=WAL, start=START)
+    WriteAheadLog.create(fs=fs, directory=WAL.with_name("other"), metadata=b"", segment_bytes=10_000)
+    assert WriteAheadLog.exists(fs, WAL.with_name("other"))
 
 
 def filled() -> MemoryFileSystem:

@@ -203,6 +203,8 @@ def test_a_response_that_would_hold_too_much_memory_is_refused(monkeypatch: pyte
         machine.store.range(replace(everything, sort_target=m.SortTarget.VALUE))
     with pytest.raises(ApiError, match="more than 1000 bytes of memory"):
         complete(read_txn(machine.store, m.TxnRequest(success=[m.RequestOp(everything)] * 7)))
+    assert len(machine.store.range(m.RangeRequest(b"k", b"k03", sort_target=m.SortTarget.VALUE)).kvs) == 3
+    assert complete(read_txn(machine.store, m.TxnRequest(success=[m.RequestOp(m.RangeRequest(b"k00"))] * 7))).succeeded
 
 
 def test_a_read_that_stalls_compaction_for_too_long_fails(monkeypatch: pytest.MonkeyPatch) -> None:
