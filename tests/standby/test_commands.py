@@ -61,7 +61,7 @@ def test_promote_succeeds_with_the_flags_that_its_usage_error_names(
 @pytest.mark.parametrize(
     ("flags", "advice"),
     [
-        ("SOURCE --fence-source", "or make it a standby"),
+        ("SOURCE --fence-source", "instead make it a standby"),
         ("--force", "until `trioetcd standby rejoin` has succeeded"),
     ],
 )
