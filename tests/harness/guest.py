@@ -94,7 +94,7 @@ class Guest:
 
     def run(self, script: str, *, fails: bool = False) -> str:
         """Run a shell script as root, check whether it failed, and return its output."""
-        print(json.dumps(["timeout", "--foreground", "300", "bash", "-ec", script]), file=self._qemu.stdin, flush=True)
+        print(json.dumps(["timeout", "--foreground", "600", "bash", "-ec", script]), file=self._qemu.stdin, flush=True)
         status, output = self._receive()
         assert status != 124, f"timed out: {script}\n{output}"
         assert bool(status) == fails, f"status {status}: {script}\n{output}"

@@ -119,11 +119,14 @@ def test_setting_a_clock_that_is_earlier_than_a_certificate(guest):
 
 def test_setting_the_clock_of_a_running_backup(guest):
     verify = "trioetcd backup verify /tmp/backup --max-age 1h"
+    # A running backup would take most of the emulated CPU from `verify`.
+    pause, resume = (f"systemctl kill --signal {name} backup" for name in ("STOP", "CONT"))
+    until_verified = f"until sleep 15; {pause}; {verify}; do {resume}; done"
     guest.run(f"date --set '+1 day'; systemctl start trioetcd; {PUT}")
     guest.run(f"systemd-run --unit backup -p StandardOutput=null {CLIENT} backup run /tmp/backup")
     try:
-        guest.run(f"until {verify}; do sleep 5; done; systemctl kill --signal STOP backup; date --set '-1 day'")
+        guest.run(f"until ls /tmp/backup/*/*.changes; do sleep 3; done; {until_verified}; date --set '-1 day'")
         assert "check both hosts' clocks" in guest.run(verify, fails=True)
-        guest.run(f"systemctl kill --signal CONT backup; sleep 60; until {verify}; do sleep 5; done")
+        guest.run(f"{resume}; sleep 55; {until_verified}")  # it accepts a step after a minute
     finally:
         guest.run("systemctl stop backup")
