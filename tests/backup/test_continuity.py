@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 
 import pytest
 import trio
@@ -10,7 +11,7 @@ from trio.testing import MockClock
 
 from tests.backup.backups import Backups
 from tests.backup.mistakes import hidden_identity, replace_source, run_seed
-from tests.standby.rig import Pair, save_snapshot
+from tests.standby.rig import Pair, machine_of, save_snapshot
 from trioetcd.client.blocks import background
 
 REPLACED = "wiped, restored or replaced"
@@ -119,6 +120,38 @@ async def test_a_redeployment_during_which_two_backups_run_is_not_a_replacement(
         await archive.write(20)
     assert archive.restore().startswith("Restored revision 62 ")
     assert "Restored revision 30 " in archive.restore("--revision=30")
+
+
+@pytest.mark.slow(unless={"is_running": False})
+@pytest.mark.parametrize("recovery", ["force", "restore"])
+@pytest.mark.parametrize("is_running", [False, True], ids=["restarted backup", "running backup"])
+async def test_a_recovery_that_loses_nothing_is_not_a_replacement(
+    autojump_clock: MockClock, archive: Backups, pair: Pair, recovery: str, is_running: bool
+) -> None:
+    """The first revisions that the backup receives afterward belong to a branch that it has not stored yet."""
+
+    async def recover_and_write() -> None:
+        (member,) = pair.source.members
+        if recovery == "restore":
+            await replace_source(pair, await save_snapshot(pair.source_client, pair.snapshot))
+        else:
+            await member.stop()
+            member.config = replace(member.config, force_new_cluster=True)
+            await member.start()
+        for _ in range(3):
+            await member.client.put("later", "value")
+
+    async with archive.recording(upload_seconds=1):
+        await archive.write(3)
+        await trio.sleep(2)
+        if is_running:
+            await recover_and_write()
+            await trio.sleep(70)  # longer than the pause between unplanned snapshots
+    if not is_running:
+        await recover_and_write()
+        async with archive.recording(upload_seconds=1):
+            await trio.sleep(5)
+    assert archive.restore().startswith(f"Restored revision {machine_of(pair.source).store.revision} ")
 
 
 @pytest.mark.parametrize("seed", range(4))

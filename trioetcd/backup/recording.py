@@ -190,7 +190,9 @@ class Recording:
     async def _check_source(self) -> None:
         """Without an identity, the replicator's only evidence is the last revision, which a compaction can hide."""
         await self._source.head()
-        _, relation = await self._compare_history()
+        history, relation = await self._compare_history()
+        if relation is Relation.CONTINUES:  # revisions after a forced start or a restore would contradict the old one
+            self._adopt(history)
         revision, is_compacted = self.revision, self._source.is_compacted
         is_in_doubt = relation is Relation.UNKNOWN and self._has_connected and revision > 1
         if is_in_doubt and await is_compacted(revision - 1) and not await is_compacted(revision):
@@ -241,9 +243,12 @@ class Recording:
                 self._runtime.log.warning("failed to read the identity of the source's history", error=error.message)
                 return
             self._term, self._history_at = term, trio.current_time() + _HISTORY_SECONDS
-            if history and (history.origin, history.branches) != (self.history.origin, self.history.branches):
-                self.history = history
-                self._new_histories[1:] = [history]  # the first may be in the middle of a write
+            self._adopt(history)
+
+    def _adopt(self, history: History) -> None:
+        if history and (history.origin, history.branches) != (self.history.origin, self.history.branches):
+            self.history = history
+            self._new_histories[1:] = [history]  # the first may be in the middle of a write
 
     async def _add_hash(self, replicator: Replicator) -> None:
         self._hash_at = trio.current_time() + min(self._schedule.hash_seconds, _REHASH_SECONDS)
