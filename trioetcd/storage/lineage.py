@@ -25,7 +25,7 @@ ANNOUNCER: Final = 0
 
 
 class Announcement(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Sets the origin and opens a branch, unless they are 0. It takes effect only in `term`."""
+    """Sets the origin, opens a branch or makes the seed optional. It takes effect only in `term`."""
 
     term: int
     origin: int = 0

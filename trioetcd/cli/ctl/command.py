@@ -135,7 +135,7 @@ def connected(function: Callable[..., Awaitable[None]], *, has_deadline: bool = 
 _CAUSE_SECONDS: Final = 1.0
 
 unbounded = partial(connected, has_deadline=False)
-"""Like `connected`, without a default timeout. Used for watches, locks and snapshots."""
+"""Like `connected`, without a default timeout. An explicit one applies unless the command calls `lift_timeout`."""
 
 
 async def _run(settings: Settings, seconds: float | None, function: Callable[[Invocation], Awaitable[None]]) -> None:
