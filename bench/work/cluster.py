@@ -20,7 +20,7 @@ from typing import Any
 import trio
 
 from bench.work.counting import Counts, mark
-from bench.work.lockstep import Lockstep, Loop
+from bench.work.lockstep import Lockstep, Loop, make_tcp_repeatable
 from bench.work.traffic import LINES, Traffic, open_traffic, repeat
 from trioetcd.api import messages as m
 from trioetcd.config.build import member_config
@@ -33,6 +33,8 @@ from trioetcd.testing.simulation import seeded_scheduler
 
 _SETTLE_SECONDS = 0.02
 """Lets the members finish what an operation leaves behind, such as closing a connection."""
+_PHASE_SECONDS = 0.25
+"""Counting starts this long after a whole second, so that a short line is not charged a second's periodic tasks."""
 
 
 class Member(Loop):
@@ -46,7 +48,7 @@ class Member(Loop):
         self.label = self._marked = ""
 
     async def serve(self) -> None:
-        config, epoch = member_config(look_up(self._flags, {})), time.time()
+        config, epoch = member_config(look_up(self._flags, {})), int(time.time())
         real = production_environment(config, log=null_logger())
 
         def in_lockstep(run: RunBlocking) -> RunBlocking:
@@ -67,6 +69,8 @@ class Member(Loop):
             is_processor_scarce=lambda: True,  # busy polling spends time, not work
             contains_defects=False,
         )
+        if run_probe := getattr(real, "run_probe", None):  # 0.4.0 has none
+            environment = replace(environment, run_probe=in_lockstep(run_probe))
         await run_member(config, environment=environment, stop=trio.Event(), task_status=self)
 
     def started(self, _view: object) -> None:
@@ -93,7 +97,7 @@ async def count_line(name: str, traffic: Traffic, members: list[Member]) -> list
     statuses = [await one.call("Maintenance/Status", m.StatusRequest(), m.StatusResponse) for one in traffic.channels]
     async with line.prepare(traffic) as operation:
         await repeat(operation, range(6 * line.callers), callers=line.callers)  # fills caches
-        await trio.sleep_until(int(trio.current_time()) + 2)  # periodic tasks get the same phase in every run
+        await trio.sleep_until(int(trio.current_time()) + 2 + _PHASE_SECONDS)
         for number, member in enumerate(members):
             member.counts, member.label = Counts(), f"{name}/{number}"
         with seeded_scheduler(0):  # the order of tasks does not depend on earlier lines
@@ -123,6 +127,7 @@ def main() -> None:
                 for name in settings["lines"]:
                     results[name] = await count_line(name, traffic, members)
 
+    make_tcp_repeatable()
     with seeded_scheduler(0):
         for member in members:
             lockstep.start(member, member.serve)

@@ -11,12 +11,13 @@ blocking job of each loop runs, and the clock advances. Loopback delivers data d
 from __future__ import annotations
 
 import select
+import socket
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
 from queue import SimpleQueue
-from typing import Final
+from typing import Any, Final
 
 import trio
 from trio._core._run import GLOBAL_RUN_CONTEXT
@@ -24,8 +25,29 @@ from trio._core._run import GLOBAL_RUN_CONTEXT
 ROUND_SECONDS: Final = 0.00015
 """A single write then takes about a millisecond, as it does on a fast disk."""
 _WAIT_SECONDS_MAX: Final = 60
+_BUFFER_BYTES: Final = 212_992
+"""The most that Linux has long allowed by default, so that every host grants the same."""
 
 Job = Callable[[], None]
+
+
+def make_tcp_repeatable() -> None:
+    """Keep real time from deciding how much a send accepts, on every TCP socket that this process opens later.
+
+    Linux sizes buffers by the measured rate, and congestion control such as BBR delays packets with a timer.
+    """
+
+    def with_options(method: Callable[[socket.socket, Any], None]) -> Callable[[socket.socket, Any], None]:
+        def call(sock: socket.socket, address: Any) -> None:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"reno")
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _BUFFER_BYTES)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_BYTES)
+            method(sock, address)
+
+        return call
+
+    for name in ("bind", "connect"):  # an accepted socket inherits the options
+        setattr(socket.socket, name, with_options(getattr(socket.socket, name)))
 
 
 class Lockstep:

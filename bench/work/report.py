@@ -1,6 +1,6 @@
 """Counts the work of each kind of request: bytecodes, calls, system calls and event loop iterations.
 
-Timing noise hides a gain of a few percent, but these counts repeat within 1 or 2%, even under load. They leave out
+Timing noise hides a gain of a few percent, but these counts repeat within 1%, even under load. They leave out
 the time spent in C code, such as TLS and LevelDB, so confirm a series of gains with `workloads`.
 """
 
