@@ -11,10 +11,12 @@ from trio.testing import MockClock
 
 from tests.node.monitoring.test_member_metrics import page
 from trioetcd.api import messages as m
+from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import EtcdError
 from trioetcd.config import LogConfig, StartRefused
 from trioetcd.log import make_logger, open_sink
 from trioetcd.node import peer_handler
+from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.maintenance import corruption, hashing
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
 from trioetcd.testing.cluster import MemoryCluster
@@ -228,3 +230,19 @@ async def test_the_timeout_for_peer_hashes_grows_with_the_election_timeout(autoj
         leader, follower, _ = await leader_first(cluster)
         rot(follower)
         assert await blamed(leader) == {follower.id}
+
+
+async def test_a_slow_compact_hash_check_whose_read_fails_is_not_repeated_at_once(autojump_clock, monkeypatch):
+    failed_at = []
+
+    async def time_out(_reads):
+        failed_at.append(trio.current_time())
+        raise ApiError.of(ErrorKind.TIMEOUT)
+
+    slow_hashing(monkeypatch, corruption, 5)
+    async with MemoryCluster(3, compact_hash_check_interval_seconds=1.0) as cluster:
+        leader, _, _ = await leader_first(cluster)
+        await leader.client.compact(2)
+        monkeypatch.setattr(LinearizableReads, "wait_linearizable", time_out)
+        await trio.sleep(70)
+    assert failed_at[1] - failed_at[0] > 50

@@ -48,15 +48,17 @@ _CORRUPT: Final = int(m.AlarmType.CORRUPT)
 class Hashes(NamedTuple):
     own: HashKv
     peers: dict[int, PeerHash]  # by member ID
+    cluster_size: int
     own_seconds: float
 
 
-async def collect_hashes(machine: StateMachine, peers: Sequence[Member], source: HashSource, log: Logger) -> Hashes:
-    """Hash the latest revision here and on `peers`. Peers that provide no hash are logged and omitted.
+async def collect_hashes(machine: StateMachine, own_id: int, source: HashSource, log: Logger) -> Hashes:
+    """Hash the latest revision here and on the other members. Peers that provide no hash are logged and omitted.
 
     All members start together, so that a compaction is unlikely to come between them. May raise `ApiError`.
     """
     revision, compacted, started = machine.store.revision, machine.store.compact_revision, trio.current_time()
+    peers = [member for member in machine.members.members() if member.id != own_id]
     hashes: dict[int, PeerHash] = {}
     reasons: dict[int, str] = {}
 
@@ -82,7 +84,7 @@ async def collect_hashes(machine: StateMachine, peers: Sequence[Member], source:
     for peer in peers:
         if peer.id not in hashes:
             _log_skipped(log, peer.id, reasons.get(peer.id, f"timed out after {trio.current_time() - started:.0f} s"))
-    return Hashes(own, hashes, own_seconds)
+    return Hashes(own, hashes, 1 + len(peers), own_seconds)
 
 
 async def _fetch_when_applied(source: HashSource, urls: Sequence[str], revision: int, compacted: int) -> PeerHash:
@@ -108,13 +110,9 @@ def _is_comparable(own: HashKv, member_id: int, peer: PeerHash, log: Logger) -> 
     return peer.compact_revision == own.compact_revision
 
 
-def _peers_of(machine: StateMachine, member_id: int) -> list[Member]:
-    return [member for member in machine.members.members() if member.id != member_id]
-
-
 async def refuse_corrupt_start(*, machine: StateMachine, member_id: int, source: HashSource, log: Logger) -> None:
     """Raise `StartRefused` if any peer has a different hash at this member's revision."""
-    own, peers, _ = await collect_hashes(machine, _peers_of(machine, member_id), source, log)
+    own, peers, *_ = await collect_hashes(machine, member_id, source, log)
     compared = {one: peer.hash for one, peer in peers.items() if _is_comparable(own, one, peer, log)}
     different = [f"{one:x}" for one in sorted(compared) if compared[one] != own.hash]
     log.info(
@@ -132,7 +130,6 @@ class Comparison(NamedTuple):
     revision: int
     states: dict[int, str]  # by member ID, for the members that could be compared
     cluster_size: int
-    own_seconds: float
 
     @property
     def is_complete(self) -> bool:
@@ -143,20 +140,19 @@ class Comparison(NamedTuple):
 
 
 async def compare_members(
-    machine: StateMachine, own_id: int, reads: LinearizableReads, source: HashSource, log: Logger
+    machine: StateMachine, own_id: int, hashes: Hashes, reads: LinearizableReads, log: Logger
 ) -> Comparison:
     """Return each member's state at this member's revision. May raise `ApiError`."""
-    peers = _peers_of(machine, own_id)
-    own, hashes, own_seconds = await collect_hashes(machine, peers, source, log)
+    own = hashes.own
     await reads.wait_linearizable()
     states = {own_id: f"{own.hash:08x}"}
-    for member_id, peer in hashes.items():
+    for member_id, peer in hashes.peers.items():
         # After the linearizable read, no peer with the same history can have reported a higher revision.
         if peer.revision > machine.store.revision or peer.compact_revision > machine.store.compact_revision:
             states[member_id] = f"{peer.hash:08x}, ahead of the leader"
         elif _is_comparable(own, member_id, peer, log):
             states[member_id] = f"{peer.hash:08x}"
-    return Comparison(own.revision, states, 1 + len(peers), own_seconds)
+    return Comparison(own.revision, states, hashes.cluster_size)
 
 
 def find_corrupt(states: Mapping[int, str], cluster_size: int) -> list[int]:
@@ -223,8 +219,9 @@ class CorruptionCheck:
 
         May raise `ApiError`.
         """
-        found = await compare_members(self._machine, self._leadership.member_id, self._reads, self._source, self._log)
-        self._hash_seconds = found.own_seconds
+        hashes = await collect_hashes(self._machine, self._leadership.member_id, self._source, self._log)
+        self._hash_seconds = hashes.own_seconds
+        found = await compare_members(self._machine, self._leadership.member_id, hashes, self._reads, self._log)
         if corrupt := find_corrupt(found.states, found.cluster_size):
             await self._raise_alarms(corrupt, found)
             return "inconsistent", found.is_complete

@@ -17,7 +17,7 @@ from trioetcd.log import Logger
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.leadership import Leadership
-from trioetcd.node.maintenance.corruption import compare_members
+from trioetcd.node.maintenance.corruption import collect_hashes, compare_members
 from trioetcd.node.protocols import HashSource, Transport
 from trioetcd.node.standing import HOW_TO_CHOOSE
 from trioetcd.storage.lineage import Announcement
@@ -74,7 +74,8 @@ class SeedCheck:
         return are_connected and any(one.claim is None for one in peers)
 
     async def _check(self) -> None:
-        found = await compare_members(self._machine, self._leadership.member_id, self._reads, self._source, self._log)
+        hashes = await collect_hashes(self._machine, self._leadership.member_id, self._source, self._log)
+        found = await compare_members(self._machine, self._leadership.member_id, hashes, self._reads, self._log)
         if not found.is_complete or len(set(found.states.values())) > 1:
             self._log.warning(
                 "members of an earlier release may have been restored from other data",
