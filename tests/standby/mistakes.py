@@ -87,10 +87,11 @@ class Operator:
         self._revisions = {ROOT: 2}
         self._roll_back: Callable[[], Awaitable[None]] | None = None
         self._fenced_for: Standby | None = None  # as long as the first source still has that fence
+        self._copy_fenced_for: Standby | None = None  # the fence that a rollback brings back
         self._may_be_fenced = False
 
     async def run(self) -> None:
-        self._roll_back = await copy_disks(self._first.source)
+        await self._copy_source()
         steps = (
             *(self._use, self._use, self._toggle_replicator, self._toggle_replicator, self._back_up, self._damage),
             *(self._damage, self._promote, self._promote, self._toggle_source, self._follow_sibling, self._rejoin),
@@ -141,14 +142,17 @@ class Operator:
             if self._random.random() < 0.5:
                 await save_snapshot(self._first.source_client, self._first.snapshot)
             else:
-                self._roll_back = await copy_disks(self._first.source)
+                await self._copy_source()
+
+    async def _copy_source(self) -> None:
+        self._roll_back, self._copy_fenced_for = await copy_disks(self._first.source), self._fenced_for
 
     async def _damage(self, standby: Standby) -> None:
         source, mistake = self._first.source, self._random.choice(["wipe", "restore", "bump", "roll back", "force"])
         if mistake == "force":
             await self._force_new_cluster(source)
         else:
-            self._fenced_for = None
+            self._fenced_for = self._copy_fenced_for if mistake == "roll back" else None
             if mistake in {"wipe", "roll back"}:
                 await (wipe(source) if mistake == "wipe" else self._roll_back())
             else:
@@ -180,7 +184,7 @@ class Operator:
             member.config, force_new_cluster=False, initial_cluster=member.config.initial_cluster[:1]
         )
         source.members = (member,)
-        self._roll_back = await copy_disks(source)
+        await self._copy_source()
 
     async def _promote(self, standby: Standby) -> None:
         if standby.is_promoted:
