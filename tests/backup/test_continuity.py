@@ -11,7 +11,7 @@ from trio.testing import MockClock
 
 from tests.backup.backups import Backups
 from tests.backup.mistakes import hidden_identity, replace_source, run_seed
-from tests.standby.rig import Pair, machine_of, save_snapshot
+from tests.standby.rig import Pair, machine_of, save_snapshot, start_again, stop_all
 from trioetcd.client.blocks import background
 
 REPLACED = "wiped, restored or replaced"
@@ -120,6 +120,54 @@ async def test_a_redeployment_during_which_two_backups_run_is_not_a_replacement(
         await archive.write(20)
     assert archive.restore().startswith("Restored revision 62 ")
     assert "Restored revision 30 " in archive.restore("--revision=30")
+
+
+@pytest.fixture
+def racing_starts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each backup looks for a previous generation before any is complete."""
+    monkeypatch.setattr("trioetcd.backup.job.Backup._read_previous", lambda _: None)
+
+
+@pytest.mark.usefixtures("racing_starts")
+@pytest.mark.parametrize("survivor", [0, 1])
+@pytest.mark.parametrize("has_election", [False, True])
+@pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
+async def test_two_backups_that_start_together_on_an_empty_destination_have_one_history(
+    autojump_clock: MockClock, archive: Backups, pair: Pair, survivor: int, has_election: bool
+) -> None:
+    scopes = [trio.CancelScope(), trio.CancelScope()]
+
+    async def run(scope: trio.CancelScope) -> None:
+        with scope:
+            await archive.job(upload_seconds=1).run()
+
+    async with background() as nursery:
+        for scope in scopes:
+            nursery.start_soon(run, scope)
+            await trio.sleep(2)
+        scopes[1 - survivor].cancel()
+        if has_election:
+            await stop_all(pair.source)
+            await start_again(pair.source)
+        await archive.write(5)
+        await trio.sleep(5)
+    assert [archive.generation(number).manifest.previous for number in archive.numbers()] == [0, 0]
+    assert archive.restore().startswith("Restored revision 7 ")
+
+
+@pytest.mark.usefixtures("racing_starts")
+@pytest.mark.parametrize("is_wiped", [False, True], ids=["restored", "wiped"])
+@pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
+async def test_a_backup_that_missed_the_previous_generation_does_not_hide_a_replacement(
+    autojump_clock: MockClock, archive: Backups, pair: Pair, is_wiped: bool
+) -> None:
+    async with archive.recording(upload_seconds=1):
+        await archive.write(3)
+    await replace_source(pair, None if is_wiped else pair.snapshot)
+    await archive.write(10)
+    async with archive.recording(upload_seconds=1):
+        pass
+    assert archive.restore().startswith("Warning: the backup cannot confirm")
 
 
 @pytest.mark.slow(unless={"is_running": False})

@@ -1,7 +1,8 @@
 """Decides whether the source kept its history while the backup was not following it. These functions block.
 
 A backup that starts from a new snapshot compares the identity of the source's history (`storage/history.py`) with the
-one in the previous generation, and writes the result to the manifest. That needs no private key.
+one in the previous generation, and writes the result to the manifest. That needs no private key. Two backups that start
+together on an empty destination see no previous generation, so the reader compares their identities.
 
 etcd and releases before 0.5.0 have no identity, so their data must be the evidence. The backup stores a *witness*: the
 newest change in the new snapshot that the previous generation should have too. An encrypted backup cannot read that
@@ -79,11 +80,25 @@ def _link(earlier: Generation, later: Generation) -> Link:
         return Link.REPLACED
     try:
         with earlier.keeping(), later.keeping():
-            if manifest.position.revision < earlier.end.revision:
-                return _compare_overlap(earlier, later)
-            return _compare_witness(earlier, later) if manifest.previous == earlier.number else Link.UNPROVEN
+            link = _compare_data(earlier, later)
+            if link is Link.UNPROVEN and not manifest.previous:
+                return Link.CONTINUES if _ends_within(earlier, later) or _ends_within(later, earlier) else link
+            return link
     except BackupError:  # damage or a lost key must not prevent a restore from another generation
         return Link.UNPROVEN
+
+
+def _ends_within(one: Generation, other: Generation) -> bool:
+    """Return whether the history of `other` has the term in which `one` ended, and did not leave it any sooner."""
+    last = {branch.id for branch in one.read_history().branches if branch.end is None}
+    ends = [branch.end for branch in other.read_history().branches if branch.id in last]
+    return one.end.problem is None and any(end is None or end >= one.end.revision for end in ends)
+
+
+def _compare_data(earlier: Generation, later: Generation) -> Link:
+    if later.manifest.position.revision < earlier.end.revision:
+        return _compare_overlap(earlier, later)
+    return _compare_witness(earlier, later) if later.manifest.previous == earlier.number else Link.UNPROVEN
 
 
 def _compare_overlap(earlier: Generation, later: Generation) -> Link:
