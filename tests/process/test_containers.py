@@ -19,7 +19,7 @@ from trioetcd.config.sources import gather
 
 pytestmark = pytest.mark.process
 
-IMAGE = "trioetcd:0.5.0"
+IMAGE = "trioetcd:0.6.0"
 
 
 def dockerfile() -> dict[str, list[str]]:
