@@ -7,13 +7,13 @@ concurrently for the same member.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
-from trioetcd.client import Client, EtcdError, MemberNotFound, Unavailable
+from trioetcd.client import EtcdError, MemberNotFound, Unavailable
 
 RETRY_SECONDS: Final = 1.0
 
@@ -30,6 +30,12 @@ _TRANSIENT_ERRORS: Final = frozenset(
 """Transient errors, after which the request is retried."""
 
 
+class Caller(Protocol):
+    """Sends the requests of the Cluster service, as a `Client` does. Failures raise `EtcdError`."""
+
+    async def call(self, request: object) -> Any: ...
+
+
 class ChangeRefused(Exception):
     """The membership change conflicts with the cluster's members, so retrying it cannot help."""
 
@@ -41,13 +47,17 @@ class Added(NamedTuple):
     members: tuple[m.Member, ...]
 
 
-async def add_learner(client: Client, peer_urls: Sequence[str], report: Report) -> Added:
+async def list_members(cluster: Caller, *, linearizable: bool = True) -> tuple[m.Member, ...]:
+    return tuple((await cluster.call(m.MemberListRequest(linearizable=linearizable))).members)
+
+
+async def add_learner(cluster: Caller, peer_urls: Sequence[str], report: Report) -> Added:
     """Add a learner with these peer URLs, unless it was already added. Retry until the cluster accepts it.
 
     Raises `ChangeRefused` if a member with one of the URLs has already started.
     """
     while True:
-        members = tuple((await client.member_list(linearizable=False)).members)  # there may be no quorum yet
+        members = await list_members(cluster, linearizable=False)  # there may be no quorum yet
         for one in members:
             if set(one.peerURLs).intersection(peer_urls):
                 if one.name:
@@ -58,7 +68,7 @@ async def add_learner(client: Client, peer_urls: Sequence[str], report: Report) 
                     )
                 return Added(one, members)
         try:
-            added = await client.call(m.MemberAddRequest(peerURLs=[*peer_urls], isLearner=True))
+            added = await cluster.call(m.MemberAddRequest(peerURLs=[*peer_urls], isLearner=True))
             return Added(added.member, tuple(added.members))
         except EtcdError as error:
             if error.message not in _TRANSIENT_ERRORS:
@@ -67,11 +77,11 @@ async def add_learner(client: Client, peer_urls: Sequence[str], report: Report) 
         await trio.sleep(RETRY_SECONDS)
 
 
-async def promote(client: Client, member_id: int, report: Report) -> None:
+async def promote(cluster: Caller, member_id: int, report: Report) -> None:
     """Promote a learner once it has caught up. Raises `ChangeRefused` if it is removed first."""
     while True:
         try:
-            await client.call(m.MemberPromoteRequest(ID=member_id))
+            await cluster.call(m.MemberPromoteRequest(ID=member_id))
             return
         except MemberNotFound as error:
             raise ChangeRefused(f"member {member_id:x} was removed from the cluster before its promotion") from error
@@ -84,11 +94,11 @@ async def promote(client: Client, member_id: int, report: Report) -> None:
         await trio.sleep(RETRY_SECONDS)
 
 
-async def remove(client: Client, member_id: int, report: Report) -> None:
+async def remove(cluster: Caller, member_id: int, report: Report) -> None:
     """Remove a member, retrying until that is safe for the quorum."""
     while True:
         try:
-            await client.call(m.MemberRemoveRequest(ID=member_id))
+            await cluster.call(m.MemberRemoveRequest(ID=member_id))
             return
         except MemberNotFound:
             return
