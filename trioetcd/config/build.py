@@ -64,6 +64,7 @@ def member_config(
             initial_cluster_token=text("initial-cluster-token"),
             initial_cluster_state=cast("ClusterState", text("initial-cluster-state")),
             strict_reconfig_check=boolean(text("strict-reconfig-check")),
+            auto_replace=boolean(text("auto-replace")),
             heartbeat_interval_ms=integer(text("heartbeat-interval")),
             election_timeout_ms=integer(text("election-timeout")),
             initial_election_tick_advance=boolean(text("initial-election-tick-advance")),

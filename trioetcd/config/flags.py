@@ -86,6 +86,7 @@ CLUSTERING: Final = (
     ),
     Flag("initial-cluster-token", "etcd-cluster", "Distinguishes clusters whose members have the same names and URLs."),
     Flag("strict-reconfig-check", "true", "Reject membership changes that would cause quorum loss.", Kind.BOOLEAN),
+    Flag("auto-replace", "false", "Replace this member if it has lost its data, and let peers do so.", Kind.BOOLEAN),
     Flag("experimental-max-learners", "1", "Maximum number of learners in the cluster.", Kind.INTEGER),
     Flag("advertise-client-urls", "http://localhost:2379", "URLs to advertise to clients.", Kind.URLS),
     Flag("discovery-srv", "", "Discover the initial cluster from the SRV records of this domain."),

@@ -96,6 +96,7 @@ class MemberConfig:
     initial_cluster_token: str = "etcd-cluster"  # noqa: S105 # an identifier, not a secret
     initial_cluster_state: ClusterState = "new"
     strict_reconfig_check: bool = True
+    auto_replace: bool = False
     max_learners: int = 1
     heartbeat_interval_ms: int = 100
     election_timeout_ms: int = 1000
