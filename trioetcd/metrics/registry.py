@@ -16,8 +16,9 @@ from trioetcd.metrics.source import MetricsSource, ProcessMetrics
 # Counters without a `_total` suffix are rendered as untyped, but etcd declares them as counters.
 _UNTYPED: Final = re.compile(rb"^(# TYPE etcd_\S+) untyped$", re.MULTILINE)
 
-# Go omits ".0" from integer values, and scripts depend on that.
-_INTEGRAL: Final = re.compile(rb"( -?[0-9]+|le=\"[0-9]+)\.0(?=[\"\n])")
+# Go omits ".0" from integer values, and scripts depend on that. Only a sample's value ends a line, and a quote within
+# a label is escaped, so neither alternative can match label text.
+_INTEGRAL: Final = re.compile(rb'( -?[0-9]+(?=\.0\n)|[{,]le="[0-9]+(?=\.0"))\.0')
 
 
 def member_text(source: MetricsSource) -> Callable[[], bytes]:
