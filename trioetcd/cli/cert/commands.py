@@ -14,6 +14,7 @@ from cryptography.x509.oid import NameOID
 
 from trioetcd.cli.cert.directory import DEFAULT_PATH, CertificateDirectory, check_replaceable, load, replace
 from trioetcd.cli.cert.issuing import MEMBER_NAME, Period, is_authority, is_signed_by, new_authority, new_key
+from trioetcd.cli.cert.permitted_names import PermittedNames
 from trioetcd.cli.ctl.output.tables import table
 from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.files.errors import explained
@@ -83,18 +84,26 @@ def create_ca(directory: CertificateDirectory, period: Period) -> None:
 def create_member(hosts: Sequence[str], name: str | None, directory: CertificateDirectory, period: Period) -> None:
     """Create a member's certificate and key.
 
-    HOSTS are the DNS names and IP addresses in the member's URLs; localhost is always included. The files are named
-    after the first one. Use them for both client and peer connections.
+    HOSTS are the DNS names and IP addresses in the member's URLs. localhost is added, unless the CA's name constraints
+    forbid it. The files are named after the first host. Use them for both client and peer connections.
 
     Start every member with --peer-cert-allowed-cn trioetcd-member. Otherwise a client's certificate is also accepted on
     the peer port, where it bypasses all permissions.
     """
-    names = list(dict.fromkeys(map(_general_name, (*hosts, *_LOOPBACK))))
+    names = [*map(_general_name, hosts)]
     name = _file_name(directory, str(names[0].value).replace(":", "_").replace("*", "_") if name is None else name)
+    authority = directory.authority(period.now)
+    permitted = PermittedNames(authority.certificate, load(directory.ca_file))
+    if violation := permitted.violation(names):
+        raise click.ClickException(escape_line(f"{violation}; choose another host name or CA"))
+    omitted = [host for host in _LOOPBACK if permitted.violation([_general_name(host)])]
+    names += [_general_name(host) for host in _LOOPBACK if host not in omitted]
     key = new_key()
-    certificate = directory.authority(period.now).issue_member(key.public_key(), names, period)
+    certificate = authority.issue_member(key.public_key(), list(dict.fromkeys(names)), period)
     directory.create(name, certificate, key)
     _report(directory, "Created", directory.path / f"{name}.pem", certificate, period)
+    if omitted:
+        click.echo(f"It is not valid for {', '.join(omitted)}, which the CA's name constraints forbid.", err=True)
 
 
 @cert.command("client")
@@ -160,6 +169,8 @@ def renew(names: Sequence[str], directory: CertificateDirectory, period: Period)
                 f"{file} is not a member or client certificate signed by a CA in {directory.ca_file}; "
                 "move it away, or name the certificates to renew"
             )
+        if violation := PermittedNames(authority.certificate, trusted).violation(_alternative_names(old)):
+            raise click.ClickException(escape_line(f"{violation}; move {file} and its key away, and create them again"))
     for file, old in leaves.items():
         new = authority.renew(old, period)
         replace(file, [new])
@@ -240,10 +251,14 @@ def _common_name(name: x509.Name) -> str:
     return ", ".join(str(one.value) for one in name.get_attributes_for_oid(NameOID.COMMON_NAME))
 
 
+def _alternative_names(certificate: x509.Certificate) -> list[x509.GeneralName]:
+    lists = (one.value for one in certificate.extensions if isinstance(one.value, x509.SubjectAlternativeName))
+    return [name for names in lists for name in names]
+
+
 def _hosts(certificate: x509.Certificate) -> str:
     """List the subject alternative names. Loopback is implied unless there is no other."""
-    lists = (one.value for one in certificate.extensions if isinstance(one.value, x509.SubjectAlternativeName))
-    hosts = [str(name.value) for names in lists for name in names]
+    hosts = [str(name.value) for name in _alternative_names(certificate)]
     return " ".join([host for host in hosts if host not in _LOOPBACK] or hosts)
 
 

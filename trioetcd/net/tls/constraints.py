@@ -50,7 +50,7 @@ def _name_violation(path: Sequence[Certificate]) -> str | None:
             for kind, domain in _domains(certificate):
                 if domain and not all(map(_LABEL.fullmatch, domain.split("."))):
                     return f"has the malformed name {domain[:100]!r}, which a CA with name constraints must not sign"
-                if any(tag == kind and _overlaps(domain, subtree) for tag, subtree in excluded):
+                if any(tag == kind and overlaps(domain, subtree) for tag, subtree in excluded):
                     return f"has the name {domain[:100]!r}, which the name constraints of its CA exclude"
     return None
 
@@ -74,9 +74,16 @@ def _domains(certificate: Certificate) -> Iterator[tuple[int, str]]:
             yield tag, urlsplit(name).hostname or ""
 
 
-def _overlaps(domain: str, subtree: str) -> bool:
+def is_within(domain: str, subtree: str) -> bool:
+    """Return whether the domain is in the subtree. Both are lowercase. A leading dot leaves out the subtree's root."""
+    if not subtree or subtree.startswith("."):
+        return domain.endswith(subtree)
+    return f".{domain}".endswith(f".{subtree}")
+
+
+def overlaps(domain: str, subtree: str) -> bool:
     """Return whether the domain is in the subtree, or is a wildcard that matches the root of the subtree."""
-    if f".{domain}".endswith(f".{subtree}") or (subtree.startswith(".") and domain.endswith(subtree)):
+    if is_within(domain, subtree):
         return True
     return domain.startswith("*") and "." in domain and domain.partition(".")[2] == subtree.partition(".")[2]
 
