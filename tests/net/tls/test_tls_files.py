@@ -38,9 +38,13 @@ def load(pair: KeyPair) -> None:
         lambda text: b"\xef\xbb\xbf" + text.encode(),
         lambda text: text.encode("utf-16"),
         lambda text: text.replace("\n", "\r\n").encode(),
+        lambda text: text.replace("\n", "\r").encode(),
+        lambda text: text.replace("\n", "\r\r\n").encode(),
+        lambda text: text.encode("utf-16-le"),
+        lambda text: text.encode("utf-16-be"),
         lambda text: b"  Subject: \xe9\n" + text.encode() + b"\n\n",
     ],
-    ids=["byte order mark", "UTF-16", "CRLF", "surrounding text"],
+    ids=["byte order mark", "UTF-16", "CRLF", "CR", "CRLF twice", "UTF-16LE", "UTF-16BE", "surrounding text"],
 )
 def test_pem_formatting_variants_are_loaded(pair: KeyPair, saved: object) -> None:
     for file in pair:
@@ -79,6 +83,8 @@ def test_an_unusable_certificate_or_key_is_rejected_with_its_path_and_the_reason
     locked = BestAvailableEncryption(b"secret")
     assert "No such file" in refusal(certificate, None)
     assert "is empty; expected a certificate" in refusal(certificate, b" \n")
+    for nothing in (b"", b"\xef\xbb\xbf", "\r\n".encode("utf-16")):
+        assert "is empty; expected a private key, between lines such as -----BEGIN PRIVATE" in refusal(key, nothing)
     assert "contains no PEM block" in refusal(certificate, b"hello")
     assert "contains EC PRIVATE KEY but no certificate" in refusal(certificate, key.path.read_bytes())
     assert "contains CERTIFICATE but no private key" in refusal(key, certificate.path.read_bytes())

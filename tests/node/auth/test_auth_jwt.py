@@ -275,3 +275,24 @@ def test_a_token_is_rejected_if_the_jwt_library_raises_an_unexpected_exception(m
 
     monkeypatch.setattr(jwt.PyJWS, "decode_complete", fail)
     assert signed("RS256", "rsa").find("a.b.c", 3) is None
+
+
+@pytest.mark.parametrize(
+    ("method", "private", "public"), [("HS256", "key", None), ("RS256", "key", None), ("RS256", None, "key")]
+)
+@pytest.mark.parametrize("content", [b"", b"\n"])
+def test_an_empty_key_file_is_refused_as_such(
+    method: str, private: str, public: str, content: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(FILES, "key", content)
+    with pytest.raises(StartRefused, match="key is empty"):
+        signed(method, private, public)
+
+
+@pytest.mark.parametrize(("newline", "encoding"), [("\r", "ascii"), ("\r\n", "utf-16"), ("\r\n", "utf-8-sig")])
+def test_keys_are_read_as_editors_save_them(newline: str, encoding: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    token = jwt.PyJWS().encode(json_text.dumps(GOOD), FILES["rsa"], "RS256")
+    for name in ("rsa", "rsa.pub"):
+        monkeypatch.setitem(FILES, name, FILES[name].decode().replace("\n", newline).encode(encoding))
+    assert signed("RS256", "rsa").find(token, 1) is not None
+    assert signed("RS256", None, "rsa.pub").find(token, 1) is not None

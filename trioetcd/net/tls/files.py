@@ -1,7 +1,8 @@
 """Reads certificates, keys and CRLs from PEM files.
 
-A byte order mark, UTF-16 (which PowerShell redirection writes), CRLF, text between blocks, and a key and certificates
-in one file are all accepted. Errors name the file, its content and, where possible, the command that converts it.
+A byte order mark, UTF-16 (which PowerShell redirection writes), any line ends, text between blocks, and a key and
+certificates in one file are all accepted. Errors name the file, its content and, where possible, the command that
+converts it.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ ReadFile = Callable[[Path], bytes]
 _BLOCK: Final = re.compile(r"-----BEGIN ([^\r\n-]+)-----(.*?)-----END \1-----", re.DOTALL)
 _CERTIFICATE: Final = "CERTIFICATE"
 _KEY: Final = "PRIVATE KEY"
+_PUBLIC_KEY: Final = "PUBLIC KEY"
+_LINE_END: Final = re.compile(r"\r+\n?")
 _BEGIN_CRL: Final = "-----BEGIN X509 CRL-----"
 _DER_SEQUENCE: Final = 0x30
 
@@ -31,7 +34,7 @@ class BadFile(ConfigError, ValueError):
 
 def read_certificates(file: NamedFile, read: ReadFile) -> list[str]:
     """Return the PEM block of each certificate in the file. Raises `BadFile` if there are none."""
-    blocks = _blocks(file, read, expected="a certificate", converter="openssl x509 -inform DER")
+    blocks = _blocks(file, read, kind=_CERTIFICATE, converter="openssl x509 -inform DER")
     found = [block for label, block in blocks if label == _CERTIFICATE]
     if not found:
         raise BadFile(f"{file} contains {_names(blocks)} but no certificate; expected a PEM block BEGIN {_CERTIFICATE}")
@@ -40,7 +43,7 @@ def read_certificates(file: NamedFile, read: ReadFile) -> list[str]:
 
 def read_key(file: NamedFile, read: ReadFile) -> str:
     """Return the PEM block of the private key. Raises `BadFile` if it is missing or encrypted."""
-    blocks = _blocks(file, read, expected="a private key", converter="openssl pkey -inform DER")
+    blocks = _blocks(file, read, kind=_KEY, converter="openssl pkey -inform DER")
     found = [(label, block) for label, block in blocks if label.endswith(_KEY)]
     if not found:
         raise BadFile(f"{file} contains {_names(blocks)} but no private key; expected a PEM block BEGIN {_KEY}")
@@ -56,6 +59,15 @@ def read_key(file: NamedFile, read: ReadFile) -> str:
             f"for RSA or ECDSA, run: ssh-keygen -p -m PEM -f {_quoted(file)}"
         )
     return block + "\n"
+
+
+def read_public_key(file: NamedFile, read: ReadFile) -> str:
+    """Return the PEM block of the first public key or certificate. Raises `BadFile` if there is none."""
+    blocks = _blocks(file, read, kind=_PUBLIC_KEY, converter="openssl pkey -pubin -inform DER")
+    found = [block for label, block in blocks if label.endswith(_PUBLIC_KEY) or label == _CERTIFICATE]
+    if not found:
+        raise BadFile(f"{file} contains {_names(blocks)} but no public key; expected a PEM block BEGIN {_PUBLIC_KEY}")
+    return found[0] + "\n"
 
 
 class Revocations(NamedTuple):
@@ -90,19 +102,20 @@ def read_revoked(file: NamedFile, read: ReadFile) -> Revocations:
         raise BadFile(f"{file} contains a CRL that cannot be read: {error}") from error
 
 
-def _blocks(file: NamedFile, read: ReadFile, *, expected: str, converter: str) -> list[tuple[str, str]]:
-    """Return the label and text of each PEM block."""
-    content = _read(file, read)
+def _blocks(file: NamedFile, read: ReadFile, *, kind: str, converter: str) -> list[tuple[str, str]]:
+    """Return the label and text of each PEM block. `kind` is the label that errors name as expected."""
+    content, expected = _read(file, read), f"a {kind.lower()}"
     if content[:1] == bytes([_DER_SEQUENCE]):
         if content[4:7] == b"\x02\x01\x03":  # version 3 of a PFX, RFC 7292
             converter = "openssl pkcs12 -nodes"
         raise BadFile(
             f"{file} is binary (DER); expected {expected} in PEM: {converter} -in {_quoted(file)} -out NEW.pem"
         )
-    blocks = [(match[1], match[0].replace("\r", "")) for match in _BLOCK.finditer(_text(file, content))]
+    text = _text(file, content)
+    blocks = [(match[1], match[0]) for match in _BLOCK.finditer(text)]
     if not blocks:
-        what = "is empty" if not content.strip() else "contains no PEM block"
-        raise BadFile(f"{file} {what}; expected {expected}, between lines such as -----BEGIN {_CERTIFICATE}-----")
+        what = "is empty" if not text.strip() else "contains no PEM block"
+        raise BadFile(f"{file} {what}; expected {expected}, between lines such as -----BEGIN {kind}-----")
     for label, block in blocks:
         if not block.isascii():  # corruption, or a missing END line followed by other text
             invalid = next(character for character in block if not character.isascii())
@@ -118,9 +131,12 @@ def _read(file: NamedFile, read: ReadFile) -> bytes:
 
 
 def _text(file: NamedFile, content: bytes) -> str:
-    encoding = "utf-16" if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "latin-1"
+    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        encoding = "utf-16"
+    else:  # without a byte order mark, UTF-16 shows in the zero byte of the first character
+        encoding = {0: "utf-16-be", 1: "utf-16-le"}.get(content.find(0, 0, 2), "latin-1")
     try:
-        return content.removeprefix(codecs.BOM_UTF8).decode(encoding)
+        return _LINE_END.sub("\n", content.removeprefix(codecs.BOM_UTF8).decode(encoding))
     except UnicodeDecodeError as error:
         raise BadFile(f"{file} is not a text file ({error}); expected PEM") from error
 

@@ -23,6 +23,8 @@ from trioetcd import json_text
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.config import StartRefused
 from trioetcd.config.auth import JwtTokens
+from trioetcd.config.tls import NamedFile
+from trioetcd.net.tls.files import read_key, read_public_key
 from trioetcd.storage.auth.access import AuthInfo
 
 VERIFY_ONLY: Final = (Code.UNKNOWN, "auth: token signing attempted with verify-only key")
@@ -138,11 +140,14 @@ def _load_keys(
     assert path is not None, "config validation requires a key"
     try:
         data = read_file(path)
+        if not data.strip():  # anyone could sign tokens with an empty HMAC secret
+            raise StartRefused(f"--auth-token: {path} is empty; expected a key for {config.sign_method}")
         if config.sign_method.startswith("HS"):
             return data, data
+        file = NamedFile("pub-key" if config.private_key is None else "priv-key", path)
         if config.private_key is None:
-            return None, _of_method(config, algorithm, _load_public_key(data))
-        key = _of_method(config, algorithm, load_pem_private_key(data, password=None))
+            return None, _of_method(config, algorithm, _load_public_key(read_public_key(file, lambda _: data).encode()))
+        key = _of_method(config, algorithm, load_pem_private_key(read_key(file, lambda _: data).encode(), None))
         return key, key.public_key()
     except OSError as error:
         raise StartRefused(f"--auth-token: {path} cannot be read: {error.strerror}; expected a key file") from error
