@@ -6,6 +6,7 @@ import ssl
 import subprocess
 import sys
 import time
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -148,3 +149,31 @@ def test_the_grpc_proxy_warns_about_its_certificate_and_exports_its_expiry(tmp_p
     assert expiry.labels == {"endpoint": "client", "kind": "certificate", "name": "proxy", "serial": serial}
     assert expiry.value == certificate.not_valid_after_utc.timestamp()
     assert samples["trioetcd_certificate_lifetime_seconds"].value == pytest.approx(365 * DAY_SECONDS, abs=60)
+
+
+@pytest.mark.process
+def test_the_grpc_proxy_exports_the_expiry_of_the_files_that_it_uses_for_members(tmp_path: Path) -> None:
+    now = datetime.now(UTC)
+    leaf = CA.issue_cert("localhost", not_before=now - timedelta(days=345), not_after=now + timedelta(days=20))
+    file, ca = tmp_path / "proxy.pem", tmp_path / "ca.pem"
+    file.write_text(leaf.private_key_and_cert_chain_pem.bytes().decode(), encoding="utf-16")
+    CA.cert_pem.write_to_path(ca)
+    port, metrics_port, member_port = free_ports(3)
+    command = [sys.executable, "-m", "trioetcd", "grpc-proxy", "start", f"--cert={file}", f"--key={file}"]
+    command += [f"--listen-addr=127.0.0.1:{port}", f"--metrics-addr=http://127.0.0.1:{metrics_port}"]
+    command += [f"--cacert={ca}", f"--endpoints=https://127.0.0.1:{member_port}"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE) as process:
+        try:
+            assert b"a certificate expires soon" in process.stderr.readline()
+            with Connection(("127.0.0.1", metrics_port)) as connection:
+                text = connection.request("GET", "/proxy/metrics").body.decode()
+        finally:
+            process.kill()
+    expiries = {
+        (one.labels["endpoint"], one.labels["kind"]): one.value
+        for family in text_string_to_metric_families(text)
+        for one in family.samples
+        if one.name == "trioetcd_certificate_expiry_timestamp_seconds"
+    }
+    assert expiries.keys() == {("upstream", "certificate"), ("upstream", "ca")}
+    assert expiries["upstream", "certificate"] == pytest.approx((now + timedelta(days=20)).timestamp(), abs=1)

@@ -26,6 +26,9 @@ from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.frontend.grpc import Keepalive
 from trioetcd.log import Logger, make_logger, open_sink
+from trioetcd.net.tls.expiry import file_expiries
+from trioetcd.net.tls.files import read_certificates
+from trioetcd.net.tls.reloading import Reloaded
 from trioetcd.net.tls.server import TlsServer
 from trioetcd.node.background.certificates import CertificateMonitor
 from trioetcd.production.certificates import CertificateGenerator
@@ -79,6 +82,7 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
         _reject_common_name(Path(options["cert"]))
     jitter = random.Random()  # noqa: S311 # only for backoff jitter
     tls_server = None if tls is None else TlsServer(tls, endpoint="client", log=log)
+    monitor = _certificate_monitor(options, tls_server, log)
     network = TcpNetwork(tls=tls_server)
     stop = trio.Event()
     endpoints = await _endpoints(options, log)
@@ -102,11 +106,7 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
         metrics_listeners = await network.listen(metrics_urls)
         async with trio.open_nursery() as nursery:
             await nursery.start(partial(stop_on_signals, stop.set, log=log))
-            monitor = None
-            if tls_server is not None:
-                monitor = CertificateMonitor(
-                    read=tls_server.expiries, wall_seconds=lambda: datetime.now(UTC).timestamp(), log=log
-                )
+            if monitor is not None:
                 await nursery.start(monitor.run)
             if interval_seconds := options["endpoints_auto_sync_interval"]:
                 nursery.start_soon(partial(upstream.follow_members, interval_seconds=interval_seconds, log=log))
@@ -137,6 +137,26 @@ def _member_tls(options: Mapping[str, Any], *, protocol: str) -> Tls | ssl.SSLCo
     return tls
 
 
+def _certificate_monitor(
+    options: Mapping[str, Any], server: TlsServer | None, log: Logger
+) -> CertificateMonitor | None:
+    """Monitor the files of the listeners and of the connections to members. Return None if there are none."""
+    cert, key, ca = (
+        NamedFile(f"--{name}", Path(options[name])) if options[name] else None for name in ("cert", "key", "cacert")
+    )
+    if options["insecure_skip_tls_verify"]:
+        ca = None
+    if server is None and cert is None and ca is None:
+        return None
+    pair = KeyPair(cert, key) if cert and key else None
+    upstream = Reloaded([*filter(None, (cert, ca))], partial(file_expiries, "upstream", pair, ca, Path.read_bytes))
+    return CertificateMonitor(
+        read=lambda now: [*(server.expiries(now) if server else ()), *upstream.current()],
+        wall_seconds=lambda: datetime.now(UTC).timestamp(),
+        log=log,
+    )
+
+
 def _metrics_urls(text: str, *, has_tls: bool) -> Sequence[Url]:
     urls = parse_urls(text) if text else ()
     if not has_tls and any(url.is_secure for url in urls):
@@ -163,7 +183,8 @@ def _reject_common_name(certificate: Path) -> None:
     from cryptography.x509 import load_pem_x509_certificate  # noqa: PLC0415 # the import takes 50 ms
     from cryptography.x509.oid import NameOID  # noqa: PLC0415
 
-    subject = load_pem_x509_certificate(certificate.read_bytes()).subject
+    leaf, *_ = read_certificates(NamedFile("--cert", certificate), Path.read_bytes)
+    subject = load_pem_x509_certificate(leaf.encode()).subject
     if names := subject.get_attributes_for_oid(NameOID.COMMON_NAME):
         raise ConfigError(
             f"--cert {certificate} has the common name {names[0].value!r}: with auth enabled, all clients would be "

@@ -16,7 +16,7 @@ from trioetcd.net.tls.certificate import SUBJECT_ALT_NAME, Certificate, elements
 from trioetcd.net.tls.files import ReadFile, read_certificates
 from trioetcd.net.tls.reasons import TlsFailure
 
-Endpoint = Literal["client", "peer"]
+Endpoint = Literal["client", "peer", "upstream"]
 Kind = Literal["certificate", "ca", "crl", "presented"]
 
 DAY_SECONDS: Final = 86_400
