@@ -88,7 +88,9 @@ def test_serve_sets_an_owner_only_umask() -> None:
 )
 def test_a_known_startup_failure_prints_a_one_line_error(failure: Exception, capfd: pytest.CaptureFixture[str]) -> None:
     assert serve_member({"log-level": "error"}, {}, run=FakeMember(before=failure)) == 1
-    assert capfd.readouterr().err == "trioetcd: the directory is foreign\n"
+    event, printed = capfd.readouterr().err.splitlines()
+    assert (json.loads(event)["level"], json.loads(event)["reason"]) == ("fatal", "the directory is foreign")
+    assert printed == "trioetcd: the directory is foreign"
 
 
 def test_a_port_in_use_prints_a_one_line_error(capfd: pytest.CaptureFixture[str]) -> None:

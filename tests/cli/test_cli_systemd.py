@@ -50,9 +50,11 @@ async def test_the_systemd_watchdog_is_pinged_at_half_the_watchdog_timeout(
         manager.bind(str(tmp_path / "notify"))
         manager.setblocking(False)
         variables = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "2000000"}
+        service = ServiceManager(variables, log=null_logger())
+        service.notify("READY=1")
         with trio.move_on_after(4.5):
-            await ServiceManager(variables, log=null_logger()).ping_watchdog()
-        assert [manager.recv(100) for _ in range(5)] == [b"WATCHDOG=1"] * 5
+            await service.ping_watchdog()
+        assert [manager.recv(100) for _ in range(6)] == [b"READY=1", *[b"WATCHDOG=1"] * 5]
 
 
 @pytest.mark.parametrize("variables", [{}, {"WATCHDOG_USEC": "1000", "WATCHDOG_PID": "1"}, {"WATCHDOG_USEC": "soon"}])

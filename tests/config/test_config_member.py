@@ -86,7 +86,7 @@ def test_flags_set_the_corresponding_config_fields() -> None:
         ({"heartbeat_interval": "0"}, "must be above 0"),
         ({"snapshot_count": "0"}, "--snapshot-count=0 is too small"),
         ({"max_wals": "-1"}, "--max-wals=-1 is too small"),
-        ({"max_request_bytes": "30000001"}, "--max-request-bytes=30000001 is too large; expected 30000000 or less"),
+        ({"max_request_bytes": "0"}, "--max-request-bytes=0 is too small"),
         ({"name": ""}, "--name is empty"),
         ({"name": "a=b"}, "--name='a=b'"),
         ({"log_outputs": "stderr", "enable_log_rotation": "true"}, "requires a single file in --log-outputs"),

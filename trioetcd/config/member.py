@@ -12,7 +12,7 @@ from trioetcd.config.auto_compaction import AutoCompaction
 from trioetcd.config.discovery import Discovery
 from trioetcd.config.errors import Problems
 from trioetcd.config.log_rotation import Rotation
-from trioetcd.config.sources import PROGRESS_INTERVAL_SECONDS_MIN
+from trioetcd.config.sources import PROGRESS_INTERVAL_SECONDS_MIN, REQUEST_BYTES_MAX
 from trioetcd.config.tls import CLEAR_TEXT, CLEAR_TEXT_PEERS, TlsConfig
 from trioetcd.config.tracing import TracingConfig
 from trioetcd.config.url import Url, parse_url, parse_urls
@@ -30,9 +30,6 @@ BCRYPT_COST_MIN: Final = 4
 BCRYPT_COST_MAX: Final = 31
 QUOTA_BYTES_DEFAULT: Final = 2 << 30
 CONCURRENT_STREAMS_MAX: Final = 2**32 - 1
-
-REQUEST_BYTES_MAX: Final = 30_000_000
-"""The upper bound for --max-request-bytes: a request must fit in a 32 MB WAL record. etcd warns above 10 MiB."""
 
 ANY: Final = frozenset({"*"})
 

@@ -18,10 +18,12 @@ from trioetcd.config.feature_gates import flags_of_gates
 from trioetcd.config.flag import Flag, Kind, Support
 from trioetcd.config.flags import BY_NAME, FLAGS
 from trioetcd.config.unserved import REFUSED_EVERYWHERE
-from trioetcd.config.values import as_typed, check, duration_seconds, is_default
+from trioetcd.config.values import as_typed, check, duration_seconds, integer, is_default
 
 PREFIXES: Final = ("TRIOETCD_", "ETCD_")
 PROGRESS_INTERVAL_SECONDS_MIN: Final = 0.1
+REQUEST_BYTES_MAX: Final = 30_000_000
+"""The upper bound for --max-request-bytes: a request must fit in a 32 MB WAL record. etcd warns above 10 MiB."""
 _DEFAULT: Final = "default"
 
 _OF_KUBERNETES: Final = re.compile(r"(SERVICE_HOST|SERVICE_PORT|PORT)(_[A-Z0-9_]+)?")
@@ -107,6 +109,7 @@ def look_up(
     problems.found += _refused(values)
     warnings += _ignored(values)
     _clamp_progress_interval(values, warnings)
+    _clamp_request_bytes(values, warnings)
     served = {name: values[name] for name, flag in FLAGS.items() if flag.support is Support.SERVED}
     return Settings(
         values=served,
@@ -190,6 +193,14 @@ def _clamp_progress_interval(values: dict[str, Setting], warnings: list[str]) ->
     if 0 < duration_seconds(text) < PROGRESS_INTERVAL_SECONDS_MIN:
         warnings.append(f"{origin}={text} is below the minimum; using {minimum}")
         values[name] = Setting(minimum, origin)
+
+
+def _clamp_request_bytes(values: dict[str, Setting], warnings: list[str]) -> None:
+    """Lower a limit that etcd accepts to the maximum, so that only a larger request is refused."""
+    text, origin = values["max-request-bytes"]
+    if integer(text) > REQUEST_BYTES_MAX:
+        warnings.append(f"{origin}={text} is above the maximum; requests over {REQUEST_BYTES_MAX} bytes are refused")
+        values["max-request-bytes"] = Setting(str(REQUEST_BYTES_MAX), origin)
 
 
 def _support(name: str, setting: Setting) -> Support:

@@ -21,6 +21,7 @@ from trioetcd.cli.process.allocator import release_free_memory, tune_allocator
 from trioetcd.cli.process.log_control import handle_log_signals, tend_log_files
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
+from trioetcd.cli.process.title import set_title
 from trioetcd.config import ConfigError, MemberConfig, StartRefused, how_to_replace
 from trioetcd.config.build import member_config
 from trioetcd.config.sources import Settings, look_up
@@ -61,7 +62,11 @@ def serve_production(flags: Mapping[str, str], *, run: Run | None = None) -> int
 
 
 def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, run: Run) -> int:
-    """Run a member and return the exit code. Startup errors are printed to stderr without a traceback."""
+    """Run a member and return the exit code. Expected errors are printed to stderr without a traceback.
+
+    They are also logged at level `fatal`, which deployment scripts wait for. As in etcd, invalid flags are not: such a
+    script takes that level as proof that the data directory is unusable.
+    """
     settings = look_up(flags, environment)
     try:
         config = member_config(settings, has_log=has_log, data_dir_suffix=product_name())
@@ -74,6 +79,7 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
         if settings.is_command_line_misread:
             return _refuse_command_line(error)
         return _refuse(*error.args)
+    _take_etcds_name(log)
     _log_start(log, config, settings)
     progress, failures = _Progress(), []
     try:
@@ -82,11 +88,19 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
     except StartRefused as error:
         failures = [str(error)]
     finally:
-        # Operators look for the reason in the log, unless they are watching a start on the terminal.
-        if failures and (progress.is_up or sink.files):
+        if failures and (progress.is_up or not sink.is_terminal):  # a terminal would show the reason twice
             log.critical("the member exited with an error", reason="; ".join(failures))
         sink.flush()  # the log must precede the error message
     return _refuse(*failures) if failures else 0
+
+
+def _take_etcds_name(log: Logger) -> None:
+    """If the program was started as `etcd`, show that name in the process list."""
+    if sys.platform == "linux" and Path(sys.argv[0]).name == "etcd":
+        try:
+            set_title("etcd", sys.argv[1:])
+        except OSError as error:
+            log.warning("the process could not be renamed, so `pgrep -f ^etcd` will not find it", error=str(error))
 
 
 def _convert_etcd_directory(config: MemberConfig, log: Logger) -> None:
@@ -141,7 +155,6 @@ async def _run_with_signals(
         await nursery.start(partial(handle_log_signals, log=log, files=files, tasks=progress.tasks))
         nursery.start_soon(tend_log_files, files, log)
         nursery.start_soon(release_free_memory, os.environ)
-        nursery.start_soon(ServiceManager(os.environ, log=log).ping_watchdog)
         await run(config, log=log, stop=stop, task_status=progress)
         nursery.cancel_scope.cancel()
 
@@ -165,13 +178,17 @@ async def run_production_member(
 
         lock_memory()
     audit = None if config.audit_log is None else open_file(config.audit_log, flag="audit-log", follows=True)
+    manager = ServiceManager(os.environ, log=log)
     environment = replace(
         production_environment(config, log=log),
-        notify=ServiceManager(os.environ, log=log).notify,
+        notify=manager.notify,
         write_audit=None if audit is None else audit.write,
     )
     with explained_bus_errors(lambda: explain_unreadable(config.data_dir / "member"), log):
-        await run_member(config, environment=environment, stop=stop, task_status=task_status)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(manager.ping_watchdog)
+            await run_member(config, environment=environment, stop=stop, task_status=task_status)
+            nursery.cancel_scope.cancel()
 
 
 class _Progress:

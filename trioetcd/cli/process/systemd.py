@@ -25,9 +25,12 @@ class ServiceManager:
         is_number = microseconds.isascii() and microseconds.isdigit()
         self.watchdog_seconds = int(microseconds) / _MICROSECONDS if is_for_this_process and is_number else 0.0
         self._log = log
+        self._ready = trio.Event()
 
     def notify(self, state: str) -> None:
         """Send a state such as `READY=1`. A failure is logged and has no other effect."""
+        if state == "READY=1":
+            self._ready.set()
         if not self._address:
             return
         try:
@@ -38,7 +41,11 @@ class ServiceManager:
             self._log.warning("could not notify the service manager", state=state, error=str(error))
 
     async def ping_watchdog(self) -> None:
-        """Ping twice per watchdog interval until cancelled. Return immediately if the watchdog is disabled."""
+        """Ping twice per watchdog interval until cancelled. Return immediately if the watchdog is disabled.
+
+        The pings begin after `READY=1`. An earlier one would arm the watchdog, and recovery sends none.
+        """
         while self.watchdog_seconds:
+            await self._ready.wait()
             self.notify("WATCHDOG=1")
             await trio.sleep(self.watchdog_seconds / 2)

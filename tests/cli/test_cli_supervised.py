@@ -1,0 +1,75 @@
+"""What scripts and service managers observe of a member: its log, its process name and its notifications."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.harness.servers import lone_member, running
+from tests.harness.wire import Connection
+
+pytestmark = pytest.mark.process
+
+
+def test_a_refused_start_is_logged_at_level_fatal(tmp_path: Path) -> None:
+    server = lone_member("trioetcd", tmp_path)
+    with socket.create_server(server.address):
+        assert server.run_until_exit() == 1
+    event, printed = server.log_tail(2).splitlines()
+    assert event.startswith('{"level":"fatal",')
+    assert "Address already in use" in json.loads(event)["reason"]
+    assert printed == f"trioetcd: {json.loads(event)['reason']}"
+
+
+def test_an_invalid_flag_is_not_logged_at_level_fatal(tmp_path: Path) -> None:
+    """Bitnami's script deletes the data directory after a fatal line, which a typo does not justify."""
+    server = lone_member("trioetcd", tmp_path, extra=["--election-timeout=200"])
+    assert server.run_until_exit() == 1
+    assert server.log_tail().startswith("trioetcd: --election-timeout")
+    assert "fatal" not in server.log_tail()
+
+
+def test_a_member_started_as_etcd_has_that_name_in_the_process_list(tmp_path: Path) -> None:
+    server, link = lone_member("trioetcd", tmp_path), tmp_path / "etcd"
+    link.symlink_to(Path(sys.executable).with_name("trioetcd"))
+    server.use_program([str(link)])
+    with running(server):
+        process = Path(f"/proc/{server.pid}")
+        assert (process / "cmdline").read_text().rstrip("\0").split("\0") == ["etcd", *server.command[1:]]
+        assert (process / "comm").read_text() == "etcd\n"
+        assert "PATH=" in (process / "environ").read_text()
+
+
+def test_the_watchdog_is_not_armed_before_the_member_is_ready(tmp_path: Path) -> None:
+    server = lone_member("trioetcd", tmp_path)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(str(tmp_path / "notify"))
+        manager.settimeout(60)
+        variables = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "200000"}
+        with subprocess.Popen(server.command, env={**os.environ, **variables}) as process:
+            try:
+                assert [manager.recv(100) for _ in range(3)] == [b"READY=1", b"WATCHDOG=1", b"WATCHDOG=1"]
+            finally:
+                process.kill()
+
+
+def test_a_request_limit_above_the_maximum_refuses_the_request_and_not_the_start(tmp_path: Path) -> None:
+    server = lone_member("trioetcd", tmp_path, extra=[f"--max-request-bytes={100 << 20}"])
+
+    def put(size_bytes: int) -> tuple[int, bytes]:
+        body = b'{"key":"YQ==","value":"' + b"AAAA" * (size_bytes // 3) + b'"}'
+        with Connection(server.address, seconds_max=120) as connection:
+            response = connection.request("POST", "/v3/kv/put", body=body)
+            return response.status, response.body
+
+    with running(server):
+        status, body = put(30_000_000)
+        assert (status, b"request is too large" in body) == (400, True)
+        assert put(29_999_000)[0] == 200
+    assert "--max-request-bytes=104857600 is above the maximum" in server.log_path.read_text()
