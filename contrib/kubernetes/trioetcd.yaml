@@ -47,6 +47,9 @@ spec:
   serviceName: trioetcd-members
   replicas: 3
   podManagementPolicy: Parallel  # the first Pod cannot become ready without a second
+  # A rolling update of parallel Pods deletes one even if another is unready, which would lose the quorum. Evict the Pods
+  # instead, which the disruption budget allows only while the others are ready; see docs/INSTALLATION.md.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
   selector:
     matchLabels: {app: trioetcd}
   template:

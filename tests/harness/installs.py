@@ -17,6 +17,9 @@ CONDA_PACKAGES = {
     "age": "age=1.3.1",
     "age-keygen": "age=1.3.1",
     "kube-apiserver": "kubernetes-server=1.34.3",
+    "kube-controller-manager": "kubernetes-server=1.34.3",
+    "kubeadm": "kubernetes-server=1.34.3",
+    "kubectl": "kubernetes-client=1.34.3",
     "weed": "seaweedfs=4.18",
 }
 INSTALL_SECONDS_MAX = 300
