@@ -14,7 +14,7 @@ from tests.simulation.workload import Workload
 from tests.simulation.world import TIGHT_QUOTA_BYTES
 from trioetcd.api import messages as m
 from trioetcd.config import StartRefused
-from trioetcd.node.maintenance import space_monitor
+from trioetcd.node.space import quota_monitor
 from trioetcd.storage.mvcc.records import decode_record
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
@@ -106,7 +106,7 @@ class Alarms:
 
     async def _wait_cleared(self) -> None:
         await self.free_space()
-        seconds = (1 + len(self._model.alarms)) * (space_monitor.INTERVAL_SECONDS + self._health.bound_seconds)
+        seconds = (1 + len(self._model.alarms)) * (quota_monitor.INTERVAL_SECONDS + self._health.bound_seconds)
         await self._cluster.wait_for(lambda: not self._model.alarms, "alarms to clear", timeout_seconds=seconds + 2)
 
     async def check_altered_records(self) -> None:

@@ -63,8 +63,8 @@ DISK_TASKS = (
     *_BUSIEST,
     *("Applier.run", "Compactor.run", "WatchResync.run", "LinearizableReads.run", "SnapshotSender.run"),
     *("PeerListener._serve_connection", "ClientListener._serve", "EpollReader._serve", "Pump._write"),
-    *("<locals>.serve_call", "Defragmenter.run", "DiskSpace.run", "DirectoryMonitor.run", "Purge.run"),
-    *("CorruptionCheck.run", "SpaceMonitor.run"),
+    *("<locals>.serve_call", "Defragmenter.run", "DiskMonitor.run", "DirectoryMonitor.run", "Purge.run"),
+    *("CorruptionCheck.run", "QuotaMonitor.run"),
 )
 """The tasks that are known to use the disk. Many do so too rarely to meet an error that they share with the others."""
 _WHEN_MISSING = {"exists": False, "identify": None, "list_directory": []}

@@ -31,10 +31,10 @@ from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.consensus.snapshotting import Snapshotter
 from trioetcd.node.lessor import _SPREAD_RATE, Lessor
-from trioetcd.node.maintenance.quota import Quota
-from trioetcd.node.maintenance.space_monitor import DISARM_PERCENT, SpaceMonitor
 from trioetcd.node.reconfig.promotion import Promotion
 from trioetcd.node.service.kv import KvService
+from trioetcd.node.space.quota import Quota
+from trioetcd.node.space.quota_monitor import DISARM_PERCENT, QuotaMonitor
 from trioetcd.node.startup import bootstrap
 from trioetcd.parking import Waiter
 from trioetcd.peer.transport import Transport
@@ -109,7 +109,7 @@ class Monitor:
         self._digests: dict[int, object] = {}  # by index
         self._read_floors: dict[Waiter, int] = {}  # the commit index when each waiting read began
         self._is_paused = False
-        self._space_monitors: dict[Proposals, SpaceMonitor] = {}
+        self._quota_monitors: dict[Proposals, QuotaMonitor] = {}
         self._violations: list[AssertionError] = []
         self._logs: defaultdict[int, DurableLog] = defaultdict(DurableLog)  # by member ID
         self._committed: list[Entry] = []
@@ -163,7 +163,7 @@ class Monitor:
                 (bootstrap, "_recover", self._on_recovered),
                 (Proposals, "enqueue", self._on_submitted),
                 (Proposals, "note_snapshot", self._on_outcomes_hidden),
-                (SpaceMonitor, "__init__", self._on_space_monitor),
+                (QuotaMonitor, "__init__", self._on_quota_monitor),
                 (AutoCompactor, "_compact", self._on_auto_compaction),
                 (Promotion, "_require_ready", self._on_promotion),
                 (KvService, "begin_put", self._on_put),
@@ -216,17 +216,17 @@ class Monitor:
         if isinstance(op, AlarmRaised) and op.alarm == CORRUPT:
             assert op.member_id in self._model.corrupt_members, f"a healthy member was reported as corrupt: {op}"
         elif isinstance(op, AlarmRaised):
-            quota = self._space_monitors[proposals]._quota
+            quota = self._quota_monitors[proposals]._quota
             assert quota.limit_bytes <= TIGHT_QUOTA_BYTES, (
                 f"a NOSPACE alarm was raised although usage was far below the quota: {op}"
             )
         elif isinstance(op, AlarmEnded):
-            self._check_disarming(self._space_monitors[proposals], op)
+            self._check_disarming(self._quota_monitors[proposals], op)
 
-    def _on_space_monitor(self, _: None, monitor: SpaceMonitor, **__: object) -> None:
-        self._space_monitors[monitor._proposals] = monitor
+    def _on_quota_monitor(self, _: None, monitor: QuotaMonitor, **__: object) -> None:
+        self._quota_monitors[monitor._proposals] = monitor
 
-    def _check_disarming(self, monitor: SpaceMonitor, op: AlarmEnded) -> None:
+    def _check_disarming(self, monitor: QuotaMonitor, op: AlarmEnded) -> None:
         machine = monitor._machine
         self.note("alarm disarmed", monitor._member_id)
         is_manual = self.checkpoints[machine.applied.index].alarms.get((NOSPACE, op.member_id))

@@ -54,7 +54,7 @@ AREAS = {
     r"storage/auth/": {"accounts": 0.05, "permissions": 0.2, "auth": 0.9},
     r"storage/members|node/(reconfig/|membership|service/cluster|startup/force)": {"members": 0.08, "membership": 0.8},
     r"storage/(filesystem|syscalls|write_back)": {"logs": 0.3, "storage": 0.6, "wal": 0.7},
-    r"node/maintenance/defragment": {"machine": 0.5, "maintenance": 0.9},
+    r"node/space/defragment": {"machine": 0.5, "maintenance": 0.9},
     r"storage/(alarms|growth)": {"state": 0.1, "maintenance": 0.8},
     r"storage/leases": {"state": 0.3, "leases": 0.8},
     r"storage/": {"state": 0.4},
@@ -62,7 +62,7 @@ AREAS = {
     r"node/(consensus|startup)/": {"consensus": 0.6},
     r"node/(auth/|admission|service/(auth|writes))": {"accounts": 0.05, "auth": 0.8},
     r"node/service/(lock|election|concurrency|observation)": {"locks": 0.8},
-    r"node/(maintenance/|service/maintenance|background/auto_compaction)": {"maintenance": 0.8},
+    r"node/(maintenance/|space/|service/maintenance|background/auto_compaction)": {"maintenance": 0.8},
     r"(node|peer)/.*(lease|lessor|leader_calls)": {"leases": 0.8},
 }
 """The tests that precede the unfocused ones, by the first pattern that matches the path of a bug's module.

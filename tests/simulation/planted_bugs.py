@@ -110,7 +110,7 @@ BUGS = [
         "corrupt-leader-blames-followers", "corruption", "if state != common", "if state != next(iter(states.values()))"
     ),
     Bug("minority-decides-corruption", "corruption", "count <= cluster_size // 2", "count < cluster_size // 2"),
-    Bug("removed-members-alarm-stays", "space_monitor", " or not self._machine.members.knows(one)", ""),
+    Bug("removed-members-alarm-stays", "quota_monitor", " or not self._machine.members.knows(one)", ""),
     Bug("operators-alarm-disarmed", "alarms", "kind == alarm and (not is_manual)", "kind == alarm"),
     Bug("disarming-not-stored", "alarms", "self._writes.delete(self._key(member_id, alarm))", "pass"),
     # Disk errors

@@ -54,7 +54,7 @@ _SETTINGS = {
 _LIMITS = {
     "trioetcd.node.consensus.proposals.BATCH_BYTES_MAX": 3000,  # half of a WAL segment must hold an entry
     "trioetcd.node.background.auto_compaction.REVISION_POLL_SECONDS": 2.0,
-    "trioetcd.node.maintenance.space_monitor.INTERVAL_SECONDS": 1.0,
+    "trioetcd.node.space.quota_monitor.INTERVAL_SECONDS": 1.0,
     "trioetcd.node.maintenance.corruption._RETRY_PAUSE_FACTOR": 1,  # after a slow hash, it would outlast the recovery
 }
 _SECONDS_MAX = 120

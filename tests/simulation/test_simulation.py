@@ -55,7 +55,7 @@ def test_disk_errors_reach_each_task_that_uses_the_disk(monkeypatch, task):
     settings = {
         "snapshot_count": 3,
         "snapshot_catchup_entries": 1,
-        "quota_backend_bytes": TIGHT_QUOTA_BYTES if task == "SpaceMonitor.run" else 0,
+        "quota_backend_bytes": TIGHT_QUOTA_BYTES if task == "QuotaMonitor.run" else 0,
         "corrupt_check_interval_seconds": 1.0,
     }
     schedule = {number: Fault(1.0 + 9 * number, "break_task", "leader", 0.1) for number in range(2)}

@@ -25,7 +25,7 @@ from tests.standby.test_failed_resync import wait_resynced
 from trioetcd.api import messages as m
 from trioetcd.client import Unavailable
 from trioetcd.client.blocks import background
-from trioetcd.node.maintenance.disk_space import DATABASE_RESERVE_BYTES
+from trioetcd.node.space.disk_monitor import DATABASE_RESERVE_BYTES
 from trioetcd.standby.session import StandbySession
 from trioetcd.standby.snapshots import make_standby
 from trioetcd.testing.cluster import MemoryCluster

@@ -32,7 +32,7 @@ from tests.ui.browser import browsing, chromium
 from trioetcd.api import messages as m
 from trioetcd.api.standby import Action, StandbyRequest
 from trioetcd.client import EtcdError, blocking
-from trioetcd.node.maintenance.disk_space import DATABASE_RESERVE_BYTES
+from trioetcd.node.space.disk_monitor import DATABASE_RESERVE_BYTES
 from trioetcd.storage.wal.segment import SEGMENT_BYTES
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600), pytest.mark.slow]

@@ -36,15 +36,15 @@ from trioetcd.node.known_requests import KnownRequests
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.lease_primary import LeasePrimary
 from trioetcd.node.lessor import Lessor
-from trioetcd.node.maintenance.defragment import Defragmenter
-from trioetcd.node.maintenance.disk_space import DiskSpace
 from trioetcd.node.maintenance.downgrade import Downgrades
-from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.membership import MembershipView
 from trioetcd.node.protocols import Transport
 from trioetcd.node.reconfig.changes import Reconfiguration
 from trioetcd.node.reconfig.check import ReconfigCheck
 from trioetcd.node.reconfig.promotion import Promotion
+from trioetcd.node.space.defragment import Defragmenter
+from trioetcd.node.space.disk_monitor import DiskMonitor
+from trioetcd.node.space.quota import Quota
 from trioetcd.node.standing import Standing
 from trioetcd.node.startup.bootstrap import Recovered
 from trioetcd.parking import Signal
@@ -96,7 +96,7 @@ class AssembledComponents(Components):
             initial_peers=recovered.initial_peers,
             joins_as_learner=recovered.joins_as_learner,
         )
-        self.disk_space = DiskSpace(config=config, environment=environment)
+        self.disk_space = DiskMonitor(config=config, environment=environment)
         self.standing = self._make_standing()
         self.task_times = TaskTimes()
         self.corruption_checks = Counter()

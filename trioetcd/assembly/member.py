@@ -26,12 +26,12 @@ from trioetcd.node.components import Components
 from trioetcd.node.environment import Environment
 from trioetcd.node.maintenance.corruption import CorruptionCheck
 from trioetcd.node.maintenance.seed_check import SeedCheck
-from trioetcd.node.maintenance.space_monitor import SpaceMonitor
 from trioetcd.node.monitoring.member_view import MemberView
 from trioetcd.node.monitoring.metrics import MemberMetricsSource
 from trioetcd.node.monitoring.observers import Observers
 from trioetcd.node.monitoring.overview import ClusterOverview, MemberOverview
 from trioetcd.node.peer_handler import PeerHandler
+from trioetcd.node.space.quota_monitor import QuotaMonitor
 from trioetcd.node.startup.bootstrap import Recovered
 from trioetcd.node.startup.preflight import Listeners
 from trioetcd.node.supervisor import Role, Run, Supervisor
@@ -245,7 +245,7 @@ class Assembly:
         ]
         if config.quota_bytes is not None:
             runs.append(
-                SpaceMonitor(
+                QuotaMonitor(
                     machine=machine,
                     member_id=recovered.member_id,
                     proposals=proposals,

@@ -28,14 +28,14 @@ from trioetcd.node.known_requests import KnownRequests
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.lease_primary import LeasePrimary
 from trioetcd.node.lessor import Lessor
-from trioetcd.node.maintenance.defragment import Defragmenter
-from trioetcd.node.maintenance.disk_space import DiskSpace
 from trioetcd.node.maintenance.downgrade import Downgrades
-from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.membership import MembershipView
 from trioetcd.node.reconfig.changes import Reconfiguration
 from trioetcd.node.reconfig.check import ReconfigCheck
 from trioetcd.node.reconfig.promotion import Promotion
+from trioetcd.node.space.defragment import Defragmenter
+from trioetcd.node.space.disk_monitor import DiskMonitor
+from trioetcd.node.space.quota import Quota
 from trioetcd.node.standing import Standing
 from trioetcd.raft import RawNode
 from trioetcd.storage.machine import StateMachine
@@ -68,7 +68,7 @@ class Components:
     snapshotter: Snapshotter
     compactor: Compactor
     defragmenter: Defragmenter
-    disk_space: DiskSpace
+    disk_space: DiskMonitor
     quota: Quota
     engine_lock: trio.Lock
     # Leases and auth

@@ -7,7 +7,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
-from trioetcd.node.maintenance.space_monitor import INTERVAL_SECONDS
+from trioetcd.node.space.quota_monitor import INTERVAL_SECONDS
 from trioetcd.storage.internal_ops import AlarmRaised
 from trioetcd.storage.requests import RaftRequest
 from trioetcd.testing.cluster import MemoryCluster

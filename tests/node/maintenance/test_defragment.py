@@ -19,7 +19,7 @@ from trioetcd.log import null_logger
 from trioetcd.metrics import Durations
 from trioetcd.node.background.compaction import Compactor
 from trioetcd.node.consensus.write_behind import WriteBehind
-from trioetcd.node.maintenance import defragment
+from trioetcd.node.space import defragment
 from trioetcd.storage.engine import LevelEngine, MemoryEngine, leveldb
 from trioetcd.storage.machine import StateMachine
 

@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.storage.damage import member_on
-from trioetcd.node.maintenance import defragment
+from trioetcd.node.space import defragment
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import EtcdError
 from trioetcd.log import null_logger
-from trioetcd.node.maintenance.quota import Quota
+from trioetcd.node.space.quota import Quota
 from trioetcd.storage.engine import MemoryEngine
 from trioetcd.storage.growth import growth_bytes
 from trioetcd.storage.internal_ops import AlarmRaised

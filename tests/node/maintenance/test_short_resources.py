@@ -19,7 +19,7 @@ from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
 from trioetcd.config import StartRefused
 from trioetcd.node.background import file_descriptors
-from trioetcd.node.maintenance import disk_space
+from trioetcd.node.space import disk_monitor
 from trioetcd.storage.engine import EngineDamage, leveldb_files
 from trioetcd.testing.cluster import MemoryCluster
 
@@ -115,7 +115,7 @@ def metrics_of(member):
 
 
 async def test_low_disk_space_is_logged_and_exported(autojump_clock):
-    log, required = Lines(), disk_space.DATABASE_RESERVE_BYTES + 4_000_000
+    log, required = Lines(), disk_monitor.DATABASE_RESERVE_BYTES + 4_000_000
     async with MemoryCluster(1, log=log.logger) as cluster:
         (member,) = cluster.members
         assert gauges(member) == {}
@@ -131,9 +131,9 @@ async def test_low_disk_space_is_logged_and_exported(autojump_clock):
 async def test_a_separate_wal_disk_needs_space_for_one_segment(tmp_path, autojump_clock):
     with small_disk(tmp_path / "data", 200 * MB) as data, small_disk(tmp_path / "wal", 6 * MB) as wal:
         async with cluster_on(data, 1, log := Lines(), wal_dir=wal / "wal") as cluster:
-            await trio.sleep(disk_space.INTERVAL_SECONDS)
+            await trio.sleep(disk_monitor.INTERVAL_SECONDS)
             found = gauges(cluster.members[0])
-            assert found["data", "free"] > found["data", "required"] == disk_space.DATABASE_RESERVE_BYTES
+            assert found["data", "free"] > found["data", "required"] == disk_monitor.DATABASE_RESERVE_BYTES
             assert found["wal", "free"] < found["wal", "required"] == 4_000_000
             assert [line["path"] for line in log.having("the disk is almost full")] == [str(wal / "wal")]
 

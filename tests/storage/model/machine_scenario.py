@@ -18,7 +18,7 @@ from trioetcd.metrics import Durations
 from trioetcd.node.background.compaction import Compactor
 from trioetcd.node.consensus.snapshotting import Snapshotter
 from trioetcd.node.consensus.write_behind import WriteBehind
-from trioetcd.node.maintenance import defragment
+from trioetcd.node.space import defragment
 from trioetcd.raft.types import SnapshotMetadata
 from trioetcd.slicing import SliceSize, complete
 from trioetcd.storage.engine import EngineClosed, MemoryEngine, Reader

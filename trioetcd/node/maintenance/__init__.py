@@ -1,1 +1,1 @@
-"""Maintenance: the quota, defragmentation, hashes, snapshots for operators, leader transfer, downgrades."""
+"""Maintenance: hashes and corruption checks, snapshots for operators, leader transfer, downgrades."""

@@ -19,9 +19,9 @@ from trioetcd.node.background.compaction import Compactor
 from trioetcd.node.calls import CallContext, Deferred, WouldBlock, run_two_steps
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
-from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.service.headers import Headers
 from trioetcd.node.service.writes import Writes
+from trioetcd.node.space.quota import Quota
 from trioetcd.parking import Waiter
 from trioetcd.slicing import Slices, Unfinished
 from trioetcd.slicing.scheduling import next_slice, run_slices

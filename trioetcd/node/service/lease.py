@@ -18,11 +18,11 @@ from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.leader_calls import LeaderCalls
 from trioetcd.node.lease_primary import LeasePrimary
 from trioetcd.node.lessor import Lessor
-from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.methods import Batched
 from trioetcd.node.protocols import LeaseForwarder
 from trioetcd.node.service.headers import Headers
 from trioetcd.node.service.writes import Writes
+from trioetcd.node.space.quota import Quota
 from trioetcd.parking import Waiter
 
 _KEYS_PER_CHECKPOINT: Final = 1_000

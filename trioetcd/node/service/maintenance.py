@@ -13,14 +13,14 @@ from trioetcd.metrics import Durations
 from trioetcd.node.calls import CallContext
 from trioetcd.node.consensus.driver import RaftDriver
 from trioetcd.node.leadership import Leadership
-from trioetcd.node.maintenance.defragment import Defragmenter
 from trioetcd.node.maintenance.downgrade import Downgrades, parse_minor
 from trioetcd.node.maintenance.hashing import hash_keys, hash_state, wait_written
 from trioetcd.node.maintenance.leader_transfer import LeaderTransfer
-from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.membership import MembershipView
 from trioetcd.node.service.headers import Headers
 from trioetcd.node.service.writes import Writes
+from trioetcd.node.space.defragment import Defragmenter
+from trioetcd.node.space.quota import Quota
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
 

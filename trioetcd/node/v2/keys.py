@@ -13,7 +13,7 @@ from trioetcd.api.errors import ApiError
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.known_requests import KnownRequests
-from trioetcd.node.maintenance.quota import Quota
+from trioetcd.node.space.quota import Quota
 from trioetcd.parking import Signal
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import RaftRequest

@@ -12,7 +12,7 @@ from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
 from trioetcd.config import LogConfig
 from trioetcd.log import make_logger, open_sink
-from trioetcd.node.maintenance.space_monitor import INTERVAL_SECONDS
+from trioetcd.node.space.quota_monitor import INTERVAL_SECONDS
 from trioetcd.slicing import run_to_completion
 from trioetcd.storage.mvcc.usage import Usage, estimate_usage, prefix_of
 from trioetcd.testing.cluster import MemoryCluster

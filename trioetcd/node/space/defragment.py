@@ -8,7 +8,7 @@ A pass works in slices. That limits the extra disk space it needs, and how long 
 
 A merge that runs out of space stops the member, so each step first checks that it fits. If a slice does not, but little
 data is in use, the pass deletes all obsolete records before it merges, so that only the data in use is written.
-Otherwise the pass is postponed. It may use the space that `disk_space.py` calls required, because it frees more.
+Otherwise the pass is postponed. It may use the space that `disk_monitor.py` calls required, because it frees more.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
 from trioetcd.log import Logger
 from trioetcd.node.consensus.proposals import Proposals
-from trioetcd.node.maintenance.quota import Quota
+from trioetcd.node.space.quota import Quota
 from trioetcd.slicing.scheduling import run_slices
 from trioetcd.storage.internal_ops import AlarmEnded
 from trioetcd.storage.machine import StateMachine
@@ -29,7 +29,7 @@ DISARM_PERCENT: Final = 90
 _LARGEST: Final = 3
 
 
-class SpaceMonitor:
+class QuotaMonitor:
     """Checks this member's quota usage every few seconds."""
 
     def __init__(

@@ -30,7 +30,7 @@ class Space(NamedTuple):
         return self.free_bytes - self.required_bytes
 
 
-class DiskSpace:
+class DiskMonitor:
     """`last` holds the latest measurements of the `data` and `wal` directories, unless their size is unknown.
 
     Every measurement may raise `OSError`.
