@@ -26,11 +26,11 @@ from tests.process.test_backup import save
 from trioetcd.api import messages as m
 from trioetcd.cli import main
 from trioetcd.cli.files.conversion import convert_in_place
-from trioetcd.cli.files.etcd_files import import_source
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.client import blocking
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import null_logger
+from trioetcd.migration.importing import import_source
 from trioetcd.storage.filesystem import OsFileSystem
 
 pytestmark = pytest.mark.process
@@ -269,7 +269,7 @@ def test_data_dir_conversion_is_aborted_if_etcd_starts_concurrently(
         import_source(*args, **options)
 
     with ExitStack() as stack, monkeypatch.context() as patch:
-        patch.setattr("trioetcd.cli.files.conversion.import_source", start_etcd_and_import)
+        patch.setattr("trioetcd.migration.in_place.import_source", start_etcd_and_import)
         with pytest.raises(StartRefused, match="etcd was started"):
             convert_in_place(config, OsFileSystem(), null_logger())
         etcd.wait_ready()

@@ -12,22 +12,20 @@ from pathlib import Path
 import click
 
 from trioetcd.cli.files.errors import explained
-from trioetcd.cli.files.new_member import create_member, new_member
+from trioetcd.cli.files.new_member import new_member
 from trioetcd.cli.files.stopped import stopped_member, suggesting_salvage
 from trioetcd.cli.output_file import output_file
 from trioetcd.cli.process.cleanup import exit_on_signals
-from trioetcd.config import LogConfig, MemberConfig
-from trioetcd.log import Logger, make_logger, open_sink
+from trioetcd.config import LogConfig
+from trioetcd.log import make_logger, open_sink
+from trioetcd.migration.importing import import_source
 from trioetcd.node.startup.ownership import OWN_NAME, owner_of
-from trioetcd.node.startup.restore import Identity, require_empty
-from trioetcd.storage.engine.transfer import write_pairs
+from trioetcd.node.startup.restore import require_empty
 from trioetcd.storage.etcd_files.bolt_writer import META_BYTES, BoltWriter
 from trioetcd.storage.etcd_files.membership import members_of, never_had_leader
-from trioetcd.storage.etcd_files.replay import replay
-from trioetcd.storage.etcd_files.source import Source, open_source
+from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs
 from trioetcd.storage.etcd_files.state_writer import database_pages
-from trioetcd.storage.etcd_files.v2_store import has_keys
 from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.legacy_snapshots import BackupSummary, is_former, read_pairs, summarize
 from trioetcd.storage.machine import StateMachine
@@ -66,7 +64,9 @@ def import_files(
                     directories=given,
                     members=members,
                 )
-        import_source(source, config, log, skipped_revisions=skipped_revisions, finish=finish)
+        import_source(
+            source, config, log, progress=with_progress_bar, skipped_revisions=skipped_revisions, finish=finish
+        )
 
 
 def _check_sources(paths: Sequence[Path], wal_directory: Path | None) -> None:
@@ -80,44 +80,12 @@ def _require_one_cluster(cluster_ids: Mapping[Path, int]) -> None:
         raise click.ClickException(f"the data directories belong to different clusters: {listed}")
 
 
-def import_source(
-    source: Source,
-    config: MemberConfig,
-    log: Logger,
-    *,
-    skipped_revisions: int = 0,
-    identity: Identity | None = None,
-    finish: Callable[[StateMachine], None] | None = None,
-) -> None:
-    """Create the data directory of `config` from etcd's database and WAL."""
-    if source.log.broken_end:
-        log.warning("ignoring a torn write at the end of etcd's WAL", place=source.log.broken_end)
-    if source.log.entries and source.log.entries[-1].Index > source.log.committed:
-        log.info(
-            "also applying WAL entries that are not marked as committed, since they may have been acknowledged",
-            committed=source.log.committed,
-            last_index=source.log.entries[-1].Index,
-        )
-
-    def complete(machine: StateMachine) -> None:
-        replay(machine, source.log.entries, source.v2)
-        if skipped_revisions:
-            machine.store.skip_revisions(skipped_revisions)
-        if finish is not None:
-            finish(machine)
-        if has_keys(machine.v2):
-            log.info("the data contains v2 keys; use --enable-v2 to serve them")
-
-    create_member(_with_progress(source), config, log, replay=complete, identity=identity)
-
-
-def _with_progress(source: Source) -> Iterable[bytes]:
+def with_progress_bar(stream: Iterable[bytes], size_bytes: int) -> Iterable[bytes]:
     """Yield the new engine's stream, with a progress bar if stderr is a terminal."""
-    size_bytes = source.database.size_bytes
     with click.progressbar(
         length=size_bytes, label="Importing", file=sys.stderr, hidden=not sys.stderr.isatty()
     ) as bar:
-        for piece in write_pairs(engine_pairs(source.database)):
+        for piece in stream:
             yield piece
             bar.update(len(piece))
         bar.update(size_bytes)  # the stream is shorter than the database, which includes free pages

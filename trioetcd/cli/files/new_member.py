@@ -1,10 +1,8 @@
-"""Configures and creates the data directory of a restored or imported member."""
+"""Builds the configuration of a restored or imported member from its flags."""
 
 from __future__ import annotations
 
-import shutil
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 
@@ -16,12 +14,7 @@ from trioetcd.config.member import parse_initial_cluster
 from trioetcd.config.url import parse_urls
 from trioetcd.log import Logger
 from trioetcd.node.startup.initial_cluster import check_initial_cluster
-from trioetcd.node.startup.ownership import ETCD_GUARD, OWNER_FILE, RESTORING, UNFINISHED_OWNER_FILE
-from trioetcd.node.startup.restore import Identity, restore
 from trioetcd.production.names import resolve
-from trioetcd.storage.engine.folder import LevelEngineFolder
-from trioetcd.storage.filesystem import LOCK_FILE, OsFileSystem
-from trioetcd.storage.machine import StateMachine
 
 
 def new_member(flags: Mapping[str, str], log: Logger) -> MemberConfig:
@@ -36,41 +29,3 @@ def new_member(flags: Mapping[str, str], log: Logger) -> MemberConfig:
     )
     trio.run(partial(check_initial_cluster, config, resolve=resolve, log=log))
     return config
-
-
-def create_member(
-    stream: Iterable[bytes],
-    config: MemberConfig,
-    log: Logger,
-    *,
-    replay: Callable[[StateMachine], None],
-    identity: Identity | None = None,
-) -> None:
-    """Run `restore` on the real file system. On failure, remove the files that it created."""
-    filesystem = OsFileSystem()
-    restore(
-        stream,
-        config=config,
-        filesystem=filesystem,
-        engine_folder=LevelEngineFolder(filesystem=filesystem, directory=config.data_dir / "member", log=log),
-        log=log,
-        replay=replay,
-        identity=identity,
-        cleanup=partial(_remove_on_failure, config),
-    )
-
-
-@contextmanager
-def _remove_on_failure(config: MemberConfig) -> Iterator[None]:
-    try:
-        yield
-    except BaseException:
-        wal_files = [path for path in config.wal_directory.glob("*") if path.is_file()]
-        names = "member", ETCD_GUARD, OWNER_FILE, UNFINISHED_OWNER_FILE, RESTORING, LOCK_FILE
-        own = [config.data_dir / name for name in names]
-        for path in (*wal_files, *own):
-            if path.is_dir():
-                shutil.rmtree(path)
-            else:
-                path.unlink(missing_ok=True)
-        raise

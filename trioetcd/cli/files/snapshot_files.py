@@ -9,11 +9,12 @@ from pathlib import Path
 from trioetcd.cli.ctl.output.tables import human_bytes
 from trioetcd.cli.files import etcd_files
 from trioetcd.cli.files.errors import explained
-from trioetcd.cli.files.new_member import create_member, new_member
+from trioetcd.cli.files.new_member import new_member
 from trioetcd.cli.files.output import Row, show
 from trioetcd.cli.files.waiting import when_free
 from trioetcd.config import LogConfig
 from trioetcd.log import make_logger, open_sink
+from trioetcd.migration.importing import create_member
 from trioetcd.storage.etcd_files.source import unused
 from trioetcd.storage.etcd_files.summary import DatabaseSummary, summarize_database
 from trioetcd.storage.legacy_snapshots import BackupSummary, is_former, read_stream, summarize

@@ -1,0 +1,95 @@
+"""Creates a new data directory from etcd's database and WAL, or from an engine stream."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from functools import partial
+
+from trioetcd.config import MemberConfig
+from trioetcd.log import Logger
+from trioetcd.node.startup.ownership import ETCD_GUARD, OWNER_FILE, RESTORING, UNFINISHED_OWNER_FILE
+from trioetcd.node.startup.restore import Identity, restore
+from trioetcd.storage.engine.folder import LevelEngineFolder
+from trioetcd.storage.engine.transfer import write_pairs
+from trioetcd.storage.etcd_files.replay import replay
+from trioetcd.storage.etcd_files.source import Source
+from trioetcd.storage.etcd_files.state import engine_pairs
+from trioetcd.storage.etcd_files.v2_store import has_keys
+from trioetcd.storage.filesystem import LOCK_FILE, OsFileSystem
+from trioetcd.storage.machine import StateMachine
+
+Progress = Callable[[Iterable[bytes], int], Iterable[bytes]]
+"""Passes a stream through, and may show how far it has got. The second argument estimates its size in bytes."""
+
+
+def import_source(
+    source: Source,
+    config: MemberConfig,
+    log: Logger,
+    *,
+    progress: Progress,
+    skipped_revisions: int = 0,
+    identity: Identity | None = None,
+    finish: Callable[[StateMachine], None] | None = None,
+) -> None:
+    """Create the data directory of `config` from etcd's database and WAL."""
+    if source.log.broken_end:
+        log.warning("ignoring a torn write at the end of etcd's WAL", place=source.log.broken_end)
+    if source.log.entries and source.log.entries[-1].Index > source.log.committed:
+        log.info(
+            "also applying WAL entries that are not marked as committed, since they may have been acknowledged",
+            committed=source.log.committed,
+            last_index=source.log.entries[-1].Index,
+        )
+
+    def complete(machine: StateMachine) -> None:
+        replay(machine, source.log.entries, source.v2)
+        if skipped_revisions:
+            machine.store.skip_revisions(skipped_revisions)
+        if finish is not None:
+            finish(machine)
+        if has_keys(machine.v2):
+            log.info("the data contains v2 keys; use --enable-v2 to serve them")
+
+    stream = progress(write_pairs(engine_pairs(source.database)), source.database.size_bytes)
+    create_member(stream, config, log, replay=complete, identity=identity)
+
+
+def create_member(
+    stream: Iterable[bytes],
+    config: MemberConfig,
+    log: Logger,
+    *,
+    replay: Callable[[StateMachine], None],
+    identity: Identity | None = None,
+) -> None:
+    """Run `restore` on the real file system. On failure, remove the files that it created."""
+    filesystem = OsFileSystem()
+    restore(
+        stream,
+        config=config,
+        filesystem=filesystem,
+        engine_folder=LevelEngineFolder(filesystem=filesystem, directory=config.data_dir / "member", log=log),
+        log=log,
+        replay=replay,
+        identity=identity,
+        cleanup=partial(_remove_on_failure, config),
+    )
+
+
+@contextmanager
+def _remove_on_failure(config: MemberConfig) -> Iterator[None]:
+    try:
+        yield
+    except BaseException:
+        wal_files = [path for path in config.wal_directory.glob("*") if path.is_file()]
+        names = "member", ETCD_GUARD, OWNER_FILE, UNFINISHED_OWNER_FILE, RESTORING, LOCK_FILE
+        own = [config.data_dir / name for name in names]
+        for path in (*wal_files, *own):
+            if path.is_dir():
+                shutil.rmtree(path)
+            else:
+                path.unlink(missing_ok=True)
+        raise
