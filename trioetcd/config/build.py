@@ -108,6 +108,7 @@ def member_config(
             slow_apply_seconds=duration_seconds(text("experimental-warning-apply-duration")),
             audit_log=Path(text("audit-log")) if text("audit-log") else None,
             enable_ui=boolean(text("enable-ui")),
+            ui_cert_auth=boolean(text("ui-cert-auth")),
             **parts,
         )
     except ConfigError as error:

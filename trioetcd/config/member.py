@@ -149,6 +149,8 @@ class MemberConfig:
     tracing: TracingConfig | None = None
     enable_ui: bool = False
     """Whether to serve the dashboard at /ui."""
+    ui_cert_auth: bool = False
+    """Whether a client certificate identifies the dashboard's user."""
     http_engine: HttpEngine = "auto"  # ignored; earlier releases accepted it
     enable_v2: bool = False
     busy_poll: bool = True
@@ -169,6 +171,10 @@ class MemberConfig:
             found.append(f"{','.join(clear)} does not use TLS, so certificates and --client-cert-auth are ignored")
         if self.enable_ui and not self.enable_grpc_gateway:
             found.append("the dashboard at /ui cannot show keys without --enable-grpc-gateway")
+        if self.ui_cert_auth and not (self.enable_ui and self.client_tls.client_cert_auth):
+            found.append(
+                "--ui-cert-auth has no effect without --enable-ui and --client-cert-auth; add them, or remove it"
+            )
         if self.peer_tls.own is not None and peers:
             found.append(f"{','.join(peers)} does not use TLS, so peer certificates are ignored")
         return tuple(found)
