@@ -34,7 +34,7 @@ from trioetcd.backup.archive import BackupError
 from trioetcd.client import Compacted, EtcdError, put_op
 from trioetcd.client.blocks import background
 from trioetcd.storage.etcd_files.source import open_source
-from trioetcd.storage.history import NO_HISTORY
+from trioetcd.storage.identity.history import NO_HISTORY
 from trioetcd.testing.simulation import simulate
 
 

@@ -26,7 +26,7 @@ from tests.node.test_cluster_v2 import ask
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.config import InitialMember, StartRefused
-from trioetcd.node.standing import Standing
+from trioetcd.node.standing.reports import Standing
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
 from trioetcd.testing.cluster import MemoryCluster
 

@@ -20,8 +20,8 @@ from trioetcd.peer.headers import PeerIdentity
 from trioetcd.peer.listener import PeerListener
 from trioetcd.peer.transport import Transport
 from trioetcd.raft.types import Entry, Message, MessageType, Snapshot, SnapshotMetadata
-from trioetcd.storage.claims import BLANK, Report
 from trioetcd.storage.engine.transfer import TransferDamage
+from trioetcd.storage.identity.claims import BLANK, Report
 from trioetcd.storage.members import Member
 from trioetcd.testing.network import MemoryNetwork
 

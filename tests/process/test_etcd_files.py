@@ -21,7 +21,7 @@ from tests.process.test_backup import save
 from trioetcd.cli import main
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.state import history_of
-from trioetcd.storage.history import Relation, compare
+from trioetcd.storage.identity.history import Relation, compare
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

@@ -18,7 +18,7 @@ from tests.process.test_joining import AT_ONCE, joiner, members
 from tests.process.test_upgrade import let_lead, restart_as, start_as
 from trioetcd.client import connect
 from trioetcd.standby.lineage import fetch_history
-from trioetcd.storage.history import Relation, compare
+from trioetcd.storage.identity.history import Relation, compare
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(400)]
 

@@ -29,7 +29,7 @@ from trioetcd.standby.source import Runtime, Source
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs
-from trioetcd.storage.history import NO_HISTORY
+from trioetcd.storage.identity.history import NO_HISTORY
 from trioetcd.storage.machine import StateMachine
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import START_OF_TIME, MemoryMember, open_client

@@ -12,7 +12,7 @@ from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
 from trioetcd.storage.auth.records import Grant, Role, User
 from trioetcd.storage.changes import Auth, Changes, Delete, Put, Revision
 from trioetcd.storage.engine.memory import MemoryEngine
-from trioetcd.storage.history import NO_HISTORY, Branch, Cause, History, encode_history
+from trioetcd.storage.identity.history import NO_HISTORY, Branch, Cause, History, encode_history
 from trioetcd.storage.internal_ops import StandbyReset, StandbyUpdated
 from trioetcd.storage.machine import Committed, StateMachine
 from trioetcd.storage.requests import Proposal, RaftRequest

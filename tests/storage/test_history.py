@@ -10,7 +10,7 @@ from tests.harness.mistakes import copy_disk, restore_member, save_snapshot, set
 from trioetcd.standby.lineage import fetch_history
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.state import history_of
-from trioetcd.storage.history import (
+from trioetcd.storage.identity.history import (
     BRANCHES_MAX,
     NO_HISTORY,
     Branch,
@@ -22,7 +22,7 @@ from trioetcd.storage.history import (
     encode_history,
     shared_revision,
 )
-from trioetcd.storage.lineage import Record
+from trioetcd.storage.identity.lineage import Record
 from trioetcd.testing.cluster import MemoryCluster
 
 

@@ -78,4 +78,4 @@ class StandbyResponse:
     source_history: bytes = bytes_(17)
     """The history that a standby's data belongs to. Only set in response to STATUS and CLAIM."""
     history: bytes = bytes_(30)
-    """The cluster's own history (`storage/history.py`). Not replicated, and only set in response to STATUS."""
+    """The cluster's own history (`storage/identity/history.py`). Not replicated, and only set in response to STATUS."""

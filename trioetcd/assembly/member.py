@@ -11,7 +11,6 @@ from trioetcd.config.version import MIN_CLUSTER_VERSION, SERVER_VERSION
 from trioetcd.frontend.clients import ClientFrontEnd
 from trioetcd.metrics import Durations, Metrics
 from trioetcd.net.sockets import BusyPoll, EpollReader
-from trioetcd.node.announcer import Announcer, draw_id
 from trioetcd.node.background.auto_compaction import AutoCompactor
 from trioetcd.node.background.certificates import CertificateMonitor
 from trioetcd.node.background.directories import DirectoryMonitor
@@ -25,13 +24,14 @@ from trioetcd.node.background.watches import ProgressNotifier, WatchResync
 from trioetcd.node.components import Components
 from trioetcd.node.environment import Environment
 from trioetcd.node.maintenance.corruption import CorruptionCheck
-from trioetcd.node.maintenance.seed_check import SeedCheck
 from trioetcd.node.monitoring.member_view import MemberView
 from trioetcd.node.monitoring.metrics import MemberMetricsSource
 from trioetcd.node.monitoring.observers import Observers
 from trioetcd.node.monitoring.overview import ClusterOverview, MemberOverview
 from trioetcd.node.peer_handler import PeerHandler
 from trioetcd.node.space.quota_monitor import QuotaMonitor
+from trioetcd.node.standing.announcer import Announcer, draw_id
+from trioetcd.node.standing.seed_check import SeedCheck
 from trioetcd.node.startup.bootstrap import Recovered
 from trioetcd.node.startup.preflight import Listeners
 from trioetcd.node.supervisor import Role, Run, Supervisor
@@ -260,7 +260,7 @@ class Assembly:
             runs.append(
                 AutoCompactor(what=what, machine=machine, leadership=leadership, proposals=proposals, log=log).run
             )
-        if machine.history.record.seed:
+        if machine.lineage.record.seed:
             runs.append(
                 SeedCheck(
                     machine=machine,

@@ -26,7 +26,7 @@ from trioetcd.backup.stores import Cipher, Store
 from trioetcd.backup.stores.directory import Directory
 from trioetcd.standby.snapshots import Position
 from trioetcd.storage.changes import Changes, Revision
-from trioetcd.storage.history import History, encode_history
+from trioetcd.storage.identity.history import History, encode_history
 
 SEGMENT_BYTES: Final = 64 << 20
 

@@ -1,8 +1,8 @@
 """Decides whether the source kept its history while the backup was not following it. These functions block.
 
-A backup that starts from a new snapshot compares the identity of the source's history (`storage/history.py`) with the
-one in the previous generation, and writes the result to the manifest. That needs no private key. Two backups that start
-together on an empty destination see no previous generation, so the reader compares their identities.
+A backup that starts from a new snapshot compares the identity of the source's history (`storage/identity/history.py`)
+with the one in the previous generation, and writes the result to the manifest. That needs no private key. Two backups
+that start together on an empty destination see no previous generation, so the reader compares their identities.
 
 etcd and releases before 0.5.0 have no identity, so their data must be the evidence. The backup stores a *witness*: the
 newest change in the new snapshot that the previous generation should have too. An encrypted backup cannot read that

@@ -37,7 +37,7 @@ from trioetcd.standby.snapshots import read_position
 from trioetcd.storage.changes import Changes
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 from trioetcd.storage.filesystem import TEMPORARY_SUFFIX
-from trioetcd.storage.history import History, decode_history
+from trioetcd.storage.identity.history import History, decode_history
 
 
 class Archive:

@@ -40,7 +40,7 @@ from trioetcd.storage.changes import Diverged, Revision
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import history_of
-from trioetcd.storage.history import History, Relation, compare, encode_history
+from trioetcd.storage.identity.history import History, Relation, compare, encode_history
 
 T = TypeVar("T")
 

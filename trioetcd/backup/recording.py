@@ -25,7 +25,7 @@ from trioetcd.standby.replicator import Replicator
 from trioetcd.standby.snapshots import Position
 from trioetcd.standby.source import SCAN_SECONDS, Runtime, Source, is_permanent
 from trioetcd.storage.changes import Changes, Diverged
-from trioetcd.storage.history import History, Relation, compare
+from trioetcd.storage.identity.history import History, Relation, compare
 
 T = TypeVar("T")
 

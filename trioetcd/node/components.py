@@ -36,7 +36,7 @@ from trioetcd.node.reconfig.promotion import Promotion
 from trioetcd.node.space.defragment import Defragmenter
 from trioetcd.node.space.disk_monitor import DiskMonitor
 from trioetcd.node.space.quota import Quota
-from trioetcd.node.standing import Standing
+from trioetcd.node.standing.reports import Standing
 from trioetcd.raft import RawNode
 from trioetcd.storage.machine import StateMachine
 

@@ -13,9 +13,9 @@ from trioetcd.node.consensus.snapshotting import IncomingSnapshot, OutgoingSnaps
 from trioetcd.node.maintenance.hashing import hash_keys
 from trioetcd.node.supervisor import Supervisor
 from trioetcd.raft.types import Message
-from trioetcd.storage.claims import Report
 from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.engine.transfer import TransferDamage
+from trioetcd.storage.identity.claims import Report
 from trioetcd.storage.members import Member
 
 _STOPPING: Final = "the member is stopping after a storage failure"

@@ -9,7 +9,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.raft.types import Message
-from trioetcd.storage.claims import Claim
+from trioetcd.storage.identity.claims import Claim
 from trioetcd.storage.members import Member
 
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
 from trioetcd.peer.headers import PeerHeaders, PeerIdentity, read_version
-from trioetcd.storage.claims import Report
+from trioetcd.storage.identity.claims import Report
 
 
 class Refusal(NamedTuple):

@@ -6,7 +6,7 @@
     X-Server-Version       sender's version (default 2.0.0, which predates this header)
     X-Min-Cluster-Version  oldest version that the sender supports (default 2.0.0)
     X-PeerURLs             sender's peer URLs, comma-separated
-    X-History              sender's `Report` (`storage/claims.py`): 6 or 7 hexadecimal numbers; absent before 0.5.0
+    X-History              sender's `Report` (`storage/identity/claims.py`) as hexadecimal numbers
 
 A member that accepts a stream responds with X-Server-Version and X-Newest-Request, the highest request type number that
 it can apply (`storage/requests.py`). Versions without that header support types up to 51. It also sends
@@ -19,7 +19,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
-from trioetcd.storage.claims import Claim, Report
+from trioetcd.storage.identity.claims import Claim, Report
 
 Version = tuple[int, int]
 """Major and minor version, which compatibility depends on."""

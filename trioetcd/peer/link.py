@@ -29,7 +29,7 @@ from trioetcd.peer.inbox import Inbox
 from trioetcd.peer.protocols import RaftHandler
 from trioetcd.peer.status import Activity, PeerCounters
 from trioetcd.peer.timeouts import PeerTimeouts
-from trioetcd.storage.claims import Claim
+from trioetcd.storage.identity.claims import Claim
 
 _REUSE_SECONDS: Final = 10.0
 """How long an idle connection may be reused. The peer closes it after 30 seconds."""

@@ -7,7 +7,7 @@ from typing import Protocol
 
 from trioetcd.api import messages as m
 from trioetcd.raft.types import Message
-from trioetcd.storage.claims import Report
+from trioetcd.storage.identity.claims import Report
 from trioetcd.storage.members import Member
 
 

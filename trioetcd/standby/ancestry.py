@@ -1,8 +1,8 @@
 """Decides whether a source has everything that a cluster holds, so that the cluster may follow it or be replaced by it.
 
-There are two proofs. The source's history continues the cluster's (`storage/history.py`). Or, where the histories
-cannot be compared, as with etcd, the source has the same version of every key. Anything else needs the operator's
-confirmation.
+There are two proofs. The source's history continues the cluster's (`storage/identity/history.py`). Or, where the
+histories cannot be compared, as with etcd, the source has the same version of every key. Anything else needs the
+operator's confirmation.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from trioetcd.client.errors import Unimplemented
 from trioetcd.standby.problems import TRUST_ADVICE, UNPROVEN
 from trioetcd.standby.session import header_of, read_status
 from trioetcd.standby.source import SCAN_SECONDS, Caller, Source, call
-from trioetcd.storage.history import History, Relation, compare, decode_history, shared_revision
+from trioetcd.storage.identity.history import History, Relation, compare, decode_history, shared_revision
 
 _PAGE_KEYS: Final = 200
 

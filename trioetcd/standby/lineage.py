@@ -1,11 +1,11 @@
-"""Fetches the identity of a cluster's history. `storage/history.py` explains how to compare it."""
+"""Fetches the identity of a cluster's history. `storage/identity/history.py` explains how to compare it."""
 
 from __future__ import annotations
 
 from trioetcd.api.standby import Action, StandbyRequest
 from trioetcd.client.errors import Unimplemented
 from trioetcd.standby.source import Caller, call
-from trioetcd.storage.history import NO_HISTORY, History, decode_history
+from trioetcd.storage.identity.history import NO_HISTORY, History, decode_history
 
 
 async def fetch_history(cluster: Caller) -> History:

@@ -20,7 +20,7 @@ from trioetcd.standby.session import Blocked, NotStandby, StandbySession, check_
 from trioetcd.standby.source import Caller, Runtime, Source, WrongCluster, is_permanent
 from trioetcd.standby.tracking import Tracker
 from trioetcd.storage.changes import Changes, Diverged
-from trioetcd.storage.history import encode_history
+from trioetcd.storage.identity.history import encode_history
 from trioetcd.storage.standby import ABANDONED, READ_ONLY
 
 TAKEOVER_SECONDS: Final = 5.0

@@ -26,7 +26,7 @@ from trioetcd.standby.session import Blocked, NotStandby, StandbySession, check_
 from trioetcd.standby.snapshots import read_history, read_position, read_stream
 from trioetcd.standby.source import Caller, Runtime, Source, call
 from trioetcd.storage.changes import Diverged
-from trioetcd.storage.history import History, Relation, compare, encode_history
+from trioetcd.storage.identity.history import History, Relation, compare, encode_history
 
 
 class Consent(Enum):

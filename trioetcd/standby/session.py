@@ -18,7 +18,7 @@ from trioetcd.standby import problems
 from trioetcd.standby.snapshots import Position
 from trioetcd.standby.source import SCAN_SECONDS, Caller, call, is_permanent
 from trioetcd.storage.changes import Changes, Diverged, encode_changes
-from trioetcd.storage.history import NO_HISTORY, History, decode_history, encode_history
+from trioetcd.storage.identity.history import NO_HISTORY, History, decode_history, encode_history
 from trioetcd.storage.standby import ABANDONED, NOT_READY, NOT_STANDBY
 
 _RETRY_SECONDS: Final = 15.0

@@ -16,7 +16,7 @@ from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import auth_pairs, engine_pairs, history_of, main_revision
-from trioetcd.storage.history import History
+from trioetcd.storage.identity.history import History
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.resync import REPLACED
 from trioetcd.storage.schema import AUTH_CONFIG, AUTH_ROLE_PREFIX, AUTH_USER_PREFIX, LEASE_PREFIX

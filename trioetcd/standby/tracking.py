@@ -20,7 +20,7 @@ from trioetcd.standby.session import StandbySession, header_of
 from trioetcd.standby.snapshots import Position
 from trioetcd.standby.source import Runtime, Source, call
 from trioetcd.storage.changes import Changes, Diverged
-from trioetcd.storage.history import Relation, compare
+from trioetcd.storage.identity.history import Relation, compare
 
 _CHECK_SECONDS: Final = 2.0
 

@@ -29,7 +29,9 @@ from trioetcd.storage.downgrade import Downgrade
 from trioetcd.storage.engine import Engine, Reader, View
 from trioetcd.storage.engine.buffered import BufferedEngine, WriteSlices
 from trioetcd.storage.growth import COPIES_MAX, LEASE_BYTES, copied_values, is_refused_when_full
-from trioetcd.storage.history import History
+from trioetcd.storage.identity.claims import BLANK, Claim, claim_of
+from trioetcd.storage.identity.history import History
+from trioetcd.storage.identity.lineage import ANNOUNCER, Lineage
 from trioetcd.storage.internal_ops import (
     HistoryExpired,
     LeaseExpired,
@@ -40,7 +42,6 @@ from trioetcd.storage.internal_ops import (
     TokenGranted,
 )
 from trioetcd.storage.leases import NO_LEASE, Leases
-from trioetcd.storage.lineage import ANNOUNCER, Lineage
 from trioetcd.storage.members import Member, Membership, decode_member_context
 from trioetcd.storage.mvcc.cache import CACHE_BYTES_DEFAULT
 from trioetcd.storage.mvcc.counts import OpCounts
@@ -121,7 +122,7 @@ class StateMachine:
     downgrade: Downgrade
     v2: V2Store
     standby: Standby
-    history: Lineage
+    lineage: Lineage
 
     def __init__(
         self, *, engine: Engine, slice_size: SliceSize = SLICE_SIZE, cache_bytes: int = CACHE_BYTES_DEFAULT
@@ -343,7 +344,7 @@ class StateMachine:
         if self.standby.status.is_installing:
             raise AssertionError(f"entry {index} cannot be applied before the standby has installed its snapshot")
         if term != before.term:
-            self.history.end_branch(term=before.term, revision=self.store.revision)
+            self.lineage.end_branch(term=before.term, revision=self.store.revision)
         self.applied = make(AppliedPosition, (index, term, before.conf_state))
 
     def _run(self, request: RaftRequest) -> object:
@@ -459,7 +460,7 @@ class StateMachine:
     def _set_attributes(self, request: MemberAttributes) -> None:
         if request.member_id == ANNOUNCER:
             index, term, _ = self.applied
-            self.history.announce(request, term=term, index=index, revision=self.store.revision)
+            self.lineage.announce(request, term=term, index=index, revision=self.store.revision)
         else:
             self.members.set_attributes(request.member_id, request.name, request.client_urls)
 
@@ -493,7 +494,13 @@ class StateMachine:
 
     def read_history(self) -> History:
         """Return the identity of the applied state."""
-        return self.history.record.history(term=self.applied.term, revision=self.store.revision)
+        return self.lineage.record.history(term=self.applied.term, revision=self.store.revision)
+
+    def read_claim(self, member_id: int) -> Claim:
+        # A joining member replays the log from before its addition, which may lead through earlier origins.
+        if not (self.members.knows(member_id) or self.members.is_removed(member_id)):
+            return BLANK
+        return claim_of(self.lineage.record, term=self.applied.term, applied=self.applied.index)
 
     def view(self) -> tuple[AppliedPosition, View]:
         """Return a view of the engine for a snapshot, without compacted history. The caller closes it."""

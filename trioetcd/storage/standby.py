@@ -29,10 +29,10 @@ from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
 from trioetcd.storage.alarms import Alarms
 from trioetcd.storage.changes import Diverged, State, apply_changes, decode_changes, revision_of
 from trioetcd.storage.engine import Reader
-from trioetcd.storage.history import NO_HISTORY, History, decode_history, encode_history
+from trioetcd.storage.identity.history import NO_HISTORY, History, decode_history, encode_history
+from trioetcd.storage.identity.lineage import Lineage
 from trioetcd.storage.internal_ops import StandbyReset, StandbyUpdated
 from trioetcd.storage.leases import Leases
-from trioetcd.storage.lineage import Lineage
 from trioetcd.storage.members import Membership
 from trioetcd.storage.mvcc.records import decode_record
 from trioetcd.storage.resync import Pairs, resynced_pairs
@@ -65,7 +65,7 @@ _STAGED_BYTES_MAX: Final = 1 << 30
 class ClusterState(State, Protocol):
     alarms: Alarms
     members: Membership
-    history: Lineage
+    lineage: Lineage
 
 
 def reset_remaining_ttls(leases: Leases) -> None:
@@ -186,7 +186,7 @@ class Standby(Component):
         # Stored after the last chunk, because the status changes only if the snapshot turns out to be valid.
         self._writes.put(id_key(META_STANDBY_SNAPSHOT, self.status.snapshot_chunks), request.data)
         self.status.is_installing = True
-        state.history.forget()
+        state.lineage.forget()
 
     def resynced_pairs(self, engine: Reader) -> Pairs:
         """Iterate over the engine that results from INSTALL. Raises `TransferDamage` if the snapshot is invalid."""
@@ -233,7 +233,7 @@ class Standby(Component):
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: the standby is at revision {state.store.revision}")
         if not 0 <= request.bump <= BUMP_MAX:
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: the revision bump must be between 0 and {BUMP_MAX}")
-        state.history.promote(_decode_history(request.data), request.revision)
+        state.lineage.promote(_decode_history(request.data), request.revision)
         self._store_source(b"")
         self._discard_staged()
         self.status.active, self.status.promoted_revision = False, request.revision

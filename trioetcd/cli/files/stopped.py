@@ -21,10 +21,10 @@ from trioetcd.node.startup.force_new_cluster import NOTE, lineage_at_end, member
 from trioetcd.node.startup.inspection import StoppedLog, StoppedMember
 from trioetcd.raft import decode_conf_change
 from trioetcd.raft.types import Entry, EntryType
-from trioetcd.storage.claims import seeds_differ
 from trioetcd.storage.engine.closed_copy import CopyFailed
 from trioetcd.storage.filesystem import ReadOnlyFileSystem
-from trioetcd.storage.lineage import Record
+from trioetcd.storage.identity.claims import seeds_differ
+from trioetcd.storage.identity.lineage import Record
 from trioetcd.storage.members import Member
 from trioetcd.storage.requests import decode_proposal
 from trioetcd.storage.wal import WalDamage

@@ -11,7 +11,7 @@ from trioetcd.node.calls import CallContext
 from trioetcd.node.components import Components
 from trioetcd.node.service.headers import Headers
 from trioetcd.node.service.resync_check import FetchSpareBytes, ResyncCheck, needed_bytes
-from trioetcd.storage.history import encode_history
+from trioetcd.storage.identity.history import encode_history
 from trioetcd.storage.internal_ops import StandbyReset, StandbyUpdated
 from trioetcd.storage.requests import RaftRequest
 from trioetcd.storage.standby import NOT_STANDBY

@@ -25,9 +25,9 @@ import msgpack
 
 from trioetcd.config import MemberConfig, StartRefused, how_to_replace
 from trioetcd.log import Logger
-from trioetcd.node.announcer import draw_id
 from trioetcd.node.environment import Environment
 from trioetcd.node.protocols import PeerInfo
+from trioetcd.node.standing.announcer import draw_id
 from trioetcd.node.startup.force_new_cluster import must_remove_others, remove_others, write_note
 from trioetcd.node.startup.joining import Joining
 from trioetcd.node.startup.own_record import chosen_peer_urls
@@ -35,7 +35,6 @@ from trioetcd.node.startup.ownership import check_not_truncated_by_etcd, check_o
 from trioetcd.raft import decode_conf_change, encode_conf_change
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
-from trioetcd.storage.claims import BOOTSTRAP_TERM
 from trioetcd.storage.engine import Engine, EngineDamage
 from trioetcd.storage.filesystem import (
     DirectoryInUse,
@@ -43,6 +42,7 @@ from trioetcd.storage.filesystem import (
     how_to_fix,
     how_to_grant_access,
 )
+from trioetcd.storage.identity.claims import BOOTSTRAP_TERM
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import (
     MalformedContext,

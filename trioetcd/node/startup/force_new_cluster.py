@@ -4,8 +4,8 @@ A committed removal entry is appended for every other member, so startup proceed
 same history. The entire local log is treated as committed. This may include unacknowledged writes, but preserves every
 acknowledged write that reached this member. (etcd discards entries not known to be committed.)
 
-The other members may in fact be running. The removals are therefore preceded by a new origin (`storage/history.py`), so
-that those members are refused as another cluster, instead of being told to stop.
+The other members may in fact be running. The removals are therefore preceded by a new origin
+(`storage/identity/history.py`), so that those members are refused as another cluster, instead of being told to stop.
 
 The flag takes effect only once, because leaving it in a unit file would otherwise remove new members on every restart.
 A marker file records that it was used, and starting without the flag deletes the marker.
@@ -20,9 +20,9 @@ from trioetcd.log import Logger
 from trioetcd.raft import decode_conf_change, encode_conf_change
 from trioetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, HardState
 from trioetcd.storage.filesystem import FileSystem
-from trioetcd.storage.history import Cause
+from trioetcd.storage.identity.history import Cause
+from trioetcd.storage.identity.lineage import ANNOUNCER, Announcement, Lineage, Record
 from trioetcd.storage.internal_ops import MemberAttributes
-from trioetcd.storage.lineage import ANNOUNCER, Announcement, Lineage, Record
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import Member, Membership, encode_member_context
 from trioetcd.storage.requests import Proposal, RaftRequest, decode_proposal, encode_proposal

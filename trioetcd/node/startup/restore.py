@@ -146,7 +146,7 @@ def _regroup(
         parent = machine.read_history()
         replay(machine)
         position = machine.regroup(members)
-        machine.history.restart(parent, seed=_seed_of(machine) if is_seeded else 0, index=position.index)
+        machine.lineage.restart(parent, seed=_seed_of(machine) if is_seeded else 0, index=position.index)
         machine.durable_barrier()
         return position, machine.store.revision
     except _UNREADABLE as error:  # the checksums passed, so the snapshot was invalid when written

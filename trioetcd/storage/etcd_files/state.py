@@ -4,7 +4,7 @@ The buckets `key` (MVCC records), `meta`, `lease`, `alarm`, `auth`, `authUsers` 
 `members` and `members_removed` are skipped, because they do not apply to a new cluster.
 
 Databases written by trioetcd store v2 data in an extra `trioetcd` bucket, which etcd preserves but ignores. They
-store their history (`storage/history.py`) in another, which releases before 0.5.0 ignore as well.
+store their history (`storage/identity/history.py`) in another, which releases before 0.5.0 ignore as well.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from trioetcd.storage.auth.records import Grant, Role, User, role_key, user_key
 from trioetcd.storage.auth.records import encode_record as encode_auth_record
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.raft_messages import StoredLease
-from trioetcd.storage.history import NO_HISTORY, History, cut, decode_history
-from trioetcd.storage.lineage import Record, encode_lineage
+from trioetcd.storage.identity.history import NO_HISTORY, History, cut, decode_history
+from trioetcd.storage.identity.lineage import Record, encode_lineage
 from trioetcd.storage.mvcc.records import encode_record, encode_tombstone
 from trioetcd.storage.mvcc.revision import record_key, revision
 from trioetcd.storage.schema import (

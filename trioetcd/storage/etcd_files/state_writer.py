@@ -16,8 +16,8 @@ from trioetcd.storage.auth.records import decode_role, decode_user
 from trioetcd.storage.etcd_files.bolt_writer import BoltWriter
 from trioetcd.storage.etcd_files.raft_messages import StoredLease
 from trioetcd.storage.etcd_files.state import HISTORY_BUCKET, HISTORY_KEY, OWN_BUCKET, RECORD_KEY
-from trioetcd.storage.history import encode_history
-from trioetcd.storage.lineage import decode_lineage
+from trioetcd.storage.identity.history import encode_history
+from trioetcd.storage.identity.lineage import decode_lineage
 from trioetcd.storage.mvcc.etcd_records import etcd_records
 from trioetcd.storage.mvcc.records import encode_tombstone
 from trioetcd.storage.mvcc.revision import main_of, record_key, revision

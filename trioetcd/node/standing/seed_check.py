@@ -1,9 +1,9 @@
 """Lets a restored cluster keep the members that an earlier release restored.
 
-Those members have no seed (`storage/lineage.py`). They are accepted while they run that release, because it makes no
-claims. Once upgraded, they would look like members that were never restored, and the upgrade would split the cluster.
-So a member with a seed compares key hashes while they are connected. If all match, it announces that the seed is
-optional. Different seeds, origins and logs still contradict each other.
+Those members have no seed (`storage/identity/lineage.py`). They are accepted while they run that release, because it
+makes no claims. Once upgraded, they would look like members that were never restored, and the upgrade would split the
+cluster. So a member with a seed compares key hashes while they are connected. If all match, it announces that the seed
+is optional. Different seeds, origins and logs still contradict each other.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.maintenance.corruption import collect_hashes, compare_members
 from trioetcd.node.protocols import HashSource, Transport
-from trioetcd.node.standing import HOW_TO_CHOOSE
-from trioetcd.storage.lineage import Announcement
+from trioetcd.node.standing.reports import HOW_TO_CHOOSE
+from trioetcd.storage.identity.lineage import Announcement
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import RaftRequest
 
@@ -65,7 +65,7 @@ class SeedCheck:
                 pause_seconds = min(2 * pause_seconds, _PAUSE_SECONDS_MAX)
 
     def _is_due(self) -> bool:
-        record = self._machine.history.record
+        record = self._machine.lineage.record
         if not record.seed or record.is_seed_optional or not self._leadership.has_leader:
             return False
         # A peer that has responded to a probe without a claim runs an earlier release.
@@ -85,5 +85,5 @@ class SeedCheck:
             return
         announcement = Announcement(self._leadership.term, is_seed_optional=True)
         await self._proposals.submit(RaftRequest(announcement.as_request()), bounded=False)
-        if self._machine.history.record.is_seed_optional:  # an election would have voided the announcement
+        if self._machine.lineage.record.is_seed_optional:  # an election would have voided the announcement
             self._log.info("the members of an earlier release have the same restored data", revision=found.revision)

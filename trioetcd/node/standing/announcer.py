@@ -18,9 +18,9 @@ from trioetcd.log import Logger
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.protocols import Transport
-from trioetcd.storage.claims import BLANK, claim_of, contradiction
-from trioetcd.storage.history import Cause
-from trioetcd.storage.lineage import Announcement
+from trioetcd.storage.identity.claims import BLANK, contradiction
+from trioetcd.storage.identity.history import Cause
+from trioetcd.storage.identity.lineage import Announcement
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import RaftRequest
 
@@ -52,7 +52,7 @@ class Announcer:
         self._secrets = secrets
         self._log = log
         # Installing a snapshot replaces this component, and the entries that it covers were applied elsewhere.
-        self._complete = machine.history if machine.applied.index == machine.history.record.seed_index else None
+        self._complete = machine.lineage if machine.applied.index == machine.lineage.record.seed_index else None
         self._drawn = Announcement(term=0)  # repeated until it is applied, since an earlier attempt may still commit
         self._opened_term = 0
 
@@ -68,11 +68,11 @@ class Announcer:
                 await changed.wait()
 
     def _next(self) -> Announcement | None:
-        term, lineage = self._leadership.term, self._machine.history
+        term, lineage = self._leadership.term, self._machine.lineage
         if self._drawn.term == term:
             return self._drawn
         origin = lineage.record.origin or self._missing_origin()
-        if self._leadership.is_leader and lineage.open_branch(term) is None:
+        if self._leadership.is_leader and lineage.record.open_branch(term) is None:
             cause = Cause.RESYNC if self._opened_term == term else Cause.ELECTION
             self._opened_term = term
             return Announcement(term, origin, draw_id(self._secrets), cause)
@@ -83,24 +83,24 @@ class Announcer:
         machine, leadership = self._machine, self._leadership
         if machine.applied.term != leadership.term:  # an announcement may be waiting in the log
             return 0
-        own = claim_of(machine, leadership.member_id)
+        own = machine.read_claim(leadership.member_id)
         reported = {peer.id: peer.claim for peer in self._transport.status().peers}
         claims = [reported.get(one.id) for one in machine.members.members() if one.id != leadership.member_id]
         for claim in claims:
-            if claim and claim.origin and own != BLANK and not contradiction(own, machine.history.record, claim):
+            if claim and claim.origin and own != BLANK and not contradiction(own, machine.lineage.record, claim):
                 return claim.origin
         have_none = all(claim is not None and not claim.origin and claim.term == leadership.term for claim in claims)
-        is_first = have_none or self._complete is machine.history
+        is_first = have_none or self._complete is machine.lineage
         return draw_id(self._secrets) if leadership.is_leader and is_first else 0
 
     async def _propose(self, announcement: Announcement) -> bool:
-        self._drawn, before = announcement, self._machine.history.record.origin
+        self._drawn, before = announcement, self._machine.lineage.record.origin
         try:
             await self._proposals.submit(RaftRequest(announcement.as_request()), bounded=False)
         except ApiError as error:
             self._log.info("failed to announce the cluster's history; retrying", error=error.message)
             return False
         self._drawn = Announcement(term=0)
-        if (origin := self._machine.history.record.origin) != before:
+        if (origin := self._machine.lineage.record.origin) != before:
             self._log.info("set the identity of the cluster's history", history=f"{origin:x}")
         return True

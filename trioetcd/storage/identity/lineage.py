@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from trioetcd.storage.engine import Reader
-from trioetcd.storage.history import BRANCHES_MAX, Branch, Cause, History, cut
+from trioetcd.storage.identity.history import BRANCHES_MAX, Branch, Cause, History, cut
 from trioetcd.storage.internal_ops import MemberAttributes
 from trioetcd.storage.requests import MalformedProposal
 from trioetcd.storage.schema import META_HISTORY
@@ -50,7 +50,12 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     evicted: tuple[int, ...] = ()
     """The members that forced starts have removed. They may still be running as a cluster."""
     is_seed_optional: bool = False
-    """Whether members without a seed were found to have the same data (`node/maintenance/seed_check.py`)."""
+    """Whether members without a seed were found to have the same data (`node/standing/seed_check.py`)."""
+
+    def open_branch(self, term: int) -> Branch | None:
+        """Return the branch that is open in `term`, if any."""
+        last = self.branches[-1] if self.branches else None
+        return last if last is not None and last.end is None and last.term == term else None
 
     def history(self, *, term: int, revision: int) -> History:
         """Return the history of a store whose last applied entry has `term`."""
@@ -76,11 +81,6 @@ class Lineage(Component):
         self._writes = writes
         self.record = decode_lineage(engine.get(META_HISTORY))
         self.changes = {}
-
-    def open_branch(self, term: int) -> Branch | None:
-        """Return the branch that is open in `term`, if any."""
-        last = self.record.branches[-1] if self.record.branches else None
-        return last if last is not None and last.end is None and last.term == term else None
 
     def announce(self, request: MemberAttributes, *, term: int, index: int, revision: int) -> None:
         try:

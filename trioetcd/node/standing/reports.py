@@ -4,8 +4,8 @@ Raft assumes that all members descend from one bootstrap and never lose an entry
 break both assumptions, and Raft then diverges silently. Members therefore exchange a `Report` whenever they connect,
 and every few seconds afterward:
 
-- A peer whose claim contradicts this member's (`storage/claims.py`) is refused. Neither side stops, because neither can
-  know which history the operator wants. The side with a majority keeps serving.
+- A peer whose claim contradicts this member's (`storage/identity/claims.py`) is refused. Neither side stops, because
+  neither can know which history the operator wants. The side with a majority keeps serving.
 - A member stops if a peer witnessed an entry in its log that is now missing. It has also forgotten its votes.
 - A member does not count votes while a peer has applied an entry that its own log lacks. Raft rules out such a win,
   unless the voters were wiped or rolled back, and then it would overwrite the only copy.
@@ -27,7 +27,7 @@ from trioetcd.node.membership import MembershipView
 from trioetcd.raft import LogLost, RawNode
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import Message, MessageType
-from trioetcd.storage.claims import BLANK, Claim, Report, claim_of, contradiction
+from trioetcd.storage.identity.claims import BLANK, Claim, Report, contradiction
 from trioetcd.storage.machine import StateMachine
 
 LEADERLESS_TIMEOUTS: Final = 10
@@ -63,7 +63,7 @@ class Standing:
         self._claims: dict[int, Claim] = {}  # each known peer's latest
         self._witnessed: dict[int, int] = {}  # the highest committed index that each peer is known to have stored
         self._foreign: set[int] = set()  # the peers whose claim contradicts `_judged`
-        self._judged = machine.history.record
+        self._judged = machine.lineage.record
         self._furthest = 0  # the highest index that a peer of this history claims to have applied
         self._reporting_removal: set[int] = set()
         self._loss: LogLost | None = None
@@ -84,7 +84,7 @@ class Standing:
 
     def judge(self, peer_id: int, report: Report | None) -> str | None:
         """Record a peer's report, and return the reason for refusing that peer, if any. Earlier releases send none."""
-        record = self._machine.history.record
+        record = self._machine.lineage.record
         if peer_id in record.evicted:
             return EVICTED
         if report is None:
@@ -116,13 +116,13 @@ class Standing:
         self._witnessed[peer_id] = max(index, self._witnessed.get(peer_id, 0))
 
     def _own_claim(self) -> Claim:
-        return claim_of(self._machine, self._leadership.member_id)
+        return self._machine.read_claim(self._leadership.member_id)
 
     def _last_index(self) -> int:
         return max(self._raft_log.last_index(), self._machine.applied.index)
 
     def _judge_all(self) -> None:
-        own, record = self._own_claim(), self._machine.history.record
+        own, record = self._own_claim(), self._machine.lineage.record
         self._claims = {one: claim for one, claim in self._claims.items() if self._membership.knows(one)}
         reasons = {one: reason for one, claim in self._claims.items() if (reason := contradiction(own, record, claim))}
         for peer_id in sorted(reasons.keys() - self._foreign):
@@ -139,7 +139,7 @@ class Standing:
 
     def admit(self, messages: Sequence[Message]) -> Sequence[Message]:
         """Return the messages that the core may see. Connections outlast the reports that they were accepted with."""
-        if self._judged is not self._machine.history.record:
+        if self._judged is not self._machine.lineage.record:
             self._judge_all()
         if self._loss is not None:
             return ()

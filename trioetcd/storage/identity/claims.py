@@ -8,16 +8,15 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from trioetcd.storage.history import Cause
-from trioetcd.storage.lineage import Record
-from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.identity.history import Cause
+from trioetcd.storage.identity.lineage import Record
 
 BOOTSTRAP_TERM: Final = 1
 """As in etcd, the initial membership entries have term 1, and the first election starts term 2."""
 
 
 class Claim(NamedTuple):
-    """A member's origin and seed (`storage/lineage.py`), its last applied entry, and the branch of that entry's term.
+    """A member's origin and seed (`lineage.py`), its last applied entry, and the branch of that entry's term.
 
     All are 0 for a member that has no history of its own yet, and can therefore join any.
     """
@@ -40,15 +39,13 @@ class Report(NamedTuple):
     witnessed: int = 0
 
 
-def claim_of(machine: StateMachine, member_id: int) -> Claim:
-    record, applied = machine.history.record, machine.applied
-    # A joining member replays the log from before its addition, which may lead through earlier origins.
-    is_added = machine.members.knows(member_id) or machine.members.is_removed(member_id)
-    if not is_added or (applied.term <= BOOTSTRAP_TERM and not (record.seed or record.origin)):
+def claim_of(record: Record, *, term: int, applied: int) -> Claim:
+    """Return the claim of a member whose last applied entry has the index `applied` and belongs to `term`."""
+    if term <= BOOTSTRAP_TERM and not (record.seed or record.origin):
         return BLANK
-    branch = machine.history.open_branch(applied.term)
+    branch = record.open_branch(term)
     elected = branch.id if branch is not None and branch.cause is Cause.ELECTION else 0
-    return Claim(record.origin, record.seed, applied.term, applied.index, elected, record.is_seed_optional)
+    return Claim(record.origin, record.seed, term, applied, elected, record.is_seed_optional)
 
 
 def seeds_differ(*members: Claim | Record) -> bool:
