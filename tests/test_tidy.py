@@ -66,7 +66,7 @@ BANS = (
         ),
     ),
     Ban("os.urandom", "chance is passed in as a Random"),
-    Ban("secrets.", "chance is passed in as a Random"),
+    Ban("secrets.", "chance is passed in as a Random", owners=("cli/cert/",)),
     Ban("uuid.", "chance is passed in as a Random"),
     Ban(
         "trio.to_thread.",
