@@ -13,6 +13,7 @@ import pytest
 import trustme
 from click.testing import CliRunner
 from cryptography import x509
+from cryptography.hazmat.primitives.serialization import pkcs12
 
 from tests.harness.programs import program
 from tests.harness.servers import free_ports
@@ -83,6 +84,9 @@ def test_the_list_shows_names_hosts_and_days_left() -> None:
         ("member m2 --dir elsewhere", 1, "elsewhere/ca.pem does not exist"),
         ("renew app nobody", 1, "nobody.pem cannot be read"),
         ("renew ca", 2, "cert rotate-ca"),
+        ("browser ca", 2, "reserved for the CA"),
+        ("browser m1", 1, "m1.pem is not a client's certificate"),
+        ("browser ann", 1, "create it with `trioetcd cert client ann`"),
         ("retire-ca", 1, "contains only the current CA"),
         ("list --dir elsewhere", 1, "elsewhere: No such file or directory"),
     ],
@@ -91,6 +95,20 @@ def test_a_refusal_names_the_cause_and_changes_nothing(line: str, status: int, m
     before = contents()
     assert message in cert(line, status=status)
     assert contents() == before
+
+
+def test_the_file_for_a_browser_is_private_and_follows_a_renewal() -> None:
+    (CERTS / "ca.key").rename("offline.key")
+    for _ in ("first", "renewed"):
+        password = cert("browser app").split("Password: ")[1].strip()
+        bundle = pkcs12.load_pkcs12((CERTS / "app.p12").read_bytes(), password.encode())
+        assert [bundle.cert.certificate] == load("app")
+        assert bundle.key.public_key() == load("app")[0].public_key()
+        assert stat.S_IMODE((CERTS / "app.p12").stat().st_mode) == 0o600
+        (CERTS / "ca.key").write_bytes(Path("offline.key").read_bytes())
+        cert("renew")
+    (CERTS / "m1.key").replace(CERTS / "app.key")
+    assert "app.key is not the key of" in cert("browser app", status=1)
 
 
 def test_no_key_is_left_behind_if_only_the_certificate_exists() -> None:
@@ -137,7 +155,8 @@ def test_an_expired_ca_signs_nothing_but_can_be_replaced() -> None:
     files.create("app", old.issue_client(key.public_key(), "app", past), key)
     assert cert("list --dir old").count("EXPIRED") == 2
     assert "replace it with `trioetcd cert rotate-ca --dir old`" in cert("renew --dir old", status=1)
-    for line in ("rotate-ca", "renew", "retire-ca"):
+    assert "renew it with `trioetcd cert renew app --dir old`" in cert("browser app --dir old", status=1)
+    for line in ("rotate-ca", "renew", "retire-ca", "browser app"):
         cert(f"{line} --dir old")
     assert "EXPIRED" not in cert("list --dir old")
 

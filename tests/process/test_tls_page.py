@@ -72,6 +72,7 @@ def test_the_documented_clients_reach_the_documented_member(page: Page) -> None:
     (page.folder / ".venv/bin/etcdctl").symlink_to(program("etcdctl"))
     url = page.environment.pop("ETCDCTL_ENDPOINTS")  # etcdctl refuses a flag together with its variable
     page.run(page.blocks("Creating certificates")[0])
+    assert "certs/app.p12" in page.run(page.blocks("From a browser")[0])
     serve, clients = page.blocks("Client connections")
     page.start(serve)
     with connect([url], tls=Tls(ca=page.folder / "certs/ca.pem")) as client:

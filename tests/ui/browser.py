@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import trio
 from trio_websocket import WebSocketConnection, open_websocket_url
@@ -132,13 +132,41 @@ class Page:
         await trio.Path(path).write_bytes(base64.b64decode(answer["data"]))
 
 
+class Identity(NamedTuple):
+    """A CA to trust, and a PKCS #12 file with the client certificate to present."""
+
+    ca: Path
+    bundle: Path
+    password: str
+
+    def install(self, profile: Path) -> None:
+        """Do what a user does in the browser's settings and prompt. `profile` must also be the home directory."""
+        certutil, pk12util, store = require("certutil"), require("pk12util"), profile / ".pki" / "nssdb"
+        store.mkdir(parents=True)
+        for command in (
+            [certutil, "-N", "--empty-password"],
+            [certutil, "-A", "-n", "ca", "-t", "C,,", "-i", self.ca],
+            [pk12util, "-i", self.bundle, "-W", self.password],
+        ):
+            subprocess.run([*command, "-d", f"sql:{store}"], check=True, capture_output=True)
+        choices = {"auto_select_certificate": {"https://*,*": {"setting": {"filters": [{}]}}}}
+        (profile / "Default").mkdir()
+        (profile / "Default" / "Preferences").write_text(
+            json.dumps({"profile": {"content_settings": {"exceptions": choices}}})
+        )
+
+
 @asynccontextmanager
-async def browsing(executable: str, profile: Path) -> AsyncIterator[Page]:
+async def browsing(executable: str, profile: Path, identity: Identity | None = None) -> AsyncIterator[Page]:
     """Start a browser with an empty profile, and yield its tab."""
     as_root = ["--no-sandbox"] if hasattr(os, "geteuid") and os.geteuid() == 0 else []
     command = [executable, *FLAGS, *as_root, f"--user-data-dir={profile}", "about:blank"]
+    environment = None
+    if identity is not None:
+        identity.install(profile)
+        environment = {**os.environ, "HOME": str(profile)}
     process = subprocess.Popen(  # noqa: ASYNC220 # starting it takes a moment, and nothing else runs here
-        command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+        command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
     )
     try:
         with trio.fail_after(START_SECONDS_MAX):

@@ -8,6 +8,7 @@ from typing import Final
 import trio
 
 from trioetcd.config import MemberConfig
+from trioetcd.frontend.browsers import BrowserPolicy
 from trioetcd.frontend.grpc import GrpcServer, Keepalive, build_methods
 from trioetcd.frontend.hosts import Table, guard_hosts
 from trioetcd.frontend.listener import ClientListener
@@ -79,15 +80,16 @@ class ClientFrontEnd:
         )
 
     def _make(self, listeners: Sequence[Listener], routes: Table, *, grpc: GrpcServer | None) -> ClientListener:
-        connections_max = client_connections_max(descriptor_limit())
+        config, connections_max = self._config, client_connections_max(descriptor_limit())
         return ClientListener(
             listeners=listeners,
-            routes=guard_hosts(routes, self._config.host_whitelist),
+            routes=guard_hosts(routes, config.host_whitelist),
             secure_routes=routes,
+            browsers=BrowserPolicy(config.cors_origins, identifies_users=config.enable_ui and config.ui_cert_auth),
             grpc=grpc,
             log=self._environment.log,
             date=DateField(self._environment.wall_seconds),
-            connections_max=connections_max // 2 if self._config.listen_client_http_urls else connections_max,
+            connections_max=connections_max // 2 if config.listen_client_http_urls else connections_max,
             reader=self._reader,
             isolates_errors=self._environment.contains_defects,
         )

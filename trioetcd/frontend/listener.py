@@ -10,6 +10,7 @@ from typing import NamedTuple
 import trio
 
 from trioetcd.api.schema import Encoding
+from trioetcd.frontend.browsers import BrowserGuard, BrowserPolicy
 from trioetcd.frontend.connection import FirstBytes, Http1Session, Session
 from trioetcd.frontend.grpc import GrpcServer
 from trioetcd.frontend.hosts import Table
@@ -47,6 +48,7 @@ class ClientListener:
         listeners: Sequence[trio.abc.Listener[trio.abc.Stream]],
         routes: Table,
         secure_routes: Table | None = None,
+        browsers: BrowserPolicy | None = None,
         grpc: GrpcServer | None = None,
         log: Logger,
         limits: Limits | None = None,
@@ -58,6 +60,8 @@ class ClientListener:
     ) -> None:
         """`secure_routes` applies to TLS connections and defaults to `routes`. `name` appears in the log.
 
+        `browsers` applies to connections that have a client certificate.
+
         If `reader` is given, the caller must run it; otherwise the listener creates its own.
 
         With `isolates_errors`, an unexpected exception is logged and closes only the affected connection.
@@ -65,13 +69,15 @@ class ClientListener:
         self._listeners = listeners
         self._routes = routes
         self._secure_routes = secure_routes or routes
+        self._certified_routes: Table = BrowserGuard(self._secure_routes, browsers or BrowserPolicy())
         self._grpc = grpc
         self._protocols = HTTP1 if grpc is None else HTTP1_OR_2
         self._log = log
         self._limits = limits or Limits()
         self._date = date or DateField()
         self._limit = ConnectionLimit(connections_max, listener=name, log=log)
-        self._header_cache = {table: HeaderCache() for table in (self._routes, self._secure_routes)}
+        tables = (self._routes, self._secure_routes, self._certified_routes)
+        self._header_cache = {table: HeaderCache() for table in tables}
         self._reaper = Reaper()
         self._own_reader = EpollReader.create() if reader is None else None
         self._reader = self._own_reader or reader
@@ -175,7 +181,8 @@ class ClientListener:
         protocol = user = None
         routes = self._routes
         if isinstance(stream, SecureStream):
-            protocol, user, routes = stream.protocol, stream.user, self._secure_routes
+            protocol, user = stream.protocol, stream.user
+            routes = self._secure_routes if stream.certificate is None else self._certified_routes
 
         def http1(stream: trio.abc.Stream) -> Session:
             connection = ServerConnection(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import secrets
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
@@ -13,11 +14,20 @@ from cryptography import x509
 from cryptography.x509.oid import NameOID
 
 from trioetcd.cli.cert.directory import DEFAULT_PATH, CertificateDirectory, check_replaceable, load, replace
-from trioetcd.cli.cert.issuing import MEMBER_NAME, Period, is_authority, is_signed_by, new_authority, new_key
+from trioetcd.cli.cert.issuing import (
+    MEMBER_NAME,
+    Period,
+    browser_bundle,
+    is_authority,
+    is_signed_by,
+    new_authority,
+    new_key,
+)
 from trioetcd.cli.cert.permitted_names import PermittedNames
 from trioetcd.cli.ctl.output.tables import table
 from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.files.errors import explained
+from trioetcd.cli.output_file import output_file
 from trioetcd.net.tls.names import parse_address
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -126,6 +136,25 @@ def create_client(user: str, name: str | None, directory: CertificateDirectory, 
     certificate = directory.authority(period.now).issue_client(key.public_key(), user, period)
     directory.create(name, certificate, key)
     _report(directory, "Created", directory.path / f"{name}.pem", certificate, period)
+
+
+@cert.command("browser")
+@click.argument("name")
+@_directory
+@explained()
+def export_for_browser(name: str, directory: CertificateDirectory) -> None:
+    """Package a client's certificate for a browser.
+
+    Writes NAME.pem and NAME.key to NAME.p12, and prints the random password that protects it. Repeat this after a
+    renewal.
+    """
+    name = _file_name(directory, name.removesuffix(".pem"))
+    password, path = secrets.token_hex(12), directory.path / f"{name}.p12"
+    bundle = browser_bundle(name, *directory.client(name, _now()), password)
+    with output_file(path) as file:
+        file.write(bundle)
+    click.echo(escape_line(f"Created {path}. Import it into your browser as your own certificate."))
+    click.echo(f"Password: {password}")
 
 
 @cert.command("list")

@@ -4,6 +4,7 @@
     ca.key               the key of the CA that signs
     ca-previous.key      the key of the CA that is being replaced
     NAME.pem, NAME.key   a member's or a client's certificate and key
+    NAME.p12             a copy of a client's certificate and key, for a browser
 
 Files are replaced atomically, because a running member may read them at any time.
 """
@@ -22,7 +23,7 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 
-from trioetcd.cli.cert.issuing import Authority, SigningKey, is_authority, is_signed_by
+from trioetcd.cli.cert.issuing import Authority, SigningKey, is_authority, is_member, is_signed_by
 from trioetcd.cli.output_file import output_file
 from trioetcd.config.tls import NamedFile
 from trioetcd.net.tls.files import read_certificates, read_key
@@ -77,6 +78,20 @@ class CertificateDirectory:
             command = self.command("rotate-ca" if name == "ca" else f"renew {name}")
             remedy = f"use {command}, or move its certificate and key away first"
         _create({key_file: _key_bytes(key), file: _pem([certificate])}, remedy=remedy)
+
+    def client(self, name: str, now: datetime) -> tuple[list[x509.Certificate], SigningKey]:
+        """Return the chain and the key of a client's certificate, which must be valid at `now`."""
+        file, key_file = self.path / f"{name}.pem", self.path / f"{name}.key"
+        if not file.exists():
+            raise ClickException(f"{file} does not exist; create it with {self.command(f'client {name}')}")
+        chain, key = load(file), _load_key(key_file)
+        if is_authority(chain[0]) or is_member(chain[0]):
+            raise ClickException(f"{file} is not a client's certificate; create one with {self.command('client USER')}")
+        if chain[0].public_key() != key.public_key():
+            raise ClickException(f"{key_file} is not the key of the first certificate in {file}")
+        if (end := chain[0].not_valid_after_utc) <= now:
+            raise ClickException(f"{file} expired on {end:%Y-%m-%d}; renew it with {self.command(f'renew {name}')}")
+        return chain, key
 
     def add_authority(self, new: Authority) -> None:
         """Trust and sign with a new CA. After a crash at any step, `ca.key` still belongs to a CA in `ca.pem`."""

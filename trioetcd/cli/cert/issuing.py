@@ -14,6 +14,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
+from cryptography.hazmat.primitives.serialization import PrivateFormat, pkcs12
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 MEMBER_NAME: Final = "trioetcd-member"
@@ -108,6 +109,22 @@ def is_signed_by(certificate: x509.Certificate, authorities: Iterable[x509.Certi
 
 def is_authority(certificate: x509.Certificate) -> bool:
     return any(isinstance(one.value, x509.BasicConstraints) and one.value.ca for one in certificate.extensions)
+
+
+def is_member(certificate: x509.Certificate) -> bool:
+    return any(one.value == MEMBER_NAME for one in certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME))
+
+
+def browser_bundle(name: str, chain: Sequence[x509.Certificate], key: SigningKey, password: str) -> bytes:
+    """Encode a certificate and its key as PKCS #12. The password must be random, because it is cheap to test."""
+    # Older versions of macOS and Windows cannot import the AES-based encryption.
+    encryption = (
+        PrivateFormat.PKCS12.encryption_builder()
+        .key_cert_algorithm(pkcs12.PBES.PBESv1SHA1And3KeyTripleDESCBC)
+        .hmac_hash(hashes.SHA1())  # noqa: S303 # an HMAC does not depend on collision resistance
+        .build(password.encode())
+    )
+    return pkcs12.serialize_key_and_certificates(f"trioetcd {name}".encode(), key, chain[0], chain[1:], encryption)
 
 
 def _leaf(common_name: str, *extensions: x509.ExtensionType) -> x509.CertificateBuilder:

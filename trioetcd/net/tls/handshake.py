@@ -29,7 +29,7 @@ class SecureStream(LeanSocketStream):
     """A TLS connection with the same interface as a plaintext one, including inline reads.
 
     `protocol` is the result of ALPN: "h2", "http/1.1" or None. With `--client-cert-auth`, `user` is the common name of
-    the client certificate. As in etcd, it authenticates only gRPC calls, not requests to the JSON gateway.
+    the client certificate. As in etcd, it authenticates gRPC calls, but not JSON requests by default.
     """
 
     def __init__(self, sock: SecureSocket, *, user: str | None = None, reader: EpollReader | None = None) -> None:

@@ -77,3 +77,5 @@ export async function login(name, password) {
 }
 
 export const logout = () => sessionStorage.removeItem(TOKEN);
+
+export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;

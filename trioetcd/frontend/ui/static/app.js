@@ -1,6 +1,6 @@
 // The application shell: routing, cluster status, login and theme.
 
-import { ApiError, login, logout } from "./api.js";
+import { ApiError, hasToken, login, logout } from "./api.js";
 import { ClusterView, certificateNotice, standbyNotice, summary } from "./cluster.js";
 import { h, setText } from "./dom.js";
 import { KeysView } from "./keys.js";
@@ -20,6 +20,8 @@ const ALARMS = {
   NOSPACE: "The database is full, so writes are rejected. Delete keys and compact, or raise the quota. If the alarm stays active, disarm it.",
   CORRUPT: "Writes are rejected. Either the members' data is inconsistent (compare their hashes), or promoting a standby has fenced this cluster.",
 };
+
+const CERTIFICATE_HINT = " A client certificate logs you in if it names an existing user and the member runs with --ui-cert-auth.";
 
 function route() {
   const [name, query] = location.hash.replace(/^#\/?/, "").split("?");
@@ -70,6 +72,7 @@ function notice(id, kind, text, links = []) {
 function onOverview(cluster, error) {
   const state = find("state");
   if (error) {
+    if (error.status === 403 && !hasToken()) askToLogIn(); // the certificate's user does not exist
     if (isAsking) return;
     state.className = "state bad";
     setText(state, "This member is not responding");
@@ -85,7 +88,8 @@ function onOverview(cluster, error) {
   state.className = `state ${kind}`;
   setText(state, text);
   find("logout").hidden = !cluster.auth;
-  setText(find("logout"), `Log out ${cluster.user}`);
+  find("logout").disabled = !hasToken(); // a page cannot make the browser stop presenting a certificate
+  setText(find("logout"), hasToken() ? `Log out ${cluster.user}` : `${cluster.user} (certificate)`);
   for (const name of Object.keys(ALARMS)) {
     const raised = cluster.alarms.some((one) => one.alarm === name);
     notice(name, raised ? "bad" : null, ALARMS[name]);
@@ -122,7 +126,7 @@ function askToLogIn() {
     isAsking = false;
     begin();
   } },
-  h("h2", {}, "Log in"), h("p", {}, "Authentication is required."),
+  h("h2", {}, "Log in"), h("p", {}, "Authentication is required.", location.protocol === "https:" ? CERTIFICATE_HINT : ""),
   h("div", { class: "field" }, h("label", { for: "user" }, "User"), name),
   h("div", { class: "field" }, h("label", { for: "password" }, "Password"), password),
   failure, h("button", { class: "main" }, "Log in"));
