@@ -25,6 +25,7 @@ import trio
 
 from trioetcd.assembly.member import Assembly, make_hash_fetcher
 from trioetcd.config import MemberConfig, join_urls
+from trioetcd.join.lost_member import replace_if_lost
 from trioetcd.node.consensus.ticking import advance_first_election, tick_loop
 from trioetcd.node.environment import Environment, RunBlocking
 from trioetcd.node.maintenance.corruption import refuse_corrupt_start
@@ -63,7 +64,10 @@ async def run_member(
     closes its files.
     """
     await check_environment(config, environment)
-    joining = await probe_cluster(config, environment)
+    joining = await replace_if_lost(config, environment, stop)
+    if config.auto_replace and stop.is_set():
+        return
+    joining = joining or await probe_cluster(config, environment)
     with recover(config, environment, joining) as recovered:
         if check_recovered is not None:
             check_recovered(config, recovered)

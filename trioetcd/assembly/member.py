@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from trioetcd.assembly.core import AssembledComponents
+from trioetcd.assembly.self_healing import SelfHealing
 from trioetcd.assembly.services import make_services
 from trioetcd.config import MemberConfig
 from trioetcd.config.version import MIN_CLUSTER_VERSION, SERVER_VERSION
@@ -117,6 +118,7 @@ class Assembly:
             election_timeout_seconds=config.election_timeout_ms / 1000,
             log=environment.log,
         )
+        self._self_healing = SelfHealing(config, environment, components, services, self.transport, self.publisher)
         self._announcer = Announcer(
             machine=recovered.machine,
             transport=self.transport,
@@ -175,6 +177,7 @@ class Assembly:
             log=self._environment.log,
             overview=self._overview.get,
             isolates_errors=self._environment.contains_defects,
+            more_routes=self._self_healing.routes,
         )
 
     async def _wait_current(self) -> None:
@@ -230,6 +233,7 @@ class Assembly:
                 snapshotter=components.snapshotter,
             ).run,
             self._announcer.run,
+            *self._self_healing.tasks,
             VersionMonitor(
                 machine=machine, transport=self.transport, leadership=leadership, proposals=proposals, log=log
             ).run,

@@ -7,6 +7,7 @@
     GET  /version                           server and cluster versions
     GET  /members                           the member list (see `members`)
     POST /members/promote/ID                promote a learner; leader only (see `promotion`)
+    POST /members/replace/STEP              only with --auto-replace (see `replacement`)
     GET  /members/hashkv                    the store's hash at the revision in the JSON body
     GET  /members/overview                  this member's status, for other members' dashboards
     GET  /downgrade/enabled                 `true` or `false`
@@ -120,6 +121,7 @@ class PeerListener:
         log: Logger,
         overview: Callable[[], Mapping[str, object]] = dict,
         isolates_errors: bool = False,
+        more_routes: Sequence[PeerRoute] = (),
     ) -> None:
         """With `isolates_errors`, an unexpected exception is logged and closes only the affected connection."""
         self._overview = overview
@@ -158,6 +160,7 @@ class PeerListener:
                 PeerRoute(KEEP_ALIVE_PATH, "POST", self._lease_route(handle_keep_alive)),
                 PeerRoute(INTERNAL_PATH, "POST", self._lease_route(handle_internal)),
                 PeerRoute(BATCH_PATH, "POST", self._lease_route(handle_batch, _JSON)),
+                *more_routes,
             )
         }
 

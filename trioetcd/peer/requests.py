@@ -28,11 +28,18 @@ async def get(
     connect_seconds: float = math.inf,
 ) -> Response:
     """GET `path` from the peer at `url` without using the transport. May raise `NETWORK_ERRORS`."""
+    return await send(dialer, "GET", url, path, headers, body, connect_seconds=connect_seconds)
+
+
+async def send(
+    dialer: Dialer, method: str, url: str, path: str, headers: HeaderList, body: bytes, *, connect_seconds: float
+) -> Response:
+    """Like `get`, for any method."""
     with trio.fail_after(connect_seconds):
         connection = ClientConnection(await dialer.dial(url), host=host_header(url))
-    begin_step(f"GET {path}")
+    begin_step(f"{method} {path}")
     try:
-        return await connection.request("GET", path, [*headers, _CLOSE], body)
+        return await connection.request(method, path, [*headers, _CLOSE], body)
     finally:
         await connection.aclose()
 

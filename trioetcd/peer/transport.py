@@ -123,6 +123,10 @@ class Transport:
         """Return the connection status of each peer."""
         return TransportStatus(tuple(peer.status() for peer in self._peers.values() if peer.is_member))
 
+    def received_bytes(self, member_id: int) -> int:
+        """Return how much this member has received from a peer, or 0 if that is not a member."""
+        return 0 if (peer := self.peer(member_id)) is None else peer.link.counters.received_bytes
+
     def counters(self) -> tuple[PeerCounters, ...]:
         """Return a copy of each peer's traffic counters."""
         return tuple(peer.link.counters.copy() for peer in self._peers.values())

@@ -332,6 +332,8 @@ class StateMachine:
         if result is None:
             self.members.apply(change, index=index)
             result = self.members.members()
+        else:
+            self.members.note_rejected(change)
         self._end_batch()
         return Outcome(decode_member_context(change.context).proposal_id, (result,))
 

@@ -33,6 +33,7 @@ from trioetcd.storage.schema import (
     unsigned_id,
 )
 from trioetcd.storage.state_component import Component
+from trioetcd.storage.vacancies import Vacancies, Vacancy, is_replacement
 from trioetcd.storage.writes import PendingWrites
 
 _LEARNER_LIMIT_DEFAULT: Final = 1
@@ -61,6 +62,10 @@ class MemberContext(NamedTuple):
     is_promote: bool = False
     proposal_id: int = 0
     based_on: int | None = None
+
+    def names_successor_of(self, removed_id: int) -> bool:
+        """Return whether this context of a removal holds the member's replacement (`vacancies.py`)."""
+        return self.member.id != removed_id and is_replacement(self.member.id)
 
 
 class MalformedContext(Exception):
@@ -136,6 +141,7 @@ class Membership(Component):
         changed_at = engine.get(META_MEMBERS_CHANGED)
         # Index of the last applied configuration change, or 0 if there is none. Advanced only by `apply`.
         self.changed_at: int = 0 if changed_at is None else msgpack.unpackb(changed_at)
+        self.vacancies = Vacancies(engine=engine, writes=writes, changed_at=self.changed_at)
         limit = engine.get(META_LEARNER_LIMIT)
         self.learner_limit: int = _LEARNER_LIMIT_DEFAULT if limit is None else msgpack.unpackb(limit)
         self.changes = {
@@ -213,6 +219,14 @@ class Membership(Component):
         self._writes.put(META_MEMBERS_CHANGED, msgpack.packb(index))
         for kind, member_id in _steps(change):
             self._apply_step(kind, member_id, context)
+        self.vacancies.fill((url for one in self._members.values() for url in one.peer_urls), changed_at=index)
+
+    def note_rejected(self, change: ConfChange | ConfChangeV2) -> None:
+        """Let the operator's removal of a member end that member's replacement, although it is already gone."""
+        context = decode_member_context(change.context)
+        for kind, member_id in _steps(change):
+            if kind is ConfChangeType.REMOVE_NODE and not context.names_successor_of(member_id):
+                self.vacancies.cancel(member_id, changed_at=self.changed_at)
 
     def _apply_step(self, kind: ConfChangeType, member_id: int, context: MemberContext) -> None:
         before = self._members.get(member_id)
@@ -221,6 +235,9 @@ class Membership(Component):
             self._removed.add(member_id)
             self._writes.delete(id_key(MEMBER_PREFIX, member_id))
             self._writes.put(id_key(REMOVED_MEMBER_PREFIX, member_id), b"")
+            if context.names_successor_of(member_id):
+                vacancy = Vacancy(member_id, context.member.id, context.member.peer_urls)
+                self.vacancies.add(vacancy, changed_at=self.changed_at)
         elif before is None:
             self._store(context.member._replace(id=member_id))
         elif context.is_promote:
@@ -236,6 +253,7 @@ class Membership(Component):
             self._writes.delete(id_key(REMOVED_MEMBER_PREFIX, member_id))
         self._writes.delete(META_CLUSTER_VERSION)
         self._writes.delete(META_MEMBERS_CHANGED)
+        self.vacancies.clear()
         self._members, self._removed = {}, set()
         self.cluster_version, self.changed_at = None, 0
         for member in members:

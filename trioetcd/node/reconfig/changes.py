@@ -23,7 +23,7 @@ from trioetcd.raft.types import ConfChange, ConfChangeType
 from trioetcd.storage.machine import Outcome, StateMachine
 from trioetcd.storage.members import SUPERSEDED, Member, encode_member_context
 
-Admit = Callable[[], None]
+Admit = Callable[[], object]
 """Validates a change against the current membership, raising `ApiError` if it must not be proposed."""
 
 
@@ -39,14 +39,18 @@ class _Waiting:
         "is_proposed",
         "kind",
         "member",
+        "node_id",
         "parked",
         "ticks_left",
     )
 
-    def __init__(self, number: int, kind: ConfChangeType, member: Member, admit: Admit, *, is_promote: bool) -> None:
+    def __init__(
+        self, number: int, kind: ConfChangeType, member: Member, admit: Admit, *, node_id: int, is_promote: bool
+    ) -> None:
         self.id = number
         self.kind = kind
         self.member = member
+        self.node_id = node_id
         self.admit = admit
         self.is_promote = is_promote
         self.parked = Parked()
@@ -72,16 +76,25 @@ class Reconfiguration:
         self._waiting: deque[_Waiting] = deque()
 
     async def change(
-        self, kind: ConfChangeType, member: Member, *, admit: Admit = lambda: None, is_promote: bool = False
+        self,
+        kind: ConfChangeType,
+        member: Member,
+        *,
+        admit: Admit = lambda: None,
+        is_promote: bool = False,
+        node_id: int | None = None,
     ) -> tuple[Member, ...]:
         """Apply a membership change and return the resulting member list.
+
+        The change affects `member`, unless a removal passes its successor there and the member's ID as `node_id`.
 
         Raises `ApiError` if `admit` or apply rejects the change, or a timeout error if a received snapshot makes the
         outcome unknown. Waits indefinitely for a quorum. The change may still be applied after cancellation.
         """
         self._refuse_during_install()
         admit()
-        waiting = _Waiting(self._next_id(), kind, member, admit, is_promote=is_promote)
+        node_id = member.id if node_id is None else node_id
+        waiting = _Waiting(self._next_id(), kind, member, admit, node_id=node_id, is_promote=is_promote)
         waiting.based_on = self._machine.members.changed_at
         self._waiting.append(waiting)
         self._wake_driver()
@@ -117,7 +130,7 @@ class Reconfiguration:
         context = encode_member_context(
             first.member, is_promote=first.is_promote, proposal_id=first.id, based_on=first.based_on
         )
-        return ConfChange(first.kind, first.member.id, context)
+        return ConfChange(first.kind, first.node_id, context)
 
     def _is_still_valid(self, first: _Waiting) -> bool:
         """Return whether a change is still wanted, validating it again if the membership has changed."""

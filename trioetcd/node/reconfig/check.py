@@ -58,10 +58,19 @@ class ReconfigCheck:
             return
         remaining = [one for one in voters if one.id != member_id]
         _require(_started(remaining), _quorum(len(remaining)))
-        if member_id != self._member_id and member_id not in self._active():
+        if not self.is_connected(member_id):
             return
         if len(self._connected(voters)) - 1 < _quorum(len(remaining)):
             raise ApiError.of(ErrorKind.UNHEALTHY)
+
+    def require_stable_quorum(self) -> None:
+        """Require a quorum of healthy voters, even if the checks are disabled."""
+        voters = self._voters()
+        if len(self._connected(voters)) < _quorum(len(voters)):
+            raise ApiError.of(ErrorKind.UNHEALTHY)
+
+    def is_connected(self, member_id: int) -> bool:
+        return member_id == self._member_id or member_id in self._active()
 
     @property
     def requires_credentials(self) -> bool:

@@ -12,7 +12,7 @@ from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.known_requests import KnownRequests
 from trioetcd.node.leader_calls import LeaderCalls
 from trioetcd.node.protocols import PromotionForwarder
-from trioetcd.node.reconfig.changes import Reconfiguration
+from trioetcd.node.reconfig.changes import Admit, Reconfiguration
 from trioetcd.node.reconfig.check import ReconfigCheck
 from trioetcd.node.reconfig.promotion import Promotion
 from trioetcd.node.service.headers import Headers
@@ -69,15 +69,22 @@ class ClusterService:
     async def member_add(self, request: m.MemberAddRequest, _: CallContext) -> m.MemberAddResponse:
         """Register a new member before it starts. Its ID is derived from its peer URLs and the current time."""
         urls = peer_urls_of(request)
-        if request.isLearner and self._machine.members.learner_limit != self._max_learners:
+        added = Member(id=self._new_member_id(urls), peer_urls=urls, is_learner=request.isLearner)
+        members = await self.add(added)
+        return m.MemberAddResponse(header=self._headers.at(0), member=member_message(added), members=_messages(members))
+
+    async def add(self, member: Member, admit: Admit = lambda: None) -> tuple[Member, ...]:
+        """Add a member if the usual checks and `admit` pass, and return the resulting members."""
+
+        def admit_all() -> None:
+            admit()
+            self._check.may_add(is_learner=member.is_learner)
+
+        if member.is_learner and self._machine.members.learner_limit != self._max_learners:
             await self._known_requests.check(LearnerLimitSet)
             await self._proposals.submit(RaftRequest(LearnerLimitSet(self._max_learners)))
-        added = Member(id=self._new_member_id(urls), peer_urls=urls, is_learner=request.isLearner)
-        kind = ConfChangeType.ADD_LEARNER_NODE if request.isLearner else ConfChangeType.ADD_NODE
-        members = await self._reconfiguration.change(
-            kind, added, admit=lambda: self._check.may_add(is_learner=request.isLearner)
-        )
-        return m.MemberAddResponse(header=self._headers.at(0), member=_message(added), members=_messages(members))
+        kind = ConfChangeType.ADD_LEARNER_NODE if member.is_learner else ConfChangeType.ADD_NODE
+        return await self._reconfiguration.change(kind, member, admit=admit_all)
 
     def _new_member_id(self, peer_urls: Sequence[str]) -> int:
         """Skip the IDs of members that were added and removed within this second, as by a failed `trioetcd join`."""
@@ -99,18 +106,21 @@ class ClusterService:
 
     async def member_promote(self, request: m.MemberPromoteRequest, _: CallContext) -> m.MemberPromoteResponse:
         """Promote a learner to voter, provided that it has at least 90% of the leader's log."""
-        members = await self._leader_calls.call(
-            lambda: self._promotion.promote_as_leader(request.ID),
-            lambda leader: self._promotion.promote_as_follower(request.ID, self._forwarder.promote(leader, request.ID)),
-        )
+        members = await self.promote(request.ID)
         return m.MemberPromoteResponse(header=self._headers.at(0), members=_messages(members))
+
+    async def promote(self, member_id: int) -> tuple[Member, ...]:
+        return await self._leader_calls.call(
+            lambda: self._promotion.promote_as_leader(member_id),
+            lambda leader: self._promotion.promote_as_follower(member_id, self._forwarder.promote(leader, member_id)),
+        )
 
 
 def _messages(members: Iterable[Member]) -> list[m.Member]:
-    return [_message(member) for member in members]
+    return [member_message(member) for member in members]
 
 
-def _message(member: Member) -> m.Member:
+def member_message(member: Member) -> m.Member:
     return m.Member(
         ID=member.id,
         name=member.name,

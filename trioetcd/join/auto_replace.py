@@ -1,0 +1,249 @@
+"""Lets a member that has lost its data replace its former self (`--auto-replace`).
+
+    empty member                                   any peer that has the flag
+    1. list the members ─────────────────────────▶ confirms the quorum
+    2. is the former self running? ──────────────▶ (every peer, and the member's own peer URL)
+    3. remove it ────────────────────────────────▶ one entry removes it and names its successor
+    4. add a learner ────────────────────────────▶ adds that successor
+    5. start as the learner, and catch up
+    6. request its own promotion, like a client of that learner
+
+These are the steps of `member replace` for a member that is down (`replace.py`), sent to the peer port. The member can
+be killed anywhere. Before step 5 its directory is still empty, so it starts again at step 1, and the cluster's record
+of step 3 permits step 4 (`storage/vacancies.py`). If it finds a successor already, it replaces that one too, because
+the successor may have acknowledged entries from a directory that is also lost. After step 5, its ID shows that it is to
+be promoted.
+
+The empty directory never votes or acknowledges under an ID that has done so before, so Raft's guarantees hold.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from http import HTTPStatus
+from typing import Any
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.api.errors import ApiError, Code
+from trioetcd.client.errors import EtcdError, MemberNotFound, error_of
+from trioetcd.config import MemberConfig, StartRefused, how_to_replace
+from trioetcd.join.membership import RETRY_SECONDS, Added, ChangeRefused, Report, add_learner, list_members, promote
+from trioetcd.join.replace import is_at, remove_if_down
+from trioetcd.log import Logger, Throttle, null_logger
+from trioetcd.node.environment import Environment
+from trioetcd.node.service.cluster import ClusterService
+from trioetcd.node.startup.joining import Joining
+from trioetcd.node.startup.preflight import listening
+from trioetcd.parking import cancel_at
+from trioetcd.peer.errors import PeerFailure, PeerRefused
+from trioetcd.peer.remote import fetch_cluster
+from trioetcd.peer.replacement import ReplacementClient
+from trioetcd.peer.status import REPEAT_SECONDS
+from trioetcd.peer.timeouts import PeerTimeouts
+from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.members import Member
+from trioetcd.storage.vacancies import is_replacement, replaces_voter
+
+
+async def replace_former_self(
+    config: MemberConfig,
+    environment: Environment,
+    *,
+    cluster_id: int,
+    members: Sequence[Member],
+    former: Member | None,
+    stop: trio.Event,
+) -> Joining | None:
+    """Begin or resume the replacement of the member at this peer URL, and return the learner to start as.
+
+    `members` may be out of date, and only tells which peers to ask. `former` is a member whose data is known to be
+    lost. Waits for a quorum until `stop` is set, and then returns None. Raises `StartRefused` if the former member is
+    running, if the operator has removed it, or if no peer has the flag.
+    """
+    result: Joining | StartRefused | None = None
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(cancel_at, stop, nursery.cancel_scope)
+        try:
+            result = await _replace(config, environment, cluster_id, members, former)
+        except StartRefused as refusal:  # raised outside the nursery, to avoid an ExceptionGroup
+            result = refusal
+        nursery.cancel_scope.cancel()
+    if isinstance(result, StartRefused):
+        raise result
+    return result
+
+
+async def _replace(
+    config: MemberConfig, environment: Environment, cluster_id: int, members: Sequence[Member], former: Member | None
+) -> Joining:
+    async with listening(environment.peer_network or environment.network, config.listen_peer_urls):
+        pass  # a process that cannot take the former member's place must not remove it
+    urls = [str(url) for url in config.initial_advertise_peer_urls]
+    report = _reporter(environment.log)
+    peers = _Peers(config, environment, cluster_id, members, report)
+    report("this member has no data; asking the other members to replace it")
+    try:
+        current = await list_members(peers)
+        old = next((one for one in current if is_at(one, urls)), None)
+        # Any other member at this URL was added by the operator, and is waiting for its first start.
+        if old is not None and (old.name or is_replacement(old.ID) or (former is not None and former.id == old.ID)):
+            await remove_if_down(peers, old, current, urls, is_running=peers.require_down, report=report)
+        added = await add_learner(peers, urls, report)
+    except MemberNotFound as error:
+        raise StartRefused(
+            f"{config.name} was removed from its cluster, which has no member at {','.join(urls)}: to add it again, "
+            "start it with `trioetcd join` instead of `trioetcd serve`"
+        ) from error
+    except (ChangeRefused, EtcdError) as error:
+        raise StartRefused(
+            f"{config.name} has no data in {config.data_dir}, and cannot be replaced: {error}"
+        ) from error
+    environment.log.warning("this member was replaced; rejoining the cluster", member_id=f"{added.member.ID:x}")
+    return _joining(cluster_id, added)
+
+
+def _joining(cluster_id: int, added: Added) -> Joining:
+    members = {
+        one.ID: Member(one.ID, one.name, tuple(one.peerURLs), tuple(one.clientURLs), one.isLearner)
+        for one in added.members
+    }
+    return Joining(cluster_id=cluster_id, own=members[added.member.ID], members=tuple(members.values()))
+
+
+def _reporter(log: Logger) -> Report:
+    throttle = Throttle(interval_seconds=REPEAT_SECONDS, clock=trio.current_time)
+
+    def report(line: str) -> None:
+        if throttle.admit(line) is not None:
+            log.warning(line)
+
+    return report
+
+
+class _Peers:
+    """The other members, as a `Caller` that tries them in turn until one has a quorum."""
+
+    def __init__(
+        self, config: MemberConfig, environment: Environment, cluster_id: int, members: Sequence[Member], report: Report
+    ) -> None:
+        self._config = config
+        self._environment = environment
+        self._report = report
+        self._own_urls = [str(url) for url in config.initial_advertise_peer_urls]
+        self._timeouts = PeerTimeouts.of(config)
+        self._client = ReplacementClient(
+            dialer=environment.dialer, cluster_id=cluster_id, peer_urls=self._own_urls, timeouts=self._timeouts
+        )
+        self._urls = self._of_others([one.peer_urls for one in members])
+
+    def _of_others(self, members: Sequence[Sequence[str]]) -> list[str]:
+        return [url for urls in members if set(urls).isdisjoint(self._own_urls) for url in urls]
+
+    async def call(self, request: object) -> Any:
+        while True:
+            unsupported = 0
+            for url in self._urls:
+                try:
+                    response = await self._client.call(url, request)
+                except ApiError as error:
+                    if error.code is not Code.UNAVAILABLE:
+                        raise error_of(error.code, error.message) from error
+                    self._report(f"waiting for the other members to have a stable quorum ({url}: {error.message})")
+                except PeerFailure as failure:
+                    if isinstance(failure, PeerRefused) and failure.status == HTTPStatus.NOT_FOUND:
+                        unsupported += 1
+                    else:
+                        self._report(f"cannot ask {url} for the replacement ({failure})")
+                else:
+                    if isinstance(response, m.MemberListResponse):
+                        self._urls = self._of_others([one.peerURLs for one in response.members])
+                    self._urls.sort(key=url.__ne__)  # the next request need not wait for peers that are down
+                    return response
+            if unsupported == len(self._urls):
+                raise ChangeRefused(
+                    "no other member runs with --auto-replace. Restart one with that flag; or, "
+                    f"{how_to_replace(self._config.name, self._own_urls)}"
+                )
+            await trio.sleep(RETRY_SECONDS)
+
+    async def require_down(self, former: m.Member) -> bool:
+        """Return False once nobody sees the former member running, or raise `ChangeRefused`.
+
+        Peers notice the loss of a host only after a timeout. Waiting longer than that would let a second process, which
+        was started by mistake, take the member's place at its next restart.
+        """
+        deadline = trio.current_time() + self._timeouts.response_seconds
+        while witnesses := await self._find_witnesses():
+            if trio.current_time() > deadline:
+                raise ChangeRefused(
+                    f"member {former.ID:x} is still running, according to {witnesses[0]}. To add a member, run "
+                    "`trioetcd join` with another name and peer URL; to discard that member's data, stop it first"
+                )
+            await trio.sleep(RETRY_SECONDS)
+        return False
+
+    async def _find_witnesses(self) -> list[str]:
+        """Return the own URLs at which a member responds, and the peers that see the former member."""
+        environment, witnesses = self._environment, []
+
+        async def ask_own(url: str) -> None:
+            seconds = self._timeouts.dial_seconds
+            if await fetch_cluster(environment.dialer, [url], step_seconds=seconds, log=null_logger()) is not None:
+                witnesses.append(url)
+
+        async def ask_peer(url: str) -> None:
+            with suppress(ApiError, PeerFailure):  # the peer that performs the removal checks for itself
+                if await self._client.is_running(url):
+                    witnesses.append(url)
+
+        async with trio.open_nursery() as nursery:
+            for url in (*self._own_urls, *self._urls):
+                nursery.start_soon(ask_own if url in self._own_urls else ask_peer, url)
+        return sorted(witnesses)
+
+
+class OwnPromotion:
+    """Gets a learner promoted that has replaced a voter, in this run or an earlier one.
+
+    The request takes the route of a client's `member promote`, so the leader checks the learner's progress.
+    """
+
+    def __init__(
+        self,
+        *,
+        member_id: int,
+        machine: StateMachine,
+        cluster: ClusterService,
+        wait_published: Callable[[], Awaitable[None]],
+        log: Logger,
+    ) -> None:
+        self._member_id = member_id
+        self._machine = machine
+        self._cluster = cluster
+        self._wait_published = wait_published
+        self._log = log
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Return once this member has the role of its former self, or has been removed."""
+        task_status.started()
+        if not replaces_voter(self._member_id):
+            return
+        await self._wait_published()
+        if (own := self._machine.members.get(self._member_id)) is None or not own.is_learner:
+            return
+        try:
+            await promote(self, own.id, _reporter(self._log))
+        except ChangeRefused as error:
+            self._log.warning(str(error))
+        else:
+            self._log.info("this member was promoted to voter", member_id=f"{own.id:x}")
+
+    async def call(self, request: object) -> Any:
+        assert isinstance(request, m.MemberPromoteRequest)
+        try:
+            return await self._cluster.promote(request.ID)
+        except ApiError as error:
+            raise error_of(error.code, error.message) from error
