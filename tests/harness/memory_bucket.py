@@ -15,6 +15,8 @@ class MemoryBucket:
     def __init__(self) -> None:
         self.objects: dict[str, bytes] = {}
         self.reads: list[str] = []
+        self.forbidden: set[str] = set()
+        """Objects that can be listed but not read, like archived ones, and folders that cannot be listed."""
         self.before: Callable[[str, str], None] = lambda _method, _name: None
         """Called before each request, which it may fail."""
 
@@ -23,11 +25,16 @@ class MemoryBucket:
 
     def list(self, folder: str = "") -> list[str]:
         self.before("list", folder)
+        self._check_allowed(folder)
         prefix = f"{folder}/" if folder else ""
         return sorted({name[len(prefix) :].partition("/")[0] for name in [*self.objects] if name.startswith(prefix)})
 
+    def sizes(self, folder: str) -> dict[str, int]:
+        return {name: len(self.objects[f"{folder}/{name}"]) for name in self.list(folder)}
+
     def read(self, name: str, start: int, end: int) -> Piece:
         self.before("read", name)
+        self._check_allowed(name)
         if name not in self.objects:
             raise FileNotFoundError(errno.ENOENT, "not found", self.locate(name))
         if not start:
@@ -57,3 +64,7 @@ class MemoryBucket:
 
     def lock(self) -> AbstractContextManager[None]:
         return nullcontext()
+
+    def _check_allowed(self, name: str) -> None:
+        if self.forbidden & {name, name.partition("/")[0]}:
+            raise PermissionError(errno.EACCES, "403 Forbidden", self.locate(name))

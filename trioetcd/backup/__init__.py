@@ -3,5 +3,6 @@
     source --> Replicator --> Recording --> GenerationWriter --> Store --> Generation --> restore
 
 `job.py` schedules the snapshots, and `archive.py` defines the format. `trioetcd.standby` supplies the replicator.
-`selection.py`, `verification.py` and `changelog.py` read generations for the other commands.
+`audit.py` checks that the recorded files still exist. `survey.py`, `selection.py`, `verification.py` and `changelog.py`
+read generations for the other commands.
 """

@@ -5,7 +5,7 @@
       generation-000002/       one snapshot and the changes after it; independent of other generations
         manifest.json          written first
         witness                evidence of a common history with the previous generation (`continuity.py`)
-        history-000001         the identity of the source's history, after each change to the one in the manifest
+        history-000001         the identity of the source's history, at the start and after each change
         snapshot.db            an etcd snapshot; segments are already being written while it is uploaded
         snapshot.sha256        written after the snapshot, so that its loss is noticed
         000001.changes         a segment: a sequence of records
@@ -28,9 +28,11 @@ Format 1 has no `end`, `sha256` or `expiring` files. Its manifest was rewritten 
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from io import BufferedIOBase
 from pathlib import Path
@@ -40,6 +42,7 @@ from zlib import crc32
 
 import msgspec
 
+from trioetcd.backup.stores import Outage
 from trioetcd.standby.snapshots import Position
 from trioetcd.storage.changes import Changes, encode_changes
 
@@ -47,6 +50,8 @@ MANIFEST: Final = "manifest.json"
 DIGEST: Final = "snapshot.sha256"
 _HEADER: Final = Struct(">QI")
 _HEADER_BYTES: Final = _HEADER.size + 4
+_UNREADABLE_ERRNOS: Final = frozenset({errno.EACCES, errno.EPERM, errno.EIO, errno.EBADMSG, errno.EISDIR})
+"""Errors that concern the file, unlike a lack of descriptors or of temporary space."""
 
 
 class BackupError(Exception):
@@ -59,6 +64,19 @@ class MissingFile(BackupError):
 
 class WrongKey(BackupError):
     """The private key is missing, or belongs to another recipient."""
+
+
+@contextmanager
+def reading(location: str) -> Iterator[None]:
+    """Raise `BackupError` if the block finds a file missing or unreadable. An outage says nothing about the file."""
+    try:
+        yield
+    except FileNotFoundError as error:
+        raise MissingFile(f"{location} is missing") from error
+    except OSError as error:
+        if isinstance(error, Outage) or error.errno not in _UNREADABLE_ERRNOS:
+            raise
+        raise BackupError(f"{location} cannot be read ({error.strerror})") from error
 
 
 class Manifest(msgspec.Struct, omit_defaults=True):
@@ -77,6 +95,7 @@ class Manifest(msgspec.Struct, omit_defaults=True):
     is_continuation: bool = False
     is_replacement: bool = False
     has_summaries: bool = False
+    has_witness: bool = False
     segment_bytes: list[int] = []
     """Only in format 1. The last segment may have grown since."""
 

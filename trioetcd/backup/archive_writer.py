@@ -5,6 +5,7 @@ A write that raises `OSError` may or may not have happened, and may be repeated.
 
 from __future__ import annotations
 
+import os
 from io import BufferedIOBase, BytesIO
 from typing import Final, Self
 
@@ -21,6 +22,7 @@ from trioetcd.backup.archive import (
     history_name,
     numbers_in,
 )
+from trioetcd.backup.audit import Audit
 from trioetcd.backup.generation import Generation
 from trioetcd.backup.stores import Cipher, Store
 from trioetcd.backup.stores.directory import Directory
@@ -50,19 +52,28 @@ class GenerationWriter:
         self._encrypted = b""  # kept for a retry, because encryption is randomized
         self._summary: Summary | None = None  # of the last segment, until it is stored
         self._history_count = 0
+        self._written: dict[str, int] = {}  # the sizes of the files that a restore needs
+        self._audit = Audit(store, self.name)
+
+    @property
+    def segment_count(self) -> int:
+        return self._segment
 
     @classmethod
     def resume(cls, store: Store, generation: Generation, *, segment_bytes: int) -> tuple[Self, Position]:
         """Verify an unencrypted generation. Return a writer that continues it, and the position of its last record."""
+        sizes, manifest = store.sizes(generation.name), generation.manifest
         generation.check_snapshot()
-        position = generation.manifest.position
+        position = manifest.position
         summary = None
         for place, record in generation.records():
             if isinstance(record, Changes):
                 position = position.after(record)
                 if place.segment == generation.segment_count:
                     summary = Summary.of(record)._replace(revision=position.revision).after(summary)
-        writer = cls(store, generation.number, generation.manifest, encrypt=None, segment_bytes=segment_bytes)
+        writer = cls(store, generation.number, manifest, encrypt=None, segment_bytes=segment_bytes)
+        needed = (MANIFEST, manifest.snapshot_name, *map(manifest.segment_name, range(1, generation.segment_count + 1)))
+        writer._written = {name: sizes[name] for name in needed if name in sizes}
         writer._segment = generation.segment_count
         writer._summary = None if writer._segment in generation.summaries else summary
         (writer._history_count,) = max(numbers_in(r"history-(\d+)", generation.names), default=(0,))
@@ -70,8 +81,13 @@ class GenerationWriter:
             writer._size_bytes, writer._is_finished, writer._may_be_torn = generation.valid_bytes, False, True
         return writer, position
 
+    def check(self) -> None:
+        """Raise `BackupError` if the store has lost a file. This may run in one thread while another writes."""
+        self._audit.check(self._written.copy())
+
     def write_manifest(self) -> None:
-        self._create(MANIFEST, msgspec.json.encode(self.manifest))
+        self._create(MANIFEST, data := msgspec.json.encode(self.manifest))
+        self._written[MANIFEST] = len(data)
 
     def write_witness(self, witness: Revision) -> None:
         self._create(self.manifest.witness_name, self._sealed(msgspec.msgpack.encode(witness)))
@@ -85,6 +101,7 @@ class GenerationWriter:
         name = self.manifest.snapshot_name
         self._store.put(f"{self.name}/{name}", staged)
         self._create(DIGEST, digest_line(staged, name))
+        self._written[name] = staged.seek(0, os.SEEK_END)
 
     def write_records(self, data: bytes, summary: Summary) -> None:
         """Store encoded records. After an error, the next call must pass the same data."""
@@ -93,6 +110,7 @@ class GenerationWriter:
             store.append(self._segment_path(), self._size_bytes, data)
             self._size_bytes += len(data)
             self._room_bytes -= len(data)
+            self._written[self.manifest.segment_name(self._segment)] = self._size_bytes
             self._summary = summary.after(self._summary)
             return
         if self._may_be_torn:
@@ -104,6 +122,7 @@ class GenerationWriter:
         if not can_grow:
             self._create(summary.file_name(self._segment + 1), b"")
         self._segment, self._size_bytes, self._is_finished, self._encrypted = self._segment + 1, len(data), False, b""
+        self._written[self.manifest.segment_name(self._segment)] = self._size_bytes
         self._may_be_torn, self._summary = can_grow, summary if can_grow else None
         self._room_bytes = self._segment_bytes - len(data) if can_grow else 0
 

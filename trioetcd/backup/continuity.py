@@ -9,19 +9,24 @@ newest change in the new snapshot that the previous generation should have too. 
 generation, and a public checksum would confirm guesses about values, so the comparison is left to the reader.
 
 A lower revision alone proves nothing here, because two backups may have run at once during a redeployment.
+
+Damage can remove the evidence, or a generation that held another source's data. Unless the remaining identities prove
+that nothing was lost across such a break, the operator must choose.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from enum import Enum
+from typing import NamedTuple
 
 import msgspec
 
 from trioetcd.api import messages as m
 from trioetcd.api.proto_codec import decode
-from trioetcd.backup.archive import BackupError
+from trioetcd.backup.archive import BackupError, WrongKey
 from trioetcd.backup.generation import Generation
+from trioetcd.backup.survey import Remains, Survey
 from trioetcd.storage.changes import Changes, Delete, Revision, revision_of
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.source import open_source
@@ -35,13 +40,27 @@ class Link(Enum):
     UNPROVEN = "the backup cannot confirm that the source kept all of its history until {}"
     UNRELATED = "the backup cannot tell whether {} has the same source, because none of the earlier data remained"
     REPLACED = "the source was wiped, restored or replaced before {}"
+    HIDDEN = "damage could hide that the source was wiped or restored before {}"
 
     @property
     def needs_choice(self) -> bool:
-        return self in (Link.UNRELATED, Link.REPLACED)
+        return self in (Link.UNRELATED, Link.REPLACED, Link.HIDDEN)
 
-    def describe(self, later: Generation) -> str:
-        return self.value.format(later.name)
+
+class Break(NamedTuple):
+    """The generations before and after a start from a new snapshot, and the damage that hides their link."""
+
+    earlier: Generation
+    link: Link
+    later: Generation
+    problem: BackupError | None = None
+
+    def describe(self) -> str:
+        return self.link.value.format(self.later.name) + ("" if self.problem is None else f" ({self.problem})")
+
+
+class _NoEvidence(Exception):
+    """An intact generation does not have the revision to compare."""
 
 
 def furthest(generations: Sequence[Generation]) -> Generation:
@@ -61,31 +80,64 @@ def last_history(generations: Sequence[Generation]) -> list[Generation]:
     return [one for one in generations if one.manifest.history == generations[-1].manifest.history]
 
 
-def links(generations: Sequence[Generation]) -> Iterator[tuple[Generation, Link, Generation]]:
-    """Yield the generation before each break, the link, and the generation after it. Both are ordered oldest first."""
-    seen = {one.manifest.history for one in generations[:1]}
+def breaks(survey: Survey) -> Iterator[Break]:
+    """Yield the breaks, oldest first."""
+    generations, seen = survey.complete, set()
     for index, later in enumerate(generations):
-        if later.manifest.history not in seen:
-            seen.add(later.manifest.history)
+        history = later.manifest.history
+        if history in seen:
+            continue
+        seen.add(history)
+        # A history has the number of its first generation, so damage between that and `later` hides no break.
+        hidden = survey.between(generations[index - 1].number if index else 0, history).damaged
+        before: list[Generation] = [one for one in hidden if one.number < history]
+        if index:
             named = [one for one in generations if one.number == later.manifest.previous]
-            earlier = furthest(named or last_history(generations[:index]))
-            yield earlier, _link(earlier, later), later
+            before.insert(0, furthest(named or last_history(generations[:index])))
+        if before:
+            yield _break_across(hidden, before, later) if hidden else _break_between(before[0], later)
 
 
-def _link(earlier: Generation, later: Generation) -> Link:
+def is_one_source(survey: Survey, first: int, last: int) -> bool:
+    """Return whether the source provably kept its history between two generations, of which one may be damaged."""
+    last = next((one.number for one in survey.complete if one.number >= last), last)
+    span = survey.between(first, last)
+    return all(one.link is Link.CONTINUES for one in breaks(span)) and all(
+        _ends_within(span.complete[-1], one) for one in span.trailing
+    )
+
+
+def _break_across(hidden: list[Remains], before: list[Generation], later: Generation) -> Break:
+    manifest = later.manifest
+    if manifest.is_replacement:
+        return Break(before[0], Link.REPLACED, later)
+    continued = manifest.previous if manifest.is_continuation else 0
+    if all(one.number == continued or _ends_within(one, later) for one in before):
+        return Break(before[0], Link.CONTINUES, later)
+    return Break(before[0], Link.HIDDEN, later, hidden[-1].problem)
+
+
+def _break_between(earlier: Generation, later: Generation) -> Break:
     manifest = later.manifest
     if manifest.is_continuation:
-        return Link.CONTINUES
+        return Break(earlier, Link.CONTINUES, later)
     if manifest.is_replacement or manifest.source_id != earlier.manifest.source_id:
-        return Link.REPLACED
+        return Break(earlier, Link.REPLACED, later)
     try:
         with earlier.keeping(), later.keeping():
             link = _compare_data(earlier, later)
-            if link is Link.UNPROVEN and not manifest.previous:
-                return Link.CONTINUES if _ends_within(earlier, later) or _ends_within(later, earlier) else link
-            return link
-    except BackupError:  # damage or a lost key must not prevent a restore from another generation
-        return Link.UNPROVEN
+    except (_NoEvidence, WrongKey):  # a lost key must not prevent a restore from another generation
+        return Break(earlier, Link.UNPROVEN, later)
+    except BackupError as error:
+        if _ends_within(earlier, later):
+            return Break(earlier, Link.CONTINUES, later)
+        if earlier.archive.has_expired(earlier.number, error):
+            return Break(earlier, Link.UNPROVEN, later)
+        return Break(earlier, Link.HIDDEN, later, error)
+    is_unseen = link is Link.UNPROVEN and not manifest.previous
+    if is_unseen and (_ends_within(earlier, later) or _ends_within(later, earlier)):
+        link = Link.CONTINUES
+    return Break(earlier, link, later)
 
 
 def _ends_within(one: Generation, other: Generation) -> bool:
@@ -113,18 +165,14 @@ def _compare_overlap(earlier: Generation, later: Generation) -> Link:
 def _compare_witness(earlier: Generation, later: Generation) -> Link:
     if earlier.end.revision == 1 and earlier.end.problem is None:  # the source had never been written to
         return Link.CONTINUES
-    name = later.manifest.witness_name
-    if name not in later.names:
+    if (witness := later.read_witness()) is None:
         # Without summaries, the writer knew only the first revision of an encrypted generation.
         is_searched = earlier.manifest.has_summaries or not earlier.manifest.is_encrypted
         return Link.UNRELATED if is_searched else Link.UNPROVEN
-    try:
-        witness = msgspec.msgpack.decode(later.read(name), type=Revision)
-    except msgspec.DecodeError as error:
-        raise BackupError(f"{later.locate(name)} is damaged ({error})") from error
     if not _includes(_revision(earlier, witness.number), witness):
         return Link.REPLACED
-    return Link.CONTINUES if witness.number == earlier.end.revision else Link.UNPROVEN
+    is_last = witness.number == earlier.end.revision and earlier.end.problem is None
+    return Link.CONTINUES if is_last else Link.UNPROVEN
 
 
 def _includes(whole: Revision, part: Revision) -> bool:
@@ -149,7 +197,7 @@ def _revision(generation: Generation, number: int) -> Revision:
             for revision in record.revisions if isinstance(record, Changes) else ():
                 if revision.number == number:
                     return revision
-    raise BackupError(f"{generation.name} lacks revision {number}")
+    raise _NoEvidence
 
 
 def find_witness(snapshot: BoltReader, revision: int) -> Revision | None:

@@ -29,15 +29,16 @@ from trioetcd.backup.archive import (
     numbers_in,
     path_of,
     read_record,
+    reading,
 )
 from trioetcd.backup.reader import Patience, Reader
 from trioetcd.backup.stores import Cipher, DecryptionFailed, NoMatchingKey, Store
 from trioetcd.backup.stores.directory import Directory
 from trioetcd.standby.snapshots import read_position
-from trioetcd.storage.changes import Changes
+from trioetcd.storage.changes import Changes, Revision
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 from trioetcd.storage.filesystem import TEMPORARY_SUFFIX
-from trioetcd.storage.identity.history import History, decode_history
+from trioetcd.storage.identity.history import NO_HISTORY, History, decode_history
 
 
 class Archive:
@@ -59,17 +60,27 @@ class Archive:
     def numbers(self) -> list[int]:
         """List the generations, oldest first."""
         numbers = [number for (number,) in numbers_in(r"generation-(\d+)", self.reader.list())]
-        if numbers and all(name.endswith(TEMPORARY_SUFFIX) for name in self.reader.list(generation_name(numbers[-1]))):
-            numbers.pop()  # its manifest has not been written yet
+        try:
+            if numbers and all(name.endswith(TEMPORARY_SUFFIX) for name in self.names_in(numbers[-1])):
+                numbers.pop()  # its manifest has not been written yet
+        except BackupError:  # reported when the generation is opened
+            return numbers
         return numbers
+
+    def names_in(self, number: int) -> list[str]:
+        with reading(self.store.locate(generation_name(number))):
+            return self.reader.list(generation_name(number))
 
     def open_each(self, numbers: list[int]) -> Iterator[tuple[int, Generation | BackupError]]:
         """Open generations concurrently. Yield each one, or the reason why it cannot be read."""
         folders = [generation_name(number) for number in numbers]
         manifests = self.reader.read_each([f"{folder}/{MANIFEST}" for folder in folders])
-        for number, names, manifest in zip(numbers, self.reader.list_each(folders), manifests, strict=True):
+        for number, list_names, read in zip(numbers, self.reader.list_each(folders), manifests, strict=True):
+            folder = self.store.locate(generation_name(number))
             try:
-                yield number, Generation(self, number, names(), manifest)
+                with reading(folder):
+                    names = list_names()
+                yield number, Generation(self, number, names, _read_manifest(f"{folder}/{MANIFEST}", read))
             except BackupError as error:
                 yield number, error
 
@@ -85,6 +96,15 @@ class Archive:
     def has_expired(self, number: int, problem: BackupError | None) -> bool:
         """Return whether retention explains a generation's problem."""
         return isinstance(problem, MissingFile) and any(number <= mark for mark in self.expiry_marks())
+
+
+def _read_manifest(location: str, read: Callable[[], bytes]) -> Manifest:
+    with reading(location):
+        data = read()
+    try:
+        return msgspec.json.decode(data, type=Manifest)
+    except (UnicodeDecodeError, msgspec.DecodeError) as error:
+        raise BackupError(f"{location} is damaged: {error}") from error
 
 
 class Place(NamedTuple):
@@ -109,16 +129,12 @@ class End(NamedTuple):
 class Generation:
     """The files that a generation had when it was opened. Raises `BackupError`, naming a missing or damaged file."""
 
-    def __init__(self, archive: Archive, number: int, names: list[str], read_manifest: Callable[[], bytes]) -> None:
+    def __init__(self, archive: Archive, number: int, names: list[str], manifest: Manifest) -> None:
         self.archive = archive
         self.number = number
         self.name = generation_name(number)
         self.names = frozenset(names)
-        try:
-            with self._required(MANIFEST):
-                self.manifest = manifest = msgspec.json.decode(read_manifest(), type=Manifest)
-        except (UnicodeDecodeError, msgspec.DecodeError) as error:
-            raise BackupError(f"{self.locate(MANIFEST)} is damaged: {error}") from error
+        self.manifest = manifest
         self.summaries = {one[0]: Summary(*one[1:]) for one in numbers_in(r"(\d+)\.has" + 4 * r"-(\d+)", names)}
         self.end_bytes = dict(enumerate(manifest.segment_bytes[:-1], 1))
         """The sizes of the finished segments, by number."""
@@ -200,13 +216,46 @@ class Generation:
             (one for one, found in self.summaries.items() if found.revision >= revision), default=self.segment_count
         )
 
-    def read_history(self) -> History:
-        """Return the last known identity of the source's history."""
-        names = [history_name(number) for (number,) in numbers_in(r"history-(\d+)", self.names)]
+    def read_history(self, report: Callable[[BackupError], None] = lambda _: None) -> History:
+        """Return the newest readable identity of the source's history. `report` gets the damage that is skipped.
+
+        An earlier identity is still true. It only proves less.
+        """
+        for name in reversed(self._history_names):
+            try:
+                return self._decode_history(name, self.read(name))
+            except BackupError as error:
+                report(error)
+        stored = self.manifest.source_history
+        return self._decode_history(MANIFEST, stored) if stored else NO_HISTORY
+
+    def check_evidence(self) -> None:
+        """Check the files that link this generation to others."""
+        self.read_witness()
+        for name, read in zip(self._history_names, self._read_each(self._history_names), strict=True):
+            self._decode_history(name, read())
+
+    @cached_property
+    def _history_names(self) -> list[str]:
+        return [history_name(number) for (number,) in numbers_in(r"history-(\d+)", self.names)]
+
+    def _decode_history(self, name: str, data: bytes) -> History:
         try:
-            return decode_history(self.read(names[-1]) if names else self.manifest.source_history)
+            history = decode_history(data)
         except ValueError as error:
-            raise BackupError(f"{self.locate(names[-1] if names else MANIFEST)} is damaged ({error})") from error
+            raise BackupError(f"{self.locate(name)} is damaged ({error})") from error
+        if not history:
+            raise BackupError(f"{self.locate(name)} is damaged (it is empty)")
+        return history
+
+    def read_witness(self) -> Revision | None:
+        name = self.manifest.witness_name
+        if name not in self.names and not self.manifest.has_witness:
+            return None
+        try:
+            return msgspec.msgpack.decode(self.read(name), type=Revision)
+        except msgspec.DecodeError as error:
+            raise BackupError(f"{self.locate(name)} is damaged ({error})") from error
 
     def check_names(self) -> None:
         """Check that the listing has every file."""
@@ -295,7 +344,7 @@ class Generation:
             required_bytes = len(data)
         elif number in self.end_bytes:
             required_bytes = self.end_bytes[number]
-        elif is_growing := number == self.segment_count:
+        elif is_growing := number == self.segment_count and number not in self.summaries:
             required_bytes = manifest.segment_bytes[-1] if number == len(manifest.segment_bytes) else 0
         else:
             required_bytes = max(len(data), 1)
@@ -322,7 +371,7 @@ class Generation:
             yield partial(self._plaintext, name, kept.get(name) or next(downloads))
 
     def _plaintext(self, name: str, read: Callable[[], bytes]) -> bytes:
-        with self._required(name):
+        with reading(self.locate(name)):
             data = read()
         if self._is_keeping:
             self._kept.add(name, data)
@@ -334,7 +383,7 @@ class Generation:
             self.archive.progress(f"{self.name}: downloaded {done_bytes // 10**6} of {total_bytes // 10**6} MB")
 
         files = self._kept.files
-        with self._required(name):
+        with reading(self.locate(name)):
             file = files.pop(name, None) or self.archive.reader.open(f"{self.name}/{name}", progress)
         file.seek(0)
         if self._is_keeping:
@@ -343,13 +392,6 @@ class Generation:
         else:
             with file:
                 yield file
-
-    @contextmanager
-    def _required(self, name: str) -> Iterator[None]:
-        try:
-            yield
-        except FileNotFoundError as error:
-            raise MissingFile(f"{self.locate(name)} is missing") from error
 
     def _require_key(self, name: str) -> None:
         if self.is_locked:

@@ -6,7 +6,7 @@
 
 Both generations are recorded during the upload. The current one is the only restorable one until the upload finishes,
 and the next one could not catch up afterwards if the source compacted in the meantime. The current one stops only
-when its successor has caught up with it.
+when its successor has caught up with it. A generation whose files are lost gets a successor in the same way, but early.
 """
 
 from __future__ import annotations
@@ -23,14 +23,25 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
-from trioetcd.backup.archive import BackupError, Manifest, path_of
+from trioetcd.backup.archive import BackupError, Manifest, WrongKey, path_of
 from trioetcd.backup.archive_writer import GenerationWriter
 from trioetcd.backup.clock import SteadyClock
 from trioetcd.backup.continuity import find_witness, furthest, last_history
 from trioetcd.backup.generation import Archive, Generation
-from trioetcd.backup.recording import FENCED, RETRY_SECONDS, Progress, Recording, Schedule, Unproven, is_fenced, retry
+from trioetcd.backup.recording import (
+    CHECK_SECONDS,
+    FENCED,
+    RETRY_SECONDS,
+    Progress,
+    Recording,
+    Schedule,
+    Unproven,
+    is_fenced,
+    retry,
+)
 from trioetcd.backup.retention import delete_expired
 from trioetcd.backup.stores import Cipher, Store
+from trioetcd.backup.survey import Remains, Survey
 from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
 from trioetcd.standby.replicator import FellBehind
@@ -40,7 +51,7 @@ from trioetcd.storage.changes import Diverged, Revision
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import history_of
-from trioetcd.storage.identity.history import History, Relation, compare, encode_history
+from trioetcd.storage.identity.history import NO_HISTORY, History, Relation, compare, encode_history
 
 T = TypeVar("T")
 
@@ -51,6 +62,8 @@ _BACKOFF_SECONDS: Final = (10.0, 900.0)
 _EXPIRE_SECONDS: Final = 600.0
 _HEALTHY_LAG_SECONDS: Final = 30.0
 """In addition to the upload interval."""
+_UNCHECKED_SECONDS: Final = 2 * CHECK_SECONDS
+_NOTHING: Final = Progress(0, -inf)
 
 
 class BackupStatus(NamedTuple):
@@ -72,7 +85,7 @@ class _Previous(NamedTuple):
     history: History
     revision: int
     is_exact: bool = True
-    """False if the revision is only that of the snapshot, because the later ones are encrypted and have no summary."""
+    """False if there may be later revisions, in segments that are damaged, or encrypted and without summaries."""
 
 
 class _Snapshot(NamedTuple):
@@ -96,8 +109,10 @@ class Backup:
         self._clock = SteadyClock(runtime.wall_seconds, runtime.log)
         self._runtime = runtime._replace(wall_seconds=self._clock.seconds)
         self._current: Recording | None = None  # of the newest generation that has its snapshot
-        self._previous = Progress(0, -inf)  # of the generation before it
+        self._previous = _NOTHING  # of the generation before it
         self._snapshot_at = self._restart_at = self._retry_at = self._expire_at = -inf
+        self._repair_at, self._repair_seconds = -inf, CHECK_SECONDS
+        self._last_number = 0
         self._backoff_seconds = _BACKOFF_SECONDS[0]
         self._snapshot_problem = ""
         self._write_failures = self._gaps = 0
@@ -109,6 +124,12 @@ class Backup:
             stored = current.stored
         is_source_fenced = self._snapshot_problem == FENCED or (current is not None and current.is_fenced)
         problem = FENCED if is_source_fenced else self._snapshot_problem
+        if current is not None and current.damage:
+            stored, problem = _NOTHING, "; ".join(filter(None, [current.damage, problem or "taking a new snapshot"]))
+        elif current is not None and now - current.checked_at > _UNCHECKED_SECONDS:
+            stored = stored._replace(synced_at=min(stored.synced_at, current.checked_at))
+            cause = current.problem or f"the stored files cannot be checked: {current.check_problem or 'no response'}"
+            problem = problem or cause
         if not problem and now - stored.synced_at > self._schedule.upload_seconds + _HEALTHY_LAG_SECONDS:
             problem = "the first snapshot is not saved yet" if current is None else current.problem or "catching up"
         return BackupStatus(
@@ -140,44 +161,50 @@ class Backup:
                         await self._try_next_generation(nursery)
 
     def _resume(self) -> tuple[GenerationWriter, Position, History] | None:
+        last = self._last_generation()
+        if last is None:
+            return None
+        if last.manifest.is_encrypted and self._encrypt is None:
+            raise BackupError(f"{self._store.locate()} is encrypted: pass --recipient, or use a new destination")
         try:
-            last = self._last_generation()
-            if last is None or self._encrypt is not None:  # without a private key, the last position is unreadable
+            if isinstance(last, Remains):
+                raise last.problem
+            if self._encrypt is not None:  # without a private key, the last position is unreadable
                 return None
-            if not last.manifest.is_encrypted:
-                writer, position = GenerationWriter.resume(
-                    self._store, last, segment_bytes=self._schedule.segment_bytes
-                )
-                return writer, position, last.read_history()
+            writer, position = GenerationWriter.resume(self._store, last, segment_bytes=self._schedule.segment_bytes)
+            return writer, position, last.read_history(self._note_damaged_identity)
         except BackupError as error:
             self._runtime.log.error("the last generation is damaged; starting from a new snapshot", error=str(error))
             self._gaps += 1
             return None
-        raise BackupError(f"{self._store.locate()} is encrypted: pass --recipient, or use a new destination")
 
     def _last_generation(self) -> Generation | None:
-        """Return the generation that followed the source last. Raises `BackupError` if the newest is damaged."""
+        """Return the generation that followed the source last, or the remains of the newest if that is damaged."""
         archive = Archive(self._store)
-        newest_first: list[Generation] = []
-        for _, found in archive.open_each(archive.numbers()[::-1]):
-            if isinstance(found, BackupError):
-                if not newest_first:
-                    raise found
-            elif found.is_complete:
-                newest_first.append(found)
-        return furthest(last_history(newest_first[::-1])) if newest_first else None
+        survey = Survey.of(archive, archive.open_each(archive.numbers()))
+        if survey.trailing:
+            return survey.trailing[-1]
+        return furthest(last_history(survey.complete)) if survey.complete else None
 
     def _read_previous(self) -> _Previous | None:
-        try:
-            last = self._last_generation()
-            if last is None:
-                return None
-            return _Previous(
-                last.number, last.manifest.source_id, last.read_history(), last.end.revision, last.is_end_known
-            )
-        except BackupError as error:
-            self._runtime.log.warning("cannot compare the source with the last generation", error=str(error))
+        last = self._last_generation()
+        if last is None or not last.end.revision:
             return None
+        try:
+            history = last.read_history(self._note_damaged_identity)
+        except BackupError as error:
+            self._note_damaged_identity(error)
+            history = NO_HISTORY
+        is_exact = last.is_end_known and isinstance(last.end.problem, WrongKey | None)
+        return _Previous(last.number, last.manifest.source_id, history, last.end.revision, is_exact)
+
+    def _note_damaged_identity(self, error: BackupError) -> None:
+        self._runtime.log.warning("cannot read the stored identity of the source's history", error=str(error))
+
+    def _next_number(self) -> int:
+        """Even if every generation was deleted, a number is not reused while something still refers to it."""
+        archive = Archive(self._store)
+        return max([self._last_number, *archive.numbers(), *archive.expiry_marks()]) + 1
 
     def _start_recording(
         self, nursery: trio.Nursery, writer: GenerationWriter, position: Position, history: History, *, is_resumed: bool
@@ -194,12 +221,15 @@ class Backup:
             report=self._note_write_error,
         )
         nursery.start_soon(recording.run)
+        self._last_number = writer.number
         return recording
 
     async def _wait_for_snapshot_time(self) -> None:
         if self._current is not None:
             with trio.move_on_at(self._snapshot_at + self._schedule.snapshot_seconds):
-                await self._current.wait_diverged()
+                with trio.move_on_at(self._repair_at):
+                    await self._current.wait_diverged()
+                await self._current.wait_needs_successor()
                 await trio.sleep_until(self._restart_at)
         await trio.sleep_until(self._retry_at)
 
@@ -239,7 +269,8 @@ class Backup:
                 if running.divergence is not None:
                     return
             relation = _relate(previous, gap, snapshot, source.cluster_id)
-            number = max(await self._persist(Archive(self._store).numbers), default=0) + 1
+            witness = snapshot.witness if relation is Relation.UNKNOWN else None
+            number = await self._persist(self._next_number)
             manifest = Manifest(
                 format=2,
                 source_id=source.cluster_id,
@@ -252,26 +283,48 @@ class Backup:
                 is_continuation=relation is Relation.CONTINUES,
                 is_replacement=relation is Relation.DIVERGED,
                 has_summaries=True,
+                has_witness=witness is not None,
             )
             writer = GenerationWriter(
                 self._store, number, manifest, encrypt=self._encrypt, segment_bytes=self._schedule.segment_bytes
             )
             await self._persist(writer.write_manifest)
-            if relation is Relation.UNKNOWN and snapshot.witness is not None:
-                await self._persist(partial(writer.write_witness, snapshot.witness))
+            if witness is not None:
+                await self._persist(partial(writer.write_witness, witness))
+            if snapshot.history:  # a second copy, which can still prove continuity if the manifest is lost
+                await self._persist(partial(writer.write_history, snapshot.history))
             successor = self._start_recording(nursery, writer, position, snapshot.history, is_resumed=False)
             await _check_successor(running, successor, position.revision)
             await self._persist(partial(writer.write_snapshot, staged))
         self._runtime.log.info("saved a snapshot", path=self._store.locate(writer.name), revision=position.revision)
+        await successor.check()
+        self._postpone_repair(is_damaged=bool(successor.damage))
         if current is not None:
             await _check_successor(running, successor, current.revision)
-            current.stop()
-            self._previous = current.stored
+            await self._retire(current, successor)
         if manifest.history == number:
             self._restart_at = trio.current_time() + _RESTART_SECONDS
         if previous is not None:
             self._report_break(previous, gap, relation, snapshot)
         self._current, self._snapshot_at = successor, created_at
+
+    def _postpone_repair(self, *, is_damaged: bool) -> None:
+        """If the store loses a snapshot immediately, it will probably lose the next one too."""
+        if is_damaged:
+            self._repair_at = trio.current_time() + self._repair_seconds
+            self._repair_seconds = min(2 * self._repair_seconds, self._schedule.snapshot_seconds)
+        else:
+            self._repair_at, self._repair_seconds = -inf, CHECK_SECONDS
+
+    async def _retire(self, current: Recording, successor: Recording) -> None:
+        current.stop()
+        self._previous = current.stored
+        if current.damage:
+            current.abandon()
+            self._previous = _NOTHING
+            if current.divergence is None:
+                self._gaps += 1
+                await successor.wait_stored(current.revision)  # until then, a restore would choose the damaged one
 
     def _report_break(self, previous: _Previous, gap: Diverged | None, relation: Relation, snapshot: _Snapshot) -> None:
         log = self._runtime.log.bind(previous_generation=previous.number, previous_revision=previous.revision)
@@ -368,7 +421,7 @@ def _relate(previous: _Previous | None, gap: Diverged | None, snapshot: _Snapsho
     relation = compare(previous.history, previous.revision, snapshot.history)
     if relation is Relation.CONTINUES and not previous.is_exact:
         relation = Relation.UNKNOWN
-    is_contradicted = source_id != previous.source_id or snapshot.position.revision < previous.revision
+    is_contradicted = previous.source_id not in (0, source_id) or snapshot.position.revision < previous.revision
     return Relation.DIVERGED if relation is Relation.UNKNOWN and is_contradicted else relation
 
 

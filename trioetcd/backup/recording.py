@@ -3,6 +3,10 @@
     Replicator --> buffer --(every upload interval)--> GenerationWriter
 
 The two halves retry independently. While the store is unavailable the buffer fills, and then the replicator waits.
+
+A third task checks that the store still has the generation's files. If it does not, the recording keeps following the
+source, which proves that the next snapshot belongs to the same history. It also keeps writing while that works, because
+a file that is only unreadable may come back.
 """
 
 from __future__ import annotations
@@ -33,6 +37,10 @@ RETRY_SECONDS: Final = 1.0
 FENCED: Final = (
     "the source has a CORRUPT alarm: it is fenced or corrupt. If a standby was promoted, back up that cluster instead"
 )
+CHECK_SECONDS: Final = 60.0
+SEGMENTS_MAX: Final = 10_000
+"""A generation with more gets a successor early. Each check lists all of its files, 1,000 per request."""
+_RECHECK_SECONDS: Final = 20.0
 _RETRY_SECONDS_MAX: Final = 15.0
 _REHASH_SECONDS: Final = 60.0
 _HISTORY_SECONDS: Final = 10.0
@@ -98,6 +106,12 @@ class Recording:
         self.is_fenced = False
         self.problem = ""
         """The last error of the source or the store, until the next write succeeds."""
+        self.damage = ""
+        """Why the generation cannot be restored."""
+        self.checked_at = trio.current_time()
+        """When the store last had every file."""
+        self.check_problem = ""
+        self._is_abandoned = False  # records are dropped, so the damage is permanent
         self._writer = writer
         self._position = position  # of the last buffered record
         self._source = Source(client, runtime, writer.manifest.source_id)
@@ -124,11 +138,13 @@ class Recording:
         Raises permanent `EtcdError`s, and `BackupError` if another process writes to the generation.
         """
         try:
-            async with background() as nursery:
-                nursery.start_soon(self._write_periodically)
-                with self._following:
-                    await self._follow()
-            await retry(self._finish, self._note_store_error)
+            async with background() as checking:
+                checking.start_soon(self._check_periodically)
+                async with background() as writing:
+                    writing.start_soon(self._write_periodically)
+                    with self._following:
+                        await self._follow()
+                await retry(self._finish, self._note_store_error)
         except (trio.Cancelled, EtcdError):
             with trio.CancelScope(shield=True):
                 try:
@@ -144,6 +160,38 @@ class Recording:
 
     def stop(self) -> None:
         self._following.cancel()
+
+    def abandon(self) -> None:
+        """Write nothing more to a damaged generation."""
+        self._is_abandoned = True
+
+    async def check(self) -> None:
+        """Check the stored files, and update `damage`, `checked_at` and `check_problem`."""
+        started_at, log = trio.current_time(), self._runtime.log.bind(generation=self._writer.name)
+        try:
+            await self._runtime.run_blocking(self._writer.check)
+        except BackupError as error:
+            if not self.damage:
+                log.error("the generation cannot be restored; taking a new snapshot", error=str(error))
+            self.damage, self.check_problem = str(error), ""
+        except OSError as error:
+            log.warning("failed to check the stored files; retrying", error=str(error))
+            self.check_problem = str(error)
+        else:
+            if not self._is_abandoned:
+                self.damage, self.checked_at, self.check_problem = "", started_at, ""
+        self._notify()
+
+    async def wait_needs_successor(self) -> None:
+        await self._wait_until(lambda: self._has_failed or self._writer.segment_count >= SEGMENTS_MAX)
+
+    async def wait_stored(self, revision: int) -> None:
+        """Wait until `revision` is in the store, or this generation has failed."""
+        await self._wait_until(lambda: self.stored.revision >= revision or self._has_failed)
+
+    @property
+    def _has_failed(self) -> bool:
+        return self.divergence is not None or bool(self.damage)
 
     async def wait_diverged(self) -> None:
         await self._wait_until(lambda: self.divergence is not None)
@@ -265,6 +313,11 @@ class Recording:
             self._hash_at = trio.current_time() + self._schedule.hash_seconds
             self._notify()
 
+    async def _check_periodically(self) -> None:
+        while True:
+            await trio.sleep(_RECHECK_SECONDS if self.check_problem else CHECK_SECONDS)
+            await self.check()
+
     async def _write_periodically(self) -> None:
         due = -inf
         while True:
@@ -281,16 +334,28 @@ class Recording:
             self._buffer.clear()
             self._notify()
         while self._new_histories:
-            await self._runtime.run_blocking(partial(self._writer.write_history, self._new_histories[0]))
+            await self._write(partial(self._writer.write_history, self._new_histories[0]))
             del self._new_histories[0]
         data, summary, progress = self._batch
-        await self._runtime.run_blocking(partial(self._writer.write_records, data, summary))
+        await self._write(partial(self._writer.write_records, data, summary))
         self._batch, self.stored, self.problem = None, progress, str(self.divergence or "")
+        self._notify()
 
     async def _finish(self) -> None:
         while self._batch is not None or self._buffer:
             await self._write_batch()
-        await self._runtime.run_blocking(self._writer.finish_segment)
+        await self._write(self._writer.finish_segment)
+
+    async def _write(self, write: Callable[[], None]) -> None:
+        """A write to a lost file never succeeds, and retrying it would stall the replicator."""
+        try:
+            if not self._is_abandoned:
+                await self._runtime.run_blocking(write)
+        except OSError as error:
+            if not self.damage:
+                raise
+            self._note_store_error(error)
+            self.abandon()
 
     def _note_store_error(self, error: OSError) -> None:
         self.problem = str(error)

@@ -7,12 +7,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from math import inf
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from trioetcd.backup.archive import BackupError, WrongKey, format_time
-from trioetcd.backup.continuity import Link, furthest, links, overlapping
+from trioetcd.backup.continuity import Link, breaks, furthest, is_one_source, overlapping
 from trioetcd.backup.generation import Archive, Generation, Place
+from trioetcd.backup.survey import Survey
 from trioetcd.storage.changes import Changes
+
+T = TypeVar("T")
 
 _CHOOSE: Final = "choose one with --generation"
 
@@ -31,12 +34,6 @@ class Point(NamedTuple):
     revision: int
     place: Place | None = None
 
-    @classmethod
-    def last_of(cls, generation: Generation) -> Point:
-        if generation.end.problem is not None:
-            raise generation.end.problem
-        return cls(generation, generation.end.revision, Place(generation.segment_count, inf))
-
 
 def choose(
     archive: Archive, target: Target, *, number: int | None = None, warn: Callable[[str], None] = lambda _: None
@@ -45,41 +42,84 @@ def choose(
 
     Any points after the first have the same revision, and can be restored instead if the first is damaged.
     """
-    generations: list[Generation] = []
-    problems: dict[int, BackupError] = {}
-    for one, found in archive.open_each([one for one in archive.numbers() if number in (None, one)]):
-        if isinstance(found, BackupError):
-            if not archive.has_expired(one, found):
-                problems[one] = found
-        elif found.is_complete:
-            generations.append(found)
-    if not generations and not problems:
+    return _choose_from(_survey(archive, number), target, warn)
+
+
+def with_chosen(
+    archive: Archive, target: Target, work: Callable[[Point], T], *, number: int | None, warn: Callable[[str], None]
+) -> T:
+    """Call `work` with each point that `choose` finds, until it does not raise `BackupError`."""
+    survey = _survey(archive, number)
+    point, *spares = _choose_from(survey, target, warn)
+    while True:
+        try:
+            return work(point)
+        except BackupError as error:
+            if not spares:
+                if target == Target():
+                    raise _unrestorable(survey, point.generation, error) from error
+                raise
+            point, *spares = spares
+            warn(f"{error}; trying {point.generation.name}")
+
+
+def _survey(archive: Archive, number: int | None) -> Survey:
+    survey = Survey.of(archive, archive.open_each([one for one in archive.numbers() if number in (None, one)]))
+    if not survey.complete:
         what = "no backup" if number is None else f"no complete generation {number}"
-        raise BackupError(f"{archive.store.locate()} contains {what}")
-    if target != Target():
-        return _find(generations, target, [str(problem) for problem in problems.values()])
-    if problems and (not generations or max(problems) > generations[-1].number):
-        raise problems[max(problems)]
-    return [latest(generations, warn)]
+        raise survey.damaged[-1].problem if survey.damaged else BackupError(f"{archive.store.locate()} contains {what}")
+    return survey
 
 
-def latest(generations: list[Generation], warn: Callable[[str], None]) -> Point:
-    """Return the last point of complete generations, which are ordered oldest first."""
-    newest = generations[-1]
+def _choose_from(survey: Survey, target: Target, warn: Callable[[str], None]) -> list[Point]:
+    return [latest(survey, warn)] if target == Target() else _find(survey, target)
+
+
+def latest(survey: Survey, warn: Callable[[str], None]) -> Point:
+    """Return the last point of a backup that has a complete generation."""
+    newest = survey.complete[-1]
+    if survey.trailing:
+        raise _unrestorable(survey, survey.trailing[-1], survey.trailing[-1].problem)
     newest.check_key()
-    for earlier, link, later in links(generations):
-        if link.needs_choice:
+    for one in breaks(survey):
+        if one.link.needs_choice:
             raise BackupError(
-                f"{link.describe(later)}, so the latest state may not be the one you want: {_CHOOSE}"
-                f"\n  {earlier.describe()}\n  {newest.describe()}"
+                f"{one.describe()}, so the latest state may not be the one you want: {_CHOOSE}"
+                f"\n  {one.earlier.describe()}\n  {newest.describe()}"
             )
-        if link is Link.UNPROVEN:
-            warn(f"{link.describe(later)}; the data before that is in {earlier.name}")
-    Point.last_of(newest)  # damage could hide the highest revision
-    return Point.last_of(furthest(generations))
+        if one.link is Link.UNPROVEN:
+            warn(f"{one.describe()}; the data before that is in {one.earlier.name}")
+    last = furthest(survey.complete)
+    for generation in (newest, last):
+        if generation.end.problem is not None:
+            raise _unrestorable(survey, generation, generation.end.problem)
+    _check_not_outlasted(survey, last)
+    return Point(last, last.end.revision, Place(last.segment_count, inf))
 
 
-def _find(generations: list[Generation], target: Target, problems: list[str]) -> list[Point]:
+def _check_not_outlasted(survey: Survey, last: Generation) -> None:
+    """Until the newest generation has caught up, its predecessor may have more than the readable files show."""
+    newest = survey.complete[-1]
+    predecessor = 0 if newest.end.synced_ms else newest.number - 1
+    for one in survey.between(predecessor, predecessor).complete:
+        if one.end.problem is not None and not isinstance(one.end.problem, WrongKey):
+            raise _unrestorable(survey, one, one.end.problem)
+    for remains in survey.damaged:
+        if remains.end.revision > last.end.revision or (remains.number == predecessor and not remains.end.revision):
+            raise _unrestorable(survey, remains, remains.problem)
+
+
+def _unrestorable(survey: Survey, generation: Generation, problem: BackupError) -> BackupError:
+    """Return the error for damage in the generation that has, or could have, the latest state."""
+    others = [one.describe() for one in survey.complete if one is not generation]
+    if not others or isinstance(problem, WrongKey):
+        return problem
+    advice = f"{generation.name} may have the latest state. To restore another generation, {_CHOOSE}"
+    return BackupError("\n  ".join([f"{problem}\n{advice}", *others[-3:]]))
+
+
+def _find(survey: Survey, target: Target) -> list[Point]:
+    generations, problems = survey.complete, [str(one.problem) for one in survey.damaged]
     histories: dict[int, list[Generation]] = {}
     for generation in generations:
         manifest = generation.manifest
@@ -97,13 +137,30 @@ def _find(generations: list[Generation], target: Target, problems: list[str]) ->
         problems += (generation.describe() for generation in searched)
         raise BackupError("\n  ".join(["the backup does not contain the requested state:", *sorted(problems)]))
     numbers = [points[0].generation.number for points in found.values()]
-    between = [one for one in generations if min(numbers) <= one.number <= max(numbers)]
-    if len(found) > 1 and any(link is not Link.CONTINUES for _, link, _ in links(between)):
+    if len(found) > 1 and not is_one_source(survey, min(numbers), max(numbers)):
         names = " and ".join(points[0].generation.name for points in found.values())
         raise BackupError(f"{names} contain that restore point, possibly with different data: {_CHOOSE}")
     points = sorted((one for ones in found.values() for one in ones), key=lambda one: -one.generation.number)
     revision = max(point.revision for point in points)
+    if target.revision is not None:
+        _check_not_hidden(survey, points[0])
     return [point for point in points if point.revision == revision]
+
+
+def _check_not_hidden(survey: Survey, point: Point) -> None:
+    """A replaced source reuses revision numbers, so a damaged generation may have the one that was meant."""
+    found, revision = point.generation, point.revision
+    doubts = {one.number: one.problem for one in survey.damaged if one.may_have(revision)}
+    for one in survey.complete:
+        is_candidate = one.manifest.history != found.manifest.history and one.manifest.position.revision <= revision
+        if is_candidate and one.end.problem is not None and not isinstance(one.end.problem, WrongKey):
+            doubts[one.number] = one.end.problem
+    for number, problem in doubts.items():
+        if not is_one_source(survey, min(number, found.number), max(number, found.number)):
+            raise BackupError(
+                f"{problem}\nThat generation could have revision {revision} too, with different data: {_CHOOSE}"
+                f"\n  {found.describe()}"
+            )
 
 
 def _points(candidates: list[Generation], target: Target) -> list[Point]:

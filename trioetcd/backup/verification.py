@@ -7,9 +7,10 @@ from contextlib import nullcontext
 from dataclasses import dataclass
 
 from trioetcd.backup.archive import BackupError, MissingFile, SourceHash, generation_name
-from trioetcd.backup.continuity import links
+from trioetcd.backup.continuity import breaks
 from trioetcd.backup.generation import Archive, Generation, Place
 from trioetcd.backup.selection import Point
+from trioetcd.backup.survey import Survey
 
 
 @dataclass
@@ -65,8 +66,8 @@ class Verification:
         archive = self._archive
         numbers = [number for number in archive.numbers() if only in (None, number)]
         opened = dict(archive.open_each(numbers))
-        complete = [one for one in opened.values() if isinstance(one, Generation) and one.is_complete]
-        gaps = {later.number: link.describe(later) for _, link, later in links(complete)}
+        survey = Survey.of(archive, opened.items())
+        complete, gaps = survey.complete, {one.later.number: one.describe() for one in breaks(survey)}
         for number in range(numbers[0], numbers[-1] + 1) if numbers else ():
             name = generation_name(number)
             found = opened.get(number) or MissingFile(f"{archive.store.locate(name)} is missing")
@@ -105,6 +106,10 @@ class Verification:
             self.intact[generation] = coverage
         else:
             self._report(generation.number, coverage.damage, f"{line}; {coverage.damage}{deletion}")
+        try:
+            generation.check_evidence()
+        except BackupError as error:
+            self._report(generation.number, error, f"{generation.name}: {error}")
 
     def _report(self, number: int, damage: BackupError, line: str) -> None:
         if self._archive.has_expired(number, damage):

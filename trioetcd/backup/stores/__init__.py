@@ -46,6 +46,10 @@ class Store(Protocol):
         """Return the names of the files and folders directly in `folder`."""
         ...
 
+    def sizes(self, folder: str) -> dict[str, int]:
+        """Return the sizes of the files directly in `folder`, with the same requests as `list`."""
+        ...
+
     def read(self, name: str, start: int, end: int) -> Piece:
         """Read a range, or as much as arrived before an outage. Raises `FileNotFoundError` if there is no such file."""
         ...

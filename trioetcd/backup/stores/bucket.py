@@ -68,6 +68,11 @@ class Bucket:
         paths = (*found["common_prefixes"], *(one["path"] for one in found["objects"]))
         return [path.rpartition("/")[2] for path in paths]
 
+    def sizes(self, folder: str) -> dict[str, int]:
+        with self._errors(folder):
+            found = self._client.list_with_delimiter(folder)
+        return {one["path"].rpartition("/")[2]: one["size"] for one in found["objects"]}
+
     def read(self, name: str, start: int, end: int) -> Piece:
         chunks: list[bytes] = []
         with self._errors(name):

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from io import BufferedIOBase
 from pathlib import Path
 from typing import Final
 
 from trioetcd.backup.stores import Piece
-from trioetcd.storage.filesystem import TEMPORARY_SUFFIX, OsFile, OsFileSystem, replace_file
+from trioetcd.storage.filesystem import LOCK_FILE, TEMPORARY_SUFFIX, OsFile, OsFileSystem, replace_file
 
 _FS: Final = OsFileSystem()
 
@@ -21,6 +22,7 @@ class Directory:
         self._path = path
         self._scratch = path / f"generation{TEMPORARY_SUFFIX}"
         self._staged = self._scratch / "snapshot"
+        self._locks: ExitStack | None = None
 
     def locate(self, name: str = "") -> str:
         return str(self._path / name)
@@ -30,6 +32,10 @@ class Directory:
             return [path.name for path in (self._path / folder).iterdir()]
         except FileNotFoundError:  # a bucket cannot tell a missing folder from an empty one either
             return []
+
+    def sizes(self, folder: str) -> dict[str, int]:
+        names = (name for name in self.list(folder) if not name.endswith(TEMPORARY_SUFFIX))  # those are being renamed
+        return {name: (self._path / folder / name).stat().st_size for name in names}
 
     def open(self, name: str) -> BufferedIOBase:
         return (self._path / name).open("rb")
@@ -48,11 +54,16 @@ class Directory:
     def append(self, name: str, offset: int, data: bytes) -> None:
         """Durably write `data` at `offset`, the end of the last successful write."""
         with closing(_FS.open(self._path / name)) as file:
+            if file.size() < offset:  # a write would restore the size, and so hide the loss
+                raise OSError(errno.EIO, "the file was truncated", self.locate(name))
             file.write(offset, data)
             file.sync()
 
     @contextmanager
     def staging(self) -> Iterator[BufferedIOBase]:
+        if self._locks is not None and not (self._path / LOCK_FILE).exists():  # it was deleted with the backup
+            _FS.make_directory(self._path)
+            self._locks.enter_context(_FS.lock(self._path))
         try:
             _FS.make_directory(self._scratch)
             _FS.create(self._staged).close()
@@ -63,6 +74,7 @@ class Directory:
 
     def put(self, name: str, staged: BufferedIOBase) -> None:
         path = self._path / name
+        _FS.make_directory(path.parent)
         if self._staged.exists():  # an earlier attempt may have failed after the rename
             staged.flush()
             OsFile(staged.fileno()).sync()
@@ -78,9 +90,12 @@ class Directory:
     @contextmanager
     def lock(self) -> Iterator[None]:
         _FS.make_directory(self._path)
-        with _FS.lock(self._path):
-            self._clear_scratch()
-            yield
+        with _FS.lock(self._path), ExitStack() as self._locks:
+            try:
+                self._clear_scratch()
+                yield
+            finally:
+                self._locks = None
 
     def _clear_scratch(self) -> None:
         if self._scratch.exists():

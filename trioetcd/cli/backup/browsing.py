@@ -12,8 +12,9 @@ import click
 
 from trioetcd.backup.archive import BackupError, WrongKey, format_time, generation_name
 from trioetcd.backup.changelog import Entry, Query, read_log
-from trioetcd.backup.continuity import links
+from trioetcd.backup.continuity import breaks
 from trioetcd.backup.generation import Archive, Generation
+from trioetcd.backup.survey import Survey
 from trioetcd.cli.backup.reading import Console, location_argument, parse_time, reads_backup
 from trioetcd.cli.ctl.arguments import OneOf, command
 from trioetcd.cli.ctl.output.terminal import escape_line
@@ -46,22 +47,21 @@ def list_generations(archive: Archive, console: Console, *, global_write_out: st
     opened = dict(archive.open_each(archive.numbers()))
     if not opened:
         raise BackupError(f"{archive.store.locate()} contains no backup")
-    complete = [one for one in opened.values() if isinstance(one, Generation) and one.is_complete]
-    gaps = {later.number: link for _, link, later in links(complete)}
+    gaps = {one.later.number: one for one in breaks(Survey.of(archive, opened.items()))}
     for number, found in opened.items():
-        link = gaps.get(number)
+        gap = gaps.get(number)
         status, problem = _status(archive, number, found)
         if global_write_out == "json":
             row = {
                 "generation": number,
                 "status": status,
                 "problem": problem or None,
-                "gap": link and link.name.lower(),
+                "gap": gap and gap.link.name.lower(),
             }
             console.echo(json.dumps(row | (_ranges(found) if isinstance(found, Generation) else {})))
             continue
-        if link is not None and isinstance(found, Generation):
-            console.echo(f"gap: the backup restarted from a new snapshot; {link.describe(found)}")
+        if gap is not None:
+            console.echo(f"gap: the backup restarted from a new snapshot; {gap.describe()}")
         if status == "restorable" and isinstance(found, Generation):
             console.echo(found.describe())
         else:

@@ -15,7 +15,8 @@ from trioetcd.backup import restore as rebuilding
 from trioetcd.backup.archive import BackupError, format_time
 from trioetcd.backup.continuity import overlapping
 from trioetcd.backup.generation import Archive, Generation, Place
-from trioetcd.backup.selection import Point, Target, choose, latest
+from trioetcd.backup.selection import Point, Target, latest, with_chosen
+from trioetcd.backup.survey import Survey
 from trioetcd.backup.verification import Verification
 from trioetcd.cli.backup.reading import Console, location_argument, parse_time, reads_backup
 from trioetcd.cli.backup.stopping import scratch_directory
@@ -49,17 +50,12 @@ def restore(
         raise click.UsageError("--revision and --time cannot be combined")
     if file.exists():
         raise FileExistsError(f"{file} already exists")
-    point, *spares = choose(archive, Target(revision, time_ms), number=generation, warn=console.warn)
-    while True:
-        try:
-            with output_file(file) as output:
-                synced_ms = _write_snapshot(point, output, scratch=file.parent)
-            break
-        except BackupError as error:
-            if not spares:
-                raise
-            point, *spares = spares
-            console.warn(f"{error}; trying {point.generation.name}")
+
+    def write(point: Point) -> tuple[Point, int]:
+        with output_file(file) as output:
+            return point, _write_snapshot(point, output, scratch=file.parent)
+
+    point, synced_ms = with_chosen(archive, Target(revision, time_ms), write, number=generation, warn=console.warn)
     console.echo(f"Restored revision {point.revision} from {point.generation.name} to {file}.")
     if revision is None:
         since = format_time(synced_ms) if synced_ms else "the generation's snapshot began"
@@ -135,7 +131,7 @@ def _check_age(generations: list[Generation], *, oldest_ms: float, now_ms: int) 
 
 def _test_restore(result: Verification, console: Console) -> None:
     """Restore what `backup restore` would. One that has only just started has no hash, so try its predecessor too."""
-    first = latest([*result.intact], console.warn).generation
+    first = latest(Survey([*result.intact], []), console.warn).generation
     others = [one for one in result.intact if one is not first][-1:]
     for generation in (first, *others):
         coverage = result.intact[generation]
