@@ -56,7 +56,7 @@ class JsonConnection:
 
         Only one request can be sent, because Go's HTTP/1.1 server does not respond until the request body is complete.
         """
-        headers = [*_headers(token), _REQUIRE_LEADER]
+        headers = [*_headers(token), *([] if method.requires_leader is False else [_REQUIRE_LEADER])]
         with _failures():
             async with self._http.stream("POST", method.json_path, headers, json_codec.encode(request)) as exchange:
                 yield JsonMessages(exchange, method)

@@ -53,6 +53,7 @@ METHODS: Final[dict[type[Any], Method]] = {
         is_streamed=rpc.server_streaming,
         has_one_request=not rpc.client_streaming,
         repeatable=rpc.request in _READS,
+        requires_leader=False if rpc.request is m.SnapshotRequest else None,  # recovery begins with a snapshot
     )
     for rpc in reversed(RPCS)  # if two RPCs share a request type, the first wins (Range, Leader)
     if rpc.http_paths
