@@ -91,7 +91,7 @@ def test_the_check_command_reports_corruption_in_both_the_wal_and_the_database(m
 
 def test_the_check_command_rejects_a_directory_without_member_data(tmp_path: Path) -> None:
     result = run("check", tmp_path)
-    assert result.exit_code == 1
+    assert result.exit_code == 2
     assert "is not the data directory of a member" in result.output
     assert "nothing: no such directory" in run("check", tmp_path / "nothing").output
 

@@ -85,7 +85,6 @@ def test_exit_codes_match_etcdctl(server: MemoryServer, tmp_path: Path) -> None:
     assert json.loads(run("get", "k", "-w=json", *as_root).stdout)["count"] == 1
     assert run("get", "k", "--user=root:wrong", as_root[1]).exit_code == 2
     assert run("snapshot", "save", str(tmp_path / "s"), "--user=bob:p", as_root[1]).exit_code == 5
-    assert "utl snapshot status" in run("snapshot", "status", "s").stderr
     assert run("--nope", "get", "k").exit_code == 1
 
 

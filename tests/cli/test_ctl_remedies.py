@@ -112,10 +112,10 @@ def test_a_file_is_imported_after_it_is_saved_as_utf8() -> None:
 
 
 @pytest.mark.parametrize("name", ["status", "restore"])
-def test_offline_snapshot_commands_are_run_with_utl(name: str) -> None:
+def test_the_offline_snapshot_commands_of_etcdctl_3_5_accept_its_global_options(name: str) -> None:
     assert run("snapshot save saved").exit_code == 0
-    (line,) = re.findall("use `trioetcd (.*)` instead", run(f"snapshot {name} saved").stderr)
-    assert run(f"{line} saved").exit_code == 0
+    result = run(f"--write-out=json snapshot {name} saved --cacert=unused")
+    assert (result.exit_code, result.stdout.startswith('{"hash":')) == (0, name == "status")
 
 
 @pytest.mark.parametrize(("flag", "copy"), [("--dest-prefix=to/", "to/k"), ("--no-dest-prefix", "k")])

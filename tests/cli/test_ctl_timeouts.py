@@ -67,11 +67,21 @@ def test_a_long_running_command_outlasts_the_timeout(run, line):
 
 
 @pytest.mark.parametrize(
-    "line", ["get key", "defrag", "lease keep-alive --once 1f", "snapshot save file", "top --once"]
+    ("line", "code"),
+    [("get key", 1), ("defrag", 1), ("lease keep-alive --once 1f", 2), ("snapshot save file", 5), ("top --once", 1)],
 )
-def test_other_commands_time_out(run, line):
+def test_other_commands_time_out(run, line, code):
     result = run(line)
-    assert (result.exit_code, "no response within 2s" in result.output) == (1, True), result.output
+    assert (result.exit_code, "no response within 2s" in result.output) == (code, True), result.output
+
+
+@pytest.mark.parametrize("line", ["endpoint health", "endpoint status", "endpoint hashkv", "defrag"])
+def test_each_endpoint_has_its_own_timeout_and_its_own_line(run, line):
+    result = run(f"{line} --endpoints=127.0.0.1:1,127.0.0.1:2")
+    first, second, *_ = result.stderr.splitlines()
+    assert result.exit_code == 1
+    assert ("127.0.0.1:1" in first, "127.0.0.1:2" in second) == (True, True)
+    assert "no response within 2s" in second
 
 
 def test_each_scheduled_snapshot_has_its_own_timeout(run, tmp_path):

@@ -32,6 +32,7 @@ _CTL: Final = "trioetcd.cli.ctl"
 _FILES: Final = "trioetcd.cli.files"
 _MEMBER: Final = "trioetcd.cli.member"
 _PROXY: Final = "trioetcd.cli.proxy"
+_SNAPSHOT: Final = "trioetcd.cli.snapshot_group"
 SECTIONS: Final[dict[str, dict[str, CommandSpec]]] = {
     "Members and their files": {
         "serve": CommandSpec(f"{_MEMBER}.serve_command", "serve", "Run one member."),
@@ -68,7 +69,7 @@ SECTIONS: Final[dict[str, dict[str, CommandSpec]]] = {
         "move-leader": CommandSpec(f"{_CTL}.members", "move_leader", "Transfer leadership to another member."),
         "alarm": CommandSpec(f"{_CTL}.endpoints", "alarm", "List or disarm alarms."),
         "defrag": CommandSpec(f"{_CTL}.endpoints", "defrag", "Reclaim unused disk space."),
-        "snapshot": CommandSpec(f"{_CTL}.snapshot", "snapshot", "Save a snapshot of a member."),
+        "snapshot": CommandSpec(_SNAPSHOT, "snapshot", "Save, inspect or restore a snapshot."),
         "backup": CommandSpec(
             "trioetcd.cli.backup.commands", "backup", "Back up continuously; restore a revision or time."
         ),
@@ -194,4 +195,4 @@ def product_name() -> str:
 def is_ctl(name: str) -> bool:
     """Return True for a client command, which connects to a cluster."""
     name = _ALIASES.get(name, name)
-    return name in _SPECS and _SPECS[name].module.startswith(_CTL)
+    return name in _SPECS and _SPECS[name].module.startswith((_CTL, _SNAPSHOT))

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import click
 
 from trioetcd.cli.check.datascale import datascale
 from trioetcd.cli.check.perf import perf
-from trioetcd.cli.ctl.arguments import Unreadable
-from trioetcd.cli.ctl.exits import Exit
 from trioetcd.cli.ctl.settings import CtlGroup
 
 
@@ -19,13 +15,11 @@ class _CheckGroup(CtlGroup):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        if args[0] not in self.commands and Path(args[0]).is_dir():
-            from trioetcd.cli.files.stopped import check as check_files  # noqa: PLC0415 # keeps startup fast
+        if args[0] in self.commands:
+            return super().resolve_command(ctx, args)
+        from trioetcd.cli.files.stopped import check as check_files  # noqa: PLC0415 # keeps startup fast
 
-            return "DIRECTORY", check_files, args
-        if "/" in args[0]:
-            raise Unreadable(f"{args[0]}: no such directory", Exit.ERROR, ctx)
-        return super().resolve_command(ctx, args)
+        return "DIRECTORY", check_files, args
 
 
 @click.group(cls=_CheckGroup)

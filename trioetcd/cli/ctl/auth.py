@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import os
 import sys
+from dataclasses import replace
 
 import click
+import trio
 
 from trioetcd.api import messages as m
-from trioetcd.cli.ctl.command import Invocation, connected
-from trioetcd.cli.ctl.exits import bad_arguments
+from trioetcd.cli.ctl.command import Invocation, connected, open_client
+from trioetcd.cli.ctl.exits import Refusal, bad_arguments
 from trioetcd.cli.ctl.keys import key_range
+from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import CtlGroup, prompt_password
 from trioetcd.client import EtcdError
 
 _NO_ROOT_ROLE = "etcdserver: root user does not have root role"
+_CERTIFICATE_ONLY = "password was given for no password user"
 
 
 @click.group(cls=CtlGroup)
@@ -131,9 +135,35 @@ async def list_users(call: Invocation) -> None:
 @_interactive
 @connected
 async def passwd(call: Invocation, name: str, *, interactive: bool) -> None:
-    """Change the password of the user NAME."""
-    request = m.AuthUserChangePasswordRequest(name=name, password=_prompt_password(call, name, interactive=interactive))
-    call.display.show(await call.client.call(request))
+    """Change the password of the user NAME. A user that was added with --no-password cannot be given one."""
+    password = _prompt_password(call, name, interactive=interactive)
+    changed = await call.client.call(m.AuthUserChangePasswordRequest(name=name, password=password))
+    call.lift_timeout()
+    await _require_password_user(call, name, password)
+    call.display.show(changed)
+
+
+async def _require_password_user(call: Invocation, name: str, password: str) -> None:
+    """The API accepts and ignores a password for a user that has none. Only an attempt to log in reveals that."""
+    anonymous = replace(call.settings, credentials=None, token="")  # the change may have revoked the caller's token
+    problem = "no response"
+    with trio.move_on_after(anonymous.short_command_seconds):
+        try:
+            async with open_client(anonymous, anonymous.endpoints) as client:
+                await client.call(m.AuthenticateRequest(name=name, password=password))
+        except EtcdError as error:
+            problem = error.message
+        else:
+            return
+    if _CERTIFICATE_ONLY in problem:
+        raise Refusal(
+            f"user {name} was added with --no-password, so the password has no effect; delete the user, and add it "
+            "again with a password and its roles"
+        )
+    click.echo(
+        escape_text(f"Warning: the password was not tested ({problem}). It has no effect on a --no-password user."),
+        err=True,
+    )
 
 
 @user.command("grant-role", needs="user grant command requires user name and role name as its argument")

@@ -11,23 +11,31 @@ from __future__ import annotations
 import shutil
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
 from functools import partial, wraps
 from math import inf
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import click
 import trio
 
+from trioetcd.api.errors import Code
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.output.display import Display
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import OPTIONS, Settings, take_settings
-from trioetcd.client import AuthFailed, Client, EtcdError, Unavailable, connect
+from trioetcd.client import AuthFailed, Client, DeadlineExceeded, EtcdError, Unavailable, connect
 from trioetcd.client.blocks import sole_error
 from trioetcd.client.client import open_channel
+
+T = TypeVar("T")
+
+_MARGIN_SECONDS: Final = 0.2
+"""Lets the client's own timeout fire first, because its error is more specific."""
+_CAUSE_SECONDS: Final = 1.0
+_PLAIN_FAILURE: Final[tuple[str, Exit]] = ("{}", Exit.ERROR)
 
 
 class Invocation:
@@ -39,10 +47,22 @@ class Invocation:
         self.display = display
         self.deadline = trio.CancelScope()
         """The cancel scope that enforces --command-timeout."""
+        self._failure = _PLAIN_FAILURE
 
     def lift_timeout(self) -> None:
         """Let a long-running command outlast --command-timeout, as in etcdctl. It still limits each call's retries."""
         self.deadline.deadline = inf
+
+    @contextmanager
+    def failing_as(self, template: str = "{}", *, code: Exit = Exit.ERROR) -> Iterator[None]:
+        """Report a failed call or a timeout in the block with etcdctl's wording and exit code for that step."""
+        self._failure = template, code
+        yield  # an exception leaves the setting in place, for `refusal`
+        self._failure = _PLAIN_FAILURE
+
+    def refusal(self, reason: str) -> Refusal:
+        template, code = self._failure
+        return Refusal(template.format(reason), code)
 
     @contextmanager
     def outside_timeout(self) -> Iterator[None]:
@@ -60,6 +80,19 @@ class Invocation:
         async with open_client(self.settings, [endpoint]) as client:
             yield client
 
+    async def query(self, endpoint: str, fetch: Callable[[Client], Awaitable[T]], *, seconds: float | None) -> T:
+        """Call a single endpoint with a timeout of its own, so that it cannot use up the time of the others.
+
+        Raises `EtcdError`, also for a timeout.
+        """
+        async with self.at(endpoint) as client:
+            if seconds is None:
+                return await fetch(client)
+            with trio.move_on_after(seconds + _MARGIN_SECONDS):
+                return await fetch(client)
+            reason = await _timeout_reason(client, replace(self.settings, endpoints=(endpoint,)), seconds)
+        raise DeadlineExceeded(Code.DEADLINE_EXCEEDED, reason)
+
 
 @asynccontextmanager
 async def open_client(settings: Settings, endpoints: Sequence[str], *, retries: bool = True) -> AsyncIterator[Client]:
@@ -70,7 +103,7 @@ async def open_client(settings: Settings, endpoints: Sequence[str], *, retries: 
         credentials=settings.credentials,
         tls=settings.tls,
         dial_seconds=settings.dial_seconds,
-        retry_seconds=(settings.command_seconds or Settings.COMMAND_SECONDS) if retries else 0,
+        retry_seconds=settings.short_command_seconds if retries else 0,
         random=random,
     ) as channel:
         yield Client(channel=channel.with_token(settings.token) if settings.token else channel, random=random)
@@ -106,8 +139,8 @@ def connected(function: Callable[..., Awaitable[None]], *, has_deadline: bool = 
         try:
             settings = take_settings(arguments)
             seconds = settings.command_seconds
-            if seconds is None and has_deadline:
-                seconds = Settings.COMMAND_SECONDS
+            if seconds is None:
+                seconds = Settings.COMMAND_SECONDS if has_deadline else inf
             try:
                 trio.run(partial(_run, settings, seconds, partial(function, **arguments)))
             except BaseExceptionGroup as group:  # from a command that runs several tasks
@@ -127,33 +160,38 @@ def connected(function: Callable[..., Awaitable[None]], *, has_deadline: bool = 
         except BrokenPipeError:  # `| head` is not an error
             sys.stderr.close()
             sys.exit(0)
+        except OSError as error:
+            _end(str(error), Exit.IO)
 
     run.__click_params__ = [*getattr(function, "__click_params__", []), *reversed(OPTIONS)]  # type: ignore[attr-defined] # click keeps them there
     return run
 
 
-_CAUSE_SECONDS: Final = 1.0
-
 unbounded = partial(connected, has_deadline=False)
 """Like `connected`, without a default timeout. An explicit one applies unless the command calls `lift_timeout`."""
 
 
-async def _run(settings: Settings, seconds: float | None, function: Callable[[Invocation], Awaitable[None]]) -> None:
+async def _run(settings: Settings, seconds: float, function: Callable[[Invocation], Awaitable[None]]) -> None:
     columns = shutil.get_terminal_size().columns if settings.is_write_out_default and sys.stdout.isatty() else 0
     display = Display(settings.write_out, is_hex=settings.is_hex, terminal_columns=columns)
     if settings.srv is not None:
         settings = await with_discovered(settings)
     async with open_client(settings, settings.endpoints) as client:
         call = Invocation(settings=settings, client=client, display=display)
-        if seconds is None:
-            await function(call)
-            return
-        # The margin lets the client's own timeout fire first, because its error is more specific.
-        call.deadline.deadline = trio.current_time() + seconds + 0.2
-        with call.deadline:
-            await function(call)
+        call.deadline.deadline = trio.current_time() + seconds + _MARGIN_SECONDS
+        try:
+            with call.deadline:
+                await function(call)
+        except AuthFailed:
+            raise  # it has the same exit code in every command
+        except EtcdError as error:
+            raise call.refusal(error.message) from error
         if call.deadline.cancelled_caught:
-            raise Refusal(f"no response within {seconds:g}s (--command-timeout){await _cause(client, settings)}")
+            raise call.refusal(await _timeout_reason(client, settings, seconds))
+
+
+async def _timeout_reason(client: Client, settings: Settings, seconds: float) -> str:
+    return f"no response within {seconds:g}s (--command-timeout){await _cause(client, settings)}"
 
 
 async def _cause(client: Client, settings: Settings) -> str:
@@ -183,5 +221,10 @@ def _first_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
 
 
 def _end(message: str, code: int) -> None:
+    try:
+        sys.stdout.flush()
+    except OSError:  # Python would fail again at exit, and replace `code` with 120
+        with suppress(OSError):
+            sys.stdout.close()
     click.echo(click.style("Error:", fg="red", bold=True) + f" {escape_text(message)}", err=True)
     sys.exit(code)

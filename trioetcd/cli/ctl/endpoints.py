@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any
 
 import click
@@ -37,10 +38,17 @@ def endpoint() -> None:
 
 
 async def selected_endpoints(call: Invocation, *, cluster: bool) -> tuple[str, ...]:
-    """Return the configured endpoints or, with `cluster`, the client URLs of all members."""
-    if not cluster:
-        return call.settings.endpoints
-    return tuple(url for member in (await call.client.member_list()).members for url in member.clientURLs)
+    """Return the configured endpoints or, with `cluster`, the client URLs of all members.
+
+    This ends the command's timeout. The caller gives each endpoint its own, and reports on each.
+    """
+    endpoints = call.settings.endpoints
+    if cluster:
+        with call.failing_as("failed to fetch endpoints from etcd cluster member list: {}"):
+            members = (await call.client.member_list()).members
+        endpoints = tuple(url for member in members for url in member.clientURLs)
+    call.lift_timeout()
+    return endpoints
 
 
 @endpoint.command(ignores_more=True)
@@ -72,9 +80,8 @@ def _took(started: float) -> str:
 
 async def _check_health_page(call: Invocation, one: str) -> Health:
     started = trio.current_time()
-    seconds = call.settings.command_seconds or call.settings.COMMAND_SECONDS
     try:
-        response = await fetch_page(call.settings.tls, one, "/health", seconds=seconds)
+        response = await fetch_page(call.settings.tls, one, "/health", seconds=call.settings.short_command_seconds)
     except UNREADABLE as failure:
         return Health(one, is_healthy=False, took=_took(started), error=str(failure) or type(failure).__name__)
     error = "" if response.status == 200 else f"HTTP {response.status}: {response.body[:200].decode(errors='replace')}"
@@ -82,46 +89,48 @@ async def _check_health_page(call: Invocation, one: str) -> Health:
 
 
 async def _check_health(call: Invocation, one: str) -> Health:
-    started = trio.current_time()
-    async with call.at(one) as client:
-        try:
+    started, took = trio.current_time(), ""
+
+    async def fetch_alarms(client: Client) -> list[m.AlarmMember]:
+        nonlocal took
+        with suppress(PermissionDenied):  # as in etcdctl, a permission error counts as healthy
             await client.get("health")
-        except PermissionDenied:
-            pass  # as in etcdctl, a permission error counts as healthy
-        except EtcdError as error:
-            return Health(one, is_healthy=False, took=_took(started), error=error.message)
-        time = _took(started)
-        try:
-            alarms = (await client.call(m.AlarmRequest())).alarms
-        except EtcdError:
-            return Health(one, is_healthy=False, took=time, error="Unable to fetch the alarm list")
+        took = _took(started)
+        response: m.AlarmResponse = await client.call(m.AlarmRequest())
+        return response.alarms
+
+    try:
+        alarms = await call.query(one, fetch_alarms, seconds=call.settings.short_command_seconds)
+    except EtcdError as error:
+        reason = "Unable to fetch the alarm list" if took else error.message
+        return Health(one, is_healthy=False, took=took or _took(started), error=reason)
     names = "".join(f"{m.AlarmType(alarm.alarm).name} " for alarm in alarms)
-    return Health(one, is_healthy=not alarms, took=time, error=f"Active Alarm(s): {names}" if alarms else "")
+    return Health(one, is_healthy=not alarms, took=took, error=f"Active Alarm(s): {names}" if alarms else "")
 
 
 async def _each(
-    call: Invocation, what: str, *, cluster: bool, fetch: Callable[[Client], Awaitable[Any]]
-) -> tuple[list[AtEndpoint], bool]:
-    """Query each endpoint. Return the responses, and whether all endpoints responded."""
-    found, is_complete = [], True
+    call: Invocation, what: str, *, cluster: bool, fetch: Callable[[Client], Awaitable[Any]], seconds: float | None
+) -> tuple[list[AtEndpoint], EtcdError | None]:
+    """Query each endpoint. Return the responses, and the last error."""
+    found, failure = [], None
     for one in await selected_endpoints(call, cluster=cluster):
         try:
-            async with call.at(one) as client:
-                found.append(AtEndpoint(one, await fetch(client)))
+            found.append(AtEndpoint(one, await call.query(one, fetch, seconds=seconds)))
         except EtcdError as error:
-            is_complete = False
+            failure = error
             click.echo(escape_text(f"Failed to get the {what} of endpoint {one} ({error.message})"), err=True)
-    return found, is_complete
+    return found, failure
 
 
 @endpoint.command(ignores_more=True)
 @_cluster
-@unbounded
+@connected
 async def status(call: Invocation, *, cluster: bool) -> None:
     """Show each endpoint's version, size and Raft state."""
-    found, is_complete = await _each(call, "status", cluster=cluster, fetch=lambda client: client.status())
+    seconds = call.settings.short_command_seconds
+    found, failure = await _each(call, "status", cluster=cluster, fetch=Client.status, seconds=seconds)
     call.display.show_statuses(found)
-    if not is_complete:
+    if failure is not None:
         sys.exit(1)
 
 
@@ -131,11 +140,11 @@ async def status(call: Invocation, *, cluster: bool) -> None:
 @unbounded
 async def hashkv(call: Invocation, rev: int, *, cluster: bool) -> None:
     """Show the hash of each endpoint's key-value history."""
-    request = m.HashKVRequest(revision=rev)
-    found, is_complete = await _each(call, "hash", cluster=cluster, fetch=lambda client: client.call(request))
+    request, seconds = m.HashKVRequest(revision=rev), call.settings.command_seconds
+    found, failure = await _each(call, "hash", cluster=cluster, fetch=lambda one: one.call(request), seconds=seconds)
     call.display.show_hashes(found)
-    if not is_complete:
-        sys.exit(1)
+    if failure is not None:
+        raise failure
 
 
 @click.group(cls=CtlGroup)
@@ -170,8 +179,9 @@ async def defrag(call: Invocation, *, cluster: bool) -> None:
     for one in await selected_endpoints(call, cluster=cluster):
         started = trio.current_time()
         try:
-            async with call.at(one) as client:
-                await client.call(m.DefragmentRequest())
+            await call.query(
+                one, lambda client: client.call(m.DefragmentRequest()), seconds=call.settings.command_seconds
+            )
         except EtcdError as error:
             is_complete = False
             seconds = trio.current_time() - started

@@ -11,6 +11,7 @@ class Exit(IntEnum):
     INVALID_INPUT = 3
     BAD_FEATURE = 4
     INTERRUPTED = 5
+    IO = 6
     BAD_ARGUMENTS = 128
     """A usage error in etcdctl or etcdutl. The server exits with 2 instead."""
 

@@ -19,6 +19,7 @@ from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.json_lines import KeyLine, LeaseLine, LineError, key_line, lease_line, read_line
 from trioetcd.cli.ctl.progress import Progress
+from trioetcd.cli.input_file import InputFile
 from trioetcd.cli.output_file import output_file
 from trioetcd.client import Client, EtcdError, put_op
 
@@ -53,14 +54,14 @@ async def export(call: Invocation, file: Path, prefix: str) -> None:
 
     All keys are read at one revision. An existing FILE is replaced only when the export is complete.
     """
-    count = _Count("exported")
+    count, is_stdout = _Count("exported"), str(file) == "-"
     try:
-        with nullcontext(sys.stdout.buffer) if str(file) == "-" else output_file(file, keep_mode=True) as output:
+        with nullcontext(sys.stdout.buffer) if is_stdout else output_file(file, keep_mode=True, streams=True) as output:
             await _export(call.client, os.fsencode(prefix), output.write, count)
             output.flush()
-    except BrokenPipeError:  # `| head` is not an error
-        raise
     except OSError as error:
+        if is_stdout and isinstance(error, BrokenPipeError):  # `| head` is not an error
+            raise
         raise Refusal(f"{file}: {error.strerror or error}") from error
     count.end()
 
@@ -104,7 +105,7 @@ async def _granted_ttls(client: Client, lease_ids: Iterable[int]) -> dict[int, i
 
 
 @command("import")
-@click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True), default="-")
+@click.argument("file", type=InputFile(exists=True, dir_okay=False, allow_dash=True), default="-")
 @unbounded
 async def import_(call: Invocation, file: Path) -> None:
     """Import keys and leases from FILE, or standard input, in the format of `export`.

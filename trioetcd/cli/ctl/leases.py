@@ -29,7 +29,8 @@ def lease() -> None:
 @connected
 async def grant(call: Invocation, ttl: int) -> None:
     """Grant a lease of TTL seconds."""
-    call.display.show(await call.client.lease_grant(ttl))
+    with call.failing_as("failed to grant lease ({})"):
+        call.display.show(await call.client.lease_grant(ttl))
 
 
 @lease.command(needs="lease revoke command needs 1 argument")
@@ -38,7 +39,8 @@ async def grant(call: Invocation, ttl: int) -> None:
 async def revoke(call: Invocation, text: str) -> None:
     """Revoke LEASE (hexadecimal) and delete its keys."""
     number = lease_id(text)
-    call.display.show(await call.client.lease_revoke(number), lease=number)
+    with call.failing_as("failed to revoke lease ({})"):
+        call.display.show(await call.client.lease_revoke(number), lease=number)
 
 
 @lease.command(needs="lease timetolive command needs lease ID as argument")
@@ -47,14 +49,16 @@ async def revoke(call: Invocation, text: str) -> None:
 @connected
 async def timetolive(call: Invocation, text: str, *, keys: bool) -> None:
     """Show the remaining TTL of LEASE (hexadecimal)."""
-    call.display.show(await call.client.lease_time_to_live(lease_id(text), keys=keys), keys=keys)
+    with call.failing_as(code=Exit.BAD_CONNECTION):
+        call.display.show(await call.client.lease_time_to_live(lease_id(text), keys=keys), keys=keys)
 
 
 @lease.command("list", ignores_more=True)
 @connected
 async def list_leases(call: Invocation) -> None:
     """List all leases."""
-    call.display.show(await call.client.leases())
+    with call.failing_as(code=Exit.BAD_CONNECTION):
+        call.display.show(await call.client.leases())
 
 
 @lease.command("keep-alive", needs="lease keep-alive command needs lease ID as argument")
@@ -67,7 +71,8 @@ async def keep_alive(call: Invocation, text: str, *, once: bool) -> None:
     if not once:
         call.lift_timeout()
     sent_at = trio.current_time()
-    renewed = await call.client.lease_keep_alive(number)
+    with call.failing_as(code=Exit.BAD_CONNECTION):
+        renewed = await call.client.lease_keep_alive(number)
     if once and renewed.TTL <= 0:
         raise Refusal("etcdserver: requested lease not found", Exit.BAD_CONNECTION)
     while renewed.TTL > 0:

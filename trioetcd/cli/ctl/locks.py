@@ -13,7 +13,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, unbounded
-from trioetcd.cli.ctl.exits import Refusal, bad_arguments
+from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.client import LeaseLost
 from trioetcd.client.blocks import background
 
@@ -46,7 +46,7 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int) 
     COMMAND runs with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment, and its exit code is passed through.
     """
     call.lift_timeout()
-    exit_code = 0
+    exit_code: int | None = None
 
     async def hold() -> None:
         nonlocal exit_code
@@ -54,8 +54,11 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int) 
             if command:
                 key = os.fsdecode(held.key)
                 environment = os.environ | {"ETCD_LOCK_KEY": key, "ETCD_LOCK_REV": str(held.revision)}
-                exit_code = (await trio.run_process([*command], env=environment, check=False)).returncode
+                # The command inherits this process's descriptors, because `<(...)` passes a pipe as one.
+                done = await trio.run_process([*command], env=environment, check=False, close_fds=False)
+                exit_code = done.returncode if done.returncode >= 0 else 128 - done.returncode
             else:
+                exit_code = 0
                 call.display.show(await call.client.get(held.key))
                 await trio.sleep_forever()
 
@@ -65,6 +68,8 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int) 
         raise Refusal("session expired") from None
     except OSError as error:
         raise Refusal(f"{error.filename or command[0]}: {error.strerror or error}") from None
+    if exit_code is None:
+        raise Refusal("interrupted", Exit.INTERRUPTED)
     sys.exit(exit_code)
 
 
@@ -87,8 +92,11 @@ async def elect(call: Invocation, name: str, proposal: str | None, *, listen: bo
             async for leader in leaders:
                 call.display.show(m.RangeResponse(header=leaders.header, kvs=[leader]))
 
+    elected = trio.Event()
+
     async def lead() -> None:
         async with election.campaign(os.fsencode(proposal or ""), ttl=_ELECTION_TTL_SECONDS) as leadership:
+            elected.set()
             call.display.show(await call.client.get(leadership.key))
             await trio.sleep_forever()
 
@@ -96,3 +104,5 @@ async def elect(call: Invocation, name: str, proposal: str | None, *, listen: bo
         await _until_signal(observe if listen else lead)
     except LeaseLost:
         raise Refusal("elect: session expired") from None
+    if not listen and not elected.is_set():
+        raise Refusal("interrupted", Exit.INTERRUPTED)

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from difflib import get_close_matches
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
@@ -17,6 +18,7 @@ from click.core import ParameterSource
 
 from trioetcd.cli.ctl.arguments import CtlCommand, OneOf, Unreadable
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
+from trioetcd.cli.input_file import rereadable
 from trioetcd.cli.leading import LeadingOption, take_leading
 from trioetcd.go_values import duration_seconds
 
@@ -63,6 +65,11 @@ class Settings:
     takes_insecure_srv: bool = True
 
     COMMAND_SECONDS = 5.0
+
+    @property
+    def short_command_seconds(self) -> float:
+        """The value of --command-timeout, or its default."""
+        return self.command_seconds or self.COMMAND_SECONDS
 
 
 def _option(*names: str, **settings: Any) -> LeadingOption:
@@ -188,6 +195,8 @@ def tls_of(
     """Build the TLS settings, or return None if endpoints default to plaintext. Raises `Refusal` if invalid."""
     if bool(cert) != bool(key):
         raise bad_arguments("--cert and --key must be used together")
+    copies = {name: str(rereadable(Path(name), in_memory=True)) for name in dict.fromkeys((ca, cert, key)) if name}
+    ca, cert, key = (copies.get(name, "") for name in (ca, cert, key))
     if not skips_verify:
         from trioetcd.client import Tls  # noqa: PLC0415 # keeps --help fast
 

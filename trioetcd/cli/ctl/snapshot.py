@@ -19,36 +19,20 @@ import trio
 
 from trioetcd.backup.stores import Cipher, Store
 from trioetcd.backup.stores.directory import Directory
-from trioetcd.cli.ctl.arguments import Unreadable
+from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_line, escape_text
 from trioetcd.cli.ctl.progress import Progress
-from trioetcd.cli.ctl.settings import CtlGroup, Duration
-from trioetcd.cli.output_file import output_file
+from trioetcd.cli.ctl.settings import Duration
+from trioetcd.cli.output_file import is_stdout, output_file
 from trioetcd.cli.stores import is_url, open_store, recipient_option
 from trioetcd.client import Client, EtcdError
 
 _DIGEST_BYTES: Final = 32
 
 
-class _SnapshotGroup(CtlGroup):
-    """Suggests `trioetcd utl` for etcdctl 3.5's `snapshot status` and `snapshot restore` commands."""
-
-    def resolve_command(
-        self, ctx: click.Context, args: list[str]
-    ) -> tuple[str | None, click.Command | None, list[str]]:
-        if args[0] in ("status", "restore"):
-            raise Unreadable(f"use `trioetcd utl snapshot {args[0]}` instead", Exit.ERROR)
-        return super().resolve_command(ctx, args)
-
-
-@click.group(cls=_SnapshotGroup)
-def snapshot() -> None:
-    """Save snapshots. Use `trioetcd utl snapshot` to inspect or restore them."""
-
-
-@snapshot.command(needs="snapshot save expects one argument <filename>")
+@command(needs="snapshot save expects one argument <filename>")
 @click.argument("file", type=click.Path(dir_okay=False))
 @click.option("--every", type=Duration(), help="Save a snapshot at this interval until interrupted.")
 @click.option("--keep", type=click.IntRange(min=1), default=None, help="Number of snapshots to keep with --every.")
@@ -57,10 +41,10 @@ def snapshot() -> None:
 async def save(call: Invocation, file: str, every: float | None, keep: int | None, encrypt: Cipher | None) -> None:
     """Save a snapshot of a member to FILE, which may be an s3:// URL.
 
-    FILE is written atomically. A local file is readable only by its owner.
+    FILE is written atomically. A local file is readable only by its owner. The member does not need a quorum.
 
     With --every, a UTC timestamp is added to each name: backup.snap becomes backup-20270131T235900Z.snap. A failed
-    snapshot is reported, and the schedule continues.
+    snapshot is reported, and the schedule continues. Without a quorum these fail, so that they cannot be outdated.
     """
     if every is None and keep is not None:
         raise bad_arguments("--keep requires --every")
@@ -70,7 +54,11 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
     with _refusing(file):
         store = open_store(folder)
     if every is None:
-        await _save(call, store, name, encrypt)
+        with call.failing_as(code=Exit.INTERRUPTED):
+            with _refusing(file):
+                if not (await call.client.status()).leader:
+                    click.echo("Warning: the member has no leader, so it may lack the latest writes", err=True)
+            await _save(call, store, name, encrypt)
         return
     call.lift_timeout()
     stem, suffix, seconds = Path(name).stem, Path(name).suffix, call.settings.command_seconds or inf
@@ -78,7 +66,8 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
         started = trio.current_time()
         stamp = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
         try:
-            with trio.move_on_after(seconds) as timeout:
+            with trio.move_on_after(seconds) as timeout, _refusing(file):
+                await call.client.member_list(linearizable=True)
                 await _save(call, store, f"{stem}-{stamp}{suffix}", encrypt)
             if timeout.cancelled_caught:
                 click.echo(f"Error: no response within {seconds:g}s (--command-timeout)", err=True)
@@ -109,6 +98,7 @@ def _refusing(location: str) -> Iterator[None]:
 
 async def _save(call: Invocation, store: Store, name: str, encrypt: Cipher | None) -> None:
     location = store.locate(name)
+    is_piped = is_stdout(Path(location))
     with _refusing(location):
         async with _output(store, name) as output:
             if encrypt is None:
@@ -118,15 +108,15 @@ async def _save(call: Invocation, store: Store, name: str, encrypt: Cipher | Non
                     version = await _receive(call.client, plaintext)
                     plaintext.seek(0)
                     await trio.to_thread.run_sync(encrypt, plaintext, output)
-    click.echo(f"Snapshot saved at {location}")
+    click.echo(f"Snapshot saved at {location}", err=is_piped)
     if version:
-        click.echo(f"Server version {escape_line(version)}")
+        click.echo(f"Server version {escape_line(version)}", err=is_piped)
 
 
 @asynccontextmanager
 async def _output(store: Store, name: str) -> AsyncIterator[BufferedIOBase]:
     if isinstance(store, Directory):  # the user's own directory, in which the name may be a link or a pipe
-        with output_file(Path(store.locate(name))) as file:
+        with output_file(Path(store.locate(name)), streams=True) as file:
             yield file
     else:
         with store.staging() as file:

@@ -16,6 +16,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, unbounded
+from trioetcd.cli.ctl.keyboard import until_key
 from trioetcd.cli.ctl.member_metrics import Reading, rates, read_metrics
 from trioetcd.cli.ctl.output.tables import human_bytes
 from trioetcd.cli.ctl.output.terminal import escape_line
@@ -67,11 +68,12 @@ class _Sample(NamedTuple):
 @click.option("--once", is_flag=True, help="Print once and exit. Implied by -w json and by redirected output.")
 @unbounded
 async def top(call: Invocation, interval: float, *, once: bool) -> None:
-    """Show each member's role, lag, request rates and resource use until Ctrl+C. Works without quorum.
+    """Show each member's role, lag, request rates and resource use until q or Ctrl+C. Works without quorum.
 
     SLOW counts slow applies and slow linearizable reads. DATABASE is the size in use.
     """
     members = (await call.client.member_list(linearizable=False)).members
+    call.lift_timeout()  # each member has its own
     members.sort(key=lambda member: (member.name, member.ID))
     previous = await _sample(call, members)
 
@@ -89,14 +91,14 @@ async def top(call: Invocation, interval: float, *, once: bool) -> None:
     elif once or not sys.stdout.isatty():
         click.echo("\n".join(_lines(await next_rows(), is_colored=False)))
     else:
-        call.lift_timeout()
-        click.echo(_ALTERNATE_SCREEN, nl=False)
-        try:
-            while True:
-                lines = _lines(await next_rows(), is_colored=True)
-                click.echo(_HOME + "".join(f"{_CLEAR_LINE}{line}\n" for line in lines) + _CLEAR_BELOW, nl=False)
-        finally:
-            click.echo(_FORMER_SCREEN, nl=False)
+        async with until_key(b"qQ"):
+            click.echo(_ALTERNATE_SCREEN, nl=False)
+            try:
+                while True:
+                    lines = _lines(await next_rows(), is_colored=True)
+                    click.echo(_HOME + "".join(f"{_CLEAR_LINE}{line}\n" for line in lines) + _CLEAR_BELOW, nl=False)
+            finally:
+                click.echo(_FORMER_SCREEN, nl=False)
 
 
 async def _sample(call: Invocation, members: Sequence[m.Member]) -> dict[int, _Sample]:
@@ -106,7 +108,7 @@ async def _sample(call: Invocation, members: Sequence[m.Member]) -> dict[int, _S
         for endpoint in member.clientURLs:
             try:
                 metrics = await read_metrics(call.settings, endpoint)
-                with trio.fail_after(call.settings.command_seconds or call.settings.COMMAND_SECONDS):
+                with trio.fail_after(call.settings.short_command_seconds):
                     async with call.at(endpoint) as client:
                         samples[member.ID] = _Sample(await client.status(), metrics)
                 return

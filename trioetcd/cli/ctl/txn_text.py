@@ -65,12 +65,13 @@ async def txn(call: Invocation, *, interactive: bool) -> None:
         if interactive:
             click.echo(text)
 
-    prompt("compares:")
-    compare = read_compares(sys.stdin)
-    prompt("success requests (get, put, del):")
-    success = read_requests(sys.stdin)
-    prompt("failure requests (get, put, del):")
-    failure = read_requests(sys.stdin)
+    with call.outside_timeout():
+        prompt("compares:")
+        compare = read_compares(sys.stdin)
+        prompt("success requests (get, put, del):")
+        success = read_requests(sys.stdin)
+        prompt("failure requests (get, put, del):")
+        failure = read_requests(sys.stdin)
     call.display.show(await call.client.call(m.TxnRequest(compare=compare, success=success, failure=failure)))
 
 

@@ -78,6 +78,7 @@ async def _read_watches(call: Invocation) -> None:
                 continue
             options = {name: given[name] for name in ("prefix", "rev", "prev_kv", "progress_notify")}
             nursery.start_soon(_print_events, call, keys, command, options)
+    raise Refusal("the input ended without a valid watch command", Exit.INVALID_INPUT)  # a watch never returns
 
 
 async def _print_events(
@@ -118,8 +119,10 @@ async def _run(command: Sequence[str], event: m.Event, revision: int) -> None:
         "ETCD_WATCH_VALUE": quote(event.value),
     }
     try:
-        await trio.run_process([*command], env=environment)
-    except (CalledProcessError, OSError) as error:
+        await trio.run_process([*command], env=environment, close_fds=False)
+    except CalledProcessError as error:
+        raise Refusal(f"command {' '.join(command)} failed: exit status {error.returncode}") from error
+    except OSError as error:
         raise Refusal(f"command {' '.join(command)} failed: {error}") from error
 
 

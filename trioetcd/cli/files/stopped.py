@@ -13,16 +13,16 @@ from typing import NamedTuple
 import click
 
 from trioetcd.cli.ctl.output.terminal import escape_line
-from trioetcd.cli.files.errors import explained
+from trioetcd.cli.files.errors import explained, in_use
 from trioetcd.cli.process.cleanup import exit_on_signals
-from trioetcd.config import LogConfig
+from trioetcd.config import LogConfig, StartRefused
 from trioetcd.log import make_logger, open_sink
 from trioetcd.node.startup.force_new_cluster import NOTE, lineage_at_end, members_at_end
 from trioetcd.node.startup.inspection import StoppedLog, StoppedMember
 from trioetcd.raft import decode_conf_change
 from trioetcd.raft.types import Entry, EntryType
 from trioetcd.storage.engine.closed_copy import CopyFailed
-from trioetcd.storage.filesystem import ReadOnlyFileSystem
+from trioetcd.storage.filesystem import DirectoryInUse, ReadOnlyFileSystem
 from trioetcd.storage.identity.claims import seeds_differ
 from trioetcd.storage.identity.lineage import Record
 from trioetcd.storage.members import Member
@@ -64,8 +64,9 @@ def check(directory: Path, wal_dir: Path | None) -> None:
             for finding in member.check():
                 faults += [finding] if finding.fault else []
                 click.echo(f"{'DAMAGED' if finding.fault else 'ok':8}{finding.part:10}{finding.fault or finding.text}")
-    except (CopyFailed, OSError) as error:
-        click.echo(f"Error: the check could not be completed: {error}", err=True)
+    except (CopyFailed, DirectoryInUse, StartRefused, OSError) as error:
+        reason = f"{in_use(error)}: stop that process first" if isinstance(error, DirectoryInUse) else error
+        click.echo(f"Error: the check could not be completed: {reason}", err=True)
         sys.exit(2)
     if faults and all(finding.is_log_fault for finding in faults):
         click.echo(member.how_to_salvage())

@@ -120,7 +120,7 @@ def _move_leader(_response: m.MoveLeaderResponse, facts: Facts, _style: _Style) 
 
 
 def _alarms(response: m.AlarmResponse, _: Facts, _style: _Style) -> Iterator[Line]:
-    yield from (f"memberID:{alarm.memberID} alarm:{m.AlarmType(alarm.alarm).name} " for alarm in response.alarms)
+    yield from (f"memberID:{alarm.memberID} alarm:{m.AlarmType(alarm.alarm).name}" for alarm in response.alarms)
 
 
 def _downgrade(response: m.DowngradeResponse, facts: Facts, _style: _Style) -> Iterator[Line]:

@@ -1,0 +1,181 @@
+"""Commands as shell scripts use them: with pipes in place of files, and judged by their exit status."""
+
+from __future__ import annotations
+
+import os
+import pty
+import signal
+import subprocess
+import sys
+import termios
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from tests.harness.calls import wait_for
+from tests.harness.certificates import Certificates
+from tests.harness.servers import lone_member, running
+from trioetcd.cli import main
+from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.testing.server import MemoryServer
+
+pytestmark = pytest.mark.process
+
+PROGRAM = [sys.executable, "-m", "trioetcd"]
+SECONDS_MAX = 60
+
+
+def bash(script: str, folder: Path, **variables: str) -> subprocess.CompletedProcess[str]:
+    environment = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "ETCDCTL_COMMAND_TIMEOUT": "1m"}
+    return subprocess.run(
+        ["bash", "-eo", "pipefail", "-c", script],
+        env=environment | variables,
+        cwd=folder,
+        input="",
+        capture_output=True,
+        text=True,
+        timeout=2 * SECONDS_MAX,
+        check=False,
+    )
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[MemoryServer]:
+    with MemoryServer() as server:
+        yield server
+
+
+@pytest.mark.parametrize(
+    ("script", "status", "output"),
+    [
+        ("""trioetcd import <(echo '{"key": "a", "value": "b"}'); trioetcd get a""", 0, "a\nb\n"),
+        ("""echo '{"key": "c", "value": "d"}' | trioetcd import /dev/stdin; trioetcd get c""", 0, "c\nd\n"),
+        ("""trioetcd import <(printf '{"key": "e", "value": "f"}\\nbad\\n') || trioetcd get e""", 0, ""),
+        ("trioetcd snapshot save /dev/stdout | cat > s; trioetcd utl snapshot restore s --data-dir d", 0, ""),
+        ("trioetcd lock l cat <(echo inherited)", 0, "inherited\n"),
+        ("trioetcd lock l sh -c 'kill -KILL $$'", 137, ""),
+        ("echo nonsense | trioetcd watch --interactive", 3, ""),
+        ("trioetcd put k v > /dev/full", 6, ""),
+    ],
+)
+def test_client_commands(server: MemoryServer, tmp_path: Path, script: str, status: int, output: str) -> None:
+    done = bash(script, tmp_path, ETCDCTL_ENDPOINTS=server.endpoints[0])
+    assert (done.returncode, done.stdout) == (status, output), done.stderr
+    assert "Traceback" not in done.stderr
+
+
+def test_an_export_to_a_named_pipe_fails_if_its_reader_has_gone(server: MemoryServer, tmp_path: Path) -> None:
+    with server.connect() as client:
+        client.put("large", bytes(500_000))
+    done = bash("trioetcd export >(head -c 1)", tmp_path, ETCDCTL_ENDPOINTS=server.endpoints[0])
+    assert (done.returncode, "Broken pipe" in done.stderr) == (1, True)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "utl snapshot status {}",
+        "utl hashkv {}",
+        "utl snapshot restore {} --data-dir data",
+        "utl import {} --data-dir data",
+        "utl export {} exported",
+        "snapshot status {}",
+        "snapshot restore {} --data-dir data --endpoints 127.0.0.1:1",
+    ],
+)
+def test_a_snapshot_from_a_pipe_gives_the_same_result_as_the_file(
+    file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    def result(source: object, name: str) -> tuple[int, str, list[str]]:
+        (tmp_path / name).mkdir()
+        monkeypatch.chdir(tmp_path / name)
+        done = CliRunner().invoke(main, command.format(source).split())
+        return done.exit_code, done.stdout, sorted(path.name for path in Path().iterdir())
+
+    expected = result(file, "from-file")
+    assert expected[0] == 0 or "import" in command  # which reads only etcd's format
+    with subprocess.Popen(["cat", file], stdout=subprocess.PIPE) as cat:
+        assert result(f"/dev/fd/{cat.stdout.fileno()}", "from-pipe") == expected
+
+
+def test_certificates_and_the_configuration_can_come_from_pipes(tmp_path: Path) -> None:
+    member, files = lone_member("trioetcd", tmp_path), Certificates(tmp_path)
+    files.secure([member])
+    pair = f"--cert <(cat {files.certificate}) --key <(cat {files.key})"
+    script = f"""
+        trioetcd endpoint health --cluster --cacert <(cat {files.ca}) {pair}
+        trioetcd endpoint health --cluster --insecure-skip-tls-verify {pair}
+        trioetcd config show --config-file <(echo 'name: piped') | grep piped
+    """
+    with running(member):
+        done = bash(script, tmp_path, ETCDCTL_ENDPOINTS=member.client_url)
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize("line", ["lock {} true", "lock {}", "elect {} value"])
+def test_a_signal_while_waiting_for_a_turn_is_not_success(server: MemoryServer, line: str) -> None:
+    name = line.replace(" ", "-")
+    with server.connect() as client:
+        holder = client.lease_grant(600).ID
+        client.put(f"{name}/{holder:x}", "", lease=holder)
+        command = [*PROGRAM, f"--endpoints={server.endpoints[0]}", *line.format(name).split()]
+        with subprocess.Popen(command) as waiter:
+            try:
+                wait_for(
+                    lambda: client.get(f"{name}/", prefix=True).count == 2 or None, "a waiter", seconds_max=SECONDS_MAX
+                )
+            finally:
+                waiter.send_signal(signal.SIGTERM)
+            assert waiter.wait(SECONDS_MAX) == 5
+
+
+def test_a_signal_that_stops_the_locked_command_is_not_success(server: MemoryServer, tmp_path: Path) -> None:
+    done = bash("trioetcd lock l sh -c 'kill $PPID; exec sleep 50'", tmp_path, ETCDCTL_ENDPOINTS=server.endpoints[0])
+    assert (done.returncode, done.stderr) == (5, "Error: interrupted\n")
+
+
+@pytest.mark.parametrize("arguments", ["missing", "missing/data", "empty", "locked", "data --no-such-flag"])
+def test_check_exits_with_1_only_for_damage(
+    file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arguments: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("empty").mkdir()
+    for name in ("data", "locked"):
+        assert CliRunner().invoke(main, ["utl", "snapshot", "restore", str(file), "--data-dir", name]).exit_code == 0
+    with OsFileSystem().lock(tmp_path / "locked"):
+        assert CliRunner().invoke(main, ["check", *arguments.split()]).exit_code == 2
+
+
+def test_changing_the_password_of_a_user_without_one_fails() -> None:
+    with MemoryServer() as server:
+
+        def run(line: str, password: str = "") -> tuple[int, str]:
+            done = CliRunner().invoke(main, [f"--endpoints={server.endpoints[0]}", *line.split()], input=password)
+            return done.exit_code, done.output
+
+        for line in ("user add root:old", "user add app --no-password", "auth enable"):
+            assert run(line)[0] == 0
+        status, output = run("--user=root:old user passwd app --interactive=false", "new\n")
+        assert (status, "Password updated" in output, "was added with --no-password" in output) == (1, False, True)
+        for line in ("user delete app", "user add app:first"):  # the remedy
+            assert run(f"--user=root:old {line}")[0] == 0
+        for name in ("app", "root"):
+            assert run(f"--user=root:old user passwd {name} --interactive=false", "new\n") == (0, "Password updated\n")
+
+
+def test_q_quits_top_and_restores_the_terminal(server: MemoryServer) -> None:
+    screen, terminal = pty.openpty()
+    before = termios.tcgetattr(terminal)
+    command = [*PROGRAM, "top", f"--endpoints={server.endpoints[0]}", "--interval=1h"]
+    with subprocess.Popen(command, stdin=terminal, stdout=terminal) as top:
+        try:
+            assert os.read(screen, 8) == b"\x1b[?1049h"
+            os.write(screen, b"xq")
+            assert top.wait(SECONDS_MAX) == 0
+            assert termios.tcgetattr(terminal) == before
+        finally:
+            top.kill()
+            os.close(screen)
+            os.close(terminal)

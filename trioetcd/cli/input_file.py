@@ -1,0 +1,54 @@
+"""Lets a pipe, such as the shell's `<(...)`, stand in for a file that a command reads more than once."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import stat
+import sys
+import tempfile
+from pathlib import Path
+from typing import IO, Any
+
+import click
+
+
+class InputFile(click.Path):
+    """A path argument that is passed through `rereadable`."""
+
+    def __init__(self, **settings: bool) -> None:
+        super().__init__(path_type=Path, **settings)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        path: Any = super().convert(value, param, ctx)
+        return path if ctx is None or ctx.resilient_parsing else rereadable(path)
+
+
+def rereadable(path: Path, *, in_memory: bool = False) -> Path:
+    """Return `path` or, if it is a pipe, a copy of its content that lasts until the command ends.
+
+    On Linux the copy has no name, so it cannot outlive the process, and `in_memory` keeps it off the disk.
+    """
+    try:
+        if not stat.S_ISFIFO(path.stat().st_mode):
+            return path
+    except OSError:
+        return path  # its reader reports the error
+    try:
+        copy = click.get_current_context().with_resource(_scratch_file(in_memory=in_memory))
+        with path.open("rb") as pipe:
+            shutil.copyfileobj(pipe, copy)
+        copy.flush()
+    except OSError as error:
+        raise click.ClickException(
+            f"cannot copy the pipe {path} to {tempfile.gettempdir()}: {error.strerror}; set TMPDIR, or pass a file"
+        ) from error
+    return Path(f"/proc/self/fd/{copy.fileno()}" if sys.platform == "linux" else copy.name)
+
+
+def _scratch_file(*, in_memory: bool) -> IO[bytes]:
+    if sys.platform != "linux":
+        return tempfile.NamedTemporaryFile()
+    if in_memory and hasattr(os, "memfd_create"):
+        return os.fdopen(os.memfd_create("pipe"), "wb")
+    return tempfile.TemporaryFile()
