@@ -19,6 +19,7 @@ from trioetcd.api import proto_codec
 T = TypeVar("T")
 
 _WINDOW_BYTES = 1 << 30
+_FRAME_BYTES = 16 << 10
 _PAUSE_SECONDS = 0.0005  # a few rounds of lockstep
 
 
@@ -41,7 +42,10 @@ class Call:
 
     def send(self, message: object, *, is_last: bool = False) -> None:
         data = proto_codec.encode(message)
-        self._channel.h2.send_data(self._number, b"\0" + len(data).to_bytes(4) + data, end_stream=is_last)
+        data = b"\0" + len(data).to_bytes(4) + data
+        for start in range(0, len(data), _FRAME_BYTES):
+            end = start + _FRAME_BYTES
+            self._channel.h2.send_data(self._number, data[start:end], end_stream=is_last and end >= len(data))
         self._channel.flush()
 
     async def receive(self, kind: type[T]) -> T:
@@ -49,11 +53,16 @@ class Call:
             event = await self._received.receive()
             if isinstance(event, h2.events.DataReceived):
                 self._buffer += event.data
-            elif not isinstance(event, h2.events.ResponseReceived):
+            elif not isinstance(event, h2.events.ResponseReceived) or event.stream_ended:
                 raise ConnectionError(f"the call ended without a response: {event}")
         message = proto_codec.decode(kind, bytes(self._buffer[5:end]))
         del self._buffer[:end]
         return message
+
+    async def wait_for(self, kind: type[h2.events.Event]) -> None:
+        """Skip responses until an event of this kind."""
+        while not isinstance(await self._received.receive(), kind):
+            pass
 
     def cancel(self) -> None:
         self._channel.h2.reset_stream(self._number, 8)
@@ -75,7 +84,8 @@ class Channel:
 
     def open(self, method: str, *extra: tuple[str, str]) -> Call:
         number = self.h2.get_next_available_stream_id()
-        target = [(":method", "POST"), (":scheme", "https"), (":path", f"/etcdserverpb.{method}"), (":authority", "m")]
+        path = method if method.startswith("/") else f"/etcdserverpb.{method}"
+        target = [(":method", "POST"), (":scheme", "https"), (":path", path), (":authority", "m")]
         fields = [("content-type", "application/grpc"), ("user-agent", "grpc-go/1.75.0"), ("te", "trailers")]
         self.h2.send_headers(number, [*target, *fields, *extra, ("client-api-version", "3.7")])
         call = self._calls[number] = Call(self, number)
