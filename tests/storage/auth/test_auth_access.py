@@ -159,9 +159,10 @@ def test_lease_permission_check_skips_per_key_checks_if_one_permission_spans_all
 ) -> None:
     for number in range(50):
         do(machine, put(b"k%02d" % (number * 7 % 50), lease=1), "both")
-    monkeypatch.setattr(KeyRanges, "covers_all", None)  # it would read each key
+    checked, covers = [], KeyRanges.covers
+    monkeypatch.setattr(KeyRanges, "covers", lambda *arguments: checked.append(arguments[1]) or covers(*arguments))
     assert verdict(machine, "both", put(b"k", lease=1)) == ""
-    monkeypatch.undo()
+    assert set(checked) == {b"k", b"k00"}
     do(machine, put(b"z", lease=1), "all")
     assert verdict(machine, "both", put(b"k", lease=1)) == "PERMISSION_DENIED"
     do(machine, delete(b"z"), "all")

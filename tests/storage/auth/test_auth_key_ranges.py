@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from tests.storage.auth.asking import READ, READWRITE, WRITE
 from trioetcd.storage.auth.key_ranges import KeyRanges, permitted_by
 from trioetcd.storage.auth.records import Grant
+from trioetcd.storage.containers import SortedKeys
 
 LETTERS = b"\0ab\xff"
 ENDPOINTS = [b"", *(bytes((one,)) for one in LETTERS), *(bytes((one, two)) for one in LETTERS for two in LETTERS)]
@@ -61,20 +62,10 @@ def test_an_empty_set_of_ranges_covers_no_key() -> None:
     assert not KeyRanges([]).covers(b"a", b"")
 
 
-def test_covers_all_is_true_only_if_every_key_is_covered() -> None:
-    ranges = KeyRanges([(b"b", b"d"), (b"x", None)])
-    assert ranges.covers_all([b"c", b"b"])
-    assert ranges.covers_all([b"c", b"z"])
-    assert not ranges.covers_all([b"c", b"e", b"z"])
-    assert not ranges.covers_all([b"b", b"d"])
-    assert not ranges.covers_all([b"a"])
-
-
-def test_covers_span_is_true_only_if_one_range_contains_both_the_first_and_last_key() -> None:
-    ranges = KeyRanges([(b"b", b"d"), (b"x", None)])
-    assert ranges.covers_span(b"b", b"c")
-    assert ranges.covers_span(b"x", b"z")
-    assert not ranges.covers_span(b"a", b"c")
-    assert not ranges.covers_span(b"b", b"d")
-    assert not ranges.covers_span(b"c", b"z")
-    assert not ranges.covers_span(b"a", b"a")
+@settings(max_examples=300, deadline=None)
+@given(grants, st.sets(keys))
+def test_covers_all_is_true_only_if_every_key_is_covered(granted: list[Grant], some: set[bytes]) -> None:
+    ranges = permitted_by(granted).writable
+    covered = {key for key in some if ranges.covers(key, b"")}
+    for chosen in (covered, *(covered | {key} for key in some - covered)):
+        assert ranges.covers_all(sorted(chosen)) == ranges.covers_all(SortedKeys(chosen)) == (chosen == covered)

@@ -111,9 +111,7 @@ class Access:
         if not keys:
             return
         allowed = self._allowed(info, side)
-        if allowed is None or allowed.covers_span(keys[0], keys[-1]):
-            return
-        if not allowed.covers_all(keys):
+        if allowed is not None and not allowed.covers_all(keys):
             raise ApiError.of(ErrorKind.PERMISSION_DENIED)
 
     @staticmethod

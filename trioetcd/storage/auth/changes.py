@@ -167,9 +167,8 @@ def _role_delete(state: AuthState, _: TokenStore, request: m.AuthRoleDeleteReque
         raise ApiError.of(ErrorKind.INVALID_AUTH_MGMT)
     _role(state, request.role)
     state.delete_role(request.role)
-    for user in list(state.users.values()):
-        if request.role in user.roles:
-            state.put_user(_without_role(user, request.role))
+    for user in state.holders(request.role):
+        state.put_user(_without_role(user, request.role))
     state.next_revision()
     return m.AuthRoleDeleteResponse()
 

@@ -7,12 +7,13 @@ its start key is permitted.
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Iterable
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from trioetcd.api import messages as m
 from trioetcd.storage.auth.records import Grant
+from trioetcd.storage.containers import SortedKeys
 from trioetcd.storage.mvcc.index import FROM_KEY
 
 _READS: Final = frozenset((int(m.PermissionType.READ), int(m.PermissionType.READWRITE)))
@@ -50,12 +51,18 @@ class KeyRanges:
         end = self._ends[place]
         return end is None or (key < end and range_end != FROM_KEY and range_end <= end)
 
-    def covers_span(self, first: bytes, last: bytes) -> bool:
-        """Return whether the set contains every key from `first` to `last`, inclusive."""
-        return bisect_right(self._starts, first) == bisect_right(self._starts, last) and self.covers(last, b"")
-
-    def covers_all(self, keys: Iterable[bytes]) -> bool:
-        return all(self.covers(key, b"") for key in keys)
+    def covers_all(self, keys: Sequence[bytes]) -> bool:
+        """Return whether the set contains all of the sorted `keys`. It checks one key in each interval."""
+        place = 0
+        while place < len(keys):
+            key = keys[place]
+            if not self.covers(key, b""):
+                return False
+            end = self._ends[bisect_right(self._starts, key) - 1]
+            if end is None or keys[-1] < end:
+                break
+            place = keys.bisect_left(end) if isinstance(keys, SortedKeys) else bisect_left(keys, end, place)
+        return True
 
 
 class Permitted(NamedTuple):

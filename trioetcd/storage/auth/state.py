@@ -29,7 +29,8 @@ class AuthState:
 
     def __init__(self, *, engine: Reader, writes: PendingWrites) -> None:
         self._writes = writes
-        self._permitted: dict[str, Permitted] = {}  # cache by user name, cleared on every change
+        self._permitted: dict[str, Permitted] = {}  # cache by user name; dropped when the user or its roles change
+        self._holders: dict[str, set[str]] = {}  # the names of the users that have each role
         self.enabled: bool = False
         self.revision: int = FIRST_REVISION
         raw = engine.get(AUTH_CONFIG)
@@ -43,22 +44,45 @@ class AuthState:
             role.name: role
             for role in (decode_role(raw) for _, raw in engine.range(AUTH_ROLE_PREFIX, prefix_end(AUTH_ROLE_PREFIX)))
         }
+        for user in self.users.values():
+            self._note_roles(user.name, (), user.roles)
 
     def put_user(self, user: User) -> None:
+        former = self.users.get(user.name)
+        self._note_roles(user.name, () if former is None else former.roles, user.roles)
         self.users[user.name] = user
         self._writes.put(user_key(user.name), encode_record(user))
 
     def delete_user(self, name: str) -> None:
-        del self.users[name]
+        self._note_roles(name, self.users.pop(name).roles, ())
         self._writes.delete(user_key(name))
 
+    def _note_roles(self, name: str, before: tuple[str, ...], after: tuple[str, ...]) -> None:
+        self._permitted.pop(name, None)
+        for role in set(before).difference(after):
+            self._holders[role].remove(name)
+            if not self._holders[role]:
+                del self._holders[role]
+        for role in set(after).difference(before):
+            self._holders.setdefault(role, set()).add(name)
+
+    def holders(self, role: str) -> list[User]:
+        """Return the users that have a role, sorted by name."""
+        return [self.users[name] for name in sorted(self._holders.get(role, ()))]
+
     def put_role(self, role: Role) -> None:
+        self._forget_permitted(role.name)
         self.roles[role.name] = role
         self._writes.put(role_key(role.name), encode_record(role))
 
     def delete_role(self, name: str) -> None:
+        self._forget_permitted(name)
         del self.roles[name]
         self._writes.delete(role_key(name))
+
+    def _forget_permitted(self, role: str) -> None:
+        for name in self._permitted.keys() & self._holders.get(role, ()):
+            del self._permitted[name]
 
     def set_enabled(self, *, enabled: bool) -> None:
         """Enable or disable auth without changing the auth revision."""
@@ -66,9 +90,7 @@ class AuthState:
         self._store_config()
 
     def next_revision(self) -> None:
-        """Increment the auth revision and invalidate cached permissions."""
         self.revision += 1
-        self._permitted.clear()
         self._store_config()
 
     def replace(self, *, users: list[User], roles: list[Role], revision: int, enabled: bool) -> None:
@@ -81,7 +103,6 @@ class AuthState:
         for role in roles:
             self.put_role(role)
         self.revision = revision
-        self._permitted.clear()
         self.set_enabled(enabled=enabled)
 
     def _store_config(self) -> None:
