@@ -589,10 +589,10 @@ BUGS = [
         "        return self.values\n",
     ),
     Bug(
-        "rewatched-range-taken-for-placed",
+        "range-tree-forgets-ends-below",
         "range_index",
-        "        self._placed = set(ranges)\n",
-        "        self._placed.update(ranges)\n",
+        "node.end_max, node.height = end_max,",
+        "node.end_max, node.height = node.end,",
     ),
     Bug(
         "inherited-checkpoint-taken-for-own",

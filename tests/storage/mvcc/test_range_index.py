@@ -2,25 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from random import Random
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from trioetcd.storage.mvcc import range_index
 from trioetcd.storage.mvcc.range_index import RangeIndex
 
 points = st.sampled_from([b"", b"a", b"b", b"c"])
 ranges = st.tuples(points, st.none() | points)
-
-
-@pytest.fixture(autouse=True, scope="module")
-def few_recent() -> Iterator[None]:
-    """Rebuild the tree often, so that small examples exercise all of the code."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(range_index, "_RECENT_MAX", 2)
-        yield
 
 
 @settings(max_examples=200, deadline=None)
@@ -44,17 +35,18 @@ def test_lookups_match_a_linear_search(
     assert bool(index) == bool(held)
 
 
-def test_the_index_shrinks_and_stays_correct_when_ranges_are_removed() -> None:
-    index: RangeIndex[int] = RangeIndex()
-    count = 200
-    for number in range(count):
-        index.add(b"%04d" % number, b"%04d" % (number + 2), number)
-    assert sorted(index.find(b"0100")) == [99, 100]
-    for number in range(count):
-        if number != 100:
-            index.remove(b"%04d" % number, b"%04d" % (number + 2), number)
-    assert list(index.find(b"0100")) == [100]
-    assert len(index._nodes) < count  # private state shows that removed ranges were cleaned up
+@pytest.mark.parametrize("seed", range(5))
+def test_a_deep_tree_stays_correct_while_it_grows_and_shrinks(seed: int) -> None:
+    random, index = Random(seed), RangeIndex[int]()
+    starts = [random.randrange(300) for _ in range(200)]
+    spans = [(b"%03d" % start, b"%03d" % (start + random.choice([1, 2, 5, 100]))) for start in starts]
+    held: set[int] = set()
+    for number in [*range(200), *random.sample(range(200), 200)]:
+        (index.remove if number in held else index.add)(*spans[number], number)
+        held ^= {number}
+        for key in (b"%03d" % random.randrange(400) for _ in range(5)):
+            assert sorted(index.find(key)) == sorted(one for one in held if spans[one][0] <= key < spans[one][1])
+    assert not index
 
 
 def test_a_removed_and_re_added_range_is_found_exactly_once() -> None:

@@ -12,8 +12,11 @@ from trioetcd.slicing.scheduling import run_slices
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.watch_hub import CatchUpListener
+from trioetcd.storage.mvcc.watcher import Receiver
 
 _JITTER = 0.1  # as in etcd, so that members do not all notify simultaneously
+REFUSAL_INTERVAL_SECONDS = 0.1
+"""How often a stream's watchers are canceled as compacted, as in etcd. Some clients retry at the same revision."""
 
 
 class WatchResync(CatchUpListener):
@@ -22,6 +25,8 @@ class WatchResync(CatchUpListener):
     def __init__(self, *, machine: StateMachine) -> None:
         self._hub = machine.watch_hub
         self._work = Signal()
+        self._refused: set[Receiver] = set()  # the streams that had such a cancellation in the current interval
+        self._interval_end = 0.0
         self._hub.set_listener(self)
 
     def note_lagging_watcher(self) -> None:
@@ -32,15 +37,25 @@ class WatchResync(CatchUpListener):
         self._work.set()
         task_status.started()
         while True:
-            await self._work.wait()
+            if self._refused:
+                with trio.move_on_at(self._interval_end):
+                    await self._work.wait()
+            else:
+                await self._work.wait()
             while await self._catch_up():
                 await trio.lowlevel.checkpoint()
 
     async def _catch_up(self) -> bool:
+        if self._refused and self._interval_end <= trio.current_time():
+            self._refused.clear()
+        is_new_interval = not self._refused
         try:
-            return await run_slices(self._hub.catch_up_slices(), has_priority=True)
+            return await run_slices(self._hub.catch_up_slices(refused=self._refused), has_priority=True)
         except EngineClosed:
             return True  # a snapshot replaced the store, so retry on the new one
+        finally:
+            if is_new_interval and self._refused:
+                self._interval_end = trio.current_time() + REFUSAL_INTERVAL_SECONDS
 
 
 class ProgressNotifier:

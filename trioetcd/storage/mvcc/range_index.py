@@ -1,8 +1,8 @@
 """An interval index that finds the watched ranges containing a key. Every put queries it.
 
-Bounded ranges are stored in an array sorted by start, which is treated as a balanced search tree. Each node records the
-maximum end in its subtree, so searches skip subtrees that cannot contain the key. The array is rebuilt only after
-enough changes; until then, new ranges are searched linearly. Unbounded ranges are sorted by start.
+Bounded ranges form an AVL tree, ordered by start and then by end. Each node records the maximum end in its subtree, so
+a search skips the subtrees that cannot contain the key. Adding or removing a range takes logarithmic time, and never
+rebuilds the tree. Unbounded ranges are sorted by start.
 
 Identical ranges share one entry, however many watchers they have.
 """
@@ -10,32 +10,31 @@ Identical ranges share one entry, however many watchers they have.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from itertools import accumulate
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Generic, TypeVar
 
 T = TypeVar("T")
-_RECENT_MAX: Final = 64
 
 
-class _Node(NamedTuple):
-    start: bytes
-    end: bytes
-    end_max: bytes  # maximum end in this subtree
+class _Node(Generic[T]):
+    __slots__ = ("end", "end_max", "height", "left", "members", "right", "span", "start")
+
+    def __init__(self, start: bytes, end: bytes) -> None:
+        self.start, self.end = self.span = (start, end)
+        self.members: dict[T, None] = {}  # an ordered set
+        self.left: _Node[T] | None = None
+        self.right: _Node[T] | None = None
+        self.height = 1  # of this subtree; the heights of the children differ by at most one
+        self.end_max = end  # in this subtree
 
 
 class RangeIndex(Generic[T]):
     """A set of (range, member) pairs. A range is [start, end), and an end of None is unbounded."""
 
     def __init__(self) -> None:
-        self._bounded: dict[tuple[bytes, bytes], dict[T, None]] = {}
+        self._root: _Node[T] | None = None
+        self._bounded: dict[tuple[bytes, bytes], _Node[T]] = {}  # the nodes of the tree
         self._unbounded: dict[bytes, dict[T, None]] = {}  # start: ordered set of members
         self._unbounded_starts: list[bytes] = []  # sorted
-        self._nodes: list[_Node] = []
-        self._placed: set[tuple[bytes, bytes]] = set()  # ranges in _nodes, including removed ranges
-        self._starts: list[bytes] = []  # the start of each node
-        self._end_max_up_to: list[bytes] = []  # running maximum of ends; rules out most keys with one lookup
-        self._recent: dict[tuple[bytes, bytes], None] = {}  # in _bounded, not in _nodes
-        self._gone = 0  # in _nodes, not in _bounded
 
     def __bool__(self) -> bool:
         return bool(self._bounded) or bool(self._unbounded)
@@ -46,16 +45,11 @@ class RangeIndex(Generic[T]):
                 insort(self._unbounded_starts, start)
             self._unbounded.setdefault(start, {})[member] = None
             return
-        members = self._bounded.get((start, end))
-        if members is None:
-            members = self._bounded[start, end] = {}
-            if (start, end) in self._placed:
-                self._gone -= 1
-            else:
-                self._recent[start, end] = None
-                if len(self._recent) > _RECENT_MAX:
-                    self._rebuild()
-        members[member] = None
+        node = self._bounded.get((start, end))
+        if node is None:
+            node = self._bounded[start, end] = _Node(start, end)
+            self._root = _with(self._root, node)
+        node.members[member] = None
 
     def remove(self, start: bytes, end: bytes | None, member: T) -> None:
         if end is None:
@@ -64,64 +58,97 @@ class RangeIndex(Generic[T]):
             if not members:
                 del self._unbounded[start], self._unbounded_starts[bisect_left(self._unbounded_starts, start)]
             return
-        members = self._bounded[start, end]
-        del members[member]
-        if not members:
+        node = self._bounded[start, end]
+        del node.members[member]
+        if not node.members:
             del self._bounded[start, end]
-            if (start, end) in self._recent:
-                del self._recent[start, end]
-            else:
-                self._gone += 1
-                if self._gone > _RECENT_MAX + len(self._bounded):
-                    self._rebuild()
+            self._root = _without(self._root, node)
 
     def find(self, key: bytes) -> list[T]:
         """Return the members whose ranges contain `key`."""
         found: list[T] = []
-        for start, end in self._recent:
-            if start <= key < end:
-                found += self._bounded[start, end]
-        if self._starts and (before := bisect_right(self._starts, key)) and self._end_max_up_to[before - 1] > key:
-            self._find_in_tree(key, found)
+        subtrees = [self._root]
+        for node in subtrees:  # grows during the iteration
+            while node is not None and key < node.end_max:
+                if node.start <= key:
+                    if key < node.end:
+                        found += node.members
+                    if node.right is not None:
+                        subtrees.append(node.right)
+                node = node.left
         if self._unbounded:
             for start in self._unbounded_starts[: bisect_right(self._unbounded_starts, key)]:
                 found += self._unbounded[start]
         return found
 
-    def _find_in_tree(self, key: bytes, found: list[T]) -> None:
-        """Search the implicit tree, in which the root of [low, high) is the middle node."""
-        stack = [(0, len(self._nodes))]
-        while stack:
-            low, high = stack.pop()
-            if low >= high:
-                continue
-            middle = (low + high) // 2
-            start, end, end_max = self._nodes[middle]
-            if end_max <= key:
-                continue
-            if start <= key:
-                if key < end:
-                    found += self._bounded.get((start, end), ())
-                stack.append((middle + 1, high))
-            stack.append((low, middle))
 
-    def _rebuild(self) -> None:
-        ranges = sorted(self._bounded)
-        nodes: list[_Node] = [_Node(start, end, end) for start, end in ranges]
-        _set_end_max(nodes, 0, len(nodes))
-        self._nodes = nodes
-        self._placed = set(ranges)
-        self._starts = [start for start, _ in ranges]
-        self._end_max_up_to = list(accumulate((end for _, end in ranges), max))
-        self._recent.clear()
-        self._gone = 0
+def _with(root: _Node[T] | None, node: _Node[T]) -> _Node[T]:
+    """Insert a node, and return the subtree's new root."""
+    if root is None:
+        return node
+    if node.span < root.span:
+        root.left = _with(root.left, node)
+    else:
+        root.right = _with(root.right, node)
+    return _balanced(root)
 
 
-def _set_end_max(nodes: list[_Node], low: int, high: int) -> bytes:
-    if low >= high:
-        return b""
-    middle = (low + high) // 2
-    below = max(_set_end_max(nodes, low, middle), _set_end_max(nodes, middle + 1, high))
-    end_max = max(nodes[middle].end, below)
-    nodes[middle] = nodes[middle]._replace(end_max=end_max)
-    return end_max
+def _without(root: _Node[T] | None, node: _Node[T]) -> _Node[T] | None:
+    """Remove a node, and return the subtree's new root."""
+    assert root is not None, f"the range {node.span} is not in the tree"
+    if root is node:
+        if node.right is None:
+            return node.left
+        root = node.right
+        while root.left is not None:
+            root = root.left
+        root.right = _without(node.right, root)
+        root.left = node.left
+    elif node.span < root.span:
+        root.left = _without(root.left, node)
+    else:
+        root.right = _without(root.right, node)
+    return _balanced(root)
+
+
+def _balanced(root: _Node[T]) -> _Node[T]:
+    """Restore the invariants after a change in one child, and return the subtree's new root."""
+    tilt, left, right = _update(root), root.left, root.right
+    if tilt < -1 and left is not None:
+        if _update(left) > 0:
+            root.left = _rotate_left(left)
+        return _rotate_right(root)
+    if tilt > 1 and right is not None:
+        if _update(right) < 0:
+            root.right = _rotate_right(right)
+        return _rotate_left(root)
+    return root
+
+
+def _rotate_left(root: _Node[T]) -> _Node[T]:
+    child = root.right
+    assert child is not None
+    root.right, child.left = child.left, root
+    _update(root)
+    _update(child)
+    return child
+
+
+def _rotate_right(root: _Node[T]) -> _Node[T]:
+    child = root.left
+    assert child is not None
+    root.left, child.right = child.right, root
+    _update(root)
+    _update(child)
+    return child
+
+
+def _update(node: _Node[T]) -> int:
+    """Recompute a node from its children, and return how much higher the right child is than the left."""
+    end_max, left_height, right_height = node.end, 0, 0
+    if (left := node.left) is not None:
+        end_max, left_height = max(end_max, left.end_max), left.height
+    if (right := node.right) is not None:
+        end_max, right_height = max(end_max, right.end_max), right.height
+    node.end_max, node.height = end_max, 1 + max(left_height, right_height)
+    return right_height - left_height

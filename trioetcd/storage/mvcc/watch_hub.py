@@ -10,14 +10,23 @@ A slow reader therefore uses bounded memory and misses no events, unless compact
 canceled with the compact revision. Compaction does wait for unsynced watchers whose clients are keeping up. A watcher
 with a future start revision is synced but ignores earlier changes.
 
+One replay reads a stretch of history for all watchers that wait in it. Replays start, in turn, at the watcher that
+
+1. is furthest behind, so that it joins those ahead of it and they share the remaining replays,
+2. is furthest ahead, so that a nearly current watcher never waits for the replay of old history,
+3. is first in line, so that a stream of new watchers at either end cannot starve those in between. It keeps that
+   place until it passes the revision at which it joined the line, and takes along all watchers that it meets.
+
 All methods are synchronous and run between apply batches. Behavior follows etcd's watchable store and watch server,
 including fixes made after 3.5.1 (progress before a future start revision, and deletions at the compact revision).
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Generator, Iterable, Sequence
 from itertools import islice
+from operator import attrgetter
 from typing import Final, NamedTuple, Protocol
 
 from trioetcd.api import messages as m
@@ -32,6 +41,7 @@ from trioetcd.storage.mvcc.watcher import Receiver, Watcher, WatcherSet
 INVALID_ID: Final = -1
 """The watch ID in responses that are not specific to one watcher."""
 
+_NEXT_REVISION: Final[Callable[[Watcher], int]] = attrgetter("next_revision")
 _WATCHERS_PER_SLICE: Final = 512
 _NOTIFIED_INLINE_MAX: Final = 1_000
 """The maximum number of watchers notified in the event loop iteration that applies a change."""
@@ -74,9 +84,9 @@ class WatchHub(HistoryReader):
         self._follow(store)
         self._streams: dict[Receiver, None] = {}
         self._synced = WatcherSet()
-        self._unsynced: dict[Watcher, None] = {}  # in the order in which they are served
+        self._unsynced: dict[Watcher, int] = {}  # in line, each with the store's revision when it joined
         self._keeping_up: dict[Watcher, None] = {}  # unsynced watchers whose clients keep up
-        self._prefers_keeping_up = False  # alternates, so that neither kind of watcher starves the other
+        self._replays = 0  # since the last time that no watcher was ready
         self._progress_requested: dict[Receiver, None] = {}
         self.events_sent = 0  # total dequeued for sending since startup
         self._listener: CatchUpListener | None = None
@@ -141,7 +151,7 @@ class WatchHub(HistoryReader):
         return watcher not in self._unsynced
 
     def _unsync(self, watcher: Watcher) -> None:
-        self._unsynced[watcher] = None
+        self._unsynced[watcher] = self._store.revision
         if watcher.stream.has_capacity:
             self.wake()
 
@@ -177,7 +187,7 @@ class WatchHub(HistoryReader):
                 if any(one.touches(watcher.key, end) for one in deletions):
                     self._synced.remove(watcher)
                     watcher.next_revision = max(watcher.next_revision, revision)
-                    self._unsynced[watcher] = self._keeping_up[watcher] = None
+                    self._unsynced[watcher], self._keeping_up[watcher] = self._store.revision, None
 
     def awaits_history(self, revision: int) -> bool:
         """Return whether a compaction must wait for watchers that need its history and whose clients keep up.
@@ -229,17 +239,24 @@ class WatchHub(HistoryReader):
 
     # -- unsynced watchers
 
-    def catch_up_slices(self, limit: int = _CHANGES_PER_REPLAY) -> Generator[None, None, bool]:
+    def catch_up_slices(
+        self, limit: int = _CHANGES_PER_REPLAY, *, refused: set[Receiver] | None = None
+    ) -> Generator[None, None, bool]:
         """Replay about `limit` changes to a batch of unsynced watchers. Return whether more work is ready.
 
         Each watcher receives its events in one delivery, and a revision is never split. Watchers with full queues are
         skipped; `wake` is called when a queue has capacity again.
+
+        A stream on which a watcher is canceled as compacted is added to `refused`. Its further cancellations wait until
+        the caller has removed it, which paces a client that retries immediately.
         """
-        yield from self._cancel_compacted()
-        ready = self._next_batch()
+        refused = set() if refused is None else refused
+        yield from self._cancel_compacted(refused)
+        ready = self._next_batch(limit)
         if not ready:
+            self._replays = 0
             return False
-        first = min(watcher.next_revision for watcher in ready)
+        first = ready[0].next_revision
         replay, newest = _Replay(ready, self._previous_in_store), self._store.written_revision
         last = (yield from replay.read(self._store.records(max(first, 0), newest), limit)) or newest
         self._deliver(replay)
@@ -248,42 +265,55 @@ class WatchHub(HistoryReader):
                 continue  # canceled between slices
             reached = replay.stops.get(watcher.stream, last + 1)
             watcher.next_revision = max(watcher.next_revision, reached)
-            del self._unsynced[watcher]
             if watcher.next_revision > self._store.revision:
+                del self._unsynced[watcher]
                 self._keeping_up.pop(watcher, None)
                 self._synced.add(watcher)
-            else:
-                self._unsynced[watcher] = None  # move to the back, for round-robin fairness
-                if watcher in self._keeping_up:
-                    self._keeping_up[watcher] = self._keeping_up.pop(watcher)
+            elif watcher.next_revision > self._unsynced[watcher]:
+                del self._unsynced[watcher]
+                self._unsynced[watcher] = self._store.revision
         if self._progress_requested:
             self._send_progress()
-        return any(map(self._is_ready, self._unsynced))
+        has_more = any(
+            one.stream not in refused if self._is_compacted(one) else self._is_ready(one) for one in self._unsynced
+        )
+        self._replays = self._replays + 1 if has_more else 0
+        return has_more
 
-    def _next_batch(self) -> list[Watcher]:
-        """Choose watchers of one kind, because a replay starts at the oldest revision that any of them needs."""
-        self._prefers_keeping_up = not self._prefers_keeping_up
-        others = (one for one in self._unsynced if one not in self._keeping_up)
-        if self._prefers_keeping_up:
-            return self._ready(self._keeping_up) or self._ready(others)
-        return self._ready(others) or self._ready(self._keeping_up)
+    def _next_batch(self, limit: int) -> list[Watcher]:
+        """Choose the watchers of the next replay, ordered by their next revision. See the module's docstring."""
+        ordered = sorted(self._unsynced, key=_NEXT_REVISION)
+        candidates = (ordered, reversed(ordered), self._unsynced)[self._replays % 3]
+        chosen = next(filter(self._is_ready, candidates), None)
+        if chosen is None:
+            return []
+        low = bisect_left(ordered, chosen.next_revision, key=_NEXT_REVISION)
+        high = bisect_left(ordered, chosen.next_revision + limit + 1, key=_NEXT_REVISION)
+        return list(islice(filter(self._is_ready, ordered[low:high]), _WATCHERS_PER_SLICE))
 
     def _is_ready(self, watcher: Watcher) -> bool:
         """Return whether the watcher's queue has capacity and its next revision is in the engine."""
-        return watcher.stream.has_capacity and watcher.next_revision <= self._store.written_revision
+        return (
+            watcher.stream.has_capacity
+            and watcher.next_revision <= self._store.written_revision
+            and not self._is_compacted(watcher)
+        )
 
-    def _ready(self, watchers: Iterable[Watcher]) -> list[Watcher]:
-        return list(islice(filter(self._is_ready, watchers), _WATCHERS_PER_SLICE))
+    def _is_compacted(self, watcher: Watcher) -> bool:
+        return watcher.next_revision < self._store.compact_revision and watcher not in self._keeping_up
 
-    def _cancel_compacted(self) -> Generator[None, None, None]:
-        """Cancel the watchers whose next revision is compacted."""
+    def _cancel_compacted(self, refused: set[Receiver]) -> Generator[None, None, None]:
+        """Cancel the watchers whose next revision is compacted, except on the streams in `refused`, and update it."""
+        streams: set[Receiver] = set()
         while True:
             compacted = self._store.compact_revision
             late = (one for one in self._unsynced if one.next_revision < compacted and one not in self._keeping_up)
-            behind = list(islice(late, _WATCHERS_PER_SLICE))
+            behind = list(islice((one for one in late if one.stream not in refused), _WATCHERS_PER_SLICE))
             for watcher in behind:
+                streams.add(watcher.stream)
                 watcher.stream.cancel_compacted(watcher, compacted)
             if len(behind) < _WATCHERS_PER_SLICE:
+                refused |= streams
                 return
             yield
 

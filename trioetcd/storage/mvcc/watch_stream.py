@@ -47,6 +47,7 @@ class WatchStream:
         self._watchers: dict[int, Watcher] = {}
         self._compacted_ids: set[int] = set()  # as in etcd, these IDs stay reserved until the client cancels them
         self._next_id = 0
+        self._lagging_id: int | None = None  # the watcher that last made `is_up_to_date` false
         self._queue: deque[tuple[WatchDelivery, int]] = deque()  # with its size in bytes
         self._queued_events = 0  # a delivery without events counts as one
         self._queued_bytes = 0
@@ -149,7 +150,11 @@ class WatchStream:
     @property
     def is_up_to_date(self) -> bool:
         revision = self._hub.store.revision
-        return all(self._can_report_progress(watcher, revision) for watcher in self._watchers.values())
+        lagging = None if self._lagging_id is None else self._watchers.get(self._lagging_id)
+        if lagging is None or self._can_report_progress(lagging, revision):  # every write asks, so avoid the search
+            lagging = next((one for one in self.watchers() if not self._can_report_progress(one, revision)), None)
+        self._lagging_id = None if lagging is None else lagging.id
+        return lagging is None
 
     @property
     def watcher_count(self) -> int:
