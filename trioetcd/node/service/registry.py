@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import cached_property
 
 from trioetcd.api.services import Rpc
 from trioetcd.node.admission import Admission
@@ -36,13 +37,21 @@ class Services:
 
     def method(self, rpc: Rpc) -> Method | None:
         """Return an RPC's method wrapped in admission checks, or None if the RPC is not implemented."""
-        method = methods_of(self).get(rpc.grpc_path)
+        method = self._methods.get(rpc.grpc_path)
         return None if method is None else self.admission.protect(rpc, method)
 
     def two_steps(self, rpc: Rpc) -> TwoSteps | None:
         """Return an RPC's inline steps wrapped in admission checks, or None if it cannot run inline."""
-        steps = two_steps_of(self.kv, self.lease).get(rpc.grpc_path)
+        steps = self._two_steps.get(rpc.grpc_path)
         return None if steps is None else self.admission.protect_steps(rpc, steps)
+
+    @cached_property
+    def _methods(self) -> dict[str, Method]:
+        return methods_of(self)
+
+    @cached_property
+    def _two_steps(self) -> dict[str, TwoSteps]:
+        return two_steps_of(self.kv, self.lease)
 
 
 def two_steps_of(kv: KvService, lease: LeaseService) -> dict[str, TwoSteps]:
