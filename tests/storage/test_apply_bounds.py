@@ -197,7 +197,11 @@ def test_mod_revision_compares_do_not_count_toward_the_limit_on_compared_bytes(m
     assert machine.cost(entry(machine, request).proposal) == 0
 
 
-@pytest.mark.parametrize("compares", [(ONE_KEY,) * 100, (ALL_KEYS,)], ids=["keys", "range"])
+ONE_VALUE = m.Compare(m.CompareResult.GREATER, m.CompareTarget.VALUE, KEYS[0])
+ALL_VALUES = m.Compare(m.CompareResult.GREATER, m.CompareTarget.VALUE, b"k", range_end=b"l")
+
+
+@pytest.mark.parametrize("compares", [(ONE_VALUE,) * 100, (ALL_VALUES,)], ids=["keys", "range"])
 def test_apply_yields_between_transactions_that_compare_large_values(machine: StateMachine, compares) -> None:
     committed = entry(machine, *[txn(PUT, compare=compares)] * 11)
     assert machine.is_large(committed.proposal)

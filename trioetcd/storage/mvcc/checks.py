@@ -13,7 +13,7 @@ from typing import Final
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
-from trioetcd.storage.mvcc.reader import has_filters
+from trioetcd.storage.mvcc.reader import HELD_KEYS_MAX, has_filters
 from trioetcd.storage.mvcc.versions import SMALL_DELETION_KEYS, Versions, end_of
 
 MAX_TXN_OPS: Final = 128
@@ -38,6 +38,13 @@ DELETION_WORK_MAX: Final = 600_000
 _OPERATION_COST: Final = 5  # relative to one lookup in a pending deletion
 
 _MOD: Final = int(m.CompareTarget.MOD)
+_LESS: Final = int(m.CompareResult.LESS)
+_POSITIVE_FIELDS: Final = {
+    int(m.CompareTarget.VERSION): "version",
+    int(m.CompareTarget.CREATE): "create_revision",
+    _MOD: "mod_revision",
+}
+"""The compared fields that are at least 1 for every existing key."""
 _SORT_TARGETS: Final = frozenset(int(target) for target in m.SortTarget)
 _SORT_ORDERS: Final = frozenset(int(order) for order in m.SortOrder)
 
@@ -193,6 +200,19 @@ def _add_put(key: bytes, puts: set[bytes], deletes: KeySpans) -> None:
     puts.add(key)
 
 
+def tests_existence(compare: m.Compare) -> bool:
+    """Return whether a comparison has the same outcome for every existing key, as `create revision = 0` has."""
+    field = _POSITIVE_FIELDS.get(compare.target)
+    return field is not None and (getattr(compare, field) or 0) <= (1 if compare.result == _LESS else 0)
+
+
+def keys_compared(store: Versions, compare: m.Compare) -> int:
+    """Return the most keys that evaluating a comparison of a range reads."""
+    count = store.index.count_live(compare.key, end_of(compare.range_end))
+    # Members before 0.6.0 list the whole range first. They would fail where this member succeeds if it did not fit.
+    return min(count, 1) if tests_existence(compare) and count <= HELD_KEYS_MAX // 2 else count
+
+
 def check_work(store: Versions, request: m.TxnRequest) -> None:
     """Reject a writing transaction that would stall every member."""
     work = _Work(store)
@@ -230,14 +250,15 @@ def check_work(store: Versions, request: m.TxnRequest) -> None:
 
 
 def _records_exceed(store: Versions, keys: Iterable[bytes], bytes_max: int) -> bool:
-    records = map(store.record, filter(None, map(store.index.newest, keys)))
-    return any(total > bytes_max for total in accumulate(map(len, records)))
+    sizes = map(store.sizes.get, filter(None, map(store.index.newest, keys)))
+    return any(total > bytes_max for total in accumulate(sizes))
 
 
 class _Work:
     """The stored data that a transaction touches, summed over both branches."""
 
     def __init__(self, store: Versions) -> None:
+        self._store = store
         self._index = store.index
         self.keys_read = 0
         self.keys_returned = 0
@@ -258,14 +279,16 @@ class _Work:
         """Yield a key for every record that the compares read."""
         for compare in self._compares:
             if compare.range_end:
-                yield from self._index.live(compare.key, end_of(compare.range_end))
+                yield from self._index.live(
+                    compare.key, end_of(compare.range_end), 1 if tests_existence(compare) else 0
+                )
             elif compare.target != _MOD:
                 yield compare.key
 
     def add_txn(self, request: m.TxnRequest) -> None:
         self.operations += len(request.success) + len(request.failure)
         self._compares += request.compare
-        self.keys_read += sum(map(self._count, request.compare))
+        self.keys_read += sum(keys_compared(self._store, one) for one in request.compare if one.range_end)
         for op in (*request.success, *request.failure):
             if op.request_range is not None:
                 self._add_range(op.request_range)
@@ -292,5 +315,5 @@ class _Work:
         elif not request.count_only:
             self.keys_returned += min(request.limit, count) if request.limit > 0 else count
 
-    def _count(self, span: m.Compare | m.RangeRequest | m.DeleteRangeRequest) -> int:
+    def _count(self, span: m.RangeRequest | m.DeleteRangeRequest) -> int:
         return self._index.count_live(span.key, end_of(span.range_end)) if span.range_end else 0

@@ -24,7 +24,7 @@ from trioetcd.storage.mvcc.index import KeyIndex
 from trioetcd.storage.mvcc.obsolete import ObsoleteRecords
 from trioetcd.storage.mvcc.records import HEAD_BYTES
 from trioetcd.storage.mvcc.revision import TOMBSTONE, record_key
-from trioetcd.storage.mvcc.sizes import RecordSizes
+from trioetcd.storage.mvcc.scan import Scanned
 from trioetcd.storage.schema import META_COMPACT_FINISHED, META_COMPACT_SCHEDULED
 from trioetcd.storage.writes import PendingWrites
 
@@ -47,9 +47,9 @@ class Compaction:
     """The compact revision, and the progress of discarding older history."""
 
     def __init__(
-        self, *, engine: Engine, writes: PendingWrites, counts: OpCounts, sizes: RecordSizes, cache: RecordCache
+        self, *, engine: Engine, writes: PendingWrites, counts: OpCounts, scanned: Scanned, cache: RecordCache
     ) -> None:
-        self._sizes = sizes
+        self._sizes, self._heads = scanned.sizes, scanned.heads
         self._cache = cache
         self._engine = engine
         self._counts = counts
@@ -153,6 +153,7 @@ class Compaction:
 
     def _mark_obsolete(self, rev: int) -> None:
         size_bytes = HEAD_BYTES + len(self._key) if rev & TOMBSTONE else self._sizes.pop(rev)
+        self._heads.pop(rev, None)
         self.obsolete.add(rev, size_bytes)
         self.dropped_bytes += size_bytes
         self._counts.compacted_keys += 1

@@ -122,6 +122,11 @@ class KeyIndex:
         """Return the live keys in a range, in order. A `limit` of 0 means no limit."""
         return self._live.between(key, end, limit or len(self._live))
 
+    def start_of_last(self, key: bytes, end: bytes | None, count: int) -> bytes:
+        """Return the start of the part of a range that has its last `count` live keys, or `key` if it has no more."""
+        low, high = bounds(self._live, key, end)
+        return self._live[high - count] if high - low > count else key
+
     def share_live(self, key: bytes, end: bytes | None) -> SortedKeys:
         """Return the live keys in a range, copy-on-write."""
         return self._live.shared(*bounds(self._live, key, end))

@@ -17,7 +17,8 @@ The options of a range combine as they do in etcd:
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import islice
 from operator import itemgetter
 from typing import Any, Final, TypeVar
 
@@ -28,7 +29,7 @@ from trioetcd.slicing import Allowance, Slices, Unfinished, first_slice
 from trioetcd.storage.containers import untracked
 from trioetcd.storage.mvcc.compaction import Compaction
 from trioetcd.storage.mvcc.encodings import ENCODERS
-from trioetcd.storage.mvcc.records import decode_record, decode_without_value, read_head
+from trioetcd.storage.mvcc.records import decode_record, read_head, without_value
 from trioetcd.storage.mvcc.revision import main_of, position_after
 from trioetcd.storage.mvcc.sort_runs import sort_runs
 from trioetcd.storage.mvcc.versions import RecordView, Versions, end_of
@@ -38,6 +39,7 @@ T = TypeVar("T")
 HELD_BYTES_MAX: Final = 256 << 20
 """The memory limit for one response: a pointer per key, plus the values if it is sorted by value."""
 _POINTER_BYTES: Final = 8
+HELD_KEYS_MAX: Final = HELD_BYTES_MAX // _POINTER_BYTES
 _SCAN_AHEAD: Final = 16
 """Keys scanned beyond a limit, since some may not have existed at the position."""
 _FIRST: Final = itemgetter(0)
@@ -115,11 +117,13 @@ class Reader:
         if request.revision > 0:
             position = position_after(request.revision)
         limit = request.limit
-        if request.range_end:
-            revs, count = yield from self._scan(request.key, end_of(request.range_end), position, _needed(request))
-        else:
+        if not request.range_end:
             rev = self._store.index.before(request.key, position)
             revs, count = ([rev], 1) if rev else ([], 0)
+        elif (needed := _needed(request)) and request.sort_order == _DESCEND:
+            revs, count = yield from self._scan_last(request.key, end_of(request.range_end), position, needed)
+        else:
+            revs, count = yield from self._scan(request.key, end_of(request.range_end), position, needed)
         if request.count_only:
             return m.RangeResponse(header, [], False, count)
         if has_filters(request):
@@ -135,18 +139,39 @@ class Reader:
         return m.RangeResponse(header, kvs, more, count)
 
     def all_match(
-        self, key: bytes, range_end: bytes, position: int, matches: Callable[[m.KeyValue], bool]
+        self, key: bytes, end: bytes | None, position: int, matches: Callable[[m.KeyValue], bool], *, with_values: bool
     ) -> Slices[bool | None]:
-        """Return whether every key of a range matches, or None if the range is empty."""
-        held_bytes = self._held_bytes
-        revs, _ = yield from self._scan(key, end_of(range_end), position, None)
-        self._held_bytes = held_bytes
-        for rev in revs:
-            if self._allowance.is_spent:
-                yield from self._pause()
-            if not matches(decode_record(self._record(rev))):
+        """Return whether every key of a range matches, or None if the range is empty. Stops at the first mismatch."""
+        found = None
+        start: bytes | None = key
+        while start is not None:
+            revs, start = yield from self._next_run(start, end, position)
+            for rev in revs:
+                if self._allowance.is_spent:
+                    yield from self._pause()
+                if not matches(decode_record(self._record(rev) if with_values else self._head(rev))):
+                    return False
+                found = True
+        return found
+
+    def is_empty(self, key: bytes, end: bytes | None, position: int) -> Slices[bool]:
+        """Return whether a range has no keys."""
+        start: bytes | None = key
+        while start is not None:
+            revs, start = yield from self._next_run(start, end, position)
+            if revs:
                 return False
-        return True if revs else None
+        return True
+
+    def _next_run(self, key: bytes, end: bytes | None, position: int) -> Slices[tuple[list[int], bytes | None]]:
+        """Return the revisions of a few keys from the start of a range, and the key to resume from."""
+        if self._allowance.is_spent:
+            yield from self._pause()
+        store, keys_max = self._store, min(self._allowance.keys, _SCAN_AHEAD)
+        with_deleted = store.journal.may_have_deletions(position)
+        revs, resume, cost = store.index.scan(key, end, position, keys_max, with_deleted=with_deleted)
+        self._allowance.keys -= 1 + cost
+        return revs, resume
 
     def _pause(self) -> Slices[None]:
         store = self._store
@@ -157,6 +182,13 @@ class Reader:
 
     def _record(self, rev: int) -> bytes:
         record = self._store.record(rev)
+        self._allowance.records -= 1
+        self._allowance.size_bytes -= len(record)
+        return record
+
+    def _head(self, rev: int) -> bytes:
+        """Like `_record`, but the value may be missing."""
+        record = self._store.heads.get(rev) or self._store.record(rev)
         self._allowance.records -= 1
         self._allowance.size_bytes -= len(record)
         return record
@@ -197,6 +229,17 @@ class Reader:
             revs += found
         return revs, count
 
+    def _scan_last(self, key: bytes, end: bytes | None, position: int, needed: int) -> Slices[tuple[list[int], int]]:
+        """Like `_scan`, but return at least the last `needed` keys. Some live keys may be newer than the position."""
+        _, count = yield from self._scan(key, end, position, 0)
+        held_bytes, live_keys = self._held_bytes, needed
+        while True:
+            start = self._store.index.start_of_last(key, end, live_keys)
+            revs, _ = yield from self._scan(start, end, position, None)
+            if len(revs) >= min(needed, count) or start == key:
+                return revs, count
+            self._held_bytes, live_keys = held_bytes, 4 * live_keys
+
     def _filter(self, revs: list[int], request: m.RangeRequest) -> Slices[list[int]]:
         min_mod, max_mod = request.min_mod_revision, request.max_mod_revision or math.inf
         min_create, max_create = request.min_create_revision, request.max_create_revision or math.inf
@@ -204,7 +247,7 @@ class Reader:
         for rev in revs:
             if self._allowance.is_spent:
                 yield from self._pause()
-            create, mod, _, _, _ = read_head(self._record(rev))
+            create, mod, _, _, _ = read_head(self._head(rev))
             if min_mod <= mod <= max_mod and min_create <= create <= max_create:
                 kept.append(rev)
         return kept
@@ -241,7 +284,7 @@ class Reader:
                 self._hold(len(value))
                 run.append((value, rev))
             else:
-                run.append((read_head(self._record(rev))[_HEAD_FIELDS[target]], rev))
+                run.append((read_head(self._head(rev))[_HEAD_FIELDS[target]], rev))
         yield run
 
     def _load_now(self, revs: list[int], request: m.RangeRequest, encoding: Encoding | None) -> list[Any] | None:
@@ -249,9 +292,7 @@ class Reader:
         store, allowance = self._store, self._allowance
         if revs and (self._view is not None or len(revs) > allowance.records):
             return None
-        if request.keys_only:
-            encoding = None
-        load = store.cache.load
+        load = self._load_head if request.keys_only else store.cache.load
         loaded: list[bytes] = []
         for rev in revs:
             if allowance.size_bytes <= 0:
@@ -260,56 +301,68 @@ class Reader:
             allowance.size_bytes -= len(data)
             loaded.append(data)
         allowance.records -= len(revs)
-        if encoding is not None:
-            return loaded
-        return [*map(decode_without_value if request.keys_only else decode_record, loaded)]
+        return loaded if encoding is not None else [*map(decode_record, loaded)]
+
+    def _load_head(self, rev: int, encoding: Encoding | None) -> bytes:
+        record = self._store.heads.get(rev) or self._store.cache.load(rev)
+        head = without_value(record)
+        self._allowance.size_bytes -= len(record) - len(head)
+        return head if encoding is None else ENCODERS[encoding](head)
 
     def _load_later(self, revs: list[int], request: m.RangeRequest) -> Slices[StoredKvs]:
         self._allowance.records -= 1
         while self._view is None or self._allowance.is_spent:
             yield from self._pause()
-        return StoredKvs(revs, self._view, with_values=not request.keys_only)
+        return StoredKvs(revs, self._view, self._store.heads if request.keys_only else None)
 
 
 def _needed(request: m.RangeRequest) -> int | None:
-    """Return the number of leading keys needed to build the response, or None if all are needed."""
+    """Return how many keys the response needs from the end of the range that it starts with, or None for all."""
     if request.count_only:
         return 0
     if request.limit <= 0 or has_filters(request):
         return None
-    if request.sort_order == _NONE or (request.sort_target == _KEY and request.sort_order != _DESCEND):
+    if request.sort_order == _NONE or request.sort_target == _KEY:
         return request.limit + 1  # the extra key decides `more`
     return None
 
 
 class StoredKvs(Sequence[m.KeyValue]):
-    """The key-value pairs of a large response, loaded on demand. Encoders accept it in place of a list."""
+    """The key-value pairs of a large response, loaded on demand. Encoders accept it in place of a list.
 
-    def __init__(self, revs: Sequence[int], view: RecordView, *, with_values: bool) -> None:
+    Given the store's `heads`, it omits the values.
+    """
+
+    def __init__(self, revs: Sequence[int], view: RecordView, heads: Mapping[int, bytes] | None) -> None:
         self._revs = revs
         self._view = view
-        self._with_values = with_values
-        self._decode = decode_record if with_values else decode_without_value
+        self._heads = heads
 
     def __len__(self) -> int:
         return len(self._revs)
 
     def __getitem__(self, index: Any) -> Any:
-        if isinstance(index, slice):
-            return [self._decode(self._view.record(rev)) for rev in self._revs[index]]
-        return self._decode(self._view.record(self._revs[index]))
+        revs = self._revs[index] if isinstance(index, slice) else [self._revs[index]]
+        kvs = [kv for part in StoredKvs(revs, self._view, self._heads).slices() for kv in part]
+        return kvs if isinstance(index, slice) else kvs[0]
 
     def slices(self, encoding: Encoding | None = None) -> Iterator[list[Any]]:
         """Yield the pairs one slice at a time. With an `encoding` they may be `EncodedKv`."""
-        records_max, bytes_max = self._view.slice_size.records, self._view.slice_size.size_bytes
-        convert = ENCODERS[encoding] if encoding is not None and self._with_values else self._decode
-        kvs: list[Any] = []
-        read_bytes = 0
-        for record in map(self._view.record, self._revs):
-            kvs.append(convert(record))
-            read_bytes += len(record)
-            if len(kvs) >= records_max or read_bytes >= bytes_max:
-                yield kvs
-                kvs, read_bytes = [], 0
-        if kvs:
-            yield kvs
+        convert = decode_record if encoding is None else ENCODERS[encoding]
+        for records in self._record_slices():
+            yield [*map(convert, records if self._heads is None else map(without_value, records))]
+
+    def _record_slices(self) -> Iterator[list[bytes]]:
+        size, heads, read = self._view.slice_size, self._heads, self._view.record
+        found = map(read, self._revs) if not heads else (heads.get(rev) or read(rev) for rev in self._revs)
+        while True:
+            records: list[bytes] = []
+            bytes_left = size.size_bytes
+            for record in islice(found, size.records):
+                records.append(record)
+                bytes_left -= len(record)
+                if bytes_left <= 0:
+                    break
+            if not records:
+                return
+            yield records

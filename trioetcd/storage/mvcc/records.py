@@ -37,9 +37,9 @@ def decode_record(raw: bytes) -> KeyValue:
     return KeyValue(raw[HEAD_BYTES:end], create, mod, version, raw[end:], lease)
 
 
-def decode_without_value(raw: bytes) -> KeyValue:
-    create, mod, version, lease, key_bytes = read_head(raw)
-    return KeyValue(raw[HEAD_BYTES : HEAD_BYTES + key_bytes], create, mod, version, b"", lease)
+def without_value(raw: bytes) -> bytes:
+    """Return the same record with an empty value."""
+    return raw[: HEAD_BYTES + read_lease(raw)[1]]
 
 
 def key_of(raw: bytes) -> bytes:

@@ -10,6 +10,7 @@ from trioetcd.slicing import Slices
 from trioetcd.storage.containers import SHARDS, Shards, empty_shards
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.leases import Lease, LeaseTable, load_leases
+from trioetcd.storage.mvcc.heads import LARGE_RECORD_BYTES, LargeHeads
 from trioetcd.storage.mvcc.index import KeyIndex
 from trioetcd.storage.mvcc.records import HEAD_BYTES, read_lease
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, TOMBSTONE, main_of
@@ -29,6 +30,7 @@ class Scanned(NamedTuple):
     leased: Shards[Lease]  # the lease of each key that has one
     record_bytes: int
     sizes: RecordSizes
+    heads: LargeHeads
 
 
 def scan_in_slices(engine: Reader, keys_max: int | None = None) -> Slices[Scanned]:
@@ -42,7 +44,7 @@ def scan_in_slices(engine: Reader, keys_max: int | None = None) -> Slices[Scanne
     seen = _Seen()
     index = yield from KeyIndex.build(_scan(engine, leases, leased, seen), keys_max)
     yield from _attach(index, leased, keys_max)
-    return Scanned(index, main_of(seen.newest), leases, leased, seen.record_bytes, seen.sizes)
+    return Scanned(index, main_of(seen.newest), leases, leased, seen.record_bytes, seen.sizes, seen.heads)
 
 
 def _attach(index: KeyIndex, leased: Shards[Lease], keys_max: int | None) -> Slices[None]:
@@ -62,6 +64,7 @@ class _Seen:
         self.newest = FIRST_REVISION << MAIN_SHIFT
         self.record_bytes = 0
         self.sizes = RecordSizes()
+        self.heads = LargeHeads()
 
 
 def _scan(engine: Reader, leases: LeaseTable, leased: Shards[Lease], seen: _Seen) -> Iterator[tuple[bytes, int]]:
@@ -76,8 +79,11 @@ def _scan(engine: Reader, leases: LeaseTable, leased: Shards[Lease], seen: _Seen
             leased[crc32(key) % SHARDS][key] = lease
         elif has_leases:
             leased[crc32(key) % SHARDS].pop(key, None)
-        seen.record_bytes += len(raw)
+        size_bytes = len(raw)
+        seen.record_bytes += size_bytes
         if not rev & TOMBSTONE:
-            add_size(rev, len(raw))
+            add_size(rev, size_bytes)
+            if size_bytes >= LARGE_RECORD_BYTES:
+                seen.heads.offer(rev, raw)
         yield key, rev
     seen.newest = rev

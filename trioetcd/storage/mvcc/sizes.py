@@ -28,6 +28,12 @@ class RecordSizes:
             items = self._buckets[rev >> BUCKET_SHIFT] = array("Q")
         items.append((rev & OFFSET_MASK) << _SIZE_BITS | size_bytes)
 
+    def get(self, rev: int) -> int:
+        """Return a record's size."""
+        first, items = (rev & OFFSET_MASK) << _SIZE_BITS, self._buckets[rev >> BUCKET_SHIFT]
+        size_bytes = items[bisect_left(items, first)] - first
+        return self._large[rev] if size_bytes == _LARGE else size_bytes
+
     def pop(self, rev: int) -> int:
         """Remove a record and return its size."""
         number, first = rev >> BUCKET_SHIFT, (rev & OFFSET_MASK) << _SIZE_BITS

@@ -24,8 +24,9 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.slicing import UNLIMITED, Allowance, Slices, Unfinished, run_to_completion
 from trioetcd.storage.leases import Leases
-from trioetcd.storage.mvcc.checks import KeySpans
+from trioetcd.storage.mvcc.checks import KeySpans, keys_compared, tests_existence
 from trioetcd.storage.mvcc.reader import Reader, start_read
+from trioetcd.storage.mvcc.records import decode_record
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, changes_between
 from trioetcd.storage.mvcc.versions import Versions, end_of
 
@@ -48,6 +49,7 @@ _FIELDS: Final = {
 _VALUE: Final = int(m.CompareTarget.VALUE)
 _MOD: Final = int(m.CompareTarget.MOD)
 _ZERO: Final = m.KeyValue()
+_EXISTING: Final = m.KeyValue(create_revision=1, mod_revision=1, version=1)
 _BYTES_PER_KEY: Final = 4096
 """Reading this many bytes of a compared record counts as one more key against `Versions.keys_left`."""
 
@@ -179,7 +181,7 @@ def _decide(store: Versions, request: m.TxnRequest, decisions: list[bool], ops: 
 
 def _holds_now(store: Versions, compare: m.Compare) -> bool:
     if compare.range_end:
-        store.keys_left -= store.index.count_live(compare.key, end_of(compare.range_end))
+        store.keys_left -= keys_compared(store, compare)
         allowance = Allowance(UNLIMITED)
         result = run_to_completion(_holds_for_range(Reader(store, allowance), compare, store.position))
         store.keys_left -= (UNLIMITED.size_bytes - allowance.size_bytes) // _BYTES_PER_KEY
@@ -189,14 +191,17 @@ def _holds_now(store: Versions, compare: m.Compare) -> bool:
         return _holds_for_missing(compare)
     if compare.target == _MOD and (holds := _OPERATORS.get(compare.result)):  # the index has it: no record is read
         return holds(rev >> MAIN_SHIFT, compare.mod_revision or 0)
-    kv = store.load(rev)
-    store.keys_left -= 1 + len(kv.value) // _BYTES_PER_KEY
-    return _holds(compare, kv)
+    record = (compare.target != _VALUE and store.heads.get(rev)) or store.cache.load(rev)
+    store.keys_left -= 1 + len(record) // _BYTES_PER_KEY
+    return _holds(compare, decode_record(record))
 
 
 def _holds_for_range(reader: Reader, compare: m.Compare, position: int) -> Slices[bool]:
-    range_end = compare.range_end or compare.key + b"\0"
-    holds = yield from reader.all_match(compare.key, range_end, position, partial(_holds, compare))
+    key, end = compare.key, end_of(compare.range_end or compare.key + b"\0")
+    if tests_existence(compare):
+        return _holds(compare, _ZERO if (yield from reader.is_empty(key, end, position)) else _EXISTING)
+    with_values = compare.target == _VALUE
+    holds = yield from reader.all_match(key, end, position, partial(_holds, compare), with_values=with_values)
     return _holds_for_missing(compare) if holds is None else holds
 
 

@@ -23,6 +23,7 @@ from trioetcd.storage.mvcc.cache import RecordCache
 from trioetcd.storage.mvcc.compaction import Compaction
 from trioetcd.storage.mvcc.counts import OpCounts
 from trioetcd.storage.mvcc.deletion import IndexInDeletion, PendingDeletion
+from trioetcd.storage.mvcc.heads import LARGE_RECORD_BYTES
 from trioetcd.storage.mvcc.index import FROM_KEY
 from trioetcd.storage.mvcc.journal import KeyJournal
 from trioetcd.storage.mvcc.records import (
@@ -99,8 +100,9 @@ class Versions:
         self._leases = leases
         self.counts = counts
         self.cache: Final = RecordCache(self._read, cache_bytes)
-        self.compaction = Compaction(engine=engine, writes=writes, counts=counts, sizes=scanned.sizes, cache=self.cache)
-        self._sizes = scanned.sizes
+        self.compaction = Compaction(engine=engine, writes=writes, counts=counts, scanned=scanned, cache=self.cache)
+        self.sizes: Final = scanned.sizes
+        self.heads: Final = scanned.heads
         self.changes: list[Change] = []  # for `take_changes`
         self.record: Final = self.cache.peek
         self.is_watched = True
@@ -140,7 +142,7 @@ class Versions:
         self.position = rev + STEP
         previous = self.index.add(key, rev)
         if previous:
-            create, _, version, previous_lease, _ = read_head(self.cache.load(previous))
+            create, _, version, previous_lease, _ = read_head(self.heads.get(previous) or self.cache.load(previous))
             if previous_lease:
                 self._leases.detach(key)
         else:
@@ -161,9 +163,12 @@ class Versions:
 
     def _write(self, rev: int, record: bytes) -> None:
         self._writes.values[record_key(rev)] = record
-        self.record_bytes += len(record)
+        size_bytes = len(record)
+        self.record_bytes += size_bytes
         if not rev & TOMBSTONE:
-            self._sizes.add(rev, len(record))
+            self.sizes.add(rev, size_bytes)
+            if size_bytes >= LARGE_RECORD_BYTES:
+                self.heads.offer(rev, record)
 
     def delete_range(self, key: bytes, range_end: bytes) -> None:
         self.counts.deletes += 1

@@ -1,0 +1,26 @@
+"""The heads of large records, so that a request that needs no value does not pay for reading one.
+
+A head is a record without its value, which is itself a valid record. Keys-only ranges, filters, most sorts and
+comparisons, and puts need only heads. Smaller records are cheap enough to read whole.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from trioetcd.storage.mvcc.records import HEAD_BYTES, without_value
+
+_OVERHEAD_BYTES: Final = 130  # a `bytes` object, an int, and their dict slot
+_SHARE: Final = 64
+"""A head is kept if it takes at most this fraction of its record's size in memory."""
+LARGE_RECORD_BYTES: Final = _SHARE * (HEAD_BYTES + _OVERHEAD_BYTES)
+"""About 10 KiB. No smaller record has its head kept."""
+
+
+class LargeHeads(dict[int, bytes]):
+    """Maps revisions (the numbers of `mvcc.revision`) to heads. Compaction removes them."""
+
+    def offer(self, rev: int, record: bytes) -> None:
+        head = without_value(record)
+        if _SHARE * (len(head) + _OVERHEAD_BYTES) <= len(record):
+            self[rev] = head
