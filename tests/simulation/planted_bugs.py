@@ -370,9 +370,8 @@ BUGS = [
     Bug(
         "role-delete-not-persisted-for-users",
         "changes",
-        "        if request.role in user.roles:\n            state.put_user(_without_role(user, request.role))\n",
-        "        if request.role in user.roles:\n"
-        "            state.users[user.name] = _without_role(user, request.role)\n",
+        "request.role):\n        state.put_user(_without_role(user, request.role))\n",
+        "request.role):\n        state.users[user.name] = _without_role(user, request.role)\n",
     ),
     Bug(
         "large-batch-written-in-parts",

@@ -97,7 +97,7 @@ LIMITS = {
     COMPACTION_SLICE: [(2,)],
     "trioetcd.storage.mvcc.hash._HASHES_KEPT": [1],
     "trioetcd.storage.mvcc.journal.ENTRIES_MAX": [8],
-    "trioetcd.storage.mvcc.range_index._RECENT_MAX": [0, 1],
+    "trioetcd.storage.mvcc.heads._SHARE": [0, 1],
     "trioetcd.storage.mvcc.sort_runs.FOLLOWED_MAX": [2],
     "trioetcd.storage.mvcc.sort_runs._MERGED_PER_SLICE": [2],
     "trioetcd.storage.mvcc.watch_delivery.MESSAGE_BYTES_MAX": [600],

@@ -55,7 +55,7 @@ LIMITS = {
     "trioetcd.storage.machine._FLUSH_SLICE_KEYS": [3],
     "trioetcd.storage.mvcc.hash._HASHES_KEPT": [1],
     "trioetcd.storage.mvcc.journal.ENTRIES_MAX": [8],
-    "trioetcd.storage.mvcc.range_index._RECENT_MAX": [0, 1],
+    "trioetcd.storage.mvcc.heads._SHARE": [0, 1],
     "trioetcd.storage.mvcc.reader._SCAN_AHEAD": [1],
     "trioetcd.storage.mvcc.sizes._SIZE_BITS": [9],
     "trioetcd.storage.mvcc.sort_runs.FOLLOWED_MAX": [2],

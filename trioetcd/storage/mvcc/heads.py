@@ -13,12 +13,14 @@ from trioetcd.storage.mvcc.records import HEAD_BYTES, without_value
 _OVERHEAD_BYTES: Final = 130  # a `bytes` object, an int, and their dict slot
 _SHARE: Final = 64
 """A head is kept if it takes at most this fraction of its record's size in memory."""
-LARGE_RECORD_BYTES: Final = _SHARE * (HEAD_BYTES + _OVERHEAD_BYTES)
-"""About 10 KiB. No smaller record has its head kept."""
 
 
 class LargeHeads(dict[int, bytes]):
     """Maps revisions (the numbers of `mvcc.revision`) to heads. Compaction removes them."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.record_bytes_min = _SHARE * (HEAD_BYTES + _OVERHEAD_BYTES)  # about 10 KiB; no need to offer smaller ones
 
     def offer(self, rev: int, record: bytes) -> None:
         head = without_value(record)

@@ -10,7 +10,7 @@ from trioetcd.slicing import Slices
 from trioetcd.storage.containers import SHARDS, Shards, empty_shards
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.leases import Lease, LeaseTable, load_leases
-from trioetcd.storage.mvcc.heads import LARGE_RECORD_BYTES, LargeHeads
+from trioetcd.storage.mvcc.heads import LargeHeads
 from trioetcd.storage.mvcc.index import KeyIndex
 from trioetcd.storage.mvcc.records import HEAD_BYTES, read_lease
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, TOMBSTONE, main_of
@@ -70,7 +70,7 @@ class _Seen:
 def _scan(engine: Reader, leases: LeaseTable, leased: Shards[Lease], seen: _Seen) -> Iterator[tuple[bytes, int]]:
     """Yield each record's key and revision. This loop dominates startup time, so helper calls are inlined."""
     rev, number_of, read, add_size = seen.newest, int.from_bytes, read_lease, seen.sizes.add
-    has_leases = bool(leases)
+    has_leases, large_bytes = bool(leases), seen.heads.record_bytes_min
     for record, raw in engine.range(REVISION_PREFIX, prefix_end(REVISION_PREFIX)):
         rev = number_of(record[1:], "big")  # inlined `revision_of_record`
         lease_id, key_bytes = read(raw)
@@ -83,7 +83,7 @@ def _scan(engine: Reader, leases: LeaseTable, leased: Shards[Lease], seen: _Seen
         seen.record_bytes += size_bytes
         if not rev & TOMBSTONE:
             add_size(rev, size_bytes)
-            if size_bytes >= LARGE_RECORD_BYTES:
+            if size_bytes >= large_bytes:
                 seen.heads.offer(rev, raw)
         yield key, rev
     seen.newest = rev

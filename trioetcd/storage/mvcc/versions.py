@@ -23,7 +23,6 @@ from trioetcd.storage.mvcc.cache import RecordCache
 from trioetcd.storage.mvcc.compaction import Compaction
 from trioetcd.storage.mvcc.counts import OpCounts
 from trioetcd.storage.mvcc.deletion import IndexInDeletion, PendingDeletion
-from trioetcd.storage.mvcc.heads import LARGE_RECORD_BYTES
 from trioetcd.storage.mvcc.index import FROM_KEY
 from trioetcd.storage.mvcc.journal import KeyJournal
 from trioetcd.storage.mvcc.records import (
@@ -167,7 +166,7 @@ class Versions:
         self.record_bytes += size_bytes
         if not rev & TOMBSTONE:
             self.sizes.add(rev, size_bytes)
-            if size_bytes >= LARGE_RECORD_BYTES:
+            if size_bytes >= self.heads.record_bytes_min:
                 self.heads.offer(rev, record)
 
     def delete_range(self, key: bytes, range_end: bytes) -> None:
