@@ -212,6 +212,7 @@ class _Tree:
             for event in (stop, self._components.membership.removed):
                 first.start_soon(cancel_at, event, first.cancel_scope)
             await self._member.publisher.wait_servable()
+            await self._member.self_healing.wait_promoted()
             is_servable = True
             first.cancel_scope.cancel()
         return is_servable

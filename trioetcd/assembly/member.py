@@ -118,7 +118,7 @@ class Assembly:
             election_timeout_seconds=config.election_timeout_ms / 1000,
             log=environment.log,
         )
-        self._self_healing = SelfHealing(config, environment, components, services, self.transport, self.publisher)
+        self.self_healing = SelfHealing(config, environment, components, services, self.transport, self.publisher)
         self._announcer = Announcer(
             machine=recovered.machine,
             transport=self.transport,
@@ -177,7 +177,7 @@ class Assembly:
             log=self._environment.log,
             overview=self._overview.get,
             isolates_errors=self._environment.contains_defects,
-            more_routes=self._self_healing.routes,
+            more_routes=self.self_healing.routes,
         )
 
     async def _wait_current(self) -> None:
@@ -233,7 +233,7 @@ class Assembly:
                 snapshotter=components.snapshotter,
             ).run,
             self._announcer.run,
-            *self._self_healing.tasks,
+            *self.self_healing.tasks,
             VersionMonitor(
                 machine=machine, transport=self.transport, leadership=leadership, proposals=proposals, log=log
             ).run,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import trio
+
 from trioetcd.config import MemberConfig
 from trioetcd.node.background.publish import Publisher
 from trioetcd.node.components import Components
@@ -28,6 +30,8 @@ class SelfHealing:
     ) -> None:
         self.routes: list[PeerRoute] = []
         self.tasks: list[Run] = []
+        self._is_promoted: trio.Event | None = None
+        self._timeout_seconds = config.request_timeout_seconds
         if not config.auto_replace:
             return
         from trioetcd.join.auto_replace import OwnPromotion  # noqa: PLC0415 # it loads the client
@@ -50,3 +54,10 @@ class SelfHealing:
             replacement_route(service, cluster_id=transport.local.cluster_id, timeouts=transport.timeouts)
         )
         self.tasks.append(promotion.run)
+        self._is_promoted = promotion.is_done
+
+    async def wait_promoted(self) -> None:
+        """Wait briefly for a pending promotion. Clients expect a voter at this address, and a learner rejects them."""
+        if self._is_promoted is not None:
+            with trio.move_on_after(self._timeout_seconds):
+                await self._is_promoted.wait()

@@ -225,12 +225,16 @@ class OwnPromotion:
         self._cluster = cluster
         self._wait_published = wait_published
         self._log = log
+        self.is_done = trio.Event()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Return once this member has the role of its former self, or has been removed."""
         task_status.started()
-        if not replaces_voter(self._member_id):
-            return
+        if replaces_voter(self._member_id):
+            await self._promote()
+        self.is_done.set()
+
+    async def _promote(self) -> None:
         await self._wait_published()
         if (own := self._machine.members.get(self._member_id)) is None or not own.is_learner:
             return

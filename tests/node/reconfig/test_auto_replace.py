@@ -127,6 +127,14 @@ async def test_every_member_in_turn_replaces_itself(autojump_clock, state, snaps
             assert member.parts.machine.members.is_removed(former)
 
 
+async def test_clients_never_meet_the_learner(autojump_clock):
+    async with healing_cluster(disk_seconds=0.05) as cluster:
+        await lose_disk(member := follower(cluster))
+        await member.start()
+        with trio.fail_after(5):
+            await member.client.put("the first request", "succeeds")
+
+
 async def test_no_credentials_are_needed(autojump_clock):
     async with healing_cluster(bcrypt_cost=4) as cluster:
         for request in (
