@@ -61,9 +61,6 @@ class Vacancies:
             index, vacancies = msgspec.msgpack.decode(stored, type=tuple[int, tuple[Vacancy, ...]])
             self._open = vacancies if index == changed_at else ()
 
-    def __len__(self) -> int:
-        return len(self._open)
-
     def at(self, peer_urls: Iterable[str]) -> Vacancy | None:
         urls = set(peer_urls)
         return next((one for one in self._open if urls.intersection(one.peer_urls)), None)
