@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import threading
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -16,6 +17,8 @@ from tests.harness.calls import make_leader, wait_for
 from tests.harness.certificates import Certificates
 from tests.harness.kubernetes import KubeApiServer
 from tests.harness.servers import Server, cluster_of, running
+from trioetcd.api import messages as m
+from trioetcd.client import Tls, blocking
 
 CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 CACHE_INITIALIZATIONS = "apiserver_watch_cache_initializations_total"
@@ -131,3 +134,45 @@ def test_watches_survive_a_killed_leader_and_a_rolling_restart(tmp_path: Path) -
             restart(member, f"stopping {member.name}")
         load.finish()
     assert load.events == {name: LIFECYCLE for names in load.completed for name in names}
+
+
+@pytest.mark.process
+@pytest.mark.timeout(600)
+def test_every_member_in_turn_loses_its_directory_and_replaces_itself(tmp_path: Path) -> None:
+    members = cluster_of("trioetcd", tmp_path, count=3, extra=["--auto-replace"])
+    certificates = Certificates(tmp_path, user="root")
+    certificates.secure(members)
+    api = KubeApiServer(members, certificates, tmp_path)
+    tls = Tls(ca=certificates.ca, cert=certificates.certificate, key=certificates.key)
+
+    def call(member: Server, request: object) -> Any:
+        with blocking.connect([member.client_url], tls=tls, transport="grpc") as client:
+            return client.call(request)
+
+    def voters() -> set[int]:
+        return {one.ID for one in call(members[0], m.MemberListRequest(linearizable=True)).members if not one.isLearner}
+
+    with running(*members):
+        call(members[0], m.AuthUserAddRequest(name="root", options=m.UserAddOptions(no_password=True)))
+        call(members[0], m.AuthUserGrantRoleRequest(user="root", role="root"))
+        call(members[0], m.AuthEnableRequest())
+        former = voters()
+        with ThreadPoolExecutor(WRITERS + 1) as pool, api:
+            load = Load(api, pool)
+            for member in members:
+                load.wait_for_progress()
+                member.kill()
+                shutil.rmtree(member.data_dir)
+                member.spawn()
+                member.wait_ready(180)
+                wait_for(lambda: len(voters()) == 3 or None, "the promotion", seconds_max=120, every=0.5)
+            load.wait_for_progress()
+            load.finish()
+        assert load.events == {name: LIFECYCLE for names in load.completed for name in names}
+        assert len(voters() - former) == 3
+        assert all(call(member, m.AuthStatusRequest()).enabled for member in members)
+
+        def have_equal_hashes() -> bool | None:
+            return len({call(member, m.HashRequest()).hash for member in members}) == 1 or None
+
+        wait_for(have_equal_hashes, "equal hashes", seconds_max=60, every=0.5)
