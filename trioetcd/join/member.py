@@ -16,6 +16,7 @@ from trioetcd.config import InitialMember, MemberConfig, StartRefused, Url, pars
 from trioetcd.join.membership import RETRY_SECONDS, Added, ChangeRefused, add_learner, promote, remove
 from trioetcd.log import Logger
 from trioetcd.parking import cancel_at
+from trioetcd.storage.vacancies import is_replacement
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -59,7 +60,7 @@ async def run_joining(
             await run(config, stop=stop, task_status=status)
             nursery.cancel_scope.cancel()
     except BaseException:
-        if added is not None and not status.is_up.is_set():
+        if added is not None and not _is_former_self(added.member) and not status.is_up.is_set():
             await _undo_add(cluster, added, log)
         raise
 
@@ -107,9 +108,16 @@ async def _add(client: Client, config: MemberConfig, log: Logger) -> Added:
             f"the other members cannot reach {local[0]}; set --initial-advertise-peer-urls and --listen-peer-urls to "
             "an address that they can reach"
         )
+    former = next((one for one in members if own.intersection(one.peerURLs) and _is_former_self(one)), None)
+    if config.auto_replace and former is not None:
+        return Added(former, tuple(members))  # the member replaces it when it starts (`auto_replace.py`)
     added = await add_learner(client, sorted(own), log.info)
     log.info("this member was added to the cluster as a learner", member_id=f"{added.member.ID:x}")
     return added
+
+
+def _is_former_self(member: m.Member) -> bool:
+    return bool(member.name) or is_replacement(member.ID)
 
 
 def _initial_cluster(added: Added, config: MemberConfig) -> tuple[InitialMember, ...]:

@@ -22,6 +22,7 @@ from tests.node.remedies import (
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.client import EtcdError
+from trioetcd.config import StartRefused
 from trioetcd.peer.errors import PeerRefused
 from trioetcd.peer.replacement import ReplacementClient
 from trioetcd.peer.requests import send
@@ -133,6 +134,12 @@ async def test_clients_never_meet_the_learner(autojump_clock):
         await member.start()
         with trio.fail_after(5):
             await member.client.put("the first request", "succeeds")
+
+
+async def test_a_member_whose_usual_command_is_join_replaces_itself(autojump_clock):
+    async with healing_cluster() as cluster:
+        await lose_disk(member := follower(cluster))
+        await join(cluster, member, cluster.leader())
 
 
 async def test_no_credentials_are_needed(autojump_clock):
@@ -362,6 +369,15 @@ async def test_a_former_self_that_still_runs_is_not_replaced(autojump_clock, see
         await lose_disk(member)
         await member.start()
         await wait_healed(cluster)
+
+
+async def test_a_refused_join_does_not_remove_the_former_self(autojump_clock):
+    async with healing_cluster() as cluster:
+        leader = cluster.leader()
+        before = listed(leader)
+        with pytest.RaisesGroup(pytest.RaisesExc(StartRefused, match="is still running")):
+            await join(cluster, twin_of(cluster, follower(cluster)), leader)
+        assert listed(leader) == before
 
 
 async def test_a_process_that_cannot_listen_removes_nobody(autojump_clock):
