@@ -1,8 +1,7 @@
 # A three-member cluster. Build contrib/docker/Dockerfile, load the image on your nodes, and run
 # `kubectl apply --filename trioetcd.yaml`. Clients connect to http://trioetcd:2379.
 #
-# If a Pod loses its volume, it fails to start until you replace its member:
-#   kubectl exec trioetcd-0 -- trioetcd member replace trioetcd-1 http://trioetcd-1.trioetcd-members:2380
+# If a Pod loses its volume, it replaces its member and copies the data from the other two (--auto-replace).
 apiVersion: v1
 kind: Service
 metadata:
@@ -78,6 +77,7 @@ spec:
             - --listen-peer-urls=http://0.0.0.0:2380
             - --initial-advertise-peer-urls=http://$(POD_NAME).trioetcd-members:2380
             - --listen-metrics-urls=http://0.0.0.0:2381  # serves probes before the cluster has quorum
+            - --auto-replace
             - --initial-cluster=trioetcd-0=http://trioetcd-0.trioetcd-members:2380,trioetcd-1=http://trioetcd-1.trioetcd-members:2380,trioetcd-2=http://trioetcd-2.trioetcd-members:2380
           env:
             - name: POD_NAME

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -139,7 +140,7 @@ def pods(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[Pod]]:
 
 
 @pytest.mark.parametrize("pods", [[PodNetwork.NAME_SERVER]], indirect=True)
-def test_pods_form_a_cluster_and_rejoin_with_new_addresses(pods: list[Pod]) -> None:
+def test_pods_form_a_cluster_and_rejoin_with_new_addresses_and_volumes(pods: list[Pod]) -> None:
     first, second, third = pods
     assert Path(f"/proc/{first.process.pid}").stat().st_uid == 65532
     third.delete()
@@ -148,6 +149,11 @@ def test_pods_form_a_cluster_and_rejoin_with_new_addresses(pods: list[Pod]) -> N
     third.wait_ready()
     first.delete()  # quorum now depends on the member with the new address
     assert third.execute("trioetcd", "get", "key", "--command-timeout=1m") == "key\nvalue\n"
+    shutil.rmtree(first.volume / "data")
+    first.start("10.244.0.20")
+    first.wait_ready()
+    second.delete()  # quorum now depends on the member that has replaced itself
+    assert first.execute("trioetcd", "get", "key", "--command-timeout=1m") == "key\nvalue\n"
 
 
 @pytest.mark.parametrize("pods", [[PodNetwork.DEAD_NAME_SERVER, PodNetwork.NAME_SERVER]], indirect=True)
