@@ -149,27 +149,27 @@ def test_every_member_in_turn_loses_its_directory_and_replaces_itself(tmp_path: 
         with blocking.connect([member.client_url], tls=tls, transport="grpc") as client:
             return client.call(request)
 
-    def voters() -> set[int]:
-        return {one.ID for one in call(members[0], m.MemberListRequest(linearizable=True)).members if not one.isLearner}
+    def voters(through: Server) -> set[int]:
+        return {one.ID for one in call(through, m.MemberListRequest(linearizable=True)).members if not one.isLearner}
 
     with running(*members):
         call(members[0], m.AuthUserAddRequest(name="root", options=m.UserAddOptions(no_password=True)))
         call(members[0], m.AuthUserGrantRoleRequest(user="root", role="root"))
         call(members[0], m.AuthEnableRequest())
-        former = voters()
+        former = voters(members[0])
         with ThreadPoolExecutor(WRITERS + 1) as pool, api:
             load = Load(api, pool)
-            for member in members:
+            for member, other in zip(members, [*members[1:], members[0]], strict=True):
                 load.wait_for_progress()
                 member.kill()
                 shutil.rmtree(member.data_dir)
                 member.spawn()
                 member.wait_ready(180)
-                wait_for(lambda: len(voters()) == 3 or None, "the promotion", seconds_max=120, every=0.5)
+                wait_for(lambda one=other: len(voters(one)) == 3 or None, "the promotion", seconds_max=120, every=0.5)
             load.wait_for_progress()
             load.finish()
         assert load.events == {name: LIFECYCLE for names in load.completed for name in names}
-        assert len(voters() - former) == 3
+        assert len(voters(members[0]) - former) == 3
         assert all(call(member, m.AuthStatusRequest()).enabled for member in members)
 
         def have_equal_hashes() -> bool | None:

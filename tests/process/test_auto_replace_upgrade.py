@@ -44,6 +44,8 @@ def wait_equal_voters(servers):
         rows = call(servers[0], "/v3/cluster/member/list", {}, seconds_max=30)["members"]
         if sorted((one.get("name", ""), "isLearner" in one) for one in rows) != [(one.name, False) for one in servers]:
             return None
+        if any(status(one).get("isLearner") for one in servers):  # it has yet to apply its promotion
+            return None
         return len({call(one, "/v3/maintenance/hash", {}, seconds_max=30)["hash"] for one in servers}) == 1 or None
 
     wait_for(are_equal, "voters with equal hashes", seconds_max=120, every=0.2)
