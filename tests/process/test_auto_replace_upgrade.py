@@ -82,7 +82,8 @@ def test_replacements_work_under_an_earlier_leader_and_survive_rollbacks(tmp_pat
         lost.spawn()
         lost.wait_ready(120)
         wait_equal_voters(servers)
-        assert (header := status(lost)["header"])["member_id"] != former
+        header = status(lost)["header"]
+        assert header["member_id"] != former
 
         lose_directory(lost)
         remove_former_self(lost, header, helper)

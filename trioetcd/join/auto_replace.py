@@ -94,8 +94,8 @@ async def _replace(
         added = await add_learner(peers, urls, report)
     except MemberNotFound as error:
         raise StartRefused(
-            f"{config.name} was removed from its cluster, which has no member at {','.join(urls)}: to add it again, "
-            "start it with `trioetcd join` instead of `trioetcd serve`"
+            f"{config.name} was removed from its cluster or never added, because no member has {','.join(urls)}: to "
+            "add it, start it with `trioetcd join` instead of `trioetcd serve`"
         ) from error
     except (ChangeRefused, EtcdError) as error:
         raise StartRefused(
