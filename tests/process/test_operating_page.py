@@ -107,10 +107,11 @@ def replace(page: Page, name: str) -> None:
     page.kill(name)
     replacing = page.talk(command)
     assert replacing.stdout is not None
-    said = next(line for line in replacing.stdout if "trioetcd join" in line)
+    said = next(line for line in replacing.stdout if "trioetcd serve" in line)
     listen = page.here("--listen-client-urls http://127.0.0.1:62379 --listen-peer-urls http://127.0.0.1:62380")
     advertise = page.here("--advertise-client-urls http://127.0.0.1:62379")
-    start = said.strip().replace("trioetcd", ".venv/bin/trioetcd", 1).replace("NAME", "m6").replace("...", "")
+    start = said.strip().replace("trioetcd", ".venv/bin/trioetcd", 1)
+    start = start.replace("--name 127.0.0.1", "--name m6").replace("127.0.0.1=", "m6=")
     page.start(f"{start} {listen} {advertise}")
     assert "is a voter" in replacing.stdout.read()
     assert replacing.wait() == 0

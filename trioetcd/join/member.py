@@ -88,7 +88,8 @@ async def _add_unless_stopped(cluster: Cluster, config: MemberConfig, stop: trio
         except ChangeRefused as refusal:
             raise StartRefused(str(refusal)) from refusal
         except (EtcdError, ValueError) as error:
-            hint = f"; {cluster.login_hint}" if str(error) == ErrorKind.USER_EMPTY.message else ""
+            is_denied = str(error) in (ErrorKind.USER_EMPTY.message, ErrorKind.PERMISSION_DENIED.message)
+            hint = f"; {cluster.login_hint}" if is_denied else ""
             where = ",".join(cluster.endpoints)
             raise StartRefused(f"the cluster at {where} did not accept this member: {error}{hint}") from error
         waiting.cancel_scope.cancel()

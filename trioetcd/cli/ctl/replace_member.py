@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from functools import partial
 from typing import Final
+from urllib.parse import urlsplit
 
 import click
 import trio
@@ -19,6 +21,7 @@ from trioetcd.join.replace import UnknownMember, replace_member
 
 RESPONSE_SECONDS: Final = 3.0
 """The timeout after which the old member is considered down."""
+_PLAIN_NAME: Final = re.compile(r"\w[\w.-]*", re.ASCII)
 
 
 class _Progress:
@@ -42,7 +45,7 @@ async def replace(call: Invocation, old: str, peer_urls: list[str]) -> None:
             old,
             peer_urls,
             is_running=partial(_is_reachable, call),
-            request_start=lambda added, leaving: report(_how_to_start(call, peer_urls, added, leaving)),
+            request_start=lambda added, _leaving: report(_how_to_start(added)),
             report=report,
         )
     except UnknownMember as error:
@@ -51,12 +54,29 @@ async def replace(call: Invocation, old: str, peer_urls: list[str]) -> None:
         raise Refusal(str(error)) from error
 
 
-def _how_to_start(call: Invocation, peer_urls: list[str], added: Added, leaving: m.Member | None) -> str:
-    endpoints = ",".join(url for one in added.members for url in one.clientURLs if one != leaving)
+def _how_to_start(added: Added) -> str:
+    """Describe a plain start. Unlike `join`, it uses only peer connections, so the new host needs no user."""
+    own = added.member
+    name = urlsplit(own.peerURLs[0]).hostname or ""
+    if not _PLAIN_NAME.fullmatch(name) or any(one.name == name for one in added.members):
+        name = f"{own.ID:x}"
+    labels = {own.ID: name}
+    for one in added.members:  # the names of the others are only labels here, but must be distinct
+        is_usable = _PLAIN_NAME.fullmatch(one.name) and one.name not in labels.values()
+        labels.setdefault(one.ID, one.name if is_usable else f"{one.ID:x}")
+    settings = {
+        "name": name,
+        "initial-advertise-peer-urls": ",".join(own.peerURLs),
+        "initial-cluster": ",".join(f"{labels[one.ID]}={url}" for one in added.members for url in one.peerURLs),
+        "initial-cluster-state": "existing",
+    }
+    flags = " ".join(f"--{flag} {shlex.quote(value)}" for flag, value in settings.items())
+    lines = "".join(f"ETCD_{flag.upper().replace('-', '_')}={shlex.quote(value)}\n" for flag, value in settings.items())
     return (
-        "start the new member on its host, unless it is already running:\n"
-        f"  trioetcd join {shlex.quote(endpoints or ','.join(call.settings.endpoints))} --name NAME "
-        f"--initial-advertise-peer-urls {shlex.quote(','.join(peer_urls))} ...\n"
+        "start the new member on its host, unless it is already running. Give it an empty data directory, its own "
+        "listen URLs, client URLs and certificates, and these flags:\n"
+        f"  trioetcd serve {flags}\n"
+        f"or add these lines to the end of its environment file:\n{lines}"
         "if it reuses the old member's address, the old start command also works with an empty data directory, "
         "provided that it uses `join` or its --initial-cluster lists a running member"
     )

@@ -31,6 +31,9 @@ def join(context: click.Context, /, cluster: str, **parameters: Any) -> None:
 
     The member is added as a learner and promoted once it has caught up. All `trioetcd serve` flags are accepted, and
     --initial-cluster is fetched from the cluster. To restart the member, use the same command or `trioetcd serve`.
+
+    Without --cacert and --cert, an https URL is reached with --trusted-ca-file and the member's own certificate. If
+    authentication is enabled, pass the credentials of a user with the root role.
     """
     with garbage.paused():
         from trioetcd.cli.member.join import join_production  # noqa: PLC0415 # it loads Trio, which help does not need
