@@ -72,6 +72,15 @@ def _new_network_namespace() -> Iterator[None]:
                 raise OSError(ctypes.get_errno(), "setns failed")
 
 
+@contextmanager
+def network_of(pid: int) -> Iterator[None]:
+    """Move this thread into the network namespace of a process that the test started."""
+    with _new_network_namespace(), Path(f"/proc/{pid}/ns/net").open("rb") as namespace:
+        if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), _CLONE_NEWNET):
+            raise OSError(ctypes.get_errno(), "setns failed")
+        yield
+
+
 def _ip(*commands: str, prefix: tuple[str, ...] = ()) -> None:
     subprocess.run([*prefix, require("ip"), "-batch", "-"], input="\n".join(commands), text=True, check=True)
 

@@ -1,4 +1,4 @@
-"""Three hosts for the tutorial, each a network namespace and a mount namespace. This requires root.
+"""Four hosts for the tutorial, each a network namespace and a mount namespace. This requires root.
 
 Each host has its own /etc, /opt, /home, /var/lib and /usr/local, and cannot reach the internet. The
 reader is an unprivileged user. Python, pip, useradd, curl and Prometheus are real. The programs in `stand_ins` replace:
@@ -22,9 +22,9 @@ from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from tests.harness.namespaces import pod_network
+from tests.harness.namespaces import network_of, pod_network
 
-ADDRESSES = ("10.244.0.11", "10.244.0.12", "10.244.0.13")
+ADDRESSES = ("10.244.0.11", "10.244.0.12", "10.244.0.13", "10.244.0.14")
 PYTHON = "/usr/bin/python3"
 SHARED = Path("/run/shared")
 """Where every host sees the test's directory."""
@@ -54,13 +54,13 @@ class Session:
 
     def __init__(self, folder: Path, first_pid: int) -> None:
         self._folder = folder
+        self._first_pid = first_pid
         self._enter = ["nsenter", f"--target={first_pid}", "--mount", "--net"]
 
     def attempt(self, block: str) -> subprocess.CompletedProcess[str]:
         """Run commands until the first one fails."""
-        save = (
-            'declare -p $(compgen -v | grep -E "^(HOST[0-9S]|SOURCE|PACKAGE|LEADER|ETCDCTL_.*)$") PATH; echo "cd $PWD"'
-        )
+        names = "HOST[0-9S]|SOURCE|OLD|PACKAGE|LEADER|ETCDCTL_.*"
+        save = f'declare -p $(compgen -v | grep -E "^({names})$") PATH; echo "cd $PWD"'
         script = f"touch ~/.session; . ~/.session\nset -eo pipefail\n{block}\n{{ {save}; }} > ~/.session"
         return subprocess.run(
             [*self._enter, "/usr/local/bin/ssh", ADDRESSES[0], f"bash -c {shlex.quote(script)}"],
@@ -87,12 +87,18 @@ class Session:
             assert time.monotonic() < deadline, f"{block}\n{done.stdout}{done.stderr}\n{self._logs()}"
             time.sleep(2)
 
+    @contextmanager
+    def tunnel(self) -> Iterator[None]:
+        """Stand in for `ssh -L`: the processes that the block starts share the first host's loopback interface."""
+        with network_of(self._first_pid):
+            yield
+
     def _logs(self) -> str:
         return "\n".join(f"{file.name}: {file.read_text()[-1500:]}" for file in sorted(self._folder.glob("*.log")))
 
 
 @contextmanager
-def three_hosts(folder: Path) -> Iterator[Session]:
+def four_hosts(folder: Path) -> Iterator[Session]:
     """Start the hosts. Their services stop when the block ends, or when this process dies."""
     folder.chmod(0o755)
     shutil.copytree(Path(__file__).with_name("stand_ins"), folder / "stand_ins")

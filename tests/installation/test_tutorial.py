@@ -1,4 +1,4 @@
-"""Runs docs/TUTORIAL.md on three hosts; `hosts` lists the stand-ins. These tests need root and a package index."""
+"""Runs docs/TUTORIAL.md on four hosts; `hosts` lists the stand-ins. These tests need root and a package index."""
 
 from __future__ import annotations
 
@@ -10,12 +10,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import trio
 
 from tests.harness.installs import prometheus_package
 from tests.harness.namespaces import require_namespaces
 from tests.harness.servers import REPOSITORY
 from tests.harness.tiers import Unavailable, require
-from tests.installation.hosts import ADDRESSES, PYTHON, SHARED, Session, three_hosts
+from tests.installation.hosts import ADDRESSES, PYTHON, SHARED, Session, four_hosts
+from tests.ui.browser import Identity, browsing, chromium
 from trioetcd import __version__
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(1200)]
@@ -26,6 +28,8 @@ PROGRAM_OUTPUT = "b'hello'\nother/ is not allowed\n"
 
 def blocks(name: str = "TUTORIAL.md") -> Iterator[str]:
     page = (REPOSITORY / "docs" / name).read_text()
+    for number, address in enumerate(ADDRESSES, 1):
+        page = page.replace(f"=10.0.0.{number}\n", f"={address}\n")
     return iter(re.findall(r"^```sh\n(.*?)^```$", page, re.MULTILINE | re.DOTALL))
 
 
@@ -52,18 +56,17 @@ def downloads(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def reader(downloads: Path, tmp_path: Path) -> Iterator[Session]:
     """A shell in the unpacked source distribution, which stands in for the clone."""
     shutil.copytree(downloads, tmp_path, dirs_exist_ok=True)
-    with three_hosts(tmp_path) as session:
+    with four_hosts(tmp_path) as session:
         session.run(f"tar -xf {SHARED / SDIST} && cd trioetcd-{__version__}")
         yield session
 
 
 def follow_until_the_program_runs(reader: Session, steps: Iterator[str], *, instead_of_building: str = "") -> str:
     """Run steps 1 to 6, and return the first status table."""
-    hosts = next(steps)
-    for number, address in enumerate(ADDRESSES, 1):
-        hosts = hosts.replace(f"=10.0.0.{number}\n", f"={address}\n")
-    reader.run(hosts)
-    assert reader.run(next(steps)).count("is ready") == 3
+    step_one = next(steps) + next(steps)
+    for directory in (".", ".", "~", "~/cluster/source"):  # the step may be repeated anywhere
+        assert reader.run(f"cd {directory}\n{step_one}").count("is ready") == 3
+        reader.run('test -f "$SOURCE/pyproject.toml"')
     reader.run(next(steps))
     building = next(steps)
     reader.run(instead_of_building or building)
@@ -84,9 +87,40 @@ def rows(table: str) -> list[dict[str, str]]:
     return [dict(zip(head, row, strict=True)) for row in cells]
 
 
+async def open_the_dashboard(browser: str, profile: Path, identity: Identity) -> None:
+    (url,) = re.findall(r"open (https://\S+/ui)", (REPOSITORY / "docs" / "TUTORIAL.md").read_text())
+    async with browsing(browser, profile, identity) as page:
+        await page.look()
+        await page.open(url)
+        await page.wait("document.querySelector('#state').textContent === 'All 3 members are up'")
+        await page.click("document.querySelector('nav a[href=\"#/keys\"]')")
+        await page.click("[...document.querySelectorAll('.keys a')].find(a => a.textContent.startsWith('app/'))")
+        await page.wait("document.querySelector('.keys').textContent.includes('hello')")
+
+
+def replace_a_host(reader: Session, steps: Iterator[str]) -> None:
+    """Run step 11."""
+    reader.run(next(steps))
+    _, _, apt, build, install, _, certificates, settings, *_ = blocks()
+    for block in (apt, build, install, certificates, settings):
+        reader.run(block)
+    read_the_output = "until grep -qs 'old start command' replace.log; do kill -0 $!; sleep 0.2; done\n"
+    assert "is a voter\nremoved" in reader.run(next(steps) + read_the_output + next(steps))
+    output = reader.run(next(steps))
+    assert [row["ENDPOINT"] for row in rows(output)] == [f"https://{ADDRESSES[n]}:2379" for n in (0, 1, 3)]
+    assert output.endswith(PROGRAM_OUTPUT)
+    reader.run(next(steps))
+    members = reader.run("trioetcd member list")
+    assert sorted(re.findall(r", started, (.+?), .*, false\n", members)) == [ADDRESSES[n] for n in (0, 1, 3)]
+    assert ADDRESSES[2] not in members + reader.run("cat /etc/default/trioetcd-backup /etc/prometheus/prometheus.yml")
+    reader.repeat(
+        f"""promtool query instant http://127.0.0.1:9090 'up{{instance="{ADDRESSES[3]}:2381"}}'""", {"=> 1": 1}
+    )
+
+
 def test_the_tutorial_works_as_written(reader: Session, tmp_path: Path, prometheus: Path) -> None:
     shutil.copytree(prometheus, tmp_path / "prometheus", symlinks=True, ignore=shutil.ignore_patterns("*.deb", "share"))
-    steps = blocks()
+    steps, browser = blocks(), chromium()
     before = rows(follow_until_the_program_runs(reader, steps))
     reader.run(next(steps))
     reader.repeat(next(steps), {})
@@ -95,10 +129,18 @@ def test_the_tutorial_works_as_written(reader: Session, tmp_path: Path, promethe
     killed = reader.run(next(steps))
     assert killed.endswith(PROGRAM_OUTPUT)
     after = rows(reader.repeat(next(steps), {"https://": 3}))
-    assert next(steps, None) is None
     (leader,) = (row["ENDPOINT"] for row in after if row["IS LEADER"] == "true")
     assert re.findall(r"Killing (\S+)", killed)[0] not in leader
     assert int(after[0]["RAFT TERM"]) > int(before[0]["RAFT TERM"])
+
+    (password,) = re.findall(r"Password: (\S+)", reader.run(next(steps)))
+    reader.run(f"sudo cp certs/root.p12 certs/ca.pem {SHARED}")
+    with reader.tunnel():
+        identity = Identity(tmp_path / "ca.pem", tmp_path / "root.p12", password)
+        trio.run(open_the_dashboard, browser, tmp_path / "profile", identity)
+
+    replace_a_host(reader, steps)
+    assert next(steps, None) is None
 
     peer_port = "curl -sS --cacert certs/ca.pem --cert certs/{0}.pem --key certs/{0}.key https://$HOST2:2380/version"
     assert "etcdserver" in reader.run(peer_port.format("$HOST1"))
