@@ -9,15 +9,18 @@ from pathlib import Path
 
 import pytest
 
-from tests.raft.simulate.bugs import BUGS, Bug
+from tests.raft.simulate.bugs import BUGS
 from tests.raft.simulate.checks import is_majority
-from tests.raft.simulate.runner import run_seed, run_seeds, seeds_until_found
+from tests.raft.simulate.runner import run_seed, run_seeds
 from tests.raft.simulate.world import STUCK_REMOVAL
+from tests.simulation.mutants import copy_sources, planted, run_test
+from tests.simulation.planted_bugs import Bug
 
 ROOT = Path(__file__).parent.parent.parent
 
 SEEDS = 2000
 SEEDS_TO_FIND_A_BUG_MAX = 500
+BUG_NAMED = {bug.name: bug for bug in BUGS}
 
 # Each of these must occur, or the runs would prove little.
 KINDS = (
@@ -52,14 +55,27 @@ def test_all_invariants_hold_in_every_run() -> None:
     assert [kind for kind in KINDS if summary.counts[kind] < SEEDS / 10] == []
 
 
+@pytest.fixture(scope="module")
+def copy(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("sources")
+    copy_sources(folder)
+    return folder
+
+
+def search(copy: Path, *, first_seed: int = 0) -> tuple[int, str] | None:
+    return run_test(copy, "raft", f"--seed={first_seed}", f"--count={SEEDS_TO_FIND_A_BUG_MAX}", "--seconds=inf")
+
+
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
 @pytest.mark.slow
-def test_the_simulation_detects_each_planted_bug(bug: Bug) -> None:
-    found = seeds_until_found(bug, limit=SEEDS_TO_FIND_A_BUG_MAX)
-    assert found is not None, f"the simulation missed a planted bug: {bug.breaks}"
-    print(f"{bug.name}: found by {found.seed + 1} seeds: {found.violation}")  # noqa: T201 (its numbers are a result: -rP shows them)
-    whole = run_seed(found.seed)
-    assert whole.violation is None, "the same seed must pass without the planted bug"
+def test_the_simulation_detects_each_planted_bug(bug: Bug, copy: Path) -> None:
+    with planted(bug, copy):
+        found = search(copy)
+    assert found is not None, "the simulation missed the bug"
+    seed, symptom = found
+    print(f"{bug.name}: found by {seed + 1} seeds: {symptom}")  # noqa: T201 (its numbers are a result: -rP shows them)
+    assert symptom.startswith("Violation: ")
+    assert run_seed(seed).violation is None, "the same seed must pass without the planted bug"
 
 
 def test_the_same_seed_produces_an_identical_run() -> None:
@@ -68,13 +84,12 @@ def test_the_same_seed_produces_an_identical_run() -> None:
 
 
 @pytest.mark.slow
-def test_a_failing_seed_reproduces_the_same_violation() -> None:
-    bug = next(bug for bug in BUGS if bug.name == "skip-log-matching")
-    first = seeds_until_found(bug, limit=SEEDS_TO_FIND_A_BUG_MAX)
-    assert first is not None
-    again = run_seed(first.seed, bug)
-    assert (again.steps, again.fingerprint) == (first.steps, first.fingerprint)
-    assert str(again.violation) == str(first.violation)
+def test_a_failing_seed_reproduces_the_same_violation(copy: Path) -> None:
+    with planted(BUG_NAMED["core-skip-log-matching"], copy):
+        first = search(copy)
+        assert first is not None
+        assert search(copy, first_seed=first[0]) == first
+        assert len({_simulate(f"--seed={first[0]}", root=copy, status=1) for _ in range(2)}) == 1
 
 
 def test_the_same_seed_produces_an_identical_run_in_another_process() -> None:
@@ -85,18 +100,19 @@ def test_the_same_seed_produces_an_identical_run_in_another_process() -> None:
     assert f"seed 11: {outcome.steps} steps, fingerprint {outcome.fingerprint & (2**64 - 1):016x}" in outputs.pop()
 
 
-def test_the_simulator_cli_reports_a_failure_and_how_to_reproduce_it() -> None:
-    output = _simulate("--seeds", "3", "--jobs", "1", "--bug", "forget-vote", status=1)
+def test_the_simulator_cli_reports_a_failure_and_how_to_reproduce_it(copy: Path) -> None:
+    with planted(BUG_NAMED["core-forget-vote"], copy):
+        output = _simulate("--seeds", "3", "--jobs", "1", root=copy, status=1)
     assert "FAILED" in output
-    assert "python -m tests.raft.simulate --seed 0 --bug forget-vote" in output
+    assert "python -m tests.raft.simulate --seed 0" in output
     assert output.splitlines()[-1] == "0 passed, 3 failed"
     assert _simulate("--seeds", "3", "--jobs", "1").splitlines()[-1] == "3 passed, 0 failed"
 
 
-def _simulate(*arguments: str, status: int = 0, hash_seed: str = "0") -> str:
+def _simulate(*arguments: str, root: Path = ROOT, status: int = 0, hash_seed: str = "0") -> str:
     run = subprocess.run(
         [sys.executable, "-m", "tests.raft.simulate", *arguments],
-        cwd=ROOT,
+        cwd=root,
         env={**os.environ, "PYTHONHASHSEED": hash_seed},
         capture_output=True,
         text=True,

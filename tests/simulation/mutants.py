@@ -12,10 +12,13 @@ import secrets
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from tests.raft.simulate.bugs import BUGS as CORE_BUGS
 from tests.simulation.planted_bugs import BUGS, Bug
 from tests.simulation.world import FOCI
 from tests.storage.model import __main__ as storage_model
@@ -72,9 +75,9 @@ Each test runs until its share of the bug's whole time has been used.
 
 
 @cache
-def _code(path: Path) -> str:
+def _code(source: str) -> str:
     """Return a module without comments, docstrings or formatting."""
-    tree = ast.parse(path.read_text())
+    tree = ast.parse(source)
     for node in ast.walk(tree):
         if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
             node.value.value = ""
@@ -82,13 +85,31 @@ def _code(path: Path) -> str:
 
 
 def mutate(bug: Bug, root: Path = ROOT) -> tuple[Path, str]:
-    """Return the module that a bug belongs in, and its source with the bug."""
-    modules = list((root / "trioetcd").rglob(f"{bug.module}.py"))
-    for read in (_code, Path.read_text):
+    """Return the module of a bug's first edit, and its source with that edit."""
+    name = f"{bug.module}.py"
+    modules = [root / name] if name.startswith("tests/") else list((root / "trioetcd").rglob(name))
+    for read in (lambda path: _code(path.read_text()), Path.read_text):
         places = [path for path in modules for _ in range(read(path).count(bug.old))]
         if len(places) == 1:
             return places[0], read(places[0]).replace(bug.old, bug.new)
     raise LookupError(f"{bug.name}: {bug.old!r} does not occur exactly once in {bug.module}.py; update the bug")
+
+
+def copy_sources(root: Path) -> None:
+    for package in ("trioetcd", "tests"):
+        shutil.copytree(ROOT / package, root / package)
+
+
+@contextmanager
+def planted(bug: Bug, root: Path) -> Iterator[None]:
+    """Apply all of a bug's edits to the copy in `root`, for the duration of the block."""
+    with ExitStack() as undo:
+        for number, edit in enumerate((bug, *(Bug(bug.name, *more) for more in bug.also))):
+            path, source = mutate(edit, root)
+            original = path.replace(root / f"original-{number}")  # keeps the time that its bytecode depends on
+            undo.callback(original.replace, path)
+            path.write_text(source)
+        yield
 
 
 def run_test(root: Path, test: str, *arguments: str) -> tuple[int, str] | None:
@@ -121,16 +142,13 @@ def _plan(bug: Bug, path: Path) -> list[tuple[str, float]]:
 
 
 def hunt(bug: Bug, root: Path, first_seed: int, seconds: float) -> bool:
-    path, source = mutate(bug, root)
-    original = path.replace(root / "original")
-    path.write_text(source)
-    started = _cpu_seconds()
-    for test, share in _plan(bug, path):
-        left = share * seconds - (_cpu_seconds() - started)
-        if found := run_test(root, test, f"--seed={first_seed}", f"--seconds={left}"):
-            break
+    plan, started = _plan(bug, mutate(bug, root)[0]), _cpu_seconds()
+    with planted(bug, root):
+        for test, share in plan:
+            left = share * seconds - (_cpu_seconds() - started)
+            if found := run_test(root, test, f"--seed={first_seed}", f"--seconds={left}"):
+                break
     took = _cpu_seconds() - started
-    original.replace(path)
     if found is None or took > seconds:
         print(f"{bug.name:42} SURVIVED {seconds:g} CPU-seconds", flush=True)
         return False
@@ -151,7 +169,7 @@ def parse_arguments() -> tuple[argparse.Namespace, list[Bug]]:
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="the first seed (default: random)")
     parser.add_argument("--seconds", type=float, default=300, help="CPU time for each bug (default: 300)")
     arguments = parser.parse_args()
-    known = runpy.run_path(arguments.bugs, {"Bug": Bug})["BUGS"] if arguments.bugs else BUGS
+    known = runpy.run_path(arguments.bugs, {"Bug": Bug})["BUGS"] if arguments.bugs else [*BUGS, *CORE_BUGS]
     if unknown := set(arguments.names) - {bug.name for bug in known}:
         parser.error(f"unknown bugs: {', '.join(sorted(unknown))}")
     bugs = [bug for bug in known if not arguments.names or bug.name in arguments.names]
@@ -169,8 +187,7 @@ def main() -> int:
     arguments, bugs = parse_arguments()
     print(f"Starting each search at seed {arguments.seed}", flush=True)
     with TemporaryDirectory() as folder:
-        for package in ("trioetcd", "tests"):
-            shutil.copytree(ROOT / package, Path(folder, package))
+        copy_sources(Path(folder))
         subprocess.run([sys.executable, "-m", "compileall", "-q", "trioetcd", "tests"], cwd=folder, check=True)
         found = sum(hunt(bug, Path(folder), arguments.seed, arguments.seconds) for bug in bugs)
     print(f"Found {found} of {len(bugs)} planted bugs.")

@@ -13,6 +13,7 @@ class Bug(NamedTuple):
     old: str
     new: str
     test: str = "simulation"  # the test that must find it: a key of `mutants.TESTS`
+    also: tuple[tuple[str, str, str], ...] = ()  # further edits, each a module, `old` and `new`
 
 
 BUGS = [

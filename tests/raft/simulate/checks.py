@@ -82,8 +82,7 @@ class Seen(NamedTuple):
 class Checks:
     """The history of messages, saves and commits that the rules need."""
 
-    def __init__(self, *, ignored: Collection[str] = ()) -> None:
-        self._ignored = ignored  # rules to disable, to show that other rules catch the same bugs
+    def __init__(self) -> None:
         self.chosen: list[Entry] = []  # the committed log: chosen[i] has index first_index + i
         self.first_index = 0
         self.digests: dict[int, int] = {}  # the state machine's digest after each applied index
@@ -109,8 +108,7 @@ class Checks:
         self.configured_at = [index]
 
     def _fail(self, rule: str, what: str) -> None:
-        if rule not in self._ignored:
-            raise Violation(rule, what)
+        raise Violation(rule, what)
 
     @property
     def last_chosen(self) -> int:

@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 
-from tests.raft.simulate.bugs import BUGS, NO_BUG, Bug
 from tests.raft.simulate.world import Outcome, World
 
 _SEEDS_A_TASK = 25
@@ -35,14 +34,9 @@ class Summary:
             self.failures.append(outcome)
 
 
-def bug_named(name: str) -> Bug:
-    """Return the planted bug with this name, or raise `KeyError`."""
-    return {bug.name: bug for bug in (NO_BUG, *BUGS)}[name]
-
-
-def run_seed(seed: int, bug: Bug = NO_BUG) -> Outcome:
+def run_seed(seed: int) -> Outcome:
     """Run one seed."""
-    return World(seed, bug=bug).run()
+    return World(seed).run()
 
 
 def check_seed(seed: int) -> None:
@@ -51,28 +45,18 @@ def check_seed(seed: int) -> None:
         raise violation
 
 
-def seeds_until_found(bug: Bug, *, limit: int) -> Outcome | None:
-    """Return the outcome of the first seed that violates a rule, or None if none of the first `limit` does."""
-    for seed in range(limit):
-        outcome = run_seed(seed, bug)
-        if outcome.violation is not None:
-            return outcome
-    return None
-
-
-def run_seeds(start: int, count: int, *, jobs: int, bug: Bug = NO_BUG) -> Summary:
+def run_seeds(start: int, count: int, *, jobs: int) -> Summary:
     """Run the seeds in [start, start + count) in the given number of processes."""
     summary = Summary()
-    for outcomes in _tasks(start, count, jobs, bug):
+    for outcomes in _tasks(start, count, jobs):
         for outcome in outcomes:
             summary.add(outcome)
     return summary
 
 
-def _tasks(start: int, count: int, jobs: int, bug: Bug) -> Iterator[list[Outcome]]:
+def _tasks(start: int, count: int, jobs: int) -> Iterator[list[Outcome]]:
     ranges = [
-        (first, min(first + _SEEDS_A_TASK, start + count), bug.name)
-        for first in range(start, start + count, _SEEDS_A_TASK)
+        (first, min(first + _SEEDS_A_TASK, start + count)) for first in range(start, start + count, _SEEDS_A_TASK)
     ]
     if jobs <= 1:
         yield from map(_run_range, ranges)
@@ -82,12 +66,11 @@ def _tasks(start: int, count: int, jobs: int, bug: Bug) -> Iterator[list[Outcome
         yield from pool.map(_run_range, ranges)
 
 
-def _run_range(task: tuple[int, int, str]) -> list[Outcome]:
-    first, end, name = task
-    bug = bug_named(name)
+def _run_range(task: tuple[int, int]) -> list[Outcome]:
+    first, end = task
     gc.disable()  # a run creates few reference cycles
     try:
-        return [run_seed(seed, bug) for seed in range(first, end)]
+        return [run_seed(seed) for seed in range(first, end)]
     finally:
         gc.enable()
         gc.collect()

@@ -9,9 +9,8 @@ from heapq import heappop, heappush
 from typing import Any
 
 from tests.raft.simulate.actors import Actors
-from tests.raft.simulate.bugs import NO_BUG, Bug
 from tests.raft.simulate.checks import Checks, Violation
-from tests.raft.simulate.disk import Record
+from tests.raft.simulate.disk import Disk, Record
 from tests.raft.simulate.faults import TICK, Chance, draw_plan
 from tests.raft.simulate.network import Network
 from tests.raft.simulate.node import Node
@@ -51,16 +50,15 @@ class Outcome:
 class World:
     """The group, its network, and time."""
 
-    def __init__(self, seed: int, *, bug: Bug = NO_BUG, trace: Callable[[str], None] | None = None) -> None:
+    def __init__(self, seed: int, *, trace: Callable[[str], None] | None = None) -> None:
         self.seed = seed
         self.chance = Chance(seed)
         self.plan = draw_plan(self.chance.of("plan"))
-        self.checks = Checks(ignored=bug.ignored)
+        self.checks = Checks()
         self.now = 0
         self.nodes: dict[int, Node] = {}
         self.counts: Counter[str] = Counter()
         self.healed = False
-        self._bug = bug
         self._trace = trace
         self._queue: list[tuple[int, int, Callable[..., object], tuple[Any, ...]]] = []
         self._order = 0
@@ -129,16 +127,15 @@ class World:
         """Run the fault period, then heal. A violated rule stops the run."""
         violation = None
         ticks = 0
-        with self._bug.planted():
-            try:
-                self._found()
-                self._actors.begin()
-                self._run_until(self.plan.chaos_ticks * TICK)
-                ticks = self._converge()
-            except Violation as broken:
-                violation = broken
-            except RaftInvariantError as broken:
-                violation = Violation("the core's internal invariants hold", str(broken))
+        try:
+            self._found()
+            self._actors.begin()
+            self._run_until(self.plan.chaos_ticks * TICK)
+            ticks = self._converge()
+        except Violation as broken:
+            violation = broken
+        except RaftInvariantError as broken:
+            violation = Violation("the core's internal invariants hold", str(broken))
         self.counts["term with a leader"] = self.checks.leaders
         self.counts["read answered"] = self.checks.reads_answered
         self.counts["entry chosen"] = len(self.checks.chosen)
@@ -152,9 +149,7 @@ class World:
         )
 
     def _make(self, member: int) -> Node:
-        node = self._bug.node(
-            member, world=self, plan=self.plan, disk=self._bug.disk(), chance=self.chance.of(f"election {member}")
-        )
+        node = Node(member, world=self, plan=self.plan, disk=Disk(), chance=self.chance.of(f"election {member}"))
         self.nodes[member] = node
         return node
 
