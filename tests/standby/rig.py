@@ -24,7 +24,7 @@ from trioetcd.standby.forced_promotion import force_promotion
 from trioetcd.standby.promotion import Promoted, Promotion
 from trioetcd.standby.replication import Follower
 from trioetcd.standby.resync import Rejoined, rejoin
-from trioetcd.standby.snapshots import make_standby
+from trioetcd.standby.snapshots import make_standby, read_members
 from trioetcd.standby.source import Runtime, Source
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.etcd_files.source import open_source
@@ -90,6 +90,10 @@ async def start_from(
             )
     await cluster.start_all()
     await cluster.wait_leader()
+
+
+async def start_standby(cluster: MemoryCluster, snapshot: Path, wal_segment_bytes: int = WAL_SEGMENT_BYTES) -> None:
+    await start_from(cluster, snapshot, lambda new: make_standby(new, read_members(snapshot)), wal_segment_bytes)
 
 
 class Intercepted:
@@ -187,18 +191,20 @@ async def open_pair(
     ):
         await source_client.put("first", "1")
         snapshot = await save_snapshot(source_client, folder / "source.snap")
-        await start_from(standby, snapshot, make_standby, settings.get("wal_segment_bytes", WAL_SEGMENT_BYTES))
+        await start_standby(standby, snapshot, settings.get("wal_segment_bytes", WAL_SEGMENT_BYTES))
         yield Pair(source, standby, source_client, standby_client, snapshot, simulated_runtime(seed))
 
 
 @asynccontextmanager
-async def open_sibling(pair: Pair, *, seed: int = 0) -> AsyncIterator[Pair]:
-    """Create a second standby from the same snapshot."""
+async def open_sibling(pair: Pair, *, seed: int = 0, is_twin: bool = False) -> AsyncIterator[Pair]:
+    """Create a second standby from the same snapshot. A twin has the first one's flags, and so its cluster ID."""
     async with (
-        MemoryCluster(1, seed=seed + 2, start=False, initial_cluster_token="sibling") as standby,
+        MemoryCluster(
+            1, seed=seed + 2, start=False, initial_cluster_token="standby" if is_twin else "sibling"
+        ) as standby,
         root_client(standby) as client,
     ):
-        await start_from(standby, pair.snapshot, make_standby)
+        await start_standby(standby, pair.snapshot)
         yield pair._replace(standby=standby, standby_client=client)
 
 

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from trioetcd.api.proto_codec import encode
-from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
+from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse, StandbyState
 from trioetcd.storage.auth.records import Grant, Role, User
 from trioetcd.storage.changes import Auth, Changes, Delete, Put, Revision
 from trioetcd.storage.engine.memory import MemoryEngine
@@ -16,6 +16,7 @@ from trioetcd.storage.identity.history import NO_HISTORY, Branch, Cause, History
 from trioetcd.storage.internal_ops import StandbyReset, StandbyUpdated
 from trioetcd.storage.machine import Committed, StateMachine
 from trioetcd.storage.requests import Proposal, RaftRequest
+from trioetcd.storage.standby.states import Event
 
 EXTREMES = (0, 1, 2, -1, 2**31, 2**63 - 1, -(2**63), 2**64 - 1)
 KEYS = (b"a", b"b", b"\0", b"\xff")
@@ -56,13 +57,14 @@ def random_request(random: Random, machine: StateMachine) -> StandbyRequest:
     action = random.choice([*Action, *[Action.APPLY] * 12]) if status.active else Action.DEMOTE
     branch = Branch(random.choice(EXTREMES), Cause.ELECTION, random.choice(EXTREMES), random.choice((None, *EXTREMES)))
     history = random.choice([b"", b"\xc1", b"\x93\x01\x01\x91\x01", encode_history(History(1, 1, (branch,)))])
-    given = encode(StandbyResponse(source_history=history))
+    state = random.choice([None, StandbyState(random.randrange(-1, 12), "detail", random.random() < 0.5)])
+    given = encode(StandbyResponse(source_history=history, state=state))
     data = {Action.APPLY: random_changes(random, machine), Action.DEMOTE: given, Action.INSTALL: given}.get(
         action, history
     )
     revision = machine.store.revision if random.random() < 0.8 else random.choice(EXTREMES[:-1])
     return StandbyRequest(
-        action, status.session, status.sequence + 1, data, revision=revision, bump=random.randrange(2)
+        action, status.session, status.sequence + 1, data, revision=revision, bump=random.randrange(2), state=state
     )
 
 
@@ -76,7 +78,7 @@ def test_random_requests_never_stop_a_member(seed: int) -> None:
         kind = StandbyReset if request.action in (Action.DEMOTE, Action.LOAD, Action.INSTALL) else StandbyUpdated
         machine.apply([Committed(index, 1, Proposal(0, (RaftRequest(kind(request=request)),)))])
         if machine.standby.status.is_installing:
-            machine.standby.abandon_snapshot("")
+            machine.standby.abandon_snapshot(Event.ABANDON, "")
         elif index % 50 == 0:
             machine = StateMachine.open(engine=engine)
     assert machine.store.revision > 50

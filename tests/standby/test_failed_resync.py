@@ -14,12 +14,22 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.standby.rig import Intercepted, Pair, machine_of, open_pair, writable, write_and_compact
+from tests.standby.rig import (
+    Intercepted,
+    Pair,
+    enable_auth,
+    machine_of,
+    open_pair,
+    root_client,
+    writable,
+    write_and_compact,
+)
 from trioetcd.api import messages as m
 from trioetcd.api.standby import Action, StandbyRequest
-from trioetcd.client import EtcdError, InvalidArgument
+from trioetcd.client import AuthFailed, EtcdError, InvalidArgument
 from trioetcd.client.blocks import background
 from trioetcd.node.reconfig.changes import Reconfiguration
+from trioetcd.standby.promotion import PromotionFailed
 from trioetcd.standby.session import StandbySession, read_status
 from trioetcd.standby.snapshots import Position
 from trioetcd.storage import schema
@@ -355,3 +365,28 @@ async def test_a_rejoin_that_lacks_space_succeeds_when_it_is_repeated_with_more(
     await trio.sleep(3)
     assert (await back.rejoin()).has_resynced
     await back.wait_equal()
+
+
+async def test_an_operator_can_log_in_and_read_the_cause_during_a_stuck_resync(
+    autojump_clock: MockClock, tmp_path: Path
+) -> None:
+    async with open_pair(tmp_path, standby_size=3) as pair:
+        async with pair.following():
+            await enable_auth(pair.source_client)
+        await write_and_compact(pair.source_client)
+        await pair.standby.members[2].kill()
+        break_builds(*pair.standby.members[:2])
+        async with background() as nursery:
+            nursery.start_soon(pair.follow)
+            await trio.sleep(25)
+        assert machine_of(pair.standby).standby.status.is_installing
+        async with root_client(pair.standby) as operator, root_client(pair.standby, "wrong") as mistaken:
+            assert (await operator.get("first", serializable=True)).kvs
+            assert "No space left" in (await read_status(operator)).install_failure
+            with pytest.raises(PromotionFailed, match=r"cannot finish installing.*No space left"):
+                await pair.force(source=None, standby=operator)
+            with pytest.raises(AuthFailed):
+                await mistaken.get("first", serializable=True)
+            mend_builds(*pair.standby.members)
+            await wait_resynced(pair)
+            assert (await operator.get("later", serializable=True)).kvs

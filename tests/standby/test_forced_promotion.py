@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
+from random import Random
 
 import pytest
 import trio
@@ -14,13 +16,21 @@ from tests.standby.rig import Intercepted, Pair, machine_of, open_pair, start_ag
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.client import Compacted, EtcdError
+from trioetcd.config import parse_urls
 from trioetcd.standby.promotion import PromotionFailed
+from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.testing.member import open_client
 
 
 @pytest.fixture
 async def large_pair(tmp_path: Path) -> AsyncIterator[Pair]:
     async with open_pair(tmp_path, 3) as opened:
         yield opened
+
+
+async def force_with(pair: Pair, *urls: str) -> None:
+    async with open_client(pair.source.network, urls, Random(0)) as source:
+        await pair.force(source=source, source_endpoints=urls)
 
 
 @pytest.mark.parametrize("remedy", ["stop it", "use --fence-source"])
@@ -142,3 +152,62 @@ async def test_an_added_but_unstarted_standby_member_does_not_block_a_forced_pro
     await pair.source.members[0].kill()
     await pair.force()
     assert await pair.standby_client.get_value("k") == b"v"
+
+
+@pytest.mark.parametrize("replicator", ["running", "stopped", "never started"])
+async def test_forced_promotion_is_refused_if_only_the_named_source_member_has_died(
+    autojump_clock: MockClock, large_pair: Pair, replicator: str
+) -> None:
+    dead, second, _ = large_pair.source.members
+    if replicator == "stopped":
+        async with large_pair.following():
+            await trio.sleep(2)
+    async with large_pair.following() if replicator == "running" else nullcontext():
+        await dead.kill()
+        await trio.sleep(10)
+        with pytest.raises(PromotionFailed, match=r"may still have a quorum.*Stop them, and list every member"):
+            await large_pair.force(source_endpoints=[dead.client_url])
+    assert await writable(large_pair) == ["source"]
+    await second.kill()
+    await large_pair.force()
+
+
+async def test_forced_promotion_is_refused_if_the_endpoints_belong_to_no_member(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
+    with pytest.raises(PromotionFailed, match=r"not known to be down: m0 \(http://10.0.0.1:2379\)"):
+        await force_with(pair, "http://10.0.0.1:2479")
+    assert await writable(pair) == ["source"]
+
+
+async def test_forced_promotion_counts_members_that_were_added_later(autojump_clock: MockClock, pair: Pair) -> None:
+    async with pair.following():
+        added = [await pair.source.add_member() for _ in range(2)]
+        await trio.sleep(5)
+    await pair.source.members[0].kill()
+    with pytest.raises(PromotionFailed, match="may still have a quorum"):
+        await pair.force(source_endpoints=[pair.source.members[0].client_url])
+    await added[0].kill()
+    await force_with(pair, *(member.client_url for member in pair.source.members))
+
+
+async def test_forced_promotion_recognizes_an_endpoint_that_only_the_replicator_has_used(
+    autojump_clock: MockClock, tmp_path: Path
+) -> None:
+    async with open_pair(tmp_path, advertise_client_urls=parse_urls("http://behind-nat:2379")) as pair:
+        async with pair.following(source_endpoints=[pair.source.members[0].client_url]):
+            await trio.sleep(2)
+        await stop_all(pair.source)
+        await pair.force()
+        await pair.standby_client.put("k", "v")
+
+
+async def test_forced_promotion_is_refused_while_changes_arrive_by_another_route(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
+    """The operator's host is rejected, as by a firewall, but the replicator's is not."""
+    async with pair.following(), MemoryCluster(1, start=False) as unreachable:
+        await trio.sleep(2)
+        with pytest.raises(PromotionFailed, match="still receives its changes"):
+            await pair.force(source=unreachable.client)
+    assert await writable(pair) == ["source"]

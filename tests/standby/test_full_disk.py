@@ -23,10 +23,9 @@ from tests.standby.rig import (
 )
 from tests.standby.test_failed_resync import wait_resynced
 from trioetcd.api import messages as m
-from trioetcd.client import Unavailable
 from trioetcd.client.blocks import background
 from trioetcd.node.space.disk_monitor import DATABASE_RESERVE_BYTES
-from trioetcd.standby.session import StandbySession
+from trioetcd.standby.session import StandbySession, read_status
 from trioetcd.standby.snapshots import make_standby
 from trioetcd.testing.cluster import MemoryCluster
 
@@ -70,10 +69,9 @@ async def test_the_resync_finishes_after_the_advice_is_followed(autojump_clock, 
             await trio.sleep(10)
             assert machine_of(standby).standby.status.is_installing == (size == 3)
             assert failure["error"].endswith("for the new database: free some space, or enlarge its disk")
-            if size == 3:  # no command can help, because it could not log in
+            if size == 3:
                 async with root_client(standby) as operator:
-                    with pytest.raises(Unavailable, match="timed out"):
-                        await operator.call(m.DefragmentRequest())
+                    assert "ran out of disk space" in (await read_status(operator)).install_failure
                 os.truncate(disk / "filler", 0)
             else:  # the replicator's next check suggests one
                 assert "`trioetcd defrag` reclaims" in machine_of(standby).standby.status.error

@@ -206,3 +206,19 @@ async def test_a_standby_resyncs_after_wrong_endpoints_are_corrected(autojump_cl
     await write_and_compact(pair.source_client)
     async with pair.following():
         pass
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+async def test_a_standby_that_is_created_from_a_standbys_snapshot_follows_the_source(
+    autojump_clock: MockClock, pair: Pair, is_compacted: bool
+) -> None:
+    async with pair.following():
+        await pair.source_client.put("later", "copied")
+    async with pair.standby_client.snapshot() as blobs:
+        pair.snapshot.write_bytes(b"".join([blob async for blob in blobs]))
+    await (write_and_compact(pair.source_client) if is_compacted else pair.source_client.put("later", "newer"))
+    async with open_sibling(pair) as second:
+        async with second.following():
+            await trio.sleep(1)
+        await second.promote()
+        assert await writable(second) == ["standby"]

@@ -1,10 +1,11 @@
-"""Messages of the Standby RPC, which etcd does not have. `storage/standby.py` describes the protocol."""
+"""Messages of the Standby RPC, which etcd does not have. `storage/standby/` describes the protocol."""
 
 from __future__ import annotations
 
 from enum import IntEnum
 from typing import Final
 
+from trioetcd.api.messages import Member
 from trioetcd.api.messages.common import ResponseHeader
 from trioetcd.api.schema import boolean, bytes_, enum, enumeration, int64, message, nested, string, uint32, uint64
 
@@ -22,13 +23,14 @@ class Action(IntEnum):
     APPLY = 3
     """Apply the batch made of the staged chunks and `data`. It deletes `deletions` keys."""
     REPORT = 4
-    """Record an `error`, or else that the hashes matched at `revision`. `data` may be the source's history."""
+    """Record the `state` and its message, `error`. Optional: the source's history (`data`), its `source_roster`, and a
+    `revision` at which the hashes matched."""
     OPEN = 5
     """Become a normal cluster if the store is at `revision`, and skip `bump` revisions. `data` is as for REPORT."""
     DEMOTE = 6
     """Become a standby and start a session, if the store is at `revision` and `session` is the latest.
 
-    `data` is a `StandbyResponse` with the `source_id`, `source_history`, `checksum` and `error` to start with.
+    `data` is a `StandbyResponse` with the `source_*` fields, `checksum`, `state` and `error` to start with.
     """
     LOAD = 7
     """Store `data` as chunk number `revision` of a snapshot of the source."""
@@ -36,6 +38,36 @@ class Action(IntEnum):
     """Replace the data with the loaded snapshot, which is at `revision`. `data` is as for DEMOTE."""
     CHECK = 9
     """Fail unless the members are ready for a resync with `bump` bytes of data. Changes nothing."""
+
+
+@enum("trioetcdpb.StandbyState.Phase")
+class Phase(IntEnum):
+    """`storage/standby/states.py` has the transitions."""
+
+    NORMAL = 0
+    FOLLOWING = 1
+    REJOINING = 2
+    BLOCKED = 3
+    REJECTED = 4
+    UNPROVEN = 5
+    DIVERGED = 6
+    INSTALLING = 7
+    PROMOTED = 8
+
+
+@message("trioetcdpb.StandbyState")
+class StandbyState:
+    phase: int = enumeration(1, Phase)
+    detail: str = string(2)
+    is_overtaken: bool = boolean(3)
+
+
+@message("trioetcdpb.Roster")
+class Roster:
+    """The members of a cluster. Those that were `removed` have only an ID."""
+
+    members: list[Member] = nested(1, lambda: Member, repeated=True)
+    removed: list[Member] = nested(2, lambda: Member, repeated=True)
 
 
 @message("trioetcdpb.StandbyRequest")
@@ -48,6 +80,8 @@ class StandbyRequest:
     revision: int = int64(6)
     bump: int = int64(7)
     error: str = string(8)
+    state: StandbyState | None = nested(9, lambda: StandbyState)
+    source_roster: Roster | None = nested(10, lambda: Roster)
 
 
 @message("trioetcdpb.StandbyResponse")
@@ -67,6 +101,7 @@ class StandbyResponse:
     verified_revision: int = int64(9)
     promoted_revision: int = int64(10)
     error: str = string(11)
+    """The message of `state`. Releases up to 0.5.0 have only this."""
     membership: int = uint32(12)
     """Only used by 0.3.0: identifies the last set of members that were all found to support standby entries."""
     is_full: bool = boolean(13)
@@ -77,5 +112,13 @@ class StandbyResponse:
     """INSTALL was applied, and the member must swap in the snapshot before it applies another entry."""
     source_history: bytes = bytes_(17)
     """The history that a standby's data belongs to. Only set in response to STATUS and CLAIM."""
+    state: StandbyState | None = nested(18, lambda: StandbyState)
+    """The state as last reported. Read it with `storage.standby.notes.state_of`."""
+    source_roster: Roster | None = nested(19, lambda: Roster)
+    """The source's members as last seen. Only set in response to STATUS and CLAIM."""
+    install_failure: str = string(20)
+    """Why the responding member cannot finish INSTALL. Not replicated, and only set in response to STATUS."""
     history: bytes = bytes_(30)
     """The cluster's own history (`storage/identity/history.py`). Not replicated, and only set in response to STATUS."""
+    roster: Roster | None = nested(31, lambda: Roster)
+    """The cluster's own members. Only set in response to STATUS."""

@@ -25,7 +25,6 @@ from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.consensus.request_ids import RequestIds
 from trioetcd.node.consensus.snapshotting import Snapshotter
-from trioetcd.node.consensus.staged_install import StagedInstall
 from trioetcd.node.consensus.timeouts import TimeoutExplainer
 from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.node.consensus.write_behind import WriteBehind
@@ -45,6 +44,7 @@ from trioetcd.node.reconfig.promotion import Promotion
 from trioetcd.node.space.defragment import Defragmenter
 from trioetcd.node.space.disk_monitor import DiskMonitor
 from trioetcd.node.space.quota import Quota
+from trioetcd.node.standby.install import StagedInstall
 from trioetcd.node.standing.reports import Standing
 from trioetcd.node.startup.bootstrap import Recovered
 from trioetcd.parking import Signal

@@ -1,7 +1,9 @@
-"""Standby clusters, promotion and continuous backup. This code runs outside the members, as a client.
+"""The commands that replicate to a standby cluster and promote it. This code runs outside the members, as a client.
 
-    source --> Replicator --> Changes --+--> StandbySession --> Standby RPC --> storage/standby.py
-                                        +--> backup segments --> restore
+    source --> Replicator --> Tracker --> StandbySession --> Standby RPC --> storage/standby/
 
-`storage/changes.py` defines the changes, and replays them for both a standby and a restore.
+`replication` is `standby follow`, and `resync` is `standby rejoin`. `promotion` and `forced_promotion` are the two ways
+to promote, and `fence` stops the source's writes. `storage/standby/states.py` defines the states that they all act on.
+
+`trioetcd.backup` reuses `source` and `replicator`.
 """

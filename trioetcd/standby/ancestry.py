@@ -12,12 +12,31 @@ from typing import Final
 from trioetcd.api import messages as m
 from trioetcd.api.standby import StandbyResponse
 from trioetcd.client.errors import Unimplemented
-from trioetcd.standby.problems import TRUST_ADVICE, UNPROVEN
 from trioetcd.standby.session import header_of, read_status
 from trioetcd.standby.source import SCAN_SECONDS, Caller, Source, call
+from trioetcd.storage.changes import Diverged
 from trioetcd.storage.identity.history import History, Relation, compare, decode_history, shared_revision
 
 _PAGE_KEYS: Final = 200
+
+
+class Unproven(Diverged):
+    """The source may or may not have the cluster's data."""
+
+    def __init__(self, *, suggests_trust: bool = True) -> None:
+        advice = ". If you are sure that it was not wiped or restored, pass --trust-source to `trioetcd standby follow`"
+        super().__init__(
+            "the source has compacted the changes that this cluster lacks, and nothing proves that it has the same "
+            f"history{advice if suggests_trust else ''}"
+        )
+
+
+async def read_any_status(cluster: Caller) -> StandbyResponse:
+    """Like `read_status`, but etcd has an empty status."""
+    try:
+        return await read_status(cluster)
+    except Unimplemented:
+        return StandbyResponse()
 
 
 def history_of_data(status: StandbyResponse) -> History:
@@ -50,39 +69,44 @@ async def lacks_keys(source: Source, source_revision: int, cluster: Caller, revi
         ours.key = page.kvs[-1].key + b"\0"
 
 
-async def local_changes(own: StandbyResponse, cluster: Caller, source: Source, *, trusts: bool = False) -> str:
-    """Describe the data that only this cluster may have, or return an empty string if there is none.
+async def local_changes(
+    own: StandbyResponse, cluster: Caller, source: Source, *, trusts: bool = False
+) -> Diverged | None:
+    """Return an error that describes the data that only this cluster may have, if there is any.
 
     With `trusts`, the operator vouches for a source whose history cannot be compared.
     """
-    try:
-        theirs = await read_status(source.client)
-    except Unimplemented:  # etcd
-        theirs = StandbyResponse()
+    theirs = await read_any_status(source.client)
     head, revision, history = await source.head(), header_of(own).revision, history_of_data(own)
     relation = compare(history, revision, decode_history(theirs.history))
     is_new = not own.active or own.source_id not in (0, head.cluster_id)
     parent_id = own.source_id if own.active else header_of(own).cluster_id
     promoted_at = theirs.promoted_revision if is_new and theirs.source_id == parent_id else 0
     if 0 < promoted_at < revision:
-        return f"revisions {promoted_at + 1} to {revision} exist only on this cluster"
+        return Diverged(f"revisions {promoted_at + 1} to {revision} exist only on this cluster")
     if not own.active and promoted_at != revision:
-        return "the source was not promoted from this cluster, so this cluster may have data that the source lacks"
+        return Diverged(
+            "the source was not promoted from this cluster, so this cluster may have data that the source lacks"
+        )
     if is_new and not promoted_at and relation is not Relation.CONTINUES:
-        return "the source was not promoted from this standby's source, so the standby may have data that it lacks"
+        return Diverged(
+            "the source was not promoted from this standby's source, so the standby may have data that it lacks"
+        )
     if relation is Relation.DIVERGED:
-        return describe_divergence(history, revision, decode_history(theirs.history))
+        return Diverged(describe_divergence(history, revision, decode_history(theirs.history)))
     # Users and roles have no history. A cluster that 0.3.0 promoted has no record of its auth revision at the time.
     copied = (promoted_at and theirs.promoted_auth_revision) or (await source.auth_version())[0]
     if (await call(cluster, m.AuthStatusRequest())).authRevision > copied:
-        return "this cluster's users or roles changed after it parted from the source, so the source lacks them"
+        return Diverged(
+            "this cluster's users or roles changed after it parted from the source, so the source lacks them"
+        )
     if relation is Relation.UNKNOWN and not trusts:
         if await source.is_compacted(revision):
             if await lacks_keys(source, head.revision, cluster, revision):
-                return f"{UNPROVEN}. {TRUST_ADVICE}" if own.active else UNPROVEN
+                return Unproven(suggests_trust=own.active)
         elif revision > head.revision or await lacks_keys(source, revision, cluster, revision):
-            return different_keys(revision)
-    return ""
+            return Diverged(different_keys(revision))
+    return None
 
 
 def different_keys(revision: int) -> str:

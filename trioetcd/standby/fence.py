@@ -1,7 +1,14 @@
 """The fence, which makes a source reject writes.
 
 A fence is a CORRUPT alarm. It goes through the source's log, so every later write fails, including lease expiry. Its
-member ID is not a real member's: the high half identifies the standby, and the low half the promotion attempt.
+member ID is not a real member's:
+
+    high 32 bits    the standby: half of the origin that it drew through its log (`storage/identity/history.py`)
+    low 32 bits     the attempt: the number of its session
+
+Releases up to 0.5.0 used the cluster ID and a random number. Standbys that were created with the same flags share a
+cluster ID, so such a fence is *unattributed*: it counts as another standby's, and only `unfence` lifts it. A standby
+that has no origin yet, because a member runs 0.4.0 or earlier, also raises that kind.
 
 Invariant: a fence is lifted only when the attempt that raised it can no longer open the standby. Either it never sent
 OPEN, or a later claim has ended its session. An attempt therefore claims before it fences, and never claims again.
@@ -10,54 +17,90 @@ OPEN, or a later claim has ended its session. An attempt therefore claims before
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.api.standby import StandbyResponse
+from trioetcd.api.standby import Roster, StandbyResponse
 from trioetcd.client import Client, EtcdError
-from trioetcd.client.errors import Unimplemented
+from trioetcd.standby.ancestry import read_any_status
 from trioetcd.standby.session import StandbySession, header_of, read_status
 from trioetcd.standby.source import CALL_SECONDS, Caller, Runtime, Source, is_permanent
+from trioetcd.storage.identity.history import decode_history
+
+UNATTRIBUTED: Final = (
+    "the source has a fence that does not identify its standby, as those of 0.5.0 do not. If no standby was promoted, "
+    "lift it with `trioetcd standby unfence`"
+)
 
 _LIFT_SECONDS: Final = 30.0
 _RETRY_SECONDS: Final = 0.25
+_HALF_BITS: Final = 32
+_LOW_HALF: Final = (1 << _HALF_BITS) - 1
 
 
-def new_fence_id(status: StandbyResponse, runtime: Runtime) -> int:
-    return fence_id_for(header_of(status).cluster_id, runtime)
+class Alarms(NamedTuple):
+    """The IDs of a source's CORRUPT alarms, by their cause."""
+
+    own: frozenset[int] = frozenset()
+    unattributed: frozenset[int] = frozenset()
+    foreign: frozenset[int] = frozenset()
+    corruption: frozenset[int] = frozenset()
+
+    @property
+    def is_overtaken(self) -> bool:
+        """Whether another standby may have been promoted."""
+        return bool(self.foreign or self.unattributed)
 
 
-def fence_id_for(successor_id: int, runtime: Runtime) -> int:
-    return successor_id >> 32 << 32 | runtime.random.getrandbits(32) | 1
+def new_fence_id(status: StandbyResponse, session: StandbySession, runtime: Runtime) -> int:
+    """Return the ID for this session's attempt. `status` must be a response to STATUS."""
+    if origin := decode_history(status.history).origin:
+        return origin & ~_LOW_HALF | session.status.session & _LOW_HALF
+    return header_of(status).cluster_id & ~_LOW_HALF | runtime.random.getrandbits(_HALF_BITS) | 1
 
 
-def is_own_fence(alarm_id: int, status: StandbyResponse) -> bool:
-    return alarm_id >> 32 == header_of(status).cluster_id >> 32
+def is_abandoned(fence_id: int, session: StandbySession) -> bool:
+    """Return whether the attempt that raised one of the standby's own fences ended before this session began."""
+    return fence_id & _LOW_HALF < session.status.session & _LOW_HALF
 
 
-async def own_fences(source: Source, status: StandbyResponse) -> set[int]:
-    return {one for one in await source.corrupt_alarms() if is_own_fence(one, status)}
+async def sort_alarms(source: Source, alarm_ids: Iterable[int], status: StandbyResponse) -> Alarms:
+    """Find the cause of each alarm. `status` is the standby's response to STATUS.
+
+    An alarm is a fence unless its ID is proven to be a member's, now or formerly. A corruption check that cannot tell
+    which member is corrupt uses ID 0.
+    """
+    alarms, origin = frozenset(alarm_ids), decode_history(status.history).origin
+    own = frozenset(one for one in alarms if one and origin and one >> _HALF_BITS == origin >> _HALF_BITS)
+    unknown = alarms - own - {0} - _ids(status.source_roster)
+    if unknown:
+        unknown -= {one.ID for one in (await source.call(m.MemberListRequest())).members}
+    if unknown:
+        unknown -= _ids((await read_any_status(source.client)).roster)
+    cluster_id = header_of(status).cluster_id
+    unattributed = frozenset(one for one in unknown if one >> _HALF_BITS == cluster_id >> _HALF_BITS)
+    return Alarms(own, unattributed, unknown - unattributed, alarms - own - unknown)
 
 
-def may_be_foreign_fence(alarm_id: int, status: StandbyResponse) -> bool:
-    """A corruption check that cannot tell which member is corrupt raises an alarm with ID 0, which no fence has."""
-    return alarm_id != 0 and not is_own_fence(alarm_id, status)
+async def read_alarms(source: Source, standby: Caller, *, raised: int = 0) -> Alarms:
+    """List and sort the source's alarms. `raised` is the caller's own fence."""
+    alarm_ids = set(await source.corrupt_alarms())
+    own = frozenset(alarm_ids & {raised} if raised else ())
+    if alarm_ids == own:
+        return Alarms(own)
+    alarms = await sort_alarms(source, alarm_ids - own, await read_status(standby))
+    return alarms._replace(own=alarms.own | own)
 
 
-async def has_foreign_fence(source: Source, alarms: Iterable[int], status: StandbyResponse) -> bool:
-    """Return whether another standby raised any of these alarms. The alarm of a corrupt member has that member's ID."""
-    others = {one for one in alarms if may_be_foreign_fence(one, status)}
-    return bool(others) and not others <= {one.ID for one in (await source.call(m.MemberListRequest())).members}
+def _ids(roster: Roster | None) -> set[int]:
+    return set() if roster is None else {one.ID for one in (*roster.members, *roster.removed)}
 
 
 async def is_demoted(source: Client, status: StandbyResponse) -> bool:
     """Return whether a standby's source has itself become a standby, which lifts its fence."""
-    try:
-        theirs = await read_status(source)
-    except Unimplemented:  # etcd
-        return False
+    theirs = await read_any_status(source)
     return theirs.active and header_of(theirs).cluster_id == status.source_id
 
 
@@ -90,7 +133,8 @@ async def unfence(*, source: Client, standby: Caller, runtime: Runtime) -> int:
     """Lift the fences of interrupted promotions and return their number. Raises `NotStandby` if already promoted."""
     status = await read_status(standby)
     cluster = Source(source, runtime, status.source_id)
-    fences = await own_fences(cluster, status)
+    alarms = await read_alarms(cluster, standby)
+    fences = alarms.own | alarms.unattributed
     await StandbySession.claim(standby)  # ends the session of every attempt whose fence is in the list
     for fence_id in sorted(fences):
         await lift_fence(cluster, fence_id)

@@ -15,6 +15,7 @@ from trioetcd.standby.replicator import Replicator
 from trioetcd.standby.session import StandbySession, read_status
 from trioetcd.standby.source import SCAN_SECONDS, Caller, Source, call
 from trioetcd.storage.changes import Diverged
+from trioetcd.storage.standby.states import Event
 
 _RETRY_SECONDS: Final = 1.0
 _HASH_ATTEMPTS: Final = 5
@@ -27,7 +28,7 @@ class Inconclusive(Unavailable):
 async def verify(replicator: Replicator, session: StandbySession) -> int:
     """Compare hashes while the replicator runs, and record the result. Returns the verified revision."""
     revision = await compare_hashes(replicator.source, session.standby, partial(_align, replicator))
-    await session.report(verified_revision=revision)
+    await session.record(Event.MATCH, verified_revision=revision)
     return revision
 
 

@@ -14,16 +14,17 @@ from typing import Final, NamedTuple
 import trio
 
 from trioetcd.api import messages as m
+from trioetcd.api.standby import StandbyResponse
 from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
-from trioetcd.standby.fence import has_foreign_fence, is_own_fence, lift_fence, new_fence_id, own_fences, raise_fence
+from trioetcd.standby.fence import UNATTRIBUTED, lift_fence, new_fence_id, raise_fence, read_alarms
 from trioetcd.standby.hashes import compare_hashes, verify
-from trioetcd.standby.problems import FENCED
 from trioetcd.standby.replicator import FellBehind, Replicator
 from trioetcd.standby.session import NotStandby, StandbySession, read_status
 from trioetcd.standby.source import CALL_SECONDS, Caller, Runtime, Source, WrongCluster, call, is_permanent
 from trioetcd.standby.tracking import Tracker
 from trioetcd.storage.changes import Diverged
+from trioetcd.storage.standby.states import OVERTAKEN
 
 _CAUGHT_UP_SECONDS: Final = 0.25
 _CATCH_UP_ROUNDS: Final = 20
@@ -115,7 +116,7 @@ class Promotion:
                 async with replicator.running():
                     revision, verified = await self._fence_and_drain(replicator, session)
                 await self._switch()
-                await self._recheck_fence(session, revision)
+                await self._recheck_fence(revision)
             self._may_open = True
             await session.open(revision)
             return Promoted(revision, verified, trio.current_time() - self._fenced_at)
@@ -123,12 +124,12 @@ class Promotion:
 
     async def _fence_and_drain(self, replicator: Replicator, session: StandbySession) -> tuple[int, int]:
         source = replicator.source
-        await self._list_fences(session)
+        await self._list_fences()
         await _drain(replicator)
         started = trio.current_time()
         verified = await verify(replicator, session)
         is_hash_quick = trio.current_time() - started <= self._fenced_hash_seconds_max
-        await check_writable(self._standby)
+        status = await check_writable(self._standby)
         await self._check_fence_is_safe()
         for _ in range(_CATCH_UP_ROUNDS):  # hashing may have left a backlog, which would lengthen the pause
             started = trio.current_time()
@@ -139,7 +140,7 @@ class Promotion:
         self._runtime.log.info("fencing the source", verified_revision=verified)
         self._fenced_at = trio.current_time()
         self._timeout.deadline = self._fenced_at + self._pause_seconds_max
-        await self._fence(session)
+        await self._fence(new_fence_id(status, session, self._runtime))
         revision = (await source.head()).revision
         if not await _drain(replicator):
             raise PromotionFailed("the source did not report the TTL of every lease")
@@ -149,7 +150,7 @@ class Promotion:
             if not await source.is_unprotected():
                 raise PromotionFailed("users or roles changed during the promotion")
             self._runtime.log.warning("users or roles changed while permissions were not checked; they were not copied")
-        await self._check_fence(session, revision)
+        await self._check_fence(revision)
         return revision, verified
 
     async def _check_fence_is_safe(self) -> None:
@@ -165,8 +166,8 @@ class Promotion:
             except Unavailable as error:
                 self._runtime.log.warning("failed to check a source member's version", url=url, error=error.message)
 
-    async def _fence(self, session: StandbySession) -> None:
-        self._fence_id, self._is_fence_in_flight = new_fence_id(session.status, self._runtime), True
+    async def _fence(self, fence_id: int) -> None:
+        self._fence_id, self._is_fence_in_flight = fence_id, True
         try:
             await raise_fence(self._source, self._fence_id)
         except EtcdError as error:
@@ -174,26 +175,26 @@ class Promotion:
             raise
         self._is_fence_in_flight = False
 
-    async def _list_fences(self, session: StandbySession) -> list[int]:
+    async def _list_fences(self) -> frozenset[int]:
         """List this standby's fences. Any other CORRUPT alarm prevents promotion."""
-        alarms = await self._source.corrupt_alarms()
-        if await has_foreign_fence(self._source, alarms, session.status):
-            raise PromotionFailed(FENCED.rstrip("."))
-        if not all(is_own_fence(one, session.status) for one in alarms):
+        alarms = await read_alarms(self._source, self._standby, raised=self._fence_id)
+        if alarms.is_overtaken:
+            raise PromotionFailed(OVERTAKEN.rstrip(".") if alarms.foreign else UNATTRIBUTED)
+        if alarms.corruption:
             raise PromotionFailed(_CORRUPT)
-        return alarms
+        return alarms.own
 
-    async def _check_fence(self, session: StandbySession, revision: int) -> None:
-        fences = await self._list_fences(session)
+    async def _check_fence(self, revision: int) -> None:
+        fences = await self._list_fences()
         if self._fence_id not in fences or (await self._source.head()).revision != revision:
             raise PromotionFailed("the source's alarm was disarmed during the promotion")
 
-    async def _recheck_fence(self, session: StandbySession, revision: int) -> None:
+    async def _recheck_fence(self, revision: int) -> None:
         """Check the fence after the switch, unless the switch has made the source unreachable."""
         reason = f"no response within {_RECHECK_SECONDS:g} s"
         with trio.move_on_after(_RECHECK_SECONDS):
             try:
-                await self._check_fence(session, revision)
+                await self._check_fence(revision)
             except (EtcdError, WrongCluster) as error:
                 reason = str(error)
             else:
@@ -229,7 +230,7 @@ class Promotion:
         reason = "no response"
         with trio.move_on_after(CALL_SECONDS):
             try:
-                fences = await own_fences(self._source, self._session.status)
+                fences = (await read_alarms(self._source, self._standby)).own
             except (EtcdError, Diverged) as error:
                 reason = str(error)
             else:
@@ -254,14 +255,15 @@ async def _drain(replicator: Replicator) -> bool:
     return await replicator.sync_leases()
 
 
-async def check_writable(standby: Caller) -> None:
-    """Raise `PromotionFailed` if the standby would reject writes after its promotion."""
-    is_full = (await read_status(standby)).is_full
+async def check_writable(standby: Caller) -> StandbyResponse:
+    """Return the standby's status. Raise `PromotionFailed` if it would reject writes after its promotion."""
+    own = await read_status(standby)
     status = await call(standby, m.StatusRequest())
     if status.errors:
         raise PromotionFailed(f"the standby is unhealthy: {', '.join(status.errors)}")
-    if is_full or 0 < status.dbSizeQuota <= status.dbSizeInUse:  # 0.3.0 reports only the compressed size
+    if own.is_full or 0 < status.dbSizeQuota <= status.dbSizeInUse:  # 0.3.0 reports only the compressed size
         raise PromotionFailed(
             "the standby's data exceeds its --quota-backend-bytes, so it would reject writes: restart its members "
             "with a larger quota"
         )
+    return own

@@ -2,31 +2,35 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
 import trio
 
-from trioetcd.api.standby import StandbyResponse
+from trioetcd.api.standby import Phase, StandbyResponse
 from trioetcd.client import Client, EtcdError
 from trioetcd.client.blocks import background
-from trioetcd.standby.ancestry import local_changes
-from trioetcd.standby.fence import has_foreign_fence, is_demoted, is_own_fence, lift_fence
+from trioetcd.standby.ancestry import Unproven, local_changes
+from trioetcd.standby.fence import UNATTRIBUTED, is_abandoned, is_demoted, lift_fence, read_alarms
 from trioetcd.standby.hashes import Inconclusive, verify
-from trioetcd.standby.problems import BLOCKED, DISCARD_ADVICE, FENCED, REJECTED, divergence_in, failure_in, is_fenced
-from trioetcd.standby.replicator import FellBehind, Replicator
+from trioetcd.standby.replicator import HEARTBEAT_SECONDS, FellBehind, Replicator
 from trioetcd.standby.resync import Consent, data_bytes, resync
-from trioetcd.standby.session import Blocked, NotStandby, StandbySession, check_ready, header_of, read_status
+from trioetcd.standby.roster import read_roster
+from trioetcd.standby.session import Abandoned, Blocked, NotStandby, StandbySession, check_ready, header_of, read_status
 from trioetcd.standby.source import Caller, Runtime, Source, WrongCluster, is_permanent
 from trioetcd.standby.tracking import Tracker
 from trioetcd.storage.changes import Changes, Diverged
 from trioetcd.storage.identity.history import encode_history
-from trioetcd.storage.standby import ABANDONED, READ_ONLY
+from trioetcd.storage.standby.notes import state_of
+from trioetcd.storage.standby.states import DISCARD_ADVICE, OVERTAKEN, Event
 
 TAKEOVER_SECONDS: Final = 5.0
 """How long another session must be idle before a replicator takes over. This affects only progress, not safety."""
 HEALTHY_LAG_SECONDS_MAX: Final = 60.0
 _RETRY_SECONDS: Final = 1.0
+_REJECTED: Final = "the replicator was rejected: "
+_BLOCKED: Final = "replication is blocked: "
 _REHASH_SECONDS: Final = 60.0
 _FENCE_POLL_SECONDS: Final = 2.0
 _DOWNLOAD_PAUSE_SECONDS_MIN: Final = 60.0
@@ -38,11 +42,20 @@ class Follower:
     """The process behind `standby follow`: it claims the standby, and starts a new `Replicator` after each error.
 
     With `trusts_source`, it resyncs even from a source whose history cannot be compared with the standby's.
+    `source_endpoints` are those of `source`, which the standby records for a forced promotion.
     """
 
     def __init__(
-        self, *, source: Client, standby: Caller, hash_seconds: float, runtime: Runtime, trusts_source: bool = False
+        self,
+        *,
+        source: Client,
+        standby: Caller,
+        hash_seconds: float,
+        runtime: Runtime,
+        trusts_source: bool = False,
+        source_endpoints: Sequence[str] = (),
     ) -> None:
+        self._source_endpoints = source_endpoints
         self._source = source
         self._standby = standby
         self._hash_seconds = hash_seconds
@@ -55,7 +68,7 @@ class Follower:
         self._status = StandbyResponse()  # as last read, for use while there is no session
         self._session: StandbySession | None = None
         self._last_session = 0
-        self._earlier_fences: set[int] | None = None  # those that existed when this process took over
+        self._earlier_fences: frozenset[int] | None = None  # those that existed when this process took over
         self._error = ""
         self.interruptions = self.resyncs = 0
         self.is_resyncing = False
@@ -80,8 +93,8 @@ class Follower:
     @property
     def problem(self) -> str:
         """Why replication is unhealthy, or an empty string."""
-        if is_fenced(self.status.error):
-            return FENCED
+        if state_of(self.status).is_overtaken:
+            return OVERTAKEN
         is_late = self.lag_seconds > HEALTHY_LAG_SECONDS_MAX
         return self._error or (f"the standby is {self.lag_seconds:.0f} s behind" if is_late else "")
 
@@ -97,29 +110,33 @@ class Follower:
                 self._runtime.log.info("the standby has been promoted")
                 return
             except Diverged as error:
-                failure = f"{str(error).removesuffix(f'. {DISCARD_ADVICE}')}. {DISCARD_ADVICE}"
-                await self._record(failure)
-                raise Diverged(failure) from error
+                is_doubt = isinstance(error, Unproven | WrongCluster | FellBehind)
+                await self._record(Event.DOUBT if is_doubt else Event.DIVERGE, str(error))
+                raise Diverged(f"{error}. {DISCARD_ADVICE}") from error
             except EtcdError as error:
                 if is_permanent(error):
-                    await self._record(REJECTED + error.message)
+                    await self._record(Event.REJECT, _REJECTED + error.message)
                     raise
+                retry_at = trio.current_time() + _RETRY_SECONDS
                 await self._note_interruption(error)
             finally:
                 self._status, self._session = self.status, None
-            await trio.sleep(_RETRY_SECONDS)
+            await trio.sleep_until(retry_at)
 
     async def _note_interruption(self, error: EtcdError) -> None:
         self._runtime.log.warning("replication was interrupted", error=error.message)
         self._error = error.message
         self.interruptions += 1
         if isinstance(error, Blocked):
-            if not error.message.startswith(ABANDONED):  # which the members have recorded
-                await self._record(BLOCKED + error.message)
-        elif READ_ONLY[1] in error.message and not is_fenced(self.status.error):
+            if not isinstance(error, Abandoned):
+                await self._record(Event.BLOCK, _BLOCKED + error.message)
+        elif not state_of(self.status).is_overtaken:
+            is_overtaken = False
             try:
-                if await is_demoted(self._source, self.status):
-                    await (await self._claim()).report_fence(is_fenced=True)
+                with trio.move_on_after(_RETRY_SECONDS):  # the source may simply be down
+                    is_overtaken = await is_demoted(self._source, self.status)
+                if is_overtaken:
+                    await (await self._claim()).record_fence(is_overtaken=True)
             except (EtcdError, NotStandby) as failure:
                 self._runtime.log.warning("failed to check whether the source was demoted", error=str(failure))
 
@@ -151,9 +168,12 @@ class Follower:
                 f"the source is cluster {source.cluster_id:x}, not {own.source_id:x}: it was restored or replaced, or "
                 f"the endpoints are wrong; {difference}"
             )
-        initial = StandbyResponse(source_id=source.cluster_id, checksum=own.checksum, error=divergence_in(own.error))
-        initial.source_history = encode_history(session.history)
-        session = self._session = await StandbySession.demote(self._standby, own, initial)
+        initial = StandbyResponse(source_id=source.cluster_id, checksum=own.checksum)
+        initial.source_history, initial.source_roster = encode_history(session.history), await read_roster(source)
+        state = session.state.after(Event.JOIN)
+        if session.state.phase is Phase.DIVERGED:  # until the hashes match
+            state = state.after(Event.DIVERGE, session.state.detail)
+        session = self._session = await StandbySession.demote(self._standby, own, initial, state)
         self._last_session, self._earlier_fences, self._hash_due = session.status.session, None, trio.current_time()
         self._runtime.log.info("switched to a source that continues the history", source_id=f"{source.cluster_id:x}")
         return session
@@ -174,7 +194,8 @@ class Follower:
         self._tracker = Tracker(session, self._source, self._runtime)
         try:
             replicator = await self._tracker.replicator()
-            async with replicator.running():
+            async with replicator.running(), background() as nursery:
+                nursery.start_soon(self._poll_roster, session, replicator)
                 self._runtime.log.info("following the source", revision=replicator.position.revision)
                 self._error = ""
                 while True:
@@ -185,13 +206,13 @@ class Follower:
 
     async def _resync(self, session: StandbySession, source: Source, cause: FellBehind) -> None:
         await session.confirm()  # completes an interrupted write, so that the status is current
-        if earlier := divergence_in(session.status.error):
-            raise Diverged(earlier)
+        if not session.state.allows(Event.INSTALL):
+            raise Diverged(session.state.detail)
         if not await source.is_compacted(header_of(session.status).revision):
             return  # that write has caught up
         own = replace(session.status, source_history=encode_history(session.history))
         if difference := await local_changes(own, self._standby, source, trusts=self._trusts_source):
-            raise Diverged(difference)
+            raise difference
         await self._wait_until_ready(session, source)
         self._runtime.log.warning("resyncing from a snapshot", reason=str(cause))
         self.is_resyncing = True
@@ -214,9 +235,9 @@ class Follower:
                 await check_ready(self._standby, await data_bytes(source))
             except Blocked as error:
                 self._error = error.message
-                if failure_in(session.status.error) != BLOCKED + error.message:
+                if session.state != session.state.after(Event.BLOCK, _BLOCKED + error.message):
                     self._runtime.log.warning("the resync is blocked", error=error.message)
-                    await session.report(error=BLOCKED + error.message)
+                    await session.record(Event.BLOCK, _BLOCKED + error.message)
             else:
                 if trio.current_time() >= self._download_due:
                     return
@@ -232,6 +253,13 @@ class Follower:
             self._runtime.log.info("the hashes of the source and the standby match", revision=revision)
             self._hash_due = trio.current_time() + self._hash_seconds
 
+    async def _poll_roster(self, session: StandbySession, replicator: Replicator) -> None:
+        while self._tracker is not None and not self._tracker.is_proven:  # noqa: ASYNC110 # until the first heartbeat
+            await trio.sleep(HEARTBEAT_SECONDS)
+        while True:
+            await session.store_roster(await read_roster(replicator.source, session.roster, self._source_endpoints))
+            await trio.sleep(_FENCE_POLL_SECONDS)
+
     async def _poll_fences(self, session: StandbySession, source: Source) -> None:
         while True:
             await trio.sleep(_FENCE_POLL_SECONDS)
@@ -243,26 +271,24 @@ class Follower:
         Those can only be delayed requests of abandoned promotions. Earlier fences stay, because their promotions may
         have switched clients to the standby.
         """
-        alarms = await source.corrupt_alarms()
-        if await has_foreign_fence(source, alarms, session.status):
-            if not is_fenced(session.status.error):
-                self._runtime.log.warning(FENCED)
-            await session.report_fence(is_fenced=True)
+        alarms = await read_alarms(source, self._standby)
+        if alarms.is_overtaken:
+            if not session.state.is_overtaken:
+                self._runtime.log.warning(OVERTAKEN if alarms.foreign else UNATTRIBUTED)
+            await session.record_fence(is_overtaken=True)
         elif self._tracker is not None and self._tracker.is_proven:  # a wiped source has no alarms either
-            await session.report_fence(is_fenced=False)
-        fences = {one for one in alarms if is_own_fence(one, session.status)}
+            await session.record_fence(is_overtaken=False)
         if self._earlier_fences is None:
-            self._earlier_fences = fences
-        for fence_id in sorted(fences - self._earlier_fences):
+            self._earlier_fences = alarms.own
+        for fence_id in sorted(one for one in alarms.own - self._earlier_fences if is_abandoned(one, session)):
             await session.confirm()
             await lift_fence(source, fence_id)
             self._runtime.log.warning("lifted a fence that arrived after its promotion was abandoned")
 
-    async def _record(self, failure: str) -> None:
-        """Show a failure in the standby's status. Only a divergence replaces the record of a divergence."""
+    async def _record(self, event: Event, detail: str) -> None:
         try:
             session = await StandbySession.claim(self._standby)
-            if divergence_in(failure) or not divergence_in(session.status.error):
-                await session.report(error=failure)
+            if session.state.allows(event):
+                await session.record(event, detail)
         except (EtcdError, NotStandby) as error:
             self._runtime.log.warning("failed to record the error in the standby", error=str(error))

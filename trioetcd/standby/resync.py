@@ -1,6 +1,6 @@
 """Replaces a standby's data with a snapshot of its source, and turns a former source into a standby.
 
-    CHECK --> download --> LOAD, LOAD, ... --> INSTALL --> each member swaps in a new engine (`storage/resync.py`)
+    CHECK --> download --> LOAD, LOAD, ... --> INSTALL --> each member swaps in a new engine (`node/standby/`)
 
 The standby keeps its old data, and can be promoted, until the swap. Data that the source may lack (`ancestry.py`) is
 discarded only on request.
@@ -12,21 +12,32 @@ from collections.abc import Iterator
 from contextlib import closing
 from enum import Enum
 from functools import partial
-from typing import NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
-from trioetcd.api.standby import CHUNK_BYTES, StandbyResponse
+from trioetcd.api.standby import CHUNK_BYTES, Phase, StandbyResponse
 from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
-from trioetcd.standby.ancestry import describe_divergence, history_of_data, lacks_keys, local_changes
-from trioetcd.standby.fence import fence_id_for, raise_fence
-from trioetcd.standby.problems import DISCARD_ADVICE, TRUST_ADVICE, UNFINISHED, UNPROVEN, divergence_in
+from trioetcd.standby.ancestry import (
+    Unproven,
+    describe_divergence,
+    history_of_data,
+    lacks_keys,
+    local_changes,
+    read_any_status,
+)
+from trioetcd.standby.fence import raise_fence
+from trioetcd.standby.roster import read_roster
 from trioetcd.standby.session import Blocked, NotStandby, StandbySession, check_ready, header_of, read_status
 from trioetcd.standby.snapshots import read_history, read_position, read_stream
 from trioetcd.standby.source import Caller, Runtime, Source, call
 from trioetcd.storage.changes import Diverged
-from trioetcd.storage.identity.history import History, Relation, compare, encode_history
+from trioetcd.storage.identity.history import History, Relation, compare, decode_history, encode_history
+from trioetcd.storage.standby.notes import state_of
+from trioetcd.storage.standby.states import DISCARD_ADVICE, Event
+
+_UNFINISHED: Final = "`standby rejoin` has not finished copying the source's data"
 
 
 class Consent(Enum):
@@ -73,10 +84,10 @@ async def _check_snapshot(
     revision = header_of(session.status).revision
     relation = compare(session.history, revision, history)
     if relation is Relation.DIVERGED and consent is not Consent.ANY:
-        raise Diverged(f"{describe_divergence(session.history, revision, history)}. {DISCARD_ADVICE}")
+        raise Diverged(describe_divergence(session.history, revision, history))
     needs_keys = relation is Relation.UNKNOWN and consent is Consent.PROVEN
     if needs_keys and await lacks_keys(source, snapshot_revision, session.standby, revision):
-        raise Diverged(f"{UNPROVEN}. {TRUST_ADVICE}. {DISCARD_ADVICE}")
+        raise Unproven
 
 
 async def data_bytes(source: Source) -> int:
@@ -88,13 +99,15 @@ async def rejoin(*, source: Client, standby: Caller, may_discard: bool, runtime:
     """Make a cluster a standby of `source`. Raises `Diverged` rather than discard data, unless that is allowed."""
     cluster = Source(source, runtime)
     own, head = await read_status(standby), await cluster.head()
-    revision = header_of(own).revision
-    if head.cluster_id == header_of(own).cluster_id:
+    revision, state = header_of(own).revision, state_of(own)
+    if not state.allows(Event.REJOIN):
+        raise Blocked(Code.FAILED_PRECONDITION, f"the standby is installing a snapshot: {state.detail or 'try again'}")
+    if head.cluster_id == header_of(own).cluster_id and not _are_twins(own, await read_any_status(source)):
         raise Diverged("--endpoints and --source-endpoints refer to the same cluster")
     if await cluster.corrupt_alarms():
         raise Diverged("the source is fenced or corrupt: --source-endpoints must be the cluster that accepts writes")
     is_behind = await cluster.is_compacted(revision)
-    if difference := (own.active and divergence_in(own.error)) or await local_changes(own, standby, cluster):
+    if difference := state.detail if state.phase is Phase.DIVERGED else await local_changes(own, standby, cluster):
         if not may_discard:
             raise Diverged(f"{difference}. {DISCARD_ADVICE}")
         if not is_behind:  # watchers would miss the change, and members could not compare their hashes
@@ -102,14 +115,14 @@ async def rejoin(*, source: Client, standby: Caller, may_discard: bool, runtime:
     elif own.active and own.source_id == cluster.cluster_id and not is_behind:
         return Rejoined(revision, has_resynced=False)
     initial = StandbyResponse(source_id=cluster.cluster_id, source_history=encode_history(history_of_data(own)))
-    if is_behind:
-        initial.error = UNFINISHED  # cleared by INSTALL
-    else:
+    initial.source_roster = await read_roster(cluster)
+    state = state.after(Event.REJOIN, _UNFINISHED) if is_behind else state.after(Event.JOIN)
+    if not is_behind:
         initial.checksum = (own if own.active else await read_status(source)).checksum
     is_standby = own.active
     try:
         await check_ready(standby, await data_bytes(cluster) if is_behind else 0)
-        session, is_standby = await StandbySession.demote(standby, own, initial), True
+        session, is_standby = await StandbySession.demote(standby, own, initial, state), True
         if is_behind:
             async with background() as nursery:
                 nursery.start_soon(session.keep)
@@ -119,9 +132,17 @@ async def rejoin(*, source: Client, standby: Caller, may_discard: bool, runtime:
         if is_standby:
             await _discard_staged_snapshot(standby, runtime)
         else:
-            outcome = await _fence_former_source(standby, cluster.cluster_id, runtime)
+            outcome = await _fence_former_source(standby, runtime)
         raise Blocked(error.code, f"{error.message}. Then run `trioetcd standby rejoin` again{outcome}") from error
+    except Diverged as error:
+        raise Diverged(f"{error}. {DISCARD_ADVICE}") from error
     return Rejoined(header_of(session.status).revision, has_resynced=is_behind)
+
+
+def _are_twins(one: StandbyResponse, other: StandbyResponse) -> bool:
+    """Return whether two clusters with the same ID are known to be distinct. The same flags give the same ID."""
+    origins = {decode_history(status.history).origin for status in (one, other)}
+    return len(origins - {0}) > 1
 
 
 async def _discard_staged_snapshot(standby: Caller, runtime: Runtime) -> None:
@@ -140,12 +161,12 @@ def _how_to_pass(revision: int, source_revision: int) -> str:
     return f"To discard its data in place, the source must be compacted at a revision above {revision}: {how}"
 
 
-async def _fence_former_source(cluster: Caller, successor_id: int, runtime: Runtime) -> str:
+async def _fence_former_source(cluster: Caller, runtime: Runtime) -> str:
     """Stop writes to a cluster that cannot be demoted yet, and describe the result. DEMOTE lifts the fence."""
     former = Source(cast("Client", cluster), runtime)
     try:
         if not await former.corrupt_alarms():
-            await raise_fence(former, fence_id_for(successor_id, runtime))
+            await raise_fence(former, runtime.random.getrandbits(64) | 1)  # it belongs to no standby
     except EtcdError as error:
         return f". This cluster may still accept writes, because it could not be fenced: {error.message}"
     return ". This cluster is fenced, so it now rejects writes"

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, Final
 
 import trio
@@ -11,15 +13,17 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.proto_codec import encode
-from trioetcd.api.standby import CHUNK_BYTES, Action, StandbyRequest, StandbyResponse
+from trioetcd.api.standby import CHUNK_BYTES, Action, Phase, Roster, StandbyRequest, StandbyResponse
 from trioetcd.client import AuthFailed, EtcdError, InvalidArgument
-from trioetcd.client.errors import Unimplemented
-from trioetcd.standby import problems
+from trioetcd.client.errors import FailedPrecondition, Unimplemented
 from trioetcd.standby.snapshots import Position
 from trioetcd.standby.source import SCAN_SECONDS, Caller, call, is_permanent
 from trioetcd.storage.changes import Changes, Diverged, encode_changes
 from trioetcd.storage.identity.history import NO_HISTORY, History, decode_history, encode_history
-from trioetcd.storage.standby import ABANDONED, NOT_READY, NOT_STANDBY
+from trioetcd.storage.standby import NOT_STANDBY
+from trioetcd.storage.standby.legacy import is_unready_member
+from trioetcd.storage.standby.notes import state_of
+from trioetcd.storage.standby.states import Event, State
 
 _RETRY_SECONDS: Final = 15.0
 _FIRST_TIMEOUT_SECONDS: Final = 2.0
@@ -30,9 +34,16 @@ _BYTES_PER_SECOND_MIN: Final = 8 << 10
 class NotStandby(Exception):
     """The cluster was never a standby, or it has been promoted."""
 
+    def __init__(self) -> None:
+        super().__init__("the cluster is not a standby, or it has already been promoted")
+
 
 class Blocked(EtcdError):
     """A member's state prevents a resync or a rejoin. The message names the member and the remedy."""
+
+
+class Abandoned(Blocked):
+    """The members have abandoned a resync, and recorded the cause themselves."""
 
 
 class StandbyClient:
@@ -77,10 +88,11 @@ def header_of(status: StandbyResponse) -> m.ResponseHeader:
 class StandbySession:
     """Exclusive write access to a standby. Methods raise `EtcdError` with code ABORTED after another claim."""
 
-    def __init__(self, standby: Caller, status: StandbyResponse, history: bytes) -> None:
+    def __init__(self, standby: Caller, status: StandbyResponse, known: StandbyResponse) -> None:
         self.standby = standby
         self.status = status
-        self.history = decode_history(history)  # of the standby's data
+        self.history = decode_history(known.source_history)  # of the standby's data
+        self.roster = known.source_roster or Roster()  # of its source
         self.has_stored_history = False
         self._reporting = trio.Lock()
         self._lock = trio.Lock()
@@ -90,13 +102,20 @@ class StandbySession:
     async def claim(cls, standby: Caller) -> StandbySession:
         """Start a session. Once this returns, no request of an earlier session can take effect."""
         status = await _send(standby, StandbyRequest(Action.CLAIM))
-        return cls(standby, status, status.source_history)
+        return cls(standby, status, status)
 
     @classmethod
-    async def demote(cls, cluster: Caller, seen: StandbyResponse, initial: StandbyResponse) -> StandbySession:
+    async def demote(
+        cls, cluster: Caller, seen: StandbyResponse, initial: StandbyResponse, state: State
+    ) -> StandbySession:
         """Make a cluster a standby and start a session, provided that it has not changed since `seen` was read."""
-        request = StandbyRequest(Action.DEMOTE, seen.session, data=encode(initial), revision=header_of(seen).revision)
-        return cls(cluster, await _send(cluster, request), initial.source_history)
+        data = encode(replace(initial, state=state.as_message(), error=state.message))
+        request = StandbyRequest(Action.DEMOTE, seen.session, data=data, revision=header_of(seen).revision)
+        return cls(cluster, await _send(cluster, request), initial)
+
+    @property
+    def state(self) -> State:
+        return state_of(self.status)
 
     async def write(self, changes: Changes) -> None:
         """Apply a batch. If this fails or is cancelled, the session must not write further batches."""
@@ -117,36 +136,41 @@ class StandbySession:
     async def install(self, position: Position, *, source_id: int, history: History = NO_HISTORY) -> None:
         """Replace the standby's data with the loaded snapshot, and wait until it has done so."""
         given = StandbyResponse(source_id=source_id, checksum=position.checksum, source_history=encode_history(history))
-        await self._send_next(StandbyRequest(Action.INSTALL, data=encode(given), revision=position.revision))
-        await self.confirm()
+        async with self._reporting:  # a report would replace the outcome
+            await self._send_next(StandbyRequest(Action.INSTALL, data=encode(given), revision=position.revision))
+            await self.confirm()
         if header_of(self.status).revision != position.revision:
-            if self.status.error.startswith(ABANDONED):
-                raise Blocked(Code.FAILED_PRECONDITION, self.status.error)
-            raise Diverged(self.status.error or "the standby did not install the snapshot")
+            if self.state.phase is Phase.BLOCKED:
+                raise Abandoned(Code.FAILED_PRECONDITION, self.state.detail)
+            raise Diverged(self.state.detail or "the standby did not install the snapshot")
         self.history = history
 
-    async def report(self, *, verified_revision: int = 0, error: str = "") -> None:
-        """Replace the recorded failure."""
-        await self._report(revision=verified_revision, failure=error)
+    async def record(self, event: Event, detail: str = "", *, verified_revision: int = 0) -> None:
+        await self._report(lambda state: state.after(event, detail), revision=verified_revision)
 
-    async def report_fence(self, *, is_fenced: bool) -> None:
-        if is_fenced != problems.is_fenced(self.status.error):
-            await self._report(is_fenced=is_fenced)
+    async def record_fence(self, *, is_overtaken: bool) -> None:
+        if is_overtaken != self.state.is_overtaken:
+            await self._report(lambda state: state._replace(is_overtaken=is_overtaken))
 
     async def store_history(self, history: History) -> None:
         await self._report(data=encode_history(history))
         self.history, self.has_stored_history = history, True
 
-    async def _report(
-        self, *, is_fenced: bool | None = None, failure: str | None = None, revision: int = 0, data: bytes = b""
-    ) -> None:
-        """REPORT replaces the entire error, so repeat the parts that do not change."""
+    async def store_roster(self, roster: Roster) -> None:
+        if roster != self.roster:
+            await self._report(source_roster=roster)
+            self.roster = roster
+
+    async def _report(self, change: Callable[[State], State] = lambda state: state, **fields: Any) -> None:
+        """REPORT replaces the entire state, so the current one must be known when it is sent."""
         async with self._reporting:
             await self._send_next()
-            is_fenced = problems.is_fenced(self.status.error) if is_fenced is None else is_fenced
-            failure = problems.failure_in(self.status.error) if failure is None else failure
-            error = f"{problems.FENCED} {failure}".rstrip() if is_fenced else failure
-            await self._send_next(StandbyRequest(Action.REPORT, data=data, revision=revision, error=error))
+            if self.status.is_installing:  # the members decide the next state
+                await self.confirm()
+            state = change(self.state)
+            await self._send_next(
+                StandbyRequest(Action.REPORT, error=state.message, state=state.as_message(), **fields)
+            )
 
     async def keep(self) -> None:
         """Keep the session active until cancelled, so that a waiting replicator does not take over."""
@@ -199,11 +223,11 @@ async def _send(
             return response
         except EtcdError as error:
             if (error.code, error.message) == NOT_STANDBY:
-                raise NotStandby("the cluster is not a standby, or it has already been promoted") from error
+                raise NotStandby from error
             if isinstance(error, Unimplemented):
                 reason = "etcd cannot be a standby, nor can trioetcd before 0.3.0"
                 raise Unimplemented(error.code, f"{reason} ({error.message})") from error
-            if error.message.startswith(NOT_READY):
+            if isinstance(error, FailedPrecondition) or is_unready_member(error.message):
                 raise Blocked(error.code, error.message.removeprefix("etcdserver: ")) from error
             if error.code is Code.DATA_LOSS:
                 raise Diverged(error.message) from error

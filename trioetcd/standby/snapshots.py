@@ -10,17 +10,18 @@ import msgpack
 
 from trioetcd.api import messages as m
 from trioetcd.api.proto_codec import decode
+from trioetcd.api.standby import Roster
 from trioetcd.storage.auth.records import decode_role, decode_user
 from trioetcd.storage.changes import Auth, Changes, revision_of
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.source import open_source
-from trioetcd.storage.etcd_files.state import auth_pairs, engine_pairs, history_of, main_revision
+from trioetcd.storage.etcd_files.state import auth_pairs, engine_pairs, history_of, main_revision, roster_in
 from trioetcd.storage.identity.history import History
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.resync import REPLACED
 from trioetcd.storage.schema import AUTH_CONFIG, AUTH_ROLE_PREFIX, AUTH_USER_PREFIX, LEASE_PREFIX
-from trioetcd.storage.standby import reset_remaining_ttls
+from trioetcd.storage.standby.component import reset_remaining_ttls
+from trioetcd.storage.standby.resync import REPLACED
 
 
 class Position(NamedTuple):
@@ -59,6 +60,11 @@ def read_history(path: Path) -> History:
         return history_of(source.database)
 
 
+def read_members(path: Path) -> Roster | None:
+    with open_source(path, check_hash=False) as source:
+        return roster_in(source.database)
+
+
 def read_stream(path: Path) -> Generator[bytes, None, None]:
     """Convert a snapshot to the engine stream of a resync. Leases lose their remaining TTLs, as in `make_standby`."""
     with open_source(path) as source:
@@ -89,6 +95,7 @@ def drop_unfollowed(machine: StateMachine) -> None:
     reset_remaining_ttls(machine.leases)
 
 
-def make_standby(machine: StateMachine) -> None:
+def make_standby(machine: StateMachine, roster: Roster | None = None) -> None:
+    """`roster` is the result of `read_members` for the snapshot."""
     drop_unfollowed(machine)
-    machine.standby.activate(machine, machine.read_history())
+    machine.standby.activate(machine, machine.read_history(), roster)

@@ -14,7 +14,6 @@ from trioetcd.api import messages as m
 from trioetcd.client import Client
 from trioetcd.standby.ancestry import describe_divergence, different_keys, lacks_keys
 from trioetcd.standby.lineage import fetch_history
-from trioetcd.standby.problems import is_fenced
 from trioetcd.standby.replicator import Replicator
 from trioetcd.standby.session import StandbySession, header_of
 from trioetcd.standby.snapshots import Position
@@ -42,7 +41,7 @@ class Tracker:
     async def _write(self, changes: Changes) -> None:
         if not self.is_proven or self._source.term != self._checked_term or trio.current_time() >= self._check_due:
             await self._check()
-        if is_fenced(self._session.status.error):
+        if self._session.state.is_overtaken:
             changes.synced_ms = 0  # the newest writes go to another cluster
         await self._session.write(changes)
 

@@ -32,8 +32,9 @@ from trioetcd.standby.forced_promotion import force_promotion
 from trioetcd.standby.promotion import Promotion
 from trioetcd.standby.replication import Follower
 from trioetcd.standby.session import StandbyClient, header_of, read_status
-from trioetcd.standby.snapshots import make_standby
+from trioetcd.standby.snapshots import make_standby, read_members
 from trioetcd.storage.standby import BUMP_MAX
+from trioetcd.storage.standby.notes import state_of
 
 METRICS = (
     Row("trioetcd_replicator_active", "1 if this process is the one that updates the standby.", lambda f: f.is_active),
@@ -114,7 +115,9 @@ def init(snapshot: Path, **settings: str) -> None:
     # Members created from different snapshots would share a log but not their data. Their cluster IDs keep them apart.
     with explained_failures(), snapshot.open("rb") as file:
         flags["initial-cluster-token"] += hashlib.file_digest(file, "sha256").hexdigest()
-    import_files([snapshot], skip_hash_check=False, flags=flags, finish=make_standby)
+    import_files(
+        [snapshot], skip_hash_check=False, flags=flags, finish=lambda new: make_standby(new, read_members(snapshot))
+    )
 
 
 @standby.command()
@@ -132,11 +135,12 @@ def init(snapshot: Path, **settings: str) -> None:
 async def follow(call: Invocation, hash_interval: float, **options: Any) -> None:
     """Copy the source's changes until the standby is promoted."""
     call.lift_timeout()
-    runtime = real_runtime()
+    runtime, settings = real_runtime(), _source_settings(call, options)
     with explained_failures():
-        async with _open_both(call, _source_settings(call, options)) as (source, copy), until_signal(runtime):
+        async with _open_both(call, settings) as (source, copy), until_signal(runtime):
             follower = Follower(
                 source=source,
+                source_endpoints=settings.endpoints,
                 standby=copy,
                 hash_seconds=hash_interval,
                 runtime=runtime,
@@ -151,16 +155,18 @@ async def follow(call: Invocation, hash_interval: float, **options: Any) -> None
 async def status(call: Invocation) -> None:
     """Show the standby's revision and lag."""
     found = await read_status(call.client)
-    revision = header_of(found).revision
+    revision, state = header_of(found).revision, state_of(found)
     fields: dict[str, Any] = {"state": "not a standby", "revision": revision}
     if found.active:
         fields |= {
             "state": "standby",
+            "phase": state.phase.name.lower(),
+            "overtaken": state.is_overtaken,
             "source_cluster_id": f"{found.source_id:x}" if found.source_id else None,
             "lag_revisions": max(found.source_revision - revision, 0),
             "lag_seconds": max(real_runtime().now_ms() - found.synced_ms, 0) / 1000 if found.synced_ms else None,
             "verified_revision": found.verified_revision or None,
-            "error": found.error or None,
+            "error": state.message or None,
         }
     elif found.promoted_revision:
         fields |= {"state": "promoted", "promoted_revision": found.promoted_revision}
@@ -168,7 +174,8 @@ async def status(call: Invocation) -> None:
         click.echo(json.dumps(fields))
         return
     for name, value in fields.items():
-        click.echo(f"{name.replace('_', ' ')}: {'-' if value is None else escape_line(str(value))}")
+        text = ("no", "yes")[value] if isinstance(value, bool) else "-" if value is None else escape_line(str(value))
+        click.echo(f"{name.replace('_', ' ')}: {text}")
 
 
 @standby.command()
@@ -260,8 +267,8 @@ async def _force(call: Invocation, options: dict[str, Any]) -> None:
     click.echo(f"Promoted with the data of revision {revision}. Writes to the source after {since} may be lost.")
     if last.source_revision > revision:
         click.echo(f"At least revisions {revision + 1} to {last.source_revision} are lost.")
-    if last.error:
-        click.echo(f"Replication had failed: {escape_line(last.error)}")
+    if (state := state_of(last)).has_failed:
+        click.echo(f"Replication had failed: {escape_line(state.message)}")
     click.echo("The revision was bumped and compacted, so clients will reload their caches.")
     click.echo("Keep clients away from the source until `trioetcd standby rejoin` has succeeded.")
 

@@ -18,7 +18,6 @@ import trio
 
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.snapshotting import Snapshotter
-from trioetcd.node.consensus.staged_install import StagedInstall
 from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.membership import MembershipView
@@ -47,6 +46,12 @@ class UsageTracker(Protocol):
     def note_applied(self, run: Sequence[Committed]) -> None: ...
 
 
+class Installer(Protocol):
+    """Carries out a standby's INSTALL entry. Implemented by `StagedInstall`."""
+
+    async def finish(self, on_loaded: Callable[[], None]) -> bool: ...
+
+
 class ApplierStatus(NamedTuple):
     """Apply progress.
 
@@ -73,7 +78,7 @@ class Applier:
         proposals: Proposals,
         reconfiguration: Reconfiguration,
         snapshotter: Snapshotter,
-        staged_install: StagedInstall,
+        staged_install: Installer,
         membership: MembershipView,
         wake_compactor: Callable[[], None],
         quota: UsageTracker,

@@ -98,11 +98,12 @@ class MemberMetricsSource:
         status = self._components.machine.standby.status
         if not status.active:
             return None
+        state = self._components.machine.standby.state
         return StandbyMetrics(
             lag_seconds=max(self._wall_seconds() - status.synced_ms / 1000, 0.0) if status.synced_ms else None,
             lag_revisions=max(status.source_revision - self._components.machine.store.revision, 0),
             verified_revision=status.verified_revision,
-            error=status.error,
+            error=state.message if state.has_failed else "",
         )
 
     def store_metrics(self) -> StoreMetrics:

@@ -65,16 +65,31 @@ class AuthService:
         The grant is replicated so that every member accepts the token. If users or roles change during the slow
         password check, the check is repeated.
         """
-        await self._reads.wait_linearizable()
+        if not self._is_installing:
+            await self._reads.wait_linearizable()
         while True:
             revision = self._machine.auth.revision
             await self._check_password(request)
-            granted = TokenGranted(name=request.name, simple_token=self._tokens.choose())
-            response = cast("m.AuthenticateResponse", await self._proposals.submit(RaftRequest(granted)))
+            response = await self._grant(TokenGranted(name=request.name, simple_token=self._tokens.choose()))
             if self._machine.auth.revision == revision:
                 break
         response.token = self._tokens.issue(response.token, request.name, revision)
         self._headers.complete(response.header)
+        return response
+
+    @property
+    def _is_installing(self) -> bool:
+        return self._machine.standby.status.is_installing
+
+    async def _grant(self, granted: TokenGranted) -> m.AuthenticateResponse:
+        """A standby member that is installing a snapshot applies no entries, so it grants a token of its own.
+
+        Only this member accepts that token. Clients log in again when another member rejects it.
+        """
+        if not self._is_installing:
+            return cast("m.AuthenticateResponse", await self._proposals.submit(RaftRequest(granted)))
+        response = self._machine.auth.grant_token(granted, self._machine.applied.index)
+        response.header = m.ResponseHeader(revision=self._machine.store.revision)
         return response
 
     async def _check_password(self, request: m.AuthenticateRequest) -> None:

@@ -10,11 +10,12 @@ from trioetcd.api.standby import CHUNK_BYTES, Action, StandbyRequest, StandbyRes
 from trioetcd.node.calls import CallContext
 from trioetcd.node.components import Components
 from trioetcd.node.service.headers import Headers
-from trioetcd.node.service.resync_check import FetchSpareBytes, ResyncCheck, needed_bytes
+from trioetcd.node.standby.readiness import FetchSpareBytes, ResyncCheck, needed_bytes
 from trioetcd.storage.identity.history import encode_history
 from trioetcd.storage.internal_ops import StandbyReset, StandbyUpdated
 from trioetcd.storage.requests import RaftRequest
 from trioetcd.storage.standby import NOT_STANDBY
+from trioetcd.storage.standby.notes import roster_of
 
 _RESETS: Final = (Action.DEMOTE, Action.LOAD, Action.INSTALL)
 _CHUNKS_PER_CHECK: Final = 16
@@ -31,13 +32,14 @@ class StandbyService:
         components, machine = self._components, self._components.machine
         if request.action not in list(Action):
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: unknown standby action {request.action}")
-        if request.action == Action.STATUS or not machine.standby.active:
+        # A member that is stuck at INSTALL cannot serve a linearizable read, and its state is what the caller needs.
+        if (request.action == Action.STATUS and not machine.standby.install_failure) or not machine.standby.active:
             await components.reads.wait_linearizable()
             components.authenticator.check_root(context)  # a new member may only now have learned that auth is enabled
         if request.action == Action.STATUS:
             header, history = self._headers.current(), encode_history(machine.read_history())
-            status = replace(machine.standby.status, source_history=machine.standby.source_history)
-            return replace(status, header=header, is_full=self._is_full, history=history)
+            status = replace(machine.standby.describe(), header=header, is_full=self._is_full, history=history)
+            return replace(status, roster=roster_of(machine.members.members(), machine.members.removed()))
         if request.action == Action.CHECK:
             await self._readiness.check(needed_bytes(request.bump))
             return StandbyResponse(header=self._headers.current())

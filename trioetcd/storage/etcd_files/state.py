@@ -4,11 +4,13 @@ The buckets `key` (MVCC records), `meta`, `lease`, `alarm`, `auth`, `authUsers` 
 `members` and `members_removed` are skipped, because they do not apply to a new cluster.
 
 Databases written by trioetcd store v2 data in an extra `trioetcd` bucket, which etcd preserves but ignores. They
-store their history (`storage/identity/history.py`) in another, which releases before 0.5.0 ignore as well.
+store their history (`storage/identity/history.py`) and their members in another, which releases before 0.5.0 ignore
+as well. A standby stores those of its source.
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from struct import Struct
 from typing import Any, Final, NamedTuple
@@ -17,6 +19,7 @@ import msgpack
 
 from trioetcd.api import messages as m
 from trioetcd.api.proto_codec import ProtoError, decode
+from trioetcd.api.standby import Roster
 from trioetcd.raft.types import ConfState
 from trioetcd.storage.auth.records import Grant, Role, User, role_key, user_key
 from trioetcd.storage.auth.records import encode_record as encode_auth_record
@@ -46,6 +49,7 @@ _NUMBER: Final = Struct(">Q")
 OWN_BUCKET: Final = b"trioetcd"
 HISTORY_BUCKET: Final = b"trioetcd-history"
 HISTORY_KEY: Final = b"history"
+ROSTER_KEY: Final = b"roster"
 
 
 class StateDamage(Exception):
@@ -85,6 +89,22 @@ def history_of(database: BoltReader) -> History:
     if next(database.items(b"members"), None) is None:
         return history
     return History(0, history.revision, cut(history.branches, history.revision))
+
+
+def roster_in(database: BoltReader) -> Roster | None:
+    """Return the members of the cluster whose data a snapshot holds, if it lists them. Raises `StateDamage`."""
+    try:
+        members = [
+            m.Member(one["id"], one.get("name", ""), [], one.get("clientURLs") or [], one.get("isLearner", False))
+            for one in (json.loads(raw) for _, raw in database.items(b"members"))
+        ]
+        removed = [m.Member(int(key, 16)) for key, _ in database.items(b"members_removed")]
+    except (ValueError, LookupError, TypeError) as error:
+        raise StateDamage(f"etcd's member list cannot be read: {error!r}") from error
+    if members:
+        return Roster(members, removed)
+    stored = dict(database.items(HISTORY_BUCKET)).get(ROSTER_KEY)
+    return _decode(Roster, stored, "the member list") if stored else None
 
 
 def engine_pairs(database: BoltReader) -> Iterator[tuple[bytes, bytes]]:

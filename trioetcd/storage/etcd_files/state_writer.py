@@ -11,13 +11,15 @@ from typing import Final
 import msgpack
 
 from trioetcd.api import messages as m
-from trioetcd.api.proto_codec import encode
+from trioetcd.api.proto_codec import decode, encode
+from trioetcd.api.standby import Roster, StandbyResponse
 from trioetcd.storage.auth.records import decode_role, decode_user
 from trioetcd.storage.etcd_files.bolt_writer import BoltWriter
 from trioetcd.storage.etcd_files.raft_messages import StoredLease
-from trioetcd.storage.etcd_files.state import HISTORY_BUCKET, HISTORY_KEY, OWN_BUCKET, RECORD_KEY
-from trioetcd.storage.identity.history import encode_history
+from trioetcd.storage.etcd_files.state import HISTORY_BUCKET, HISTORY_KEY, OWN_BUCKET, RECORD_KEY, ROSTER_KEY
+from trioetcd.storage.identity.history import NO_HISTORY, History, cut, decode_history, encode_history
 from trioetcd.storage.identity.lineage import decode_lineage
+from trioetcd.storage.members import Member
 from trioetcd.storage.mvcc.etcd_records import etcd_records
 from trioetcd.storage.mvcc.records import encode_tombstone
 from trioetcd.storage.mvcc.revision import main_of, record_key, revision
@@ -28,20 +30,27 @@ from trioetcd.storage.schema import (
     AUTH_USER_PREFIX,
     FORMER_POSITION,
     LEASE_PREFIX,
+    MEMBER_PREFIX,
     META_COMPACT_FINISHED,
     META_COMPACT_SCHEDULED,
     META_HISTORY,
+    META_STANDBY,
+    META_STANDBY_SOURCE,
     POSITION,
+    REMOVED_MEMBER_PREFIX,
     REVISION_PREFIX,
     V2_PREFIX,
     prefix_end,
+    unsigned_id,
 )
+from trioetcd.storage.standby.notes import Notes, roster_of
 
 Pairs = Iterable[tuple[bytes, bytes]]
 
 _STORAGE_VERSION: Final = b"3.6.0"
 """etcd 3.7 did not change the schema, and etcd 3.6 refuses a database with a newer version."""
 
+_IDENTITY_KEYS: Final = (META_HISTORY, META_STANDBY, META_STANDBY_SOURCE)
 _NUMBER: Final = Struct(">Q")
 _LEASE_ID: Final = Struct(">q")
 _COMPACTIONS: Final = {META_COMPACT_SCHEDULED: b"scheduledCompactRev", META_COMPACT_FINISHED: b"finishedCompactRev"}
@@ -56,7 +65,7 @@ def database_pages(pairs: Pairs, writer: BoltWriter) -> Iterator[bytes]:
     small: dict[bytes, dict[bytes, bytes]] = {name: {} for name in _SMALL_BUCKETS}
     small[b"meta"][b"storageVersion"] = _STORAGE_VERSION
     seen: dict[bytes, bytes] = {}
-    for prefix, group in _groups(_with_current_revision(pairs, seen)):
+    for prefix, group in _groups(_with_current_revision(_noting_identity(pairs, seen), seen)):
         if prefix in _LARGE_BUCKETS:
             name, translate = _LARGE_BUCKETS[prefix]
             yield from writer.bucket(name, translate(group))
@@ -64,11 +73,8 @@ def database_pages(pairs: Pairs, writer: BoltWriter) -> Iterator[bytes]:
         else:
             for name, key, value in _small_bucket_items(group):
                 small[name][key] = value
-    if META_HISTORY in seen:
-        (term,) = _NUMBER.unpack(small[b"meta"][b"term"])
-        newest = int.from_bytes(seen[REVISION_PREFIX], "big")
-        history = decode_lineage(seen[META_HISTORY]).history(term=term, revision=newest)
-        small[HISTORY_BUCKET] = {HISTORY_KEY: encode_history(history)}
+    if identity := _identity(seen, small[b"meta"]):
+        small[HISTORY_BUCKET] = identity
     for name, found in small.items():
         yield from writer.bucket(name, sorted(found.items(), key=itemgetter(0)))
     for name in _REQUIRED_BUCKETS - written:
@@ -76,11 +82,37 @@ def database_pages(pairs: Pairs, writer: BoltWriter) -> Iterator[bytes]:
     yield writer.finish()
 
 
+def _noting_identity(pairs: Pairs, seen: dict[bytes, bytes]) -> Iterator[tuple[bytes, bytes]]:
+    for pair in pairs:
+        if pair[0] in _IDENTITY_KEYS or pair[0].startswith((MEMBER_PREFIX, REMOVED_MEMBER_PREFIX)):
+            seen[pair[0]] = pair[1]
+        yield pair
+
+
+def _identity(seen: dict[bytes, bytes], meta: dict[bytes, bytes]) -> dict[bytes, bytes]:
+    """Describe the cluster that wrote the revisions. A standby's own history and members describe only its log."""
+    newest, history = int.from_bytes(seen[REVISION_PREFIX], "big"), NO_HISTORY
+    status = decode(StandbyResponse, seen.get(META_STANDBY, b""))
+    if status.active:
+        _, stored, roster = Notes.load(seen.get(META_STANDBY_SOURCE, b""), status)
+        source = decode_history(stored)
+        history = History(source.origin, newest, cut(source.branches, newest))
+    else:
+        members = [Member(*msgpack.unpackb(raw)) for key, raw in seen.items() if key.startswith(MEMBER_PREFIX)]
+        removed = [unsigned_id(REMOVED_MEMBER_PREFIX, key) for key in seen if key.startswith(REMOVED_MEMBER_PREFIX)]
+        roster = roster_of(members, removed)
+        if META_HISTORY in seen:
+            (term,) = _NUMBER.unpack(meta[b"term"])
+            history = decode_lineage(seen[META_HISTORY]).history(term=term, revision=newest)
+    found = {HISTORY_KEY: encode_history(history), ROSTER_KEY: encode(roster or Roster())}
+    return {key: value for key, value in found.items() if value}
+
+
 def _with_current_revision(pairs: Pairs, seen: dict[bytes, bytes]) -> Iterator[tuple[bytes, bytes]]:
     """Add a tombstone of the empty key if the compact revision is newer than every record.
 
     etcdutl takes a snapshot's revision from its last record. A tombstone at the compact revision is not hashed.
-    `seen` receives the stored history, and that revision under `REVISION_PREFIX`.
+    `seen` receives that revision under `REVISION_PREFIX`.
     """
     remaining, end = iter(pairs), prefix_end(REVISION_PREFIX)
     compacted, last = 0, b""
@@ -91,8 +123,6 @@ def _with_current_revision(pairs: Pairs, seen: dict[bytes, bytes]) -> Iterator[t
         last = pair[0]
         if last == META_COMPACT_SCHEDULED:
             compacted = int.from_bytes(pair[1], "big", signed=True)
-        elif last == META_HISTORY:
-            seen[last] = pair[1]
         yield pair
     recorded = main_of(int.from_bytes(last[len(REVISION_PREFIX) :], "big")) if last.startswith(REVISION_PREFIX) else 1
     seen[REVISION_PREFIX] = max(recorded, compacted).to_bytes(8, "big")

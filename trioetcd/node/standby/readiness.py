@@ -11,7 +11,6 @@ from trioetcd.api.errors import ApiError, Code
 from trioetcd.node.components import Components
 from trioetcd.storage.internal_ops import StandbyReset
 from trioetcd.storage.members import Member
-from trioetcd.storage.standby import NOT_READY
 
 FetchSpareBytes = Callable[[Sequence[str]], Awaitable[int | None]]
 """Returns the spare disk space of the member at these peer URLs, or None if that is unknown."""
@@ -54,9 +53,9 @@ class ResyncCheck:
             if (spare_bytes := spare.get(member.id)) is not None and spare_bytes < needed:
                 raise ApiError(
                     Code.FAILED_PRECONDITION,
-                    f"{NOT_READY}{member.name} ({member.id:x}) needs {-(-needed // 10**6)} MB of disk space for the "
-                    f"resync, and can spare {max(spare_bytes, 0) // 10**6} MB: free some space (`trioetcd defrag` "
-                    "reclaims that of an earlier attempt), or enlarge its disk",
+                    f"etcdserver: member {member.name} ({member.id:x}) needs {-(-needed // 10**6)} MB of disk space "
+                    f"for the resync, and can spare {max(spare_bytes, 0) // 10**6} MB: free some space (`trioetcd "
+                    "defrag` reclaims that of an earlier attempt), or enlarge its disk",
                 )
 
     async def _ask(self, member: Member, spare: dict[int, int | None]) -> None:

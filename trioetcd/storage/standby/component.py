@@ -1,4 +1,4 @@
-"""The replicated state of a standby: a cluster whose data changes only by replaying another cluster's history.
+"""Applies the requests of the Standby RPC.
 
     activate (offline) or DEMOTE --> CLAIM --> STAGE, APPLY, REPORT, LOAD, INSTALL ... --> OPEN --> a normal cluster
 
@@ -7,11 +7,9 @@ if they were already in flight. Within a session requests are numbered, so a wri
 does not know. `trioetcd.standby` contains the writers. Session numbers never repeat, even after a DEMOTE.
 
 INSTALL only sets `is_installing`. Before they apply another entry, the members either all replace their engines or all
-keep them (`resync_votes.py`).
+keep them (`votes.py`).
 
-The history of the source (`history.py`) is stored apart from the status, because earlier releases ignore it. It never
-affects the result of a request. It is stored with the session number, and so expires when such a release applies a
-CLAIM or a DEMOTE, after which the data may belong to another history.
+`status` is identical in every release that can apply the log. Everything newer is in `notes` (`notes.py`).
 """
 
 from __future__ import annotations
@@ -25,9 +23,10 @@ import msgspec
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.proto_codec import ProtoError, decode, encode
-from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
+from trioetcd.api.standby import Action, Phase, Roster, StandbyRequest, StandbyResponse
 from trioetcd.storage.alarms import Alarms
-from trioetcd.storage.changes import Diverged, State, apply_changes, decode_changes, revision_of
+from trioetcd.storage.changes import Diverged, apply_changes, decode_changes, revision_of
+from trioetcd.storage.changes import State as Data
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.identity.history import NO_HISTORY, History, decode_history, encode_history
 from trioetcd.storage.identity.lineage import Lineage
@@ -35,7 +34,6 @@ from trioetcd.storage.internal_ops import StandbyReset, StandbyUpdated
 from trioetcd.storage.leases import Leases
 from trioetcd.storage.members import Membership
 from trioetcd.storage.mvcc.records import decode_record
-from trioetcd.storage.resync import Pairs, resynced_pairs
 from trioetcd.storage.schema import (
     META_STANDBY,
     META_STANDBY_CHUNKS,
@@ -44,6 +42,9 @@ from trioetcd.storage.schema import (
     id_key,
     prefix_end,
 )
+from trioetcd.storage.standby.notes import Notes, reported_state, state_of
+from trioetcd.storage.standby.resync import Pairs, resynced_pairs
+from trioetcd.storage.standby.states import Event, State
 from trioetcd.storage.state_component import Component
 from trioetcd.storage.writes import PendingWrites
 
@@ -54,15 +55,11 @@ READ_ONLY: Final = (
 NOT_STANDBY: Final = (Code.FAILED_PRECONDITION, "etcdserver: this cluster is not a standby")
 SUPERSEDED: Final = (Code.ABORTED, "etcdserver: another process has taken over the standby")
 
-ABANDONED: Final = "the resync was abandoned, and the standby kept its data: "
-NOT_READY: Final = "etcdserver: member "
-"""The start of an error that names a member whose state prevents a resync or a DEMOTE."""
-
 BUMP_MAX: Final = 1 << 40
 _STAGED_BYTES_MAX: Final = 1 << 30
 
 
-class ClusterState(State, Protocol):
+class ClusterState(Data, Protocol):
     alarms: Alarms
     members: Membership
     lineage: Lineage
@@ -79,16 +76,26 @@ class Standby(Component):
         self._chunks = [chunk for _, chunk in engine.range(META_STANDBY_CHUNKS, prefix_end(META_STANDBY_CHUNKS))]
         self.status: StandbyResponse = decode(StandbyResponse, engine.get(META_STANDBY) or b"")
         self.active = self.status.active  # copied, because every request checks it
-        stored = decode(StandbyResponse, engine.get(META_STANDBY_SOURCE) or b"")
-        self.source_history: bytes = stored.source_history if stored.session == self.status.session else b""
+        self.notes = Notes.load(engine.get(META_STANDBY_SOURCE) or b"", self.status)
+        self.install_failure = ""  # set by this member while it is stuck at INSTALL; not replicated
         self.changes = {}
 
-    def activate(self, state: State, history: History) -> None:
-        """Turn freshly restored data, which has that history, into a standby."""
+    @property
+    def state(self) -> State:
+        return state_of(self.describe())
+
+    def describe(self) -> StandbyResponse:
+        """Return the status with the notes."""
+        state, history, roster = self.notes
+        status = replace(self.status, state=state.as_message(), source_history=history, source_roster=roster)
+        return replace(status, install_failure=self.install_failure)
+
+    def activate(self, state: Data, history: History, roster: Roster | None = None) -> None:
+        """Turn freshly restored data into a standby of the cluster with that history and those members."""
         number = state.store.revision
         last = revision_of(number, (decode_record(raw) for _, raw in state.store.records(number, number)))
         self.status = StandbyResponse(active=True, source_revision=number, checksum=last.checksum)
-        self._store_source(encode_history(history))
+        self._store_notes(Notes(State(Phase.NORMAL).after(Event.JOIN), encode_history(history), roster))
         self._store()
 
     def update(self, op: StandbyUpdated, state: ClusterState, skip_revisions: Callable[[int], None]) -> StandbyResponse:
@@ -96,7 +103,7 @@ class Standby(Component):
         self._check_session(request)
         if request.action == Action.CLAIM:
             status.session, status.sequence = status.session + 1, 0
-            self._store_source(self.source_history)
+            self._store_notes(self.notes)
             self._discard_staged()
         elif request.action == Action.OPEN:
             self._open(request, state, skip_revisions)
@@ -105,7 +112,7 @@ class Standby(Component):
         status.membership = op.membership
         response = self._respond(state)
         if request.action == Action.CLAIM:
-            response.source_history = self.source_history
+            response.source_history, response.source_roster = self.notes.history, self.notes.roster
         return response
 
     def reset(self, op: StandbyReset, state: ClusterState) -> StandbyResponse:
@@ -126,9 +133,10 @@ class Standby(Component):
         if request.action != Action.CLAIM and request.session != self.status.session:
             raise ApiError(*SUPERSEDED)
 
-    def _respond(self, state: State) -> StandbyResponse:
+    def _respond(self, state: Data) -> StandbyResponse:
         self._store()
-        return replace(self.status, header=m.ResponseHeader(revision=state.store.revision))
+        header = m.ResponseHeader(revision=state.store.revision)
+        return replace(self.status, header=header, state=self.notes.state.as_message())
 
     def _continue_session(self, request: StandbyRequest, state: ClusterState) -> None:
         status = self.status
@@ -146,11 +154,15 @@ class Standby(Component):
         elif request.action == Action.INSTALL:
             self._install(request, state)
         else:
-            if _decode_history(request.data):
-                self._store_source(request.data)
-            status.error = request.error
-            status.verified_revision = max(status.verified_revision, request.revision)
+            self._report(request)
         status.sequence = request.sequence
+
+    def _report(self, request: StandbyRequest) -> None:
+        self.status.error = request.error
+        self.status.verified_revision = max(self.status.verified_revision, request.revision)
+        history = request.data if _decode_history(request.data) else self.notes.history
+        roster = request.source_roster or self.notes.roster
+        self._store_notes(Notes(reported_state(request.state, request.error), history, roster))
 
     def _demote(self, request: StandbyRequest, state: ClusterState) -> None:
         given = _decode_status(request.data)
@@ -170,7 +182,7 @@ class Standby(Component):
             checksum=given.checksum,
             error=given.error,
         )
-        self._store_source(encode_history(_decode_history(given.source_history)))
+        self._store_notes(Notes.given(given)._replace(history=encode_history(_decode_history(given.source_history))))
 
     def _load(self, request: StandbyRequest) -> None:
         status = self.status
@@ -201,16 +213,19 @@ class Standby(Component):
             is_installing=False,
         )
         history = encode_history(_decode_history(given.source_history))
-        own = {META_STANDBY: encode(status), META_STANDBY_SOURCE: self._source_record(history)}
+        notes = self.notes._replace(state=self.state.after(Event.FINISH), history=history)
+        own = {META_STANDBY: encode(status), META_STANDBY_SOURCE: notes.record(status)}
         return resynced_pairs(engine, chunk_count=count, own=own)
 
-    def abandon_snapshot(self, error: str) -> None:
+    def abandon_snapshot(self, event: Event, error: str) -> None:
         """Keep the current data after an INSTALL that failed."""
+        state = self.state.after(event, error)
         self._discard_staged()
-        self.status.error, self.status.is_installing = error, False
+        self.status.error, self.status.is_installing, self.install_failure = error, False, ""
+        self._store_notes(self.notes._replace(state=state))
         self._store()
 
-    def _apply(self, data: bytes, state: State) -> None:
+    def _apply(self, data: bytes, state: Data) -> None:
         status, before = self.status, state.store.revision
         try:
             changes = decode_changes(data)
@@ -234,7 +249,7 @@ class Standby(Component):
         if not 0 <= request.bump <= BUMP_MAX:
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: the revision bump must be between 0 and {BUMP_MAX}")
         state.lineage.promote(_decode_history(request.data), request.revision)
-        self._store_source(b"")
+        self._store_notes(Notes(self.notes.state))
         self._discard_staged()
         self.status.active, self.status.promoted_revision = False, request.revision
         self.status.promoted_auth_revision = state.auth.revision
@@ -257,12 +272,9 @@ class Standby(Component):
         self.active = self.status.active
         self._writes.put(META_STANDBY, encode(self.status))
 
-    def _store_source(self, history: bytes) -> None:
-        self.source_history = history
-        self._writes.put(META_STANDBY_SOURCE, self._source_record(history))
-
-    def _source_record(self, history: bytes) -> bytes:
-        return encode(StandbyResponse(session=self.status.session, source_history=history))
+    def _store_notes(self, notes: Notes) -> None:
+        self.notes = notes
+        self._writes.put(META_STANDBY_SOURCE, notes.record(self.status))
 
     def digest_items(self) -> list[object]:
         return [encode(self.status), len(self._chunks)] if self.active else []

@@ -1,6 +1,6 @@
 """Carries out a standby's INSTALL entry: builds the new engine, votes, and then swaps it in or discards it.
 
-The applier waits meanwhile, so the votes (`storage/resync_votes.py`) are read directly from the log. The new engine
+The applier waits meanwhile, so the votes (`storage/standby/votes.py`) are read directly from the log. The new engine
 gets its final name only after the decision, because startup swaps in any complete engine that it finds.
 """
 
@@ -23,8 +23,8 @@ from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.engine.transfer import TransferDamage, write_pairs
 from trioetcd.storage.filesystem import DiskFailure
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.resync_votes import Tally, Vote
-from trioetcd.storage.standby import ABANDONED
+from trioetcd.storage.standby.states import Event
+from trioetcd.storage.standby.votes import Tally, Vote
 
 _POLL_SECONDS: Final = 0.02
 _REVOTE_SECONDS: Final = 2.0
@@ -33,6 +33,9 @@ _PATIENCE_SECONDS: Final = 5.0
 _RETRY_SECONDS_MIN: Final = 5.0
 _RETRY_SECONDS_MAX: Final = 60.0
 _STEP_BYTES: Final = 1 << 20
+# These texts become part of the replicated status, so they must be the same in every release.
+_ABANDONED: Final = "the resync was abandoned, and the standby kept its data: "
+_INVALID: Final = "the snapshot of the source was invalid: "
 
 
 class _BuildFailed(Exception):
@@ -72,15 +75,17 @@ class StagedInstall:
                 if await self._attempt(metadata, tally, on_loaded):
                     return True
             except TransferDamage as error:  # the same on every member
-                return self._abandon(f"the snapshot of the source was invalid: {error}")
+                return self._abandon(Event.DIVERGE, f"{_INVALID}{error}")
             except _BuildFailed as error:
                 self._log.error("failed to build the database for a resync; the old data is intact", error=str(error))
+                failure = f"member {self._name()} {error}"
                 with trio.move_on_after(retry_seconds):
-                    await self._vote(tally, Vote.FAILED, f"member {self._name()} {error}")
+                    await self._vote(tally, Vote.FAILED, failure)
                     if not tally.abandoned_for:
                         await trio.sleep_forever()
+                self._machine.standby.install_failure = failure
                 retry_seconds = min(2 * retry_seconds, _RETRY_SECONDS_MAX)
-        return bool(tally.abandoned_for) and self._abandon(ABANDONED + tally.abandoned_for)
+        return bool(tally.abandoned_for) and self._abandon(Event.ABANDON, _ABANDONED + tally.abandoned_for)
 
     async def _attempt(self, metadata: SnapshotMetadata, tally: Tally, on_loaded: Callable[[], None]) -> bool:
         """Build the engine, wait for the decision, and return whether the engine was installed."""
@@ -113,7 +118,6 @@ class StagedInstall:
     async def _write(self, incoming: IncomingSnapshot, data: bytes) -> None:
         try:
             if (spare_bytes := await self._spare_bytes()) is not None and spare_bytes < len(data):
-                # `defrag` is no remedy here: it needs a login, which is not applied until the install ends.
                 raise _BuildFailed("ran out of disk space for the new database: free some space, or enlarge its disk")
             await incoming.write(data)
         except (DiskFailure, EngineDamage, OSError) as error:
@@ -151,7 +155,7 @@ class StagedInstall:
         own = self._machine.members.get(self._member_id)
         return own.name if own is not None and own.name else f"{self._member_id:x}"
 
-    def _abandon(self, reason: str) -> bool:
+    def _abandon(self, event: Event, reason: str) -> bool:
         self._log.error("abandoned a resync and kept the old data", reason=reason)
-        self._machine.standby.abandon_snapshot(reason)
+        self._machine.standby.abandon_snapshot(event, reason)
         return True
