@@ -359,7 +359,7 @@ async def test_a_rejoin_that_lacks_space_succeeds_when_it_is_repeated_with_more(
         client = Intercepted(client, Action.CHECK if "download" in when else Action.INSTALL, fill_then_send)
     with pytest.raises(EtcdError, match=r"or enlarge its disk\. Then run `trioetcd standby rejoin` again"):
         await back._replace(standby_client=client).rejoin()
-    assert not machine_of(back.standby).standby.status.snapshot_chunks, "defrag could not reclaim their space"
+    assert not machine_of(back.standby).standby.status.snapshot_chunks, "they would take the space for the next attempt"
     mend_builds(member)
     member.filesystem.capacity_bytes = None
     await trio.sleep(3)

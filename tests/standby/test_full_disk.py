@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import shutil
 from contextlib import ExitStack
 from random import Random
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -18,15 +20,19 @@ from tests.standby.rig import (
     root_client,
     save_snapshot,
     simulated_runtime,
+    start_again,
     start_from,
     write_and_compact,
 )
 from tests.standby.test_failed_resync import wait_resynced
-from trioetcd.api import messages as m
 from trioetcd.client.blocks import background
 from trioetcd.node.space.disk_monitor import DATABASE_RESERVE_BYTES
-from trioetcd.standby.session import StandbySession, read_status
-from trioetcd.standby.snapshots import make_standby
+from trioetcd.node.standby.readiness import ResyncCheck
+from trioetcd.standby.session import Blocked, StandbySession, read_status
+from trioetcd.standby.snapshots import Position, make_standby
+from trioetcd.storage.engine.transfer import write_pairs
+from trioetcd.storage.mvcc.revision import first_record_of
+from trioetcd.storage.wal.segment import SEGMENT_BYTES
 from trioetcd.testing.cluster import MemoryCluster
 
 
@@ -72,9 +78,39 @@ async def test_the_resync_finishes_after_the_advice_is_followed(autojump_clock, 
             if size == 3:
                 async with root_client(standby) as operator:
                     assert "ran out of disk space" in (await read_status(operator)).install_failure
-                os.truncate(disk / "filler", 0)
-            else:  # the replicator's next check suggests one
-                assert "`trioetcd defrag` reclaims" in machine_of(standby).standby.status.error
-                await copy.call(m.DefragmentRequest())
+            os.truncate(disk / "filler", 0)
             await wait_resynced(pair)
             await pair.wait_equal()
+
+
+async def test_abandoning_a_resync_frees_the_staged_data_without_needing_space(autojump_clock, tmp_path):
+    """48 chunks fill LevelDB's memtable three times. If they were stored there, the next write would start a merge."""
+    free_bytes, chunks = 24_000_000, [Random(number).randbytes(1 << 20) for number in range(49)]
+    stream = b"".join(write_pairs((first_record_of(number), data) for number, data in enumerate(chunks, 2)))
+    with small_disk(tmp_path / "disk") as disk, ExitStack() as filler:
+        async with (
+            MemoryCluster(1) as source,
+            MemoryCluster(1, start=False, wal_segment_bytes=SEGMENT_BYTES) as standby,  # no segment is purged
+        ):
+            (member,) = standby.members
+            await source.client.put("first", "1")
+            put_on_disk(member, disk / member.name)
+            member.wipe = lambda: None
+            await start_from(standby, await save_snapshot(source.client, tmp_path / "s"), make_standby, SEGMENT_BYTES)
+            await member.stop()  # leaves a table in level 0
+            await start_again(standby)
+            session = await StandbySession.claim(member.client)
+            await session.load(stream[: 48 << 20])  # the build does not get further than the first chunk
+            await trio.sleep(3)  # deleted files are released
+            filler.enter_context(filled(disk, left_bytes=free_bytes))
+            with patch.object(ResyncCheck, "check"), pytest.raises(Blocked, match="abandoned"):  # it has just passed
+                await session.install(Position(49, 0, (1, False)), source_id=1)
+            for _ in range(5):  # each start adds a table, and the fourth causes a merge
+                await trio.sleep(2)
+                member.parts.machine.engine.settle()
+                await StandbySession.claim(member.client)
+                await member.stop()
+                assert member.failure is None
+                await member.start()
+            assert (await member.client.get("first", serializable=True)).kvs
+            assert shutil.disk_usage(disk).free > free_bytes + 40_000_000

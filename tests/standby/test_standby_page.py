@@ -26,7 +26,7 @@ from tests.harness.releases import earlier_command, extract_earlier_version
 from tests.harness.servers import Server, cluster_of, command_of, free_ports, running
 from tests.harness.wire import Connection
 from tests.process.page import Page
-from tests.process.small_disk import filled, removed_bytes, small_disk
+from tests.process.small_disk import filled, small_disk
 from tests.process.test_upgrade import start_as
 from tests.ui.browser import browsing, chromium
 from trioetcd.api import messages as m
@@ -327,7 +327,7 @@ def test_a_second_standby_follows_the_promoted_one(page: Page) -> None:
 
 
 @pytest.mark.parametrize("command", ["follow", "rejoin"])
-def test_defrag_reclaims_the_space_that_an_unfinished_resync_takes_from_the_next(page: Page, command: str) -> None:
+def test_an_unfinished_resync_leaves_its_space_to_the_next(page: Page, command: str) -> None:
     source = cluster_of("etcd", page.folder / "source", count=1)
     (member,) = standby = cluster_of("trioetcd", page.folder / "standby", count=1)
     resync = f'trioetcd standby {command} --endpoints "$STANDBY" --source-endpoints "$SOURCE"'
@@ -347,21 +347,12 @@ def test_defrag_reclaims_the_space_that_an_unfinished_resync_takes_from_the_next
                     return bool(copy.call(StandbyRequest(Action.CHECK, bump=7 << 20)))
                 return False
 
-            def has_released_logs() -> bool:
-                return len(list(disk.rglob("*.log"))) == 1 and not removed_bytes(disk)
-
-            page.wait_for(has_released_logs, "LevelDB's old logs to be freed")  # the resync would fit in their space
             with filled(disk, left_bytes=DATABASE_RESERVE_BYTES + SEGMENT_BYTES):
                 page.wait_for(lambda: not has_space(), "the disk to be measured")
                 if command == "follow":
                     page.talk(resync)
-                    message = wait_error(copy)
                 else:
-                    message = page.run(f"! {resync} 2>&1")
-                (remedy,) = re.findall(r"free some space \(`(.*?)`", message)
-                page.run(f'{remedy} --endpoints "$STANDBY" --command-timeout 90s')
-                assert copy.call(m.StatusRequest()).dbSize < 20 << 20
-                if command == "rejoin":
+                    assert "Then run `trioetcd standby rejoin` again" in page.run(f"! {resync} 2>&1")
                     page.wait_for(has_space, "the disk to be measured")
                     page.run(resync)
                 page.wait_for(lambda: bool(copy.get("large/5", serializable=True).kvs), "the resync")

@@ -146,7 +146,7 @@ def _are_twins(one: StandbyResponse, other: StandbyResponse) -> bool:
 
 
 async def _discard_staged_snapshot(standby: Caller, runtime: Runtime) -> None:
-    """The chunks of an unfinished resync are live data until the next claim, so `defrag` could not reclaim them."""
+    """The chunks of an unfinished resync take disk space until the next claim."""
     try:
         if (await read_status(standby)).snapshot_chunks:
             await StandbySession.claim(standby)

@@ -21,7 +21,7 @@ _WAL_BYTES_MAX: Final = 320_000_000
 
 
 def needed_bytes(size_bytes: int) -> int:
-    """Return the disk space for a resync. The data is written to the WAL, to the old engine, and to the new one."""
+    """Return the disk space for a resync. The data is written to the WAL, staged, and built into an engine."""
     return min(size_bytes, _WAL_BYTES_MAX) + 2 * size_bytes
 
 
@@ -54,8 +54,8 @@ class ResyncCheck:
                 raise ApiError(
                     Code.FAILED_PRECONDITION,
                     f"etcdserver: member {member.name} ({member.id:x}) needs {-(-needed // 10**6)} MB of disk space "
-                    f"for the resync, and can spare {max(spare_bytes, 0) // 10**6} MB: free some space (`trioetcd "
-                    "defrag` reclaims that of an earlier attempt), or enlarge its disk",
+                    f"for the resync, and can spare {max(spare_bytes, 0) // 10**6} MB: free some space, or enlarge "
+                    "its disk",
                 )
 
     async def _ask(self, member: Member, spare: dict[int, int | None]) -> None:

@@ -57,10 +57,12 @@ from trioetcd.storage.engine.leveldb_files import (
     restrict_modes,
 )
 from trioetcd.storage.engine.leveldb_log import Cut, LevelDamage, end_of_logs, note_synced, sync_logs
-from trioetcd.storage.engine.leveldb_reader import LevelReader, LevelView
+from trioetcd.storage.engine.leveldb_reader import LevelReader
 from trioetcd.storage.engine.live_files import LiveFiles
-from trioetcd.storage.engine.protocol import Batch, TidySlices
+from trioetcd.storage.engine.protocol import Batch, TidySlices, View
+from trioetcd.storage.engine.staged_values import PREFIX, StagedValues, StagedView, has_staged_keys
 from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.storage.schema import prefix_end
 
 # LevelDB's default of 4 MiB causes write stalls and slows reads of recent data. With 64 MiB, flushing a table delays
 # WAL fsyncs and nearly doubles the p99 latency of large puts.
@@ -99,6 +101,7 @@ class LevelEngine:
         self._failure: EngineDamage | None = None
         self._files = LiveFiles(path)
         self._files.hold_existing()
+        self._staged = StagedValues(path)
         self.cuts = cuts
 
     @classmethod
@@ -114,26 +117,57 @@ class LevelEngine:
         require_leveldb()
         write_buffer_bytes = write_buffer_bytes or WRITE_BUFFER_BYTES
         database, cuts = _recover(path, create=create, write_buffer_bytes=write_buffer_bytes)
-        return cls(path=path, database=database, write_buffer_bytes=write_buffer_bytes, cuts=cuts)
+        try:
+            engine = cls(path=path, database=database, write_buffer_bytes=write_buffer_bytes, cuts=cuts)
+            engine._staged.remove_unused(engine._main)  # recovery has synced the log's contents as a table
+        except BaseException:
+            database.close()
+            raise
+        return engine
 
     @property
     def _database(self) -> Any:
         return self._main.database
 
     def get(self, key: bytes, /) -> bytes | None:
+        if self._staged.is_in_use and key.startswith(PREFIX):
+            with self.view() as view:
+                return view.get(key)
         return self._reader.get(key)
 
     def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
-        yield from self._reader.range(start, end)  # chooses the reader only when the iteration starts
+        if self._staged.is_in_use and start < prefix_end(PREFIX) and (end is None or end > PREFIX):
+            with self.view() as view:
+                yield from view.range(start, end)
+        else:
+            yield from self._reader.range(start, end)  # chooses the reader only when the iteration starts
 
-    def view(self) -> LevelView:
-        return self._reader.view()
+    def view(self) -> View:
+        before, view = self._staged.files, self._reader.view()
+        if before or self._staged.is_in_use:  # a thread may add or remove a file meanwhile
+            return StagedView(view, {**before, **self._staged.files}, self._path)
+        return view
 
     def write(self, batch: Batch, /, *, sync: bool = False) -> None:
         """Apply a batch atomically. After a failure, every later write raises the same error."""
         changes = self._database.write_batch(sync=sync)
-        _add_changes(changes, batch)
-        self._commit(changes, sync=sync)
+        if has_staged_keys(batch):
+            self._commit_staged(changes, batch, sync=sync)
+        else:
+            _add_changes(changes, batch)
+            self._commit(changes, sync=sync)
+
+    def _commit_staged(self, changes: Any, batch: Batch, *, sync: bool = False) -> None:
+        """Add `batch` to `changes` and write them, with its staged values in their own file."""
+        try:
+            _add_changes(changes, self._staged.store(batch))
+            self._commit(changes, sync=sync)
+            if any(value is None for key, value in batch if key.startswith(PREFIX)):
+                sync_logs(self._path)
+                OsFileSystem().sync_directory(self._path)
+                self._staged.remove_unused(self._main)
+        except OSError as error:
+            raise self._fail(error) from error
 
     def _commit(self, changes: Any, *, sync: bool = False) -> None:
         try:
@@ -177,7 +211,7 @@ class LevelEngine:
         return make_durable
 
     def large_batch(self) -> LevelBatch:
-        return LevelBatch(self._database.write_batch, self._commit)
+        return LevelBatch(self._database.write_batch, self._commit, self._commit_staged)
 
     def _fail(self, error: Exception) -> EngineDamage:
         table = find_damaged_table(self._path, b"") if isinstance(error, plyvel.CorruptionError) else None
@@ -358,6 +392,7 @@ class LevelEngine:
     def close(self) -> None:
         self._database.close()
         self._files.close()
+        self._staged.files = {}
         self._discard_copy()
 
 
@@ -367,7 +402,11 @@ class LevelBatch:
     A single batch would block the event loop to copy its contents each time its buffer doubled.
     """
 
-    def __init__(self, new_batch: Callable[[], Any], write: Callable[[Any], None]) -> None:
+    def __init__(
+        self, new_batch: Callable[[], Any], write: Callable[[Any], None], write_staged: Callable[[Any, Batch], None]
+    ) -> None:
+        self._write_staged = write_staged
+        self._staged: list[tuple[bytes, bytes | None]] = []  # kept for `write`, because storing them blocks
         self._new_batch = new_batch
         self._write = write
         self._parts: deque[Any] = deque()
@@ -375,19 +414,26 @@ class LevelBatch:
     def add(self, batch: Batch, /) -> None:
         part = self._new_batch()
         self._parts.append(part)
+        if has_staged_keys(batch):
+            self._staged += (pair for pair in batch if pair[0].startswith(PREFIX))
+            batch = [pair for pair in batch if not pair[0].startswith(PREFIX)]
         _add_changes(part, batch)
 
     def write(self) -> None:
-        if len(self._parts) == 1:
-            self._write(self._parts.pop())
-            return
+        changes = self._parts.pop() if len(self._parts) == 1 else self._combine()
+        if self._staged:
+            self._write_staged(changes, self._staged)
+        else:
+            self._write(changes)
+
+    def _combine(self) -> Any:
         combined = self._new_batch()
         # Reserve the memory with `put`, which releases the GIL. `append` does not.
         combined.put(b"", bytes(sum(part.approximate_size() for part in self._parts)))
         combined.clear()
         while self._parts:
             combined.append(self._parts.popleft())
-        self._write(combined)
+        return combined
 
 
 def _add_changes(changes: Any, batch: Batch) -> None:

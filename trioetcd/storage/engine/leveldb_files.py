@@ -17,7 +17,11 @@ BLOCK_BYTES: Final = 4096  # the typical file system allocation unit
 CURRENT: Final = "CURRENT"
 """The file that names the manifest; without it there is no database."""
 
+STAGED_SUFFIX: Final = ".staged"
+"""See `staged_values.py`."""
+
 _TABLE_SUFFIXES: Final = (".ldb", ".sst")
+_LINKED_SUFFIXES: Final = (*_TABLE_SUFFIXES, STAGED_SUFFIX)
 _DATA_SUFFIXES: Final = (".log", *_TABLE_SUFFIXES)
 _NOT_COPIED: Final = frozenset(("LOCK", "LOG", "LOG.old"))
 _FIRST_MANIFEST: Final = b"MANIFEST-000001\n"  # LevelDB replaces it before the creation is complete
@@ -50,8 +54,8 @@ def copy_database(path: Path, copy: Path, *, reserve_bytes: int = 0) -> None:
     shutil.rmtree(copy, ignore_errors=True)
     copy.mkdir(mode=DIRECTORY_MODE)
     for file in _files_of(path):
-        if file.name not in _NOT_COPIED and not (file.suffix in _TABLE_SUFFIXES and try_link(file, copy / file.name)):
-            if file.suffix in _TABLE_SUFFIXES and has_less_free(copy, file.stat().st_size + reserve_bytes):
+        if file.name not in _NOT_COPIED and not (file.suffix in _LINKED_SUFFIXES and try_link(file, copy / file.name)):
+            if file.suffix in _LINKED_SUFFIXES and has_less_free(copy, file.stat().st_size + reserve_bytes):
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(copy))
             shutil.copyfile(file, copy / file.name)
 
@@ -63,7 +67,9 @@ def refer_to_database(path: Path, copy: Path, tables: Iterable[Path]) -> None:
     """
     copy.mkdir(mode=DIRECTORY_MODE)
     for file in _files_of(path):
-        if file.name not in _NOT_COPIED and file.suffix not in _TABLE_SUFFIXES:
+        if file.suffix == STAGED_SUFFIX:
+            (copy / file.name).symlink_to(file.absolute())
+        elif file.name not in _NOT_COPIED and file.suffix not in _TABLE_SUFFIXES:
             shutil.copyfile(file, copy / file.name)
     for table in tables:
         (copy / table.name).symlink_to(table.absolute())
