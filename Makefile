@@ -12,13 +12,16 @@ PYTEST := PYTHONHASHSEED=0 PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q -
 	--no-loadscope-reorder $(PYTEST_ARGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help serve test test-all lint format check simulate mutants bench docs clean
+.PHONY: help serve smoke test test-all lint format check simulate mutants bench docs clean
 
 help: ## List the targets.
 	@grep -E '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
 
 serve: .venv/ready ## Run one member on 127.0.0.1:2379, with its data in default.trioetcd.
 	$(BIN)/trioetcd serve
+
+smoke: .venv/ready-to-develop ## Run the core tests of every layer, in about a minute.
+	$(PYTEST) --quick @tests/smoke.txt
 
 test: .venv/ready-to-develop ## Run the quick tests, which need only Python.
 	$(PYTEST) --quick

@@ -82,3 +82,10 @@ def test_every_long_run_exists_and_is_documented() -> None:
     assert [name for name, (module, _) in RUNNERS.items() if not find_spec(module) or f"| `{name}" not in page] == []
     command = [sys.executable, "-m", "tests", "wal", "--seed=0", "--count=1"]
     assert b"Seeds 0 to 0 passed" in subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=True).stdout
+
+
+def test_the_smoke_list_names_existing_tests() -> None:
+    for line in (REPOSITORY / "tests" / "smoke.txt").read_text().splitlines():
+        path, _, name = line.partition("::")
+        assert (REPOSITORY / path).exists(), line
+        assert not name or f"def {name.partition('[')[0]}(" in (REPOSITORY / path).read_text(), line
