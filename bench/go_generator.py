@@ -1,4 +1,4 @@
-"""The realistic workloads, and the driver of the Go program that runs them (`tests/clients/go/workloads`)."""
+"""The realistic workloads, and the driver of the Go program that runs them (`tests/third_party/go/workloads`)."""
 
 from __future__ import annotations
 

@@ -24,10 +24,10 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.clients.etcdctl import HIDDEN, commands_of
 from tests.harness.calls import call, make_leader, status, wait_for
 from tests.harness.programs import program
 from tests.harness.servers import Server, cluster_of, running
+from tests.third_party.etcdctl import HIDDEN, commands_of
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

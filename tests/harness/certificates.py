@@ -32,7 +32,7 @@ class Certificates:
 
     @property
     def variables(self) -> dict[str, str]:
-        """The environment variables that the programs in `tests/clients` read."""
+        """The environment variables that the programs in `tests/third_party` read."""
         return {"CACERT": str(self.ca), "CERT": str(self.certificate), "KEY": str(self.key)}
 
     @property

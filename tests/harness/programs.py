@@ -1,4 +1,4 @@
-"""Builds Go programs: the newest etcd and its tools, and the Go clients in `tests/clients`.
+"""Builds Go programs: the newest etcd and its tools, and the Go clients in `tests/third_party`.
 
 Each module's `go.mod` and `go.sum` pin the versions. Programs are built on first use, or all at once by `python -m
 tests.harness.programs`, which takes several minutes. Binaries are cached outside the work tree under a digest of their
@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from tests.harness.tiers import require
 
-GO_MODULES = Path(__file__).parents[1] / "clients"
+GO_MODULES = Path(__file__).parents[1] / "third_party"
 CACHE_VARIABLE = "XDG_CACHE_HOME"
 BUILD_SECONDS_MAX = 1800
 

@@ -13,11 +13,11 @@ from urllib.request import Request, urlopen
 import pytest
 from click.testing import CliRunner
 
-from tests.clients.etcdctl import released_etcdctl
 from tests.harness.programs import program
 from tests.harness.servers import Server, lone_member, running, trioetcd_command
 from tests.process.client import Refused, b64, call, revision_of
 from tests.process.test_backup import save
+from tests.third_party.etcdctl import released_etcdctl
 from trioetcd.cli import main
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.state import history_of

@@ -10,7 +10,6 @@ import subprocess
 import pytest
 import trustme
 
-from tests.clients.etcdctl import released_etcdctl
 from tests.harness.certificates import Certificates, issue_for_days
 from tests.harness.servers import cluster_of, lone_member, running
 from tests.harness.tiers import require
@@ -19,6 +18,7 @@ from tests.process.small_disk import small_disk
 from tests.process.test_cluster import wait_until
 from tests.process.test_joining import AT_ONCE, joiner
 from tests.process.test_mistakes import add_flags, run
+from tests.third_party.etcdctl import released_etcdctl
 from trioetcd.config import StartRefused
 from trioetcd.embed.blocking import embed
 

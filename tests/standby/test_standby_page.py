@@ -17,7 +17,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients.test_clients_kube_apiserver import CACHE_INITIALIZATIONS, LIFECYCLE, WRITERS, Load
 from tests.harness.calls import wait_for
 from tests.harness.certificates import Certificates
 from tests.harness.kubernetes import KubeApiServer
@@ -28,6 +27,7 @@ from tests.harness.wire import Connection
 from tests.process.page import Page
 from tests.process.small_disk import filled, small_disk
 from tests.process.test_upgrade import start_as
+from tests.third_party.test_clients_kube_apiserver import CACHE_INITIALIZATIONS, LIFECYCLE, WRITERS, Load
 from tests.ui.browser import browsing, chromium
 from trioetcd.api import messages as m
 from trioetcd.api.standby import Action, StandbyRequest
