@@ -55,7 +55,7 @@ def parse_arguments(benchmarks: Sequence[tuple[str, str]], arguments: Sequence[s
     lines = WORK_LINES if given["benchmarks"] == ("work",) else LINES
     known = {"benchmarks": names, "lines": lines, "scenarios": SCENARIOS}
     given["lines"] = given["lines"] or (lines if lines is WORK_LINES else STANDARD_LINES)
-    if not {"workloads", "work", "stress", "load"}.issuperset(given["benchmarks"]):
+    if not {"workloads", "work", "stress", "load", "maintenance"}.issuperset(given["benchmarks"]):
         known["servers"] = KINDS
     if given["fsync_ms"] and given["benchmarks"] != ("workloads",):
         parser.error("--fsync-ms applies only to the `workloads` benchmark")
@@ -116,7 +116,7 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
         "--scale",
         type=float,
         default=1.0,
-        help="size factor for stress, rewrite, capacity, burst, standby, restore and browse",
+        help="size factor for stress, rewrite, capacity, maintenance, burst, standby, restore and browse",
     )
     add("--soak-minutes", type=float, help="run `rewrite` for this long, with live data at 70%% of the quota")
     return parser

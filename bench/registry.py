@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from bench import burst, capacity, clients, fixtures, load, restore, rewrite, standby, stress, workloads
+from bench import burst, capacity, clients, fixtures, load, maintenance, restore, rewrite, standby, stress, workloads
 from bench.options import Options
 from bench.work import report as work
 
@@ -30,6 +30,9 @@ BENCHMARKS = (
     Benchmark("fixtures", "the pytest fixtures compared with three etcd processes", fixtures.measure, fixtures.page),
     Benchmark("rewrite", "rewriting and compacting: bytes written, disk use, pauses", rewrite.measure, rewrite.page),
     Benchmark("capacity", "one large member: restart, compaction, a new follower", capacity.measure, capacity.page),
+    Benchmark(
+        "maintenance", "a large store: snapshot, hash and a follower's catch-up", maintenance.measure, maintenance.page
+    ),
     Benchmark("burst", "memory after a million keys are deleted and compacted", burst.measure, burst.page),
     Benchmark("standby", "lag of a standby of etcd, and the write pause at promotion", standby.measure, standby.page),
     Benchmark("restore", "restoring a continuous backup from a slow S3 server", restore.measure, restore.page),

@@ -1,0 +1,218 @@
+"""Maintenance of a large store, beside a steady writer: a snapshot, a hash, and a follower that has to catch up.
+
+The clusters of all servers are filled first. They then take each step in turn, as in `workloads`.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import tempfile
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, suppress
+from functools import cache, partial
+from pathlib import Path
+from random import Random
+from statistics import median
+from typing import Any, NamedTuple
+
+import trio
+
+from bench.clusters import secured_cluster
+from bench.measure import BenchError, Usage, wait_until_idle
+from bench.options import Options
+from bench.tables import table
+from tests.harness.calls import call, status, wait_for, wait_leader
+from tests.harness.certificates import Certificates
+from tests.harness.programs import program
+from tests.harness.servers import Server, ServerError, running
+from trioetcd import client as etcd
+
+OBJECTS = 200_000
+MISSED_UPDATES = 15_000
+"""`--scale` multiplies both. etcd sends a snapshot only if the follower has missed more than 5,000."""
+OBJECTS_PER_TXN = 100
+BYSTANDER_VALUE_BYTES = 4096
+BYSTANDER_INTERVAL_SECONDS = 0.01
+STEP_SECONDS_MAX = 600.0
+
+_VALUE_BYTES = range(1 << 10, 8 << 10)
+_FIELDS = (b"app.kubernetes.io/instance", b"controller-revision-hash", b"terminationMessagePolicy", b"containerID")
+
+Connection = AbstractAsyncContextManager[etcd.Client]
+
+
+class Subject(NamedTuple):
+    name: str
+    servers: list[Server]
+    certificates: Certificates
+    folder: Path
+    objects: int
+
+
+def measure(options: Options) -> dict[str, Any]:
+    objects = max(1, int(OBJECTS * options.scale) // OBJECTS_PER_TXN) * OBJECTS_PER_TXN
+    samples: dict[str, dict[str, list[dict[str, float]]]] = {
+        step: {name: [] for name in options.kinds} for step in STEPS
+    }
+    with ExitStack() as stack:
+        subjects = [stack.enter_context(_filled(name, objects)) for name in options.kinds]
+        for number in range(options.rounds):
+            for step, prepare in STEPS.items():
+                for subject in subjects[::-1] if number % 2 else subjects:
+                    figures = _measure_step(subject, prepare)
+                    samples[step][subject.name].append(figures)
+                    progress = ", ".join(f"{name} {value:.2f}" for name, value in figures.items())
+                    print(f"round {number + 1}  {subject.name:8}  {step:10}  {progress}", flush=True)
+    return {"settings": {"objects": objects, "rounds": options.rounds}, "samples": samples}
+
+
+@contextmanager
+def _filled(name: str, objects: int) -> Iterator[Subject]:
+    with tempfile.TemporaryDirectory(prefix="bench-maintenance-") as directory:
+        servers, certificates = secured_cluster(name, 3, Path(directory))
+        with running(*servers):
+            leader = wait_leader(servers)
+
+            async def create(client: etcd.Client, number: int) -> None:
+                numbers = range(number * OBJECTS_PER_TXN, (number + 1) * OBJECTS_PER_TXN)
+                await client.txn(success=[etcd.put_op(_key(one), _value(one)) for one in numbers])
+
+            trio.run(_repeat, _connect(leader, certificates), create, objects // OBJECTS_PER_TXN, 4)
+            request = {"revision": status(leader)["header"]["revision"], "physical": True}
+            call(leader, "/v3/kv/compaction", request, seconds_max=STEP_SECONDS_MAX)
+            yield Subject(name, servers, certificates, Path(directory), objects)
+
+
+def _measure_step(subject: Subject, prepare: Callable[[Subject, Server], Callable[[], None]]) -> dict[str, float]:
+    """Run a step at the leader. CPU time covers all members, including the bystander's writes."""
+    leader = wait_leader(subject.servers)
+    step = prepare(subject, leader)
+    pids = [server.pid for server in subject.servers if server.exit_code() is None]
+    wait_until_idle(pids)
+    before = Usage.of(*pids).cpu_seconds
+    seconds, slowest = trio.run(_beside_writes, _connect(leader, subject.certificates), step)
+    cpu_seconds = Usage.of(*(server.pid for server in subject.servers)).cpu_seconds - before
+    (subject.folder / "snapshot.db").unlink(missing_ok=True)
+    return {"seconds": seconds, "cpu_seconds": cpu_seconds, "slowest_write": slowest}
+
+
+async def _beside_writes(connection: Connection, step: Callable[[], None]) -> tuple[float, float]:
+    """Return the duration of a step, and of the slowest write meanwhile."""
+    latencies = []
+
+    async def write() -> None:
+        started = time.monotonic()
+        await client.put("/bystander", _pool()[:BYSTANDER_VALUE_BYTES])
+        latencies.append(time.monotonic() - started)
+
+    async def write_steadily() -> None:
+        while True:
+            writes.start_soon(write)
+            await trio.sleep(BYSTANDER_INTERVAL_SECONDS)
+
+    async with connection as client, trio.open_nursery() as writes:
+        await client.get("/bystander")  # connects
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(write_steadily)
+            began = time.monotonic()
+            await trio.to_thread.run_sync(step)
+            seconds = time.monotonic() - began
+            nursery.cancel_scope.cancel()
+    return seconds, max(latencies)
+
+
+def _snapshot(subject: Subject, leader: Server) -> Callable[[], None]:
+    return partial(_etcdctl, subject, leader, "snapshot", "save", str(subject.folder / "snapshot.db"))
+
+
+def _hash(subject: Subject, leader: Server) -> Callable[[], None]:
+    return partial(_etcdctl, subject, leader, "endpoint", "hashkv")
+
+
+def _catch_up(subject: Subject, leader: Server) -> Callable[[], None]:
+    """Stop a follower during many updates. The step starts it, and ends with its first linearizable read."""
+    follower = next(server for server in subject.servers if server is not leader)
+    follower.stop()
+
+    async def update(client: etcd.Client, number: int) -> None:
+        await client.put(_key(number * 13 % subject.objects), _value(subject.objects + number))
+
+    trio.run(_repeat, _connect(leader, subject.certificates), update, MISSED_UPDATES * subject.objects // OBJECTS, 64)
+
+    def read() -> object:
+        with suppress(OSError, ServerError):  # it is not listening yet, or has not caught up
+            return call(follower, "/v3/kv/range", {"key": "AA=="})
+        if follower.exit_code() is not None:
+            raise BenchError(f"the follower of {subject.name} has exited:\n{follower.log_tail()}")
+        return None
+
+    def start() -> None:
+        follower.spawn()
+        wait_for(read, "the follower to catch up", seconds_max=STEP_SECONDS_MAX, every=0.1)
+
+    return start
+
+
+STEPS = {"snapshot": _snapshot, "hashkv": _hash, "catch-up": _catch_up}
+"""Each function does the unmeasured setup, and returns the step."""
+
+
+def _etcdctl(subject: Subject, server: Server, *arguments: str) -> None:
+    files = subject.certificates
+    flags = [f"--cacert={files.ca}", f"--cert={files.certificate}", f"--key={files.key}"]
+    flags += [f"--endpoints={server.client_url}", f"--command-timeout={STEP_SECONDS_MAX:.0f}s"]
+    done = subprocess.run([program("etcdctl"), *flags, *arguments], capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise BenchError(f"etcdctl {' '.join(arguments)} failed on {subject.name}:\n{done.stderr[-2000:]}")
+
+
+def _connect(server: Server, certificates: Certificates) -> Connection:
+    context = certificates.context
+    context.set_alpn_protocols(["h2"])
+    return etcd.connect([server.client_url], tls=context, transport="grpc")
+
+
+async def _repeat(
+    connection: Connection, operation: Callable[[etcd.Client, int], Awaitable[None]], count: int, callers: int
+) -> None:
+    numbers = iter(range(count))
+
+    async def call_in_turn() -> None:
+        for number in numbers:
+            await operation(client, number)
+
+    async with connection as client, trio.open_nursery() as nursery:
+        for _ in range(callers):
+            nursery.start_soon(call_in_turn)
+
+
+@cache
+def _pool() -> bytes:
+    """Return text of which about half is compressible, like that of the Go generator."""
+    random = Random(1)
+    return b"".join(b'"%b":"%x",' % (random.choice(_FIELDS), random.getrandbits(96)) for _ in range(300_000))
+
+
+def _key(number: int) -> str:
+    return f"/registry/pods/namespace-{number % 97}/pod-{number}"
+
+
+def _value(number: int) -> bytes:
+    start = number * 1_000_003 % (len(_pool()) - _VALUE_BYTES.stop)
+    return _pool()[start : start + _VALUE_BYTES[number * 7919 % len(_VALUE_BYTES)]]
+
+
+def page(results: dict[str, Any]) -> str:
+    rows = [
+        (
+            step,
+            name,
+            f"{median(one['seconds'] for one in runs):.1f}",
+            f"{median(one['cpu_seconds'] for one in runs):.1f}",
+            f"{max(one['slowest_write'] for one in runs):.2f}",
+        )
+        for step, by_server in results["samples"].items()
+        for name, runs in by_server.items()
+    ]
+    return table(("step", "server", "seconds", "members' CPU seconds", "slowest write, s"), rows)
