@@ -6,13 +6,14 @@ from contextlib import closing
 
 import pytest
 
+from tests.harness.work import counting
 from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.slicing import SliceSize, run_to_completion
 from trioetcd.storage.engine import LevelEngine, MemoryEngine
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.mvcc.hash import hash_in_slices
+from trioetcd.storage.mvcc.hash import HashKv, hash_in_slices
 
 
 @pytest.fixture
@@ -126,6 +127,27 @@ def test_the_hashes_of_the_last_ten_compactions_are_kept(machine: StateMachine) 
     assert run_to_completion(hashes.for_revision(newest - 9)).revision == newest - 9
     with pytest.raises(ApiError):
         run_to_completion(hashes.for_revision(newest - 10))
+
+
+def test_compactions_that_are_due_together_share_one_scan_and_keep_their_hashes() -> None:
+    def hash_compactions(*, together: bool) -> tuple[list[HashKv], int]:
+        machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=7))
+        hashes, revisions, read_bytes = machine.store.compaction_hashes, [], 0
+        do(machine, *(m.PutRequest(b"k%d" % number, bytes(1000)) for number in range(100)))
+        for number in range(10):
+            do(machine, m.PutRequest(b"k%d" % number), m.DeleteRangeRequest(b"k1%d" % number))
+            revisions.append(machine.store.revision - number % 2)
+            do(machine, m.CompactionRequest(revisions[-1]))
+            if not together or number == 9:
+                with counting() as work:
+                    while hashes.run_slice() or machine.store.compaction.run_slice():
+                        pass
+                read_bytes += work.read_bytes
+        return [run_to_completion(hashes.for_revision(revision)) for revision in revisions], read_bytes
+
+    (shared, shared_bytes), (separate, separate_bytes) = (hash_compactions(together=one) for one in (True, False))
+    assert shared == separate
+    assert shared_bytes < separate_bytes / 8
 
 
 def test_a_hash_fails_if_a_compaction_overtakes_it_before_it_reads_any_record(monkeypatch: pytest.MonkeyPatch) -> None:
