@@ -107,10 +107,9 @@ class KeyIndex:
 
     def before(self, key: bytes, position: int) -> int:
         """Return the revision of the value that a key had at a position, or NO_REVISION."""
-        shard = crc32(key) % SHARDS
-        rev = self._newest[shard].get(key, NO_REVISION)
+        rev = self._newest[crc32(key) % SHARDS].get(key, NO_REVISION)
         if rev >= position:
-            rev = _last_before(self._earlier[shard].get(key, ()), position)
+            return _value_before(self._earlier, key, position)
         return NO_REVISION if rev & TOMBSTONE else rev
 
     def count_live(self, key: bytes, end: bytes | None) -> int:
@@ -169,15 +168,11 @@ class KeyIndex:
             keys = live + dead
             keys.sort()  # merging two sorted runs takes linear time
         newest, earlier = self._newest, self._earlier
-        revs: list[int] = []
-        for one in keys:
-            shard = crc32(one) % SHARDS
-            rev = newest[shard][one]
-            if rev >= position:
-                rev = _last_before(earlier[shard].get(one, ()), position)
-            if rev and not rev & TOMBSTONE:
-                revs.append(rev)
-        return revs
+        revs = [
+            rev if (rev := newest[crc32(key) % SHARDS][key]) < position else _value_before(earlier, key, position)
+            for key in keys
+        ]
+        return [rev for rev in revs if rev and not rev & TOMBSTONE] if dead else [*filter(None, revs)]
 
     # -- compaction
 
@@ -261,9 +256,11 @@ class KeyIndex:
         return index
 
 
-def _last_before(revs: Sequence[int], position: int) -> int:
+def _value_before(earlier: Shards[list[int]], key: bytes, position: int) -> int:
+    """Like `KeyIndex.before`, for a key that has changed since the position."""
+    revs = earlier[crc32(key) % SHARDS].get(key, ())
     count = bisect_left(revs, position)
-    return revs[count - 1] if count else NO_REVISION
+    return revs[count - 1] if count and not revs[count - 1] & TOMBSTONE else NO_REVISION
 
 
 def _runs(items: Iterator[T], items_max: int | None) -> Iterable[Iterable[T]]:

@@ -18,8 +18,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import islice
-from operator import itemgetter
+from itertools import compress, takewhile
+from operator import itemgetter, not_
 from typing import Any, Final, TypeVar
 
 from trioetcd.api import messages as m
@@ -349,20 +349,16 @@ class StoredKvs(Sequence[m.KeyValue]):
     def slices(self, encoding: Encoding | None = None) -> Iterator[list[Any]]:
         """Yield the pairs one slice at a time. With an `encoding` they may be `EncodedKv`."""
         convert = decode_record if encoding is None else ENCODERS[encoding]
-        for records in self._record_slices():
-            yield [*map(convert, records if self._heads is None else map(without_value, records))]
+        size, start = self._view.slice_size, 0
+        while revs := self._revs[start : start + size.records]:
+            records = self._view.read(revs, size.size_bytes) if self._heads is None else self._read_heads(revs)
+            start += len(records)
+            yield [*map(convert, records)]
 
-    def _record_slices(self) -> Iterator[list[bytes]]:
-        size, heads, read = self._view.slice_size, self._heads, self._view.record
-        found = map(read, self._revs) if not heads else (heads.get(rev) or read(rev) for rev in self._revs)
-        while True:
-            records: list[bytes] = []
-            bytes_left = size.size_bytes
-            for record in islice(found, size.records):
-                records.append(record)
-                bytes_left -= len(record)
-                if bytes_left <= 0:
-                    break
-            if not records:
-                return
-            yield records
+    def _read_heads(self, revs: Sequence[int]) -> list[bytes]:
+        """Like `RecordView.read`, without the values."""
+        assert self._heads is not None
+        kept = [*map(self._heads.get, revs)]
+        missing = [*compress(revs, map(not_, kept))]
+        read = map(without_value, self._view.read(missing, self._view.slice_size.size_bytes))
+        return [*takewhile(bool, (head or next(read, b"") for head in kept))]

@@ -43,4 +43,4 @@ def without_value(raw: bytes) -> bytes:
 
 
 def key_of(raw: bytes) -> bytes:
-    return raw[HEAD_BYTES : HEAD_BYTES + int.from_bytes(raw[32:36], "big")]
+    return raw[HEAD_BYTES : HEAD_BYTES + read_lease(raw)[1]]

@@ -13,6 +13,8 @@ exactly the revisions below it. Unlike a main revision, it can identify the stat
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+from itertools import repeat
 from typing import Final
 
 from trioetcd.storage.schema import REVISION_PREFIX
@@ -56,6 +58,11 @@ def changes_between(before: int, after: int) -> int:
 def record_key(rev: int) -> bytes:
     """Return the engine key for a packed revision."""
     return REVISION_PREFIX + rev.to_bytes(12)
+
+
+def record_keys(revs: Iterable[int]) -> Iterator[bytes]:
+    """Like `map(record_key, revs)`, without calls of Python code."""
+    return map(REVISION_PREFIX.__add__, map(int.to_bytes, revs, repeat(12)))
 
 
 def revision_of_record(key: bytes) -> int:

@@ -40,6 +40,7 @@ from trioetcd.storage.mvcc.revision import (
     main_of,
     position_after,
     record_key,
+    record_keys,
     sub_of,
 )
 from trioetcd.storage.mvcc.scan import Scanned
@@ -63,10 +64,19 @@ class RecordView:
         self._view = view
         self._pending = dict(pending)  # unflushed writes of the entry being applied, if any
 
-    def record(self, rev: int) -> bytes:
-        """Return the record for a packed revision."""
-        key = record_key(rev)
-        raw = self._view.get(key) or self._pending.get(key)
+    def read(self, revs: Sequence[int], bytes_max: int) -> list[bytes]:
+        """Return the records of the leading revisions, up to the first that brings their size to `bytes_max`."""
+        records: list[bytes] = []
+        for raw in map(self._view.get, record_keys(revs)):
+            record = raw or self._unflushed(revs[len(records)])
+            records.append(record)
+            bytes_max -= len(record)
+            if bytes_max <= 0:
+                break
+        return records
+
+    def _unflushed(self, rev: int) -> bytes:
+        raw = self._pending.get(record_key(rev))
         if raw is None:
             raise _missing(rev)
         return raw
