@@ -29,6 +29,8 @@ _REQUESTS_AHEAD_MAX: Final = 16_384
 
 BATCHED_PER_ITERATION: Final = 256
 """Keep-alive messages received or sent per stream and event loop iteration. They take a few milliseconds."""
+_STREAMED_PER_ITERATION: Final = 8
+"""Responses of a server stream per event loop iteration. A method yields by itself before a large response."""
 
 
 class StreamingCall(Protocol):
@@ -211,6 +213,7 @@ class _ServerStreamingCall(StreamingCall):
         self._context = context
         self._requested = trio.Event()
         self._responses: AsyncGenerator[object, None] | None = None
+        self._count = 0
 
     async def handle(self, request: object) -> None:
         if self._responses is None:  # extra requests are ignored, as in etcd's gateway
@@ -221,7 +224,9 @@ class _ServerStreamingCall(StreamingCall):
         """Do nothing, because the only request has already been handled."""
 
     async def next_response(self, _: InlineSender, /) -> object | None:
-        await self._requested.wait()
+        if not self._count % _STREAMED_PER_ITERATION:
+            await self._requested.wait()  # a checkpoint, even after the request has arrived
+        self._count += 1
         assert self._responses is not None
         return await anext(self._responses, None)
 

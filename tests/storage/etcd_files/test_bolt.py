@@ -42,6 +42,13 @@ def test_a_database_round_trips(seed: int, tmp_path: Path) -> None:
     assert read(tmp_path / "db", list(buckets)) == buckets
 
 
+def test_values_of_a_few_kilobytes_need_little_padding(tmp_path: Path) -> None:
+    random = Random(0)
+    pairs = [(b"%04d" % number, bytes(random.randrange(1 << 10, 8 << 10))) for number in range(500)]
+    write(tmp_path / "db", {b"key": pairs})
+    assert (tmp_path / "db").stat().st_size < 1.08 * sum(len(value) for _, value in pairs)
+
+
 def test_a_missing_bucket_reads_as_empty(tmp_path: Path) -> None:
     write(tmp_path / "db", {b"key": [(b"a", b"1")]})
     assert read(tmp_path / "db", [b"lease"]) == {b"lease": []}

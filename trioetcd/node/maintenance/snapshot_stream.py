@@ -24,8 +24,9 @@ from trioetcd.storage.etcd_files.state_writer import database_pages
 
 BLOB_BYTES: Final = 32 << 10
 """The blob size that etcd uses."""
-_MEASURED_BYTES: Final = 64 << 10
-"""Bytes of pages to measure per slice, which takes about 1 ms."""
+_SLICE_PAGES: Final = 16
+_SLICE_BYTES: Final = 256 << 10
+"""A slice ends at either limit, and takes 1 to 3 ms. A page with its overflow pages counts as one."""
 
 
 async def snapshot_blobs(view: View, version: str) -> AsyncGenerator[m.SnapshotResponse, None]:
@@ -33,11 +34,12 @@ async def snapshot_blobs(view: View, version: str) -> AsyncGenerator[m.SnapshotR
     measured = await run_slices(_measure(view))
     remaining = measured.size_bytes
     digest = sha256()
-    blobs = _blobs(chain((measured.meta_pages(),), database_pages(view.range(b"", None), BoltWriter())))
-    while blob := await next_slice(blobs):
-        digest.update(blob)
-        remaining -= len(blob)
-        yield m.SnapshotResponse(remaining_bytes=remaining, blob=blob, version=version)
+    slices = _blobs(chain((measured.meta_pages(),), database_pages(view.range(b"", None), BoltWriter())))
+    while (blobs := await next_slice(slices)) is not None:
+        for blob in blobs:
+            digest.update(blob)
+            remaining -= len(blob)
+            yield m.SnapshotResponse(remaining_bytes=remaining, blob=blob, version=version)
     assert not remaining, f"the snapshot stream is {remaining} bytes shorter than its computed size"
     yield m.SnapshotResponse(blob=digest.digest(), version=version)
 
@@ -45,21 +47,31 @@ async def snapshot_blobs(view: View, version: str) -> AsyncGenerator[m.SnapshotR
 def _measure(view: View) -> Slices[BoltWriter]:
     """Generate and discard all pages. Return the writer, which then has the total size and the meta pages."""
     writer = BoltWriter()
-    made = 0
-    for page in database_pages(view.range(b"", None), writer):
-        made += len(page)
-        if made >= _MEASURED_BYTES:
-            made = 0
-            yield
+    for _ in _slices(database_pages(view.range(b"", None), writer)):
+        yield
     return writer
 
 
-def _blobs(pages: Iterator[bytes]) -> Iterator[bytes]:
-    buffer = bytearray()
+def _blobs(pages: Iterator[bytes]) -> Iterator[list[bytes]]:
+    """Yield the blobs that each slice completes."""
+    rest = b""
+    for part in _slices(pages):
+        data = b"".join((rest, *part))
+        end = len(data) - len(data) % BLOB_BYTES
+        rest = data[end:]
+        yield [data[start : start + BLOB_BYTES] for start in range(0, end, BLOB_BYTES)]
+    if rest:
+        yield [rest]
+
+
+def _slices(pages: Iterator[bytes]) -> Iterator[list[bytes]]:
+    part: list[bytes] = []
+    size_bytes = 0
     for page in pages:
-        buffer += page
-        while len(buffer) >= BLOB_BYTES:
-            yield bytes(buffer[:BLOB_BYTES])
-            del buffer[:BLOB_BYTES]
-    if buffer:
-        yield bytes(buffer)
+        part.append(page)
+        size_bytes += len(page)
+        if len(part) >= _SLICE_PAGES or size_bytes >= _SLICE_BYTES:
+            yield part
+            part, size_bytes = [], 0
+    if part:
+        yield part

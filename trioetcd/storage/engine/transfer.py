@@ -20,6 +20,7 @@ import hashlib
 import struct
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from itertools import chain
 from operator import ge
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -123,7 +124,8 @@ class TransferReader:
             raise TransferDamage(f"invalid slice header (kind {kind}, {length} bytes) after {self._pairs} pairs")
         if len(self._buffer) < _HEADER.size + length:
             return None
-        frame = bytes(self._buffer[: _HEADER.size + length])
+        with memoryview(self._buffer) as buffered:
+            frame = bytes(buffered[: _HEADER.size + length])
         del self._buffer[: len(frame)]
         if crc32c(self._crc, frame[_KIND_OFFSET:]) != crc:
             raise TransferDamage(f"the checksum of the slice after {self._pairs} pairs does not match")
@@ -177,7 +179,7 @@ class EngineReceiver:
 
     def feed(self, data: bytes) -> None:
         """Consume `data` and write any completed slices. Raises `TransferDamage` or `EngineDamage`."""
-        for pairs in self._reader.feed(data):
+        if pairs := [*chain.from_iterable(self._reader.feed(data))]:
             self._engine.write(pairs)
         close = self._engine.release_removed()  # nothing else does this for an engine that is not in use
         if close is not None:
@@ -220,13 +222,13 @@ def _slices(source: Iterable[tuple[bytes, bytes]]) -> Iterator[list[bytes]]:
 
 
 def _frame(kind: int, body: bytes, previous: int) -> tuple[bytes, int]:
-    crc = crc32c(previous, bytes([kind]) + body)
+    crc = crc32c(crc32c(previous, bytes([kind])), body)
     return _HEADER.pack(len(body), crc, kind) + body, crc
 
 
 def _unpack(frame: bytes) -> Any:
     try:
-        items = msgpack.unpackb(frame[_HEADER.size :])
+        items = msgpack.unpackb(memoryview(frame)[_HEADER.size :])
     except ValueError as error:
         raise TransferDamage(f"a slice with a valid checksum cannot be read: {error}") from error
     if not isinstance(items, list):

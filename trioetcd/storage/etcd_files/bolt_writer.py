@@ -2,13 +2,16 @@
 
 Leaf pages are packed full, and each branch page is emitted as soon as it fills. A bucket's pages are therefore
 contiguous, with its root last. The two meta pages at the start of the file are computed last.
+
+A leaf continues into overflow pages until little of its last page is unused. With one leaf for each value of a few
+kilobytes, a third of the file would be padding.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
-from struct import Struct
+from struct import pack
 from typing import Final, NamedTuple
 
 from trioetcd.storage.etcd_files.bolt_format import (
@@ -33,6 +36,8 @@ META_BYTES: Final = 2 * PAGE_BYTES
 """The size of the two meta pages."""
 _CHILDREN_LEFT: Final = 2
 """Children held back from a full branch page, so that the next branch has at least two."""
+_UNUSED_SHARE: Final = 16
+"""A leaf ends only where at most this fraction of it is padding, so it holds up to 64 KiB and one more pair."""
 
 Pairs = Iterable[tuple[bytes, bytes]]
 
@@ -132,8 +137,8 @@ class BoltWriter:
         """Allocate and encode the next page, including overflow pages."""
         pages = -(-(PAGE.size + len(body)) // PAGE_BYTES)
         number, self._next_page = self._next_page, self._next_page + pages
-        page = PAGE.pack(number, kind, count, pages - 1) + body
-        return page.ljust(pages * PAGE_BYTES, b"\0"), _Child(first_key, number)
+        padding = bytes(pages * PAGE_BYTES - PAGE.size - len(body))
+        return b"".join((PAGE.pack(number, kind, count, pages - 1), body, padding)), _Child(first_key, number)
 
 
 def _leaves(pairs: Pairs) -> Iterator[list[tuple[bytes, bytes]]]:
@@ -142,10 +147,11 @@ def _leaves(pairs: Pairs) -> Iterator[list[tuple[bytes, bytes]]]:
     size = PAGE.size
     for pair in pairs:
         needed = LEAF.size + len(pair[0]) + len(pair[1])
-        size += needed
-        if size > PAGE_BYTES and gathered:
+        unused = -size % PAGE_BYTES
+        if needed > unused and unused * _UNUSED_SHARE <= size:
             yield gathered
-            gathered, size = [], PAGE.size + needed
+            gathered, size = [], PAGE.size
+        size += needed
         gathered.append(pair)
     if gathered:
         yield gathered
@@ -158,4 +164,4 @@ def _leaf(pairs: Sequence[tuple[bytes, bytes]], flags: int = 0) -> bytes:
         key_bytes, value_bytes = len(key), len(value)
         headers += (flags, position, key_bytes, value_bytes)
         position += key_bytes + value_bytes - LEAF.size
-    return Struct(f"<{len(headers)}I").pack(*headers) + b"".join(chain.from_iterable(pairs))
+    return b"".join((pack(f"<{len(headers)}I", *headers), *chain.from_iterable(pairs)))
