@@ -125,10 +125,15 @@ async def test_pruning_works_without_the_private_key_and_keeps_the_last_intact_s
     assert archive.numbers() == [2, 3, 4]
 
 
-def test_a_key_file_with_a_bom_and_crlf_line_endings_is_accepted(tmp_path: Path) -> None:
+@pytest.mark.parametrize("mark", ["", "\ufeff"], ids=["no BOM", "BOM"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("newline", ["\r\n", "\r"], ids=["CRLF", "CR"])
+def test_a_key_file_is_accepted_as_editors_and_shells_save_it(
+    tmp_path: Path, mark: str, encoding: str, newline: str
+) -> None:
     path, encrypted, decrypted = tmp_path / "key", BytesIO(), BytesIO()
     encrypt_to([new_key(tmp_path / "other"), new_key(path)])(BytesIO(b"data"), encrypted)
-    path.write_text(path.read_text(), encoding="utf-8-sig", newline="\r\n")
+    path.write_text(mark + path.read_text(), encoding=encoding, newline=newline)
     decrypt_with([path])(BytesIO(encrypted.getvalue()), decrypted)
     assert decrypted.getvalue() == b"data"
 

@@ -14,6 +14,7 @@ from pathlib import Path
 import click
 
 from trioetcd.backup.stores import Cipher, Store
+from trioetcd.backup.stores.aws_variables import clean_variables
 from trioetcd.backup.stores.directory import Directory
 
 
@@ -25,10 +26,14 @@ def open_store(location: str) -> Store:
     """Return the store at a path or URL. Raises `OSError` if the S3 configuration is invalid."""
     if not is_url(location):
         return Directory(Path(location))
-    if not re.fullmatch(r"s3://[\w.-]+(/.*)?", location):
+    if not re.fullmatch(r"s3://[\w.-]+(/.*)?", location, re.ASCII):
         raise click.UsageError("the only supported URLs are s3://BUCKET and s3://BUCKET/PATH")
     with _backup_extra("S3"):
         from trioetcd.backup.stores.bucket import Bucket  # noqa: PLC0415 # optional
+    try:
+        clean_variables(os.environ)
+    except ValueError as error:
+        raise click.ClickException(str(error)) from error
     # The AWS SDKs read this variable too. It is for servers that reject checksum headers.
     calculation = os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "")
     return Bucket(location, sends_checksums=calculation.lower() != "when_required")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable, Sequence
 from functools import partial
 from io import BufferedIOBase
@@ -28,13 +29,25 @@ def decrypt_with(files: Sequence[Path]) -> Cipher:
     for path in files:
         if path.name.startswith("AGE-SECRET-KEY-"):  # the error for a missing file would print it
             raise ValueError("this option takes a file, not the key itself")
-        lines = (line.strip() for line in path.read_text("utf-8-sig", "replace").splitlines())
+        lines = (line.strip() for line in _text_of(path.read_bytes()).splitlines())
         keys = [line for line in lines if line and not line.startswith("#")]
+        expected = f"{path} must contain age private keys (AGE-SECRET-KEY-1...), one per line"
+        if not keys:
+            raise ValueError(f"{expected}, but it has none")
         try:
-            identities += [pyrage.x25519.Identity.from_str(key) for key in keys or [""]]
+            identities += [pyrage.x25519.Identity.from_str(key) for key in keys]
         except pyrage.IdentityError as error:
-            raise ValueError(f"{path} must contain age private keys (AGE-SECRET-KEY-1...), one per line") from error
+            raise ValueError(expected) from error
     return partial(_convert, pyrage.decrypt_io, identities)
+
+
+def _text_of(data: bytes) -> str:
+    """`age-keygen > FILE` writes UTF-16 in Windows PowerShell. A key file starts with ASCII, which shows the order."""
+    if data.startswith(BOM_UTF16_LE) or data[1:2] == b"\0":
+        encoding = "utf-16-le"
+    else:
+        encoding = "utf-16-be" if data.startswith((BOM_UTF16_BE, b"\0")) else "utf-8"
+    return data.decode(encoding, "replace").removeprefix("\ufeff")
 
 
 def _convert(function: Callable[..., None], keys: list[Any], source: BufferedIOBase, target: BufferedIOBase) -> None:
