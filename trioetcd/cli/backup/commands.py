@@ -11,6 +11,7 @@ from trioetcd.backup.job import Backup
 from trioetcd.backup.recording import Schedule
 from trioetcd.backup.stores import Cipher
 from trioetcd.cli.backup.browsing import list_generations, log
+from trioetcd.cli.backup.prefix import restore_prefix
 from trioetcd.cli.backup.reading import location_argument
 from trioetcd.cli.backup.restoring import restore, verify
 from trioetcd.cli.backup.stopping import Threads
@@ -94,5 +95,5 @@ async def run(
             await threads.supervise(job.run)
 
 
-for _command in (list_generations, log, verify, restore):
+for _command in (list_generations, log, verify, restore, restore_prefix):
     backup.add_command(_command)

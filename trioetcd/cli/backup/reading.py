@@ -5,7 +5,8 @@ from __future__ import annotations
 import shutil
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from datetime import datetime
 from functools import wraps
 from math import inf
@@ -66,31 +67,42 @@ class Console:
             self._is_line_open = False
 
 
+def reading_options(retry_timeout: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    """Add the options that `open_backup` takes."""
+    retry_option = click.option(
+        "--retry-timeout",
+        type=Duration(),
+        default=retry_timeout,
+        show_default=True,
+        help="How long to retry each request while S3 is failing.",
+    )
+    return lambda command: identity_option(retry_option(command))
+
+
+@contextmanager
+def open_backup(*, location: str, decrypt: Cipher | None, retry_timeout: float) -> Iterator[tuple[Archive, Console]]:
+    """Expected failures in the block become error messages, and signals become exceptions."""
+    console = Console()
+    patience = Patience(retry_timeout, time.monotonic, time.sleep, console.retrying)
+    with exit_on_signals(), explained_failures():
+        try:
+            yield Archive(open_store(location), decrypt, patience=patience, progress=console.progress), console
+        except Outage as error:
+            advice = f"gave up after {retry_timeout:g} s; --retry-timeout allows more time"
+            raise Outage(error.errno, f"{error.strerror}; {advice}", error.filename) from error
+        finally:
+            console.clear()
+
+
 def reads_backup(retry_timeout: str = "2m") -> Callable[[Callable[..., None]], Callable[..., None]]:
     """Replace a command's DESTINATION with its `Archive` and a `Console`. Put this last among the decorators."""
 
     def decorate(command: Callable[..., None]) -> Callable[..., None]:
-        @identity_option
-        @click.option(
-            "--retry-timeout",
-            type=Duration(),
-            default=retry_timeout,
-            show_default=True,
-            help="How long to retry each request while S3 is failing.",
-        )
+        @reading_options(retry_timeout)
         @wraps(command)
         def run(*, location: str, decrypt: Cipher | None, retry_timeout: float, **arguments: Any) -> None:
-            console = Console()
-            patience = Patience(retry_timeout, time.monotonic, time.sleep, console.retrying)
-            with exit_on_signals(), explained_failures():
-                try:
-                    archive = Archive(open_store(location), decrypt, patience=patience, progress=console.progress)
-                    command(archive, console, **arguments)
-                except Outage as error:
-                    advice = f"gave up after {retry_timeout:g} s; --retry-timeout allows more time"
-                    raise Outage(error.errno, f"{error.strerror}; {advice}", error.filename) from error
-                finally:
-                    console.clear()
+            with open_backup(location=location, decrypt=decrypt, retry_timeout=retry_timeout) as (archive, console):
+                command(archive, console, **arguments)
 
         return run
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Iterable, Iterator
-from contextlib import closing
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager
 from io import BufferedIOBase
 from pathlib import Path
 from typing import Final
@@ -23,6 +23,7 @@ from trioetcd.cli.backup.stopping import scratch_directory
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.output_file import output_file
 from trioetcd.cli.replication.runtime import PositiveDuration, real_runtime
+from trioetcd.storage.engine import Engine
 
 _CLOCK_SKEW_SECONDS: Final = 60.0
 _PROGRESS_RECORDS: Final = 1000
@@ -32,12 +33,31 @@ _generation_option = click.option(
 )
 
 
+def point_options(command: Callable[..., None]) -> Callable[..., None]:
+    revision = click.option("--revision", type=click.IntRange(min=1), help="Restore this revision.")
+    time = click.option("--time", "time_ms", callback=parse_time, help="Restore the state as of this RFC 3339 time.")
+    return revision(time(_generation_option(command)))
+
+
+def target_of(revision: int | None, time_ms: int | None) -> Target:
+    if revision is not None and time_ms is not None:
+        raise click.UsageError("--revision and --time cannot be combined")
+    return Target(revision, time_ms)
+
+
+@contextmanager
+def scratch_engine(parent: Path | None) -> Iterator[Engine]:
+    """Provide an empty database under `parent` or TMPDIR, and delete it afterward."""
+    from trioetcd.storage.engine.leveldb import LevelEngine  # noqa: PLC0415 # loads the storage engine
+
+    with scratch_directory(parent) as directory, closing(LevelEngine.open(directory / "db", create=True)) as engine:
+        yield engine
+
+
 @command()
 @location_argument
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
-@click.option("--revision", type=click.IntRange(min=1), help="Restore this revision.")
-@click.option("--time", "time_ms", callback=parse_time, help="Restore the state as of this RFC 3339 time.")
-@_generation_option
+@point_options
 @reads_backup(retry_timeout="30m")
 def restore(
     archive: Archive, console: Console, *, file: Path, revision: int | None, time_ms: int | None, generation: int | None
@@ -46,8 +66,7 @@ def restore(
 
     Without --revision or --time, the latest state in the backup is restored.
     """
-    if revision is not None and time_ms is not None:
-        raise click.UsageError("--revision and --time cannot be combined")
+    target = target_of(revision, time_ms)
     if file.exists():
         raise FileExistsError(f"{file} already exists")
 
@@ -55,7 +74,7 @@ def restore(
         with output_file(file) as output:
             return point, _write_snapshot(point, output, scratch=file.parent)
 
-    point, synced_ms = with_chosen(archive, Target(revision, time_ms), write, number=generation, warn=console.warn)
+    point, synced_ms = with_chosen(archive, target, write, number=generation, warn=console.warn)
     console.echo(f"Restored revision {point.revision} from {point.generation.name} to {file}.")
     if revision is None:
         since = format_time(synced_ms) if synced_ms else "the generation's snapshot began"
@@ -65,7 +84,6 @@ def restore(
 def _write_snapshot(point: Point, output: BufferedIOBase, *, scratch: Path | None, hash_at: Place | None = None) -> int:
     """Rebuild the database under `scratch` and export it. Return the last time at which it was known to be current."""
     from trioetcd.cli.files.etcd_files import write_snapshot  # noqa: PLC0415 # loads the storage engine
-    from trioetcd.storage.engine.leveldb import LevelEngine  # noqa: PLC0415
 
     def with_progress(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
         for count, pair in enumerate(pairs):
@@ -73,7 +91,7 @@ def _write_snapshot(point: Point, output: BufferedIOBase, *, scratch: Path | Non
                 point.generation.archive.progress(f"wrote {output.tell() // 10**6} MB of the restored snapshot")
             yield pair
 
-    with scratch_directory(scratch) as directory, closing(LevelEngine.open(directory / "db", create=True)) as engine:
+    with scratch_engine(scratch) as engine:
         restored = rebuilding.restore(point, engine, hash_at=hash_at)
         write_snapshot(with_progress(engine.range(b"", None)), output)
     return restored.synced_ms

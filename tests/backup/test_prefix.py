@@ -1,0 +1,130 @@
+"""`backup restore-prefix` changes only what its plan showed."""
+
+from __future__ import annotations
+
+from io import BytesIO
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from trio.testing import MockClock
+
+from tests.harness.calls import wait_for
+from tests.harness.servers import lone_member, running
+from tests.process.page import Page
+from tests.standby.rig import Pair, machine_of
+from trioetcd.backup.prefix import SavedKeys, State, make_plan, write_keys
+from trioetcd.cli.backup.commands import backup
+from trioetcd.client import blocking, put_op
+
+
+async def restore_prefix(pair: Pair, saved: SavedKeys, *, overwrites: bool) -> dict[bytes, State]:
+    shown: dict[bytes, State] = {}
+    plan = await make_plan(pair.source_client, saved, overwrites=overwrites, show=lambda a, b: shown.update({b: a}))
+    await write_keys(pair.source_client, saved, plan, lambda _, is_written: is_written or pytest.fail("skipped"))
+    return shown
+
+
+async def contents(pair: Pair) -> dict[bytes, tuple[bytes, int]]:
+    return {one.key: (one.value, one.lease) async for one in pair.source_client.scan("", prefix=True)}
+
+
+@pytest.mark.parametrize("overwrites", [False, True])
+async def test_missing_keys_are_created_changed_ones_are_overwritten_on_request_and_none_is_deleted(
+    autojump_clock: MockClock, pair: Pair, overwrites: bool
+) -> None:
+    client = pair.source_client
+    ended, live = (await client.lease_grant(100)).ID, (await client.lease_grant(200)).ID
+    for key, lease in {
+        "p": 0,
+        "p/changed": 0,
+        "p/ended": ended,
+        "p/live": live,
+        "p/same": 0,
+        "p/z": 0,
+        "p0": 0,
+    }.items():
+        await client.put(key, "old", lease=lease)
+    saved, expected = SavedKeys(machine_of(pair.source), b"p/", BytesIO()), await contents(pair)
+    await client.lease_revoke(ended)
+    for key in ("p", "p/live", "p/z", "p0"):
+        await client.delete(key)
+    for key in ("p/added", "p/changed"):
+        await client.put(key, "new")
+    untouched = await client.get("p/same")
+    assert await restore_prefix(pair, saved, overwrites=overwrites) == {
+        **dict.fromkeys((b"p/ended", b"p/live", b"p/z"), State.MISSING),
+        b"p/added": State.ADDED,
+        b"p/changed": State.DIFFERENT,
+        b"p/same": State.EQUAL,
+    }
+    del expected[b"p"], expected[b"p0"]
+    expected |= {b"p/added": (b"new", 0), b"p/changed": (b"old" if overwrites else b"new", 0)}
+    assert await contents(pair) == expected
+    assert (await client.get("p/same")).kvs == untouched.kvs
+    assert (await client.lease_time_to_live(ended)).grantedTTL == 100
+
+
+async def test_a_key_that_is_written_after_the_plan_is_skipped(autojump_clock: MockClock, pair: Pair) -> None:
+    client, reports = pair.source_client, {}
+    for key in "abc":
+        await client.put(f"p/{key}", "old")
+    saved = SavedKeys(machine_of(pair.source), b"p/", BytesIO())
+    await client.delete("p/", prefix=True)
+    await client.put("p/b", "changed")
+    plan = await make_plan(client, saved, overwrites=True, show=lambda *_: None)
+    for key in "ab":
+        await client.put(f"p/{key}", "newest")
+    await write_keys(client, saved, plan, reports.__setitem__)
+    assert reports == {b"p/a": False, b"p/b": False, b"p/c": True}
+    assert [one.value for one in (await client.get("p/", prefix=True)).kvs] == [b"newest", b"newest", b"old"]
+
+
+@pytest.mark.parametrize("prefix", [b"", b"\xff"])
+async def test_many_and_large_keys_fit_into_the_limits_of_a_transaction(
+    autojump_clock: MockClock, pair: Pair, prefix: bytes
+) -> None:
+    client = pair.source_client
+    for start in range(3):
+        await client.txn(success=[put_op(b"\xff%d/%d" % (start, number), "v") for number in range(100)])
+        await client.put(b"\xff\xff%d" % start, bytes(900_000))
+    saved, expected = SavedKeys(machine_of(pair.source), prefix, BytesIO()), await contents(pair)
+    await client.delete(prefix, prefix=True)
+    await restore_prefix(pair, saved, overwrites=False)
+    assert await contents(pair) == expected
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_the_command_writes_to_etcd_only_with_consent(tmp_path: Path) -> None:
+    member, page = lone_member("etcd", tmp_path / "source"), Page("BACKUP.md", tmp_path)
+
+    def run(*words: str, code: int | None = 0) -> str:
+        arguments = [words[0], str(tmp_path / "backups"), *words[1:]]
+        result = CliRunner().invoke(backup, arguments, env={"ETCDCTL_ENDPOINTS": member.client_url})
+        assert code in (None, result.exit_code), result.output
+        return result.output
+
+    with running(member), blocking.connect([member.client_url]) as client:
+        client.txn(success=[put_op("p/\x1b[2J", "old"), put_op("p/changed", "old")])
+        try:
+            page.talk(f"trioetcd backup run backups --endpoints {member.client_url}")
+            wait_for(lambda: "revisions 2" in run("list", code=None) or None, "the backup", seconds_max=100, every=0.3)
+        finally:
+            page.stop_all()
+        client.delete("p/", prefix=True)
+        revision = client.put("p/changed", "new").header.revision
+        assert run("restore-prefix", "p/", "--dry-run").splitlines()[1:] == [
+            r"create     p/\x1b[2J",
+            "keep       p/changed",
+            "1 key to create; 1 key changed since, and kept without --overwrite.",
+        ]
+        assert "nothing was written, because standard input is not a terminal: add --yes" in run(
+            "restore-prefix", "p/", code=1
+        )
+        assert "has no keys under that prefix" in run("restore-prefix", "q/", "--yes", code=1)
+        assert "does not contain" in run("restore-prefix", "p/", "--yes", "--revision=9", code=1)
+        assert client.get("p/").header.revision == revision
+        assert "Wrote 2 keys." in run("restore-prefix", "p/", "--yes", "--overwrite")
+        assert [one.value for one in client.get("p/", prefix=True).kvs] == [b"old", b"old"]
+        assert run("restore-prefix", "p/").endswith("\n2 keys unchanged.\n")

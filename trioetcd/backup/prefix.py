@@ -1,0 +1,146 @@
+"""Puts the keys under one prefix back into a running cluster.
+
+    restored state --> SavedKeys --> plan: compare with the cluster --> (the operator agrees) --> write
+
+The cluster keeps serving, so each key is written only if it is still as the plan found it. Nothing is deleted.
+An interrupted run can therefore be repeated, and its plan is the remainder.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Iterator
+from dataclasses import dataclass, field
+from enum import Enum
+from io import BufferedIOBase
+from struct import Struct
+from typing import Final, NamedTuple
+
+import msgspec
+
+from trioetcd.api import messages as m
+from trioetcd.api.errors import ErrorKind
+from trioetcd.client import Client, EtcdError, mod_revision_of, prefix_end, put_op, txn_op
+from trioetcd.storage.machine import StateMachine
+
+_PAGE_KEYS: Final = 100
+_BATCH_BYTES_MAX: Final = 500_000
+"""By default, etcd accepts 128 operations and 1.5 MiB per transaction."""
+_LENGTH: Final = Struct(">I")
+
+
+class SavedKey(NamedTuple):
+    key: bytes
+    value: bytes
+    lease: int
+    ttl_seconds: int
+
+
+class SavedKeys:
+    """The keys under a prefix, in order. They are kept in `file`, so that the restored database can be deleted."""
+
+    def __init__(self, machine: StateMachine, prefix: bytes, file: BufferedIOBase) -> None:
+        """This blocks."""
+        self.prefix = prefix
+        self.count = 0
+        self._file = file
+        request = m.RangeRequest(key=prefix or b"\0", range_end=prefix_end(prefix), limit=_PAGE_KEYS)
+        while pairs := [*machine.store.range(request).kvs]:
+            for pair in pairs:
+                ttl_seconds = machine.leases.all[pair.lease].ttl_seconds if pair.lease else 0
+                data = msgspec.msgpack.encode(SavedKey(pair.key, pair.value, pair.lease, ttl_seconds))
+                file.write(_LENGTH.pack(len(data)) + data)
+            self.count += len(pairs)
+            request.key = pairs[-1].key + b"\0"
+
+    def __iter__(self) -> Iterator[SavedKey]:
+        self._file.seek(0)
+        while header := self._file.read(_LENGTH.size):
+            yield msgspec.msgpack.decode(self._file.read(*_LENGTH.unpack(header)), type=SavedKey)
+
+
+class State(Enum):
+    """How a key in the cluster compares with the backup. Values and leases are compared."""
+
+    MISSING = "missing"
+    DIFFERENT = "different"
+    EQUAL = "equal"
+    ADDED = "added"
+    """The backup lacks the key."""
+
+
+@dataclass
+class Plan:
+    counts: Counter[State] = field(default_factory=Counter)
+    writes: dict[bytes, int] = field(default_factory=dict)
+    """The keys to write, and their modification revisions in the cluster, which are 0 for missing keys."""
+    leased_writes: int = 0
+
+
+async def make_plan(
+    client: Client, saved: SavedKeys, *, overwrites: bool, show: Callable[[State, bytes], None]
+) -> Plan:
+    """Compare the cluster with `saved`, and pass each key of either to `show`."""
+    plan = Plan()
+    async for old, current in _side_by_side(client, saved):
+        if old is None:
+            state = State.ADDED
+        elif current.mod_revision:
+            state = State.EQUAL if (old.value, old.lease) == (current.value, current.lease) else State.DIFFERENT
+        else:
+            state = State.MISSING
+        plan.counts[state] += 1
+        show(state, current.key)
+        if old is not None and (state is State.MISSING or (state is State.DIFFERENT and overwrites)):
+            plan.writes[old.key] = current.mod_revision
+            plan.leased_writes += bool(old.lease)
+    return plan
+
+
+async def _side_by_side(client: Client, saved: SavedKeys) -> AsyncIterator[tuple[SavedKey | None, m.KeyValue]]:
+    remaining = iter(saved)
+    old = next(remaining, None)
+    async for current in client.scan(saved.prefix, prefix=True):
+        while old is not None and old.key < current.key:
+            yield old, m.KeyValue(key=old.key)
+            old = next(remaining, None)
+        if old is not None and old.key == current.key:
+            yield old, current
+            old = next(remaining, None)
+        else:
+            yield None, current
+    while old is not None:
+        yield old, m.KeyValue(key=old.key)
+        old = next(remaining, None)
+
+
+async def write_keys(client: Client, saved: SavedKeys, plan: Plan, report: Callable[[bytes, bool], None]) -> None:
+    """Carry out a plan. `report` gets each key, and False if it was skipped because it has changed since."""
+    for batch in _batches(one for one in saved if one.key in plan.writes):
+        for lease_id, ttl_seconds in {one.lease: one.ttl_seconds for one in batch if one.lease}.items():
+            try:
+                await client.lease_grant(ttl_seconds, lease_id=lease_id)
+            except EtcdError as error:
+                if error.message != ErrorKind.LEASE_EXIST.message:
+                    raise
+        guarded = (
+            m.TxnRequest([mod_revision_of(key) == plan.writes[key]], [put_op(key, value, lease=lease)])
+            for key, value, lease, _ in batch
+        )
+        response = await client.txn(success=[*map(txn_op, guarded)])
+        for one, result in zip(batch, response.responses, strict=True):
+            report(one.key, result.response_txn is not None and result.response_txn.succeeded)
+
+
+def _batches(keys: Iterator[SavedKey]) -> Iterator[list[SavedKey]]:
+    batch: list[SavedKey] = []
+    total_bytes = 0
+    for one in keys:
+        size_bytes = 2 * len(one.key) + len(one.value)
+        if batch and (len(batch) == _PAGE_KEYS or total_bytes + size_bytes > _BATCH_BYTES_MAX):
+            yield batch
+            batch, total_bytes = [], 0
+        batch.append(one)
+        total_bytes += size_bytes
+    if batch:
+        yield batch

@@ -1,0 +1,125 @@
+"""`backup restore-prefix`."""
+
+from __future__ import annotations
+
+import os
+import sys
+import tempfile
+from collections import Counter
+from functools import partial
+from io import BufferedIOBase
+from typing import Any
+
+import click
+
+from trioetcd.backup.prefix import Plan, SavedKeys, State, make_plan, write_keys
+from trioetcd.backup.restore import restore
+from trioetcd.backup.selection import Point, Target, with_chosen
+from trioetcd.cli.backup.reading import location_argument, open_backup, reading_options
+from trioetcd.cli.backup.restoring import point_options, scratch_engine, target_of
+from trioetcd.cli.ctl.arguments import command
+from trioetcd.cli.ctl.command import Invocation, unbounded
+from trioetcd.cli.ctl.exits import Refusal
+from trioetcd.cli.ctl.output.terminal import escape_line
+from trioetcd.client import EtcdError
+
+
+@command("restore-prefix")
+@location_argument
+@click.argument("prefix")
+@point_options
+@click.option("--overwrite", is_flag=True, help="Also restore the keys that now have another value or lease.")
+@click.option("--dry-run", is_flag=True, help="Only show what would change.")
+@click.option("--yes", is_flag=True, help="Write without asking.")
+@reading_options(retry_timeout="30m")
+@unbounded
+async def restore_prefix(
+    call: Invocation, *, prefix: str, overwrite: bool, dry_run: bool, yes: bool, **options: Any
+) -> None:
+    """Put the missing keys under PREFIX back into a running cluster.
+
+    The command lists what it would change, and asks before it writes. It never deletes a key.
+    """
+    call.lift_timeout()
+    target, wanted = target_of(options.pop("revision"), options.pop("time_ms")), os.fsencode(prefix)
+    # Wrong endpoints or permissions should fail now, not after the download.
+    header = (await call.client.get(wanted, prefix=True, count_only=True)).header
+    with tempfile.TemporaryFile() as file:
+        point, saved = _read_keys(target, wanted, file, **options)
+        origin = f"revision {point.revision} of {point.generation.name}"
+        if not saved.count:
+            raise Refusal(f"{origin} has no keys under that prefix; `backup log` shows when they were deleted")
+        click.echo(f"Comparing cluster {header.cluster_id:x} with {origin}:")
+        if header.cluster_id != (source_id := point.generation.manifest.source_id):
+            click.echo(f"Warning: the backup is of another cluster, {source_id:x}", err=True)
+        plan = await make_plan(call.client, saved, overwrites=overwrite, show=partial(_show, overwrites=overwrite))
+        _summarize(plan, overwrites=overwrite)
+        if plan.writes and not dry_run:
+            if not yes:
+                _confirm(f"Write {_keys(len(plan.writes))}?")
+            await _write(call, saved, plan)
+
+
+def _read_keys(
+    target: Target, prefix: bytes, file: BufferedIOBase, *, generation: int | None, **options: Any
+) -> tuple[Point, SavedKeys]:
+    """This blocks the idle event loop, because in a thread a signal could not make it remove its decrypted files."""
+
+    def read(point: Point) -> tuple[Point, SavedKeys]:
+        with scratch_engine(None) as engine:
+            return point, SavedKeys(restore(point, engine).machine, prefix, file)
+
+    with open_backup(**options) as (archive, console):
+        return with_chosen(archive, target, read, number=generation, warn=console.warn)
+
+
+def _show(state: State, key: bytes, *, overwrites: bool) -> None:
+    actions = {State.MISSING: "create", State.DIFFERENT: "overwrite" if overwrites else "keep"}
+    if state in actions:
+        click.echo(f"{actions[state]:9}  {_text(key)}")
+
+
+def _summarize(plan: Plan, *, overwrites: bool) -> None:
+    different = "to overwrite" if overwrites else "changed since, and kept without --overwrite"
+    labels = {State.MISSING: "to create", State.DIFFERENT: different, State.EQUAL: "unchanged"}
+    labels[State.ADDED] = "added since, and kept"
+    click.echo(
+        "; ".join(f"{_keys(plan.counts[one])} {label}" for one, label in labels.items() if plan.counts[one]) + "."
+    )
+    if plan.leased_writes:
+        click.echo(f"The leases of {_keys(plan.leased_writes)} are granted again if they have ended.")
+
+
+def _confirm(question: str) -> None:
+    if not sys.stdin.isatty():
+        raise Refusal("nothing was written, because standard input is not a terminal: add --yes")
+    if not click.confirm(question, err=True):
+        raise Refusal("nothing was written")
+
+
+async def _write(call: Invocation, saved: SavedKeys, plan: Plan) -> None:
+    outcomes: Counter[bool] = Counter()
+
+    def report(key: bytes, is_written: bool) -> None:  # noqa: FBT001 # a callback
+        outcomes[is_written] += 1
+        if not is_written:
+            click.echo(f"{'skipped':9}  {_text(key)}")
+
+    again = "run the command again to see what remains"
+    try:
+        await write_keys(call.client, saved, plan, report)
+    except EtcdError as error:
+        raise Refusal(
+            f"{error.message}; at least {outcomes[True]} of {_keys(len(plan.writes))} were written: {again}"
+        ) from error
+    click.echo(f"Wrote {_keys(outcomes[True])}.")
+    if outcomes[False]:
+        raise Refusal(f"skipped {_keys(outcomes[False])} that changed after the comparison: {again}")
+
+
+def _keys(count: int) -> str:
+    return "1 key" if count == 1 else f"{count:,} keys"
+
+
+def _text(key: bytes) -> str:
+    return escape_line(key.decode(errors="surrogateescape"))
