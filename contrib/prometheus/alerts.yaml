@@ -35,11 +35,11 @@ groups:
         annotations:
           summary: The database is at 85% of its quota. Compact, delete keys, or raise --quota-backend-bytes.
       - alert: TrioetcdDiskNearlyFull
-        expr: trioetcd_disk_free_bytes < trioetcd_disk_required_bytes
+        expr: trioetcd_disk_free_bytes < trioetcd_disk_required_bytes or trioetcd_disk_free_inodes < 128
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: The disk is nearly full, and the member exits when it is. Free some space.
+          summary: The disk is nearly out of space or inodes, and the member exits when it is. Delete some files.
 
   # The thresholds shrink for short-lived certificates, which are routinely close to their expiry.
   - name: trioetcd-certificates

@@ -256,7 +256,7 @@ def test_offline_defragmentation_refuses_to_fill_the_disk(data, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(OsFileSystem, "free_bytes", lambda *_: 1000)
         result = run("utl", "defrag", "--data-dir", data)
-    assert (result.exit_code, "of free space" in result.output) == (1, True)
+    assert (result.exit_code, "of free disk space" in result.output) == (1, True)
     assert run("utl", "defrag", "--data-dir", data).exit_code == 0
 
 

@@ -15,6 +15,7 @@ import yaml
 from tests.harness.certificates import issue_for_days
 from tests.harness.installs import promtool
 from tests.harness.servers import REPOSITORY, lone_member, running
+from trioetcd.node.space.disk_monitor import INODES_RESERVE
 
 RULES = REPOSITORY / "contrib/prometheus/alerts.yaml"
 DAY = 86_400
@@ -42,6 +43,7 @@ HEALTHY = {
     QUOTA: "100x20",
     "trioetcd_disk_free_bytes": "200x20",
     "trioetcd_disk_required_bytes": "100x20",
+    "trioetcd_disk_free_inodes": f"{INODES_RESERVE}x20",
     **certificate(left_days=31),
 }
 CASES = [
@@ -55,6 +57,7 @@ CASES = [
     ("Alarm", {ALARMS: "1x20"}),
     ("QuotaNearlyFull", {USED: "90x20"}),
     ("DiskNearlyFull", {"trioetcd_disk_free_bytes": "99x20"}),
+    ("DiskNearlyFull", {"trioetcd_disk_free_inodes": f"{INODES_RESERVE - 1}x20"}),
     ("CertificateExpiresSoon", certificate(left_days=29)),
     ("CertificateExpiresSoon", certificate(left_days=0.1, lifetime_days=1)),
     ("CertificateExpiresSoon", certificate(left_days=1, kind="presented")),

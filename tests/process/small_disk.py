@@ -16,10 +16,10 @@ _DISK_BYTES = 512 << 20  # several WAL segments
 
 
 @contextmanager
-def small_disk(mount_point: Path, size_bytes: int = _DISK_BYTES) -> Iterator[Path]:
+def small_disk(mount_point: Path, size_bytes: int = _DISK_BYTES, *, inodes: int = 100_000) -> Iterator[Path]:
     """Mount a tmpfs in a private namespace, and yield a path that reaches it from outside. It ends with the block."""
     mount_point.mkdir()
-    script = f'mount -t tmpfs -o size={size_bytes} tmpfs "$1" && echo mounted && exec cat'
+    script = f'mount -t tmpfs -o size={size_bytes},nr_inodes={inodes} tmpfs "$1" && echo mounted && exec cat'
     command = [require("unshare"), "--map-root-user", "--mount", "sh", "-c", script, "sh", mount_point]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         if not holder.stdout.readline():
@@ -49,3 +49,13 @@ def filled(disk: Path, left_bytes: int = 0) -> Iterator[None]:
                     raise
     yield
     filler.unlink()
+
+
+@contextmanager
+def without_inodes(disk: Path, left: int = 0) -> Iterator[None]:
+    """Take all free inodes of a `small_disk`, except for `left`."""
+    (folder := disk / "empty files").mkdir()
+    for number in range(os.statvfs(disk).f_favail - left):
+        (folder / str(number)).touch()
+    yield
+    shutil.rmtree(folder)

@@ -264,6 +264,7 @@ class AssembledComponents(Components):
             log=self._environment.log,
             quota_bytes=self._config.quota_bytes,
             free_bytes=self.disk_space.free_bytes,
+            free_inodes=self.disk_space.last_free_inodes,
         )
 
     def _make_applier(self) -> Applier:

@@ -228,6 +228,8 @@ def _process(process: ProcessMetrics) -> Iterator[Metric]:
         labels, required = ("directory",), process.disk_required_bytes
         yield _gauge("trioetcd_disk_free_bytes", "Free space on the disk of the data or WAL directory.", labels, free)
         yield _gauge("trioetcd_disk_required_bytes", "Free space needed to keep working.", labels, required)
+    if inodes := process.disk_free_inodes:
+        yield _gauge("trioetcd_disk_free_inodes", "Files that can be created on the disk.", ("directory",), inodes)
 
 
 def _gauges(rows: Iterable[Row], values: object) -> Iterator[Metric]:

@@ -127,6 +127,7 @@ class ProcessMetrics(NamedTuple):
     certificate_lifetimes_seconds: Series = _EMPTY
     disk_free_bytes: Series = _EMPTY
     disk_required_bytes: Series = _EMPTY
+    disk_free_inodes: Series = _EMPTY
 
 
 class MetricsSource(Protocol):

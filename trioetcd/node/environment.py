@@ -111,6 +111,8 @@ class Environment:
     """Reserves a thread for WAL writes. If None, they use `run_blocking`."""
     free_bytes: Callable[[Path], int | None] = _unknown
     """Returns the free space on the disk of an existing path, or None if unknown. Blocks, and may raise `OSError`."""
+    free_inodes: Callable[[Path], int | None] = _unknown
+    """Like `free_bytes`, for the number of files that can be created."""
     identify: Callable[[Path], FileIdentity | None] = _unknown
     """Returns the identity of a path, or None if it is missing or unknown. Blocks, and may raise `OSError`."""
     run_probe: RunBlocking | None = None

@@ -52,6 +52,7 @@ def production_environment(config: MemberConfig, *, log: Logger) -> Environment:
     return Environment(
         filesystem=filesystem,
         free_bytes=filesystem.free_bytes,
+        free_inodes=filesystem.free_inodes,
         identify=filesystem.identify,
         engine_folder=LevelEngineFolder(filesystem=filesystem, directory=config.data_dir / "member", log=log),
         network=TcpNetwork(tls=tls.clients, shares_ports=config.socket_reuse_port),

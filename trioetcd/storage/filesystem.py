@@ -19,7 +19,7 @@ import shlex
 import shutil
 import sys
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
@@ -31,6 +31,9 @@ FILE_MODE: Final = 0o600
 LOCK_FILE: Final = "lock"
 TEMPORARY_SUFFIX: Final = ".tmp"
 """The suffix of temporary files, which are safe to delete after a crash."""
+
+INODES_MIN: Final = 64
+"""Enough for the tables of LevelDB's largest merge, a new log, a WAL segment and a snapshot file."""
 
 NO_SPACE_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 NO_DESCRIPTOR_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE})
@@ -45,11 +48,20 @@ def is_media_error(error: OSError) -> bool:
 
 
 def how_to_free_space(path: Path) -> str:
-    """Return the advice shown to an operator when the disk is full."""
-    return (
-        f"free some space on its disk (`df -h {shlex.quote(str(path.parent))}` shows it), without touching the "
-        "member's own files, then start the member again"
-    )
+    """Return the advice shown to an operator when the disk is full. A lack of inodes has the same error number."""
+    folder, is_inodes = shlex.quote(str(path.parent)), False
+    with suppress(OSError):  # the original error matters more
+        is_inodes = lacks_inodes(next((one for one in path.parents if one.exists()), path))
+    remedy = f"free some space on its disk (`df -h {folder}` shows it)"
+    if is_inodes:
+        remedy = f"delete some files from its disk, which has run out of inodes (`df -i {folder}` shows them)"
+    return f"{remedy}, without touching the member's own files, then start the member again"
+
+
+def lacks_inodes(path: Path) -> bool:
+    """Return whether the disk of `path` is known to have fewer than `INODES_MIN` free inodes."""
+    free_inodes = OsFileSystem().free_inodes(path)
+    return free_inodes is not None and free_inodes < INODES_MIN
 
 
 def how_to_grant_access() -> str:
@@ -328,6 +340,13 @@ class OsFileSystem:
         """Return the space that this user can still allocate on the disk of `path`, or None if it reports no size."""
         usage = shutil.disk_usage(path)
         return usage.free if usage.total else None  # many FUSE file systems report zeros
+
+    def free_inodes(self, path: Path, /) -> int | None:
+        """Return how many files this user can still create on the disk of `path`, or None if it has no fixed number."""
+        if sys.platform == "win32":
+            return None
+        status = os.statvfs(path)
+        return status.f_favail if status.f_files else None  # Btrfs reports zeros
 
     def identify(self, path: Path, /) -> FileIdentity | None:
         """Return the identity of a file or directory, or None if it does not exist."""

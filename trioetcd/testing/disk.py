@@ -110,6 +110,9 @@ class MemoryFileSystem:
             if boot == self.boots:
                 self._locked.discard(path)
 
+    def free_inodes(self, _path: Path, /) -> None:
+        """Return None, because the number of files is not limited."""
+
     def free_bytes(self, _path: Path, /) -> int | None:
         """Return the unused part of `capacity_bytes`, or None if the capacity is unlimited."""
         if self.capacity_bytes is None:

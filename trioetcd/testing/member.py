@@ -261,6 +261,7 @@ class MemoryMember:
         return Environment(
             filesystem=self.filesystem,
             free_bytes=self.filesystem.free_bytes,
+            free_inodes=self.filesystem.free_inodes,
             identify=self.filesystem.identify,
             engine_folder=self.engines,
             network=_Listening(self._network.host(self.name)),

@@ -6,7 +6,7 @@ import errno
 import os
 import re
 import resource
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from functools import partial
 
@@ -18,7 +18,7 @@ from tests.harness.tiers import require
 from tests.node.maintenance.real_disks import Lines, cluster_on, only_failure
 from tests.node.maintenance.test_short_resources import MB, no_free_descriptor, write_history
 from tests.node.remedies import assert_is_voter, error_of, replace_as_advised, write_witness
-from tests.process.small_disk import filled, small_disk
+from tests.process.small_disk import filled, small_disk, without_inodes
 from trioetcd.api import messages as m
 from trioetcd.cli import main
 from trioetcd.client import EtcdError
@@ -92,6 +92,36 @@ def test_the_descriptor_warning_stops(remedy):
         assert len(log.having(remedy)) == 1
 
 
+async def run_advised_df(member, disk):
+    (command,) = re.findall(r"`(df .*?)`", str(only_failure(member)))
+    holder = disk.parts[2]  # the path is valid only in the mount namespace of that process
+    inside = [require("nsenter"), "-t", holder, "-U", "-m", "--preserve-credentials", "sh", "-c"]
+    return (await trio.run_process([*inside, command.replace(f"/proc/{holder}/root", "")], capture_stdout=True)).stdout
+
+
+async def test_a_lack_of_inodes_is_reported_before_and_after_it_stops_the_member(autojump_clock, tmp_path):
+    with small_disk(tmp_path / "disk", inodes=300) as disk:
+        async with cluster_on(disk, 1, log := Lines(), wal_segment_bytes=20_000) as cluster:
+            (member,) = cluster.members
+            await write_witness(cluster)
+            assert not log.having("inodes")
+            with without_inodes(disk):
+                await trio.sleep(5)
+                assert [line["free-inodes"] for line in log.having("the disk has almost no free inodes")] == [0]
+                assert b'trioetcd_disk_free_inodes{directory="data"} 0' in member.view.metrics_text()
+                with pytest.raises(EtcdError, match=r"needs \d+ free inodes, but only 0 are left"):
+                    await member.client.call(m.DefragmentRequest())
+                with suppress(EtcdError):
+                    for _ in range(10):  # until it needs another segment
+                        await member.client.put("key", bytes(5000))
+                await member.wait_ended()
+                assert re.search(rb"300 +300 +0 +100%", await run_advised_df(member, disk))
+                assert "`df -i " in await error_of(member)
+            await member.start()
+            await member.client.call(m.DefragmentRequest())
+            await assert_is_voter(cluster, member)
+
+
 async def test_the_df_command_shows_the_disk_that_is_full(autojump_clock, tmp_path):
     with small_disk(tmp_path / "a disk", 64 * MB) as disk:
         async with cluster_on(disk, 1, Lines()) as cluster:
@@ -100,13 +130,7 @@ async def test_the_df_command_shows_the_disk_that_is_full(autojump_clock, tmp_pa
             with filled(disk):
                 await member.client.put("key", bytes(100_000))
                 await member.wait_ended()
-                (command,) = re.findall(r"`(df .*?)`", str(only_failure(member)))
-                holder = disk.parts[2]  # the path is valid only in the mount namespace of that process
-                inside = [require("nsenter"), "-t", holder, "-U", "-m", "--preserve-credentials", "sh", "-c"]
-                shown = await trio.run_process(
-                    [*inside, command.replace(f"/proc/{holder}/root", "")], capture_stdout=True
-                )
-                assert re.search(rb"64M +0 100%", shown.stdout)
+                assert re.search(rb"64M +0 100%", await run_advised_df(member, disk))
             await member.start()
             await assert_is_voter(cluster, member)
 
@@ -129,32 +153,32 @@ async def test_freeing_space_for_a_defragmentation(autojump_clock, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("remedy", "live_share"),
-    [
-        ("free that much", 0.7),
-        ("if most of the data is compacted history, start the member and run `trioetcd defrag`", 0.1),
-    ],
+    ("megabytes", "live_share", "left_megabytes", "fits"),
+    [(16, 0.7, 12, False), (16, 0.1, 12, True), pytest.param(400, 0.7, 120, True, marks=pytest.mark.slow)],
 )
-async def test_an_offline_defragmentation_that_does_not_fit(autojump_clock, tmp_path, remedy, live_share):
-    with small_disk(tmp_path / "disk") as disk:
-        async with cluster_on(disk, 1, Lines(), wal_segment_bytes=32_000_000) as cluster:
+async def test_an_offline_defragmentation_needs_as_little_space_as_an_online_one(
+    autojump_clock, tmp_path, megabytes, live_share, left_megabytes, fits
+):
+    """The large database has a level that does not fit into the free space, although each of its slices does."""
+    with small_disk(tmp_path / "disk", (150 + 3 * megabytes) * MB) as disk:
+        async with cluster_on(disk, 1, Lines(), wal_segment_bytes=32_000_000, wal_dir=tmp_path / "wal") as cluster:
             (member,) = cluster.members
             await write_witness(cluster)
-            await write_history(member, megabytes=16, live_share=live_share)
+            await write_history(member, megabytes=megabytes, live_share=live_share, scale=1 + megabytes // 100)
             await member.client.compact(member.parts.machine.store.revision, physical=True)
             await member.stop()
             defragment = partial(CliRunner().invoke, main, ["utl", "defrag", "--data-dir", str(member.config.data_dir)])
-            member.engines.open(create=False).close()  # moves the last writes to a table
-            with filled(disk, left_bytes=12 * MB):
-                refused = (await trio.to_thread.run_sync(defragment)).output
-                assert remedy in refused
-                if remedy == "free that much":
-                    (megabytes,) = re.findall(r"needs up to (\d+) MB", refused)
-                    os.truncate(disk / "filler", (disk / "filler").stat().st_size - int(megabytes) * 1_000_000)
+            with closing(member.engines.open(create=False)) as engine:  # moves the last writes to a table
+                engine.settle()
+            with filled(disk, left_bytes=left_megabytes * MB):
+                result = await trio.to_thread.run_sync(defragment)
+                assert (result.exit_code == 0) == fits, result.output
+                if not fits:
+                    needed, left = map(int, re.findall(r"needs (\d+) bytes .* only (\d+)", result.output)[0])
+                    os.truncate(disk / "filler", (disk / "filler").stat().st_size - (needed - left) - MB)
                     assert (await trio.to_thread.run_sync(defragment)).exit_code == 0
                 await member.start()
-                if remedy != "free that much":
-                    await member.client.call(m.DefragmentRequest())
+                await member.parts.compactor.wait_compacted(member.parts.machine.store.compact_revision)
                 assert member.parts.machine.size_bytes() < 1.1 * member.parts.machine.used_bytes + MB
                 await assert_is_voter(cluster, member)
 

@@ -26,13 +26,15 @@ from trioetcd.testing.cluster import MemoryCluster
 MB = 1 << 20
 
 
-async def write_history(member, *, megabytes, live_share):
-    """Write 2 KB values, of which `live_share` are never overwritten and are spread over the whole history."""
+async def write_history(member, *, megabytes, live_share, scale=1):
+    """Write values of `scale` times 2 KB. `live_share` of them, spread over the history, are never overwritten."""
     live = round(100 * live_share)
-    for batch in range(5 * megabytes):
+    for batch in range(5 * megabytes // scale):
         keys = [b"%d/%d" % (batch if number < live else 0, number) for number in range(100)]
-        puts = [m.RequestOp(request_put=m.PutRequest(key=key, value=bytes(2000))) for key in keys]
+        puts = [m.RequestOp(request_put=m.PutRequest(key=key, value=bytes(2000 * scale))) for key in keys]
         await member.client.call(m.TxnRequest(success=puts))
+        if scale > 1:  # the space of merged tables is freed only as time passes
+            await trio.sleep(0.05)
     await member.parts.write_behind.flush()
 
 

@@ -8,20 +8,22 @@ from pathlib import Path
 from typing import Final
 
 import click
+import trio
 
+from trioetcd.api.errors import ApiError
 from trioetcd.cli.ctl.arguments import Unreadable
 from trioetcd.cli.ctl.exits import Exit
 from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.cli.files.waiting import when_free
 from trioetcd.cli.process.cleanup import exit_on_signals
+from trioetcd.client.blocks import sole_error
 from trioetcd.config import LogConfig
 from trioetcd.config.version import API_VERSION
 from trioetcd.log import make_logger, open_sink
+from trioetcd.node.space.offline import defragment_stopped
 from trioetcd.node.startup.inspection import StoppedMember
 from trioetcd.storage.engine.folder import LevelEngineFolder
-from trioetcd.storage.engine.leveldb_files import has_less_free
-from trioetcd.storage.engine.protocol import Rewriting
 from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.machine import StateMachine
 
@@ -33,23 +35,16 @@ _LOWEST: Final = (3, 5)
 def defragment(data_dir: Path, *, wait_seconds: float) -> None:
     """Reclaim the disk space of compacted history."""
     log = make_logger(LogConfig(), sink=open_sink(LogConfig().outputs))
-    folder = LevelEngineFolder(directory=data_dir / "member", filesystem=OsFileSystem(), log=log)
+    directory = data_dir / "member"
+    folder = LevelEngineFolder(directory=directory, filesystem=OsFileSystem(), log=log)
     member = StoppedMember(data_dir=data_dir, wal_dir=None, filesystem=OsFileSystem(), log=log)  # locks exclusively
     with when_free(member.held, wait_seconds):
         engine = folder.open(create=False)
         try:
-            before = engine.size_bytes()
-            log.info("defragmenting", data_dir=str(data_dir), size_bytes=before)
-            assert isinstance(engine, Rewriting), "LevelDB rewrites its files"
-            if has_less_free(data_dir / "member", needed := engine.rewrite_bytes()):
-                raise click.ClickException(
-                    f"defragmenting needs up to {needed / 1e6:,.0f} MB of free space in {data_dir}: free that much or, "
-                    "if most of the data is compacted history, start the member and run `trioetcd defrag`, which then "
-                    "needs less"
-                )
-            StateMachine.open(engine=engine).store.compaction.finish()
-            engine.compact()
-            log.info("defragmented", data_dir=str(data_dir), size_bytes_before=before, size_bytes=engine.size_bytes())
+            trio.run(defragment_stopped, StateMachine.open(engine=engine), directory, log.bind(data_dir=str(data_dir)))
+        except BaseExceptionGroup as group:
+            error = sole_error(group)
+            raise click.ClickException(str(error.__cause__)) if isinstance(error, ApiError) else error from None
         finally:
             engine.close()
 

@@ -151,4 +151,5 @@ class MemberMetricsSource:
             wal_written_bytes=self._recovered.wal.status().written_bytes,
             disk_free_bytes={(name,): space.free_bytes for name, space in disks},
             disk_required_bytes={(name,): space.required_bytes for name, space in disks},
+            disk_free_inodes={(name,): one.free_inodes for name, one in disks if one.free_inodes is not None},
         )

@@ -4,4 +4,5 @@ quota.py           the configured limit on live data and history, and the NOSPAC
 quota_monitor.py   warns as usage approaches the quota, and disarms NOSPACE once usage has fallen
 disk_monitor.py    measures what is left on the disks, which other programs also use, and warns when it is low
 defragment.py      returns the space of compacted history to the disk
+    offline.py         does that for a stopped member
 """

@@ -27,6 +27,7 @@ from trioetcd.node.background.removed_files import release_removed
 from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.environment import RunBlocking
 from trioetcd.storage.engine import Engine, TidyingFailed
+from trioetcd.storage.filesystem import INODES_MIN
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.revision import first_record_of
 
@@ -73,7 +74,9 @@ class Defragmenter:
         log: Logger,
         quota_bytes: int | None = None,
         free_bytes: Callable[[], Awaitable[int | None]] = _unknown,
+        free_inodes: Callable[[], int | None] = lambda: None,
     ) -> None:
+        """`free_inodes` is called after `free_bytes`, so it may return a result of the same measurement."""
         self._machine = machine
         self._write_behind = write_behind
         self._wait_compacted = wait_compacted
@@ -84,6 +87,7 @@ class Defragmenter:
         self._log = log
         self._quota_bytes = quota_bytes
         self._free_bytes = free_bytes
+        self._free_inodes = free_inodes
         self._throttle = Throttle(interval_seconds=_WARNING_INTERVAL_SECONDS, clock=trio.current_time)
         self._is_unfinished = False  # the tables hold deleted records, which `obsolete` no longer lists
         self._slice_bytes = SLICE_BYTES
@@ -206,6 +210,11 @@ class Defragmenter:
             raise TidyingFailed(
                 f"rewriting the database needs {needed_bytes} bytes of free disk space, but only {free_bytes} are "
                 "left; free some space, without touching the member's own files"
+            )
+        if (free_inodes := self._free_inodes()) is not None and free_inodes < INODES_MIN:
+            raise TidyingFailed(
+                f"rewriting the database needs {INODES_MIN} free inodes, but only {free_inodes} are left; delete some "
+                "files, without touching the member's own"
             )
 
 

@@ -61,7 +61,7 @@ from trioetcd.storage.engine.leveldb_reader import LevelReader
 from trioetcd.storage.engine.live_files import LiveFiles
 from trioetcd.storage.engine.protocol import Batch, TidySlices, View
 from trioetcd.storage.engine.staged_values import PREFIX, StagedValues, StagedView, has_staged_keys
-from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.storage.filesystem import INODES_MIN, OsFileSystem, lacks_inodes
 from trioetcd.storage.schema import prefix_end
 
 # LevelDB's default of 4 MiB causes write stalls and slows reads of recent data. With 64 MiB, flushing a table delays
@@ -338,6 +338,8 @@ class LevelEngine:
         """Refuse work that starts with a flush, if that could fill the disk and so fail all later writes."""
         if has_less_free(self._path, needed_bytes := self.rewrite_bytes()):
             raise TidyingFailed(f"flushing {self._path} needs {needed_bytes} bytes of free disk space")
+        if lacks_inodes(self._path):
+            raise TidyingFailed(f"flushing {self._path} needs {INODES_MIN} free inodes")
         return slices
 
     def _bookkeeping_bytes(self) -> int:
