@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 import stat
 import subprocess
 from datetime import UTC, datetime, timedelta
@@ -11,32 +10,19 @@ from pathlib import Path
 
 import pytest
 import trustme
-from click.testing import CliRunner
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import pkcs12
 
+from tests.cli.cert_directory import CERTS, cert, contents
 from tests.harness.programs import program
 from tests.harness.servers import free_ports
 from tests.harness.tiers import require
 from tests.process.page import Page
-from trioetcd.cli import main
 from trioetcd.cli.cert import directory, issuing
-
-CERTS = Path("certs")
-
-
-def cert(line: str, *, status: int = 0) -> str:
-    result = CliRunner().invoke(main, ["cert", *shlex.split(line)], catch_exceptions=False)
-    assert result.exit_code == status, result.output
-    return result.output
 
 
 def load(name: str) -> list[x509.Certificate]:
     return x509.load_pem_x509_certificates((CERTS / f"{name}.pem").read_bytes())
-
-
-def contents() -> dict[str, bytes]:
-    return {file.name: file.read_bytes() for file in CERTS.iterdir()}
 
 
 @pytest.fixture(autouse=True)

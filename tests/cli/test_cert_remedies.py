@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests.cli.test_cert_commands import cert, contents
+from tests.cli.cert_directory import cert, contents
 from trioetcd.cli.cert import issuing
 from trioetcd.cli.cert.directory import CertificateDirectory, load
 

@@ -18,10 +18,10 @@ import trio
 import trio.testing
 from click.testing import CliRunner
 
-from tests.cli.test_discovery import DOMAIN, SRV, Nameserver, config_of, nameserver, system_dns
+from tests.cli.srv_records import DOMAIN, SRV, Nameserver, config_of, nameserver, system_dns
 from tests.harness.calls import wait_for
 from tests.harness.servers import free_ports, lone_member, running
-from tests.process.test_joining import AT_ONCE, joiner, members
+from tests.process.joining import AT_ONCE, joiner, members
 from trioetcd.cli import main
 from trioetcd.cli.member.discovery import discover
 from trioetcd.client import blocking

@@ -16,7 +16,7 @@ from click.testing import CliRunner
 from tests.harness.calls import wait_for
 from tests.harness.servers import free_ports, healthy
 from tests.net.tls.authority import Authority
-from tests.net.tls.test_tls_server import client_context
+from tests.net.tls.handshakes import client_context
 from trioetcd.cli import main
 from trioetcd.client import blocking
 from trioetcd.config import ConfigError, LogConfig

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from tests.conformance.auth_steps import ALICE, ROOT, alice, auth, by, grant, login, revoke, root
 from tests.conformance.cases import (
     Call,
     Case,
@@ -34,45 +35,11 @@ from tests.conformance.cases import (
 )
 
 pytestmark = pytest.mark.conformance
+
 SERVER_FLAGS = ("--bcrypt-cost=4",)
 
 PERMISSIONS = (("READWRITE", "foo", ""), ("READ", "k", "l"), ("WRITE", "w", "x"), ("WRITE", "w5", "\0"), ("READWRITE", "a", "c"), ("READWRITE", "c", "e"))  # fmt: skip
 SIZES = ("dbSize", "dbSizeInUse", "raftIndex", "raftAppliedIndex", "raftTerm", "leader", "version")
-
-
-def auth(path: str, **fields: object) -> Call:
-    return Call(f"/v3/auth/{path}", fields)
-
-
-def grant(role: str, kind: object, key: str, end: str = "") -> Call:
-    return auth("role/grant", name=role, perm={"permType": kind, "key": b64(key), "range_end": b64(end)})
-
-
-def revoke(role: str, key: str, end: str = "") -> Call:
-    return auth("role/revoke", role=role, key=b64(key), range_end=b64(end))
-
-
-def login(name: str, password: str, save: str = "") -> Call:
-    return replace(
-        auth("authenticate", name=name, password=password), hide=("token",), save={save: "token"} if save else {}
-    )
-
-
-ROOT = login("root", "rpw", "ROOT")
-ALICE = login("alice", "apw", "ALICE")
-
-
-def by(name: str, *steps: Any) -> tuple[Step, ...]:
-    """Add the saved token `name` to each step's headers."""
-    return tuple(replace(step, headers={"Authorization": f"${name}"}) for step in steps)
-
-
-def root(*steps: Any) -> tuple[Step, ...]:
-    return by("ROOT", *steps)
-
-
-def alice(*steps: Any) -> tuple[Step, ...]:
-    return by("ALICE", *steps)
 
 
 def bogus(*steps: Any) -> tuple[Step, ...]:

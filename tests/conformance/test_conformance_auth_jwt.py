@@ -10,8 +10,8 @@ from typing import Any
 import jwt
 import pytest
 
+from tests.conformance.auth_steps import ALICE, ROOT, alice, auth, grant, login, root
 from tests.conformance.cases import Call, Case, Open, Take, case, delete, get, put, txn, watch
-from tests.conformance.test_conformance_auth import ALICE, ROOT, alice, auth, grant, login, root
 from trioetcd import json_text
 
 pytestmark = pytest.mark.conformance

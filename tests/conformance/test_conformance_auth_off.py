@@ -8,8 +8,8 @@ from dataclasses import replace
 
 import pytest
 
+from tests.conformance.auth_steps import auth, grant, revoke
 from tests.conformance.cases import Call, Case, b64, case, delete, get, put, txn
-from tests.conformance.test_conformance_auth import auth, grant, revoke
 
 pytestmark = pytest.mark.conformance
 SERVER_FLAGS = ("--bcrypt-cost=4",)

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.conformance.auth_steps import auth, by, grant, login, revoke
 from tests.conformance.cases import Call, Case, Step, case, delete, get, op_delete, op_get, op_put, put, txn
 from tests.conformance.pair import running_pair
-from tests.conformance.test_conformance_auth import SERVER_FLAGS, auth, by, grant, login, revoke
 from tests.harness.servers import etcd_binary
 
 pytestmark = [
@@ -95,5 +95,5 @@ class Generator:
 @pytest.mark.slow
 def test_random_auth_sequences_match_etcd(tmp_path: Path, seed: int) -> None:
     sequence: Case = case(f"seed {seed}", *SETUP, *Generator(seed).steps(150))
-    with running_pair(tmp_path, extra=SERVER_FLAGS) as pair:
+    with running_pair(tmp_path, extra=("--bcrypt-cost=4",)) as pair:
         pair.check(sequence)

@@ -11,7 +11,7 @@ import os
 import resource
 import signal
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Any
@@ -19,19 +19,14 @@ from typing import Any
 import pytest
 import trio
 
-from tests.client.flavors import FLAVORS, AsyncSyntax
+from tests.client.flavors import FLAVORS
+from tests.embed.flavors import EMBED
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError, connect
 from trioetcd.client.transport.channel import Channel
-from trioetcd.embed import ConfigError, MemberRemoved, StartRefused, aio, blocking, embed
+from trioetcd.embed import ConfigError, MemberRemoved, StartRefused, blocking, embed
 from trioetcd.garbage import THRESHOLDS
 from trioetcd.storage.filesystem import DiskFailure
-
-EMBED: dict[str, Callable[..., Any]] = {
-    "trio": embed,
-    "asyncio": aio.embed,
-    "blocking": lambda *args, **settings: AsyncSyntax(blocking.embed(*args, **settings)),
-}
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)

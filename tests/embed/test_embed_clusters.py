@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from tests.client.flavors import FLAVORS
-from tests.embed.test_embed import EMBED
+from tests.embed.flavors import EMBED
 from trioetcd.api import messages as m
 from trioetcd.embed import ConfigError, StartRefused, embed
 

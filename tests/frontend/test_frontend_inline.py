@@ -12,7 +12,8 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from tests.frontend.fakes import HEADER, FakeKv, FakeLease, FakeMember
+from tests.frontend.fakes import HEADER, FakeLease, FakeMember
+from tests.frontend.stepped_kv import SteppedKv
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.services import RPCS
@@ -23,7 +24,7 @@ from trioetcd.frontend.response_headers import Cors
 from trioetcd.log import null_logger
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http11 import DateField, Request
-from trioetcd.node.calls import CallContext, WouldBlock, run_two_steps
+from trioetcd.node.calls import CallContext, WouldBlock
 from trioetcd.parking import Parked, Waiter
 
 pytestmark = pytest.mark.skipif(not hasattr(select, "epoll"), reason="this system has no epoll")
@@ -33,69 +34,6 @@ KEY = b'{"key":"YQ=="}'
 NO_KEY = b'{"lease":"1" }'
 NOT_JSON = b'{"key":"YQ==",'
 WAITS = 8
-
-
-class SteppedKv(FakeKv):
-    """Puts block until the test completes or fails them. Ranges finish immediately with `outcome`."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.waiters: list[Waiter] = []
-        self.begun = 0  # calls started without a task
-        self.would_block = False
-        self.answers_within = False  # whether `begin_put` completes the call before returning
-        self.defect: Exception | None = None
-        self.outcome: ApiError | None = None
-        self.value = b"v"
-        self.tokens: list[str | None] = []
-
-    async def put(self, request: m.PutRequest, context: CallContext) -> m.PutResponse:
-        return await run_two_steps(self.begin_put, self.finish_put, request, context)
-
-    def begin_put(self, request: m.PutRequest, context: CallContext, waiter: Waiter) -> bool:
-        self._look(waiter)
-        if not request.key:
-            raise ApiError.of(ErrorKind.EMPTY_KEY)
-        self._count(waiter)
-        self.waiters.append(waiter)
-        if self.answers_within:
-            self.wake()
-        return True
-
-    def finish_put(self, request: m.PutRequest, context: CallContext, response: m.PutResponse) -> m.PutResponse:
-        if self.outcome is not None:
-            raise self.outcome
-        return response
-
-    async def range(self, request: m.RangeRequest, context: CallContext) -> m.RangeResponse:
-        return await run_two_steps(self.begin_range, self.finish_range, request, context)
-
-    def begin_range(self, request: m.RangeRequest, context: CallContext, waiter: Waiter) -> bool:
-        self._look(waiter)
-        self._count(waiter)
-        self.tokens.append(context.token)
-        return False
-
-    def finish_range(self, request: m.RangeRequest, context: CallContext, _: None) -> m.RangeResponse:
-        if self.outcome is not None:
-            raise self.outcome
-        return m.RangeResponse(header=HEADER, kvs=[m.KeyValue(key=request.key, value=self.value)], count=1)
-
-    def _look(self, waiter: Waiter) -> None:
-        if self.defect is not None:
-            raise self.defect
-        if self.would_block and not isinstance(waiter, Parked):
-            raise WouldBlock("as the test says")
-
-    def _count(self, waiter: Waiter) -> None:
-        self.begun += not isinstance(waiter, Parked)
-
-    def wake(self) -> None:
-        """Complete the oldest pending put."""
-        self.waiters.pop(0).wake(m.PutResponse(header=HEADER))
-
-    def fail(self, error: Exception) -> None:
-        self.waiters.pop(0).fail(error)
 
 
 class SteppedLease(FakeLease):

@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 import trio
 
-from tests.frontend import test_frontend_websocket_frames as websocket
+from tests.frontend import websocket_frames as websocket
 from tests.net.http2 import rig as http2
-from tests.storage.etcd_files import test_bolt, test_raft_log
+from tests.storage.etcd_files import log_writer, test_bolt
 from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
@@ -32,6 +32,7 @@ from trioetcd.storage.engine.transfer import TransferDamage, TransferReader, wri
 from trioetcd.storage.etcd_files import raft_log
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
+from trioetcd.storage.etcd_files.raft_messages import RaftHardState
 from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.requests import MalformedProposal, Proposal, RaftRequest, decode_proposal, encode_proposal
 from trioetcd.storage.snapshots import SnapshotFiles
@@ -247,9 +248,9 @@ def bbolt(folder: Path) -> Target:
 
 
 def etcd_wal(folder: Path) -> Target:
-    log = test_raft_log.Log(folder)
+    log = log_writer.Log(folder)
     log.entries((1, 1), (2, 1))
-    log.record(3, test_raft_log.RaftHardState(term=1, commit=2))
+    log.record(3, RaftHardState(term=1, commit=2))
     return _file(log.path, partial(raft_log.read_log, folder, 0), raft_log.RaftLogDamage)
 
 

@@ -16,14 +16,12 @@ import pytest
 from tests.harness.object_storage import BUCKET, client_environment, explicit_client, new_key, s3_server
 from tests.harness.servers import lone_member, running
 from tests.harness.tiers import require, require_full_run
+from tests.installation.environments import NEWEST_PYTHON, PINNED, ROOT, install, run, uv
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
-ROOT = Path(__file__).parents[2]
 SMOKE = Path(__file__).with_name("smoke.py")
 USAGE = Path(__file__).with_name("typed_usage.py")
-PINNED = ("--constraint", ROOT / "constraints.txt")
-NEWEST_PYTHON = "3.15"
 NEWEST_WITH_LEVELDB = "3.14"
 USES_THE_PLUGIN = """
 import subprocess, sys
@@ -34,24 +32,6 @@ def test_the_cli(etcd):
     with etcd.connect() as client:
         assert client.get_value("k") == b"v"
 """
-
-
-def run(*command: str | Path, cwd: Path | None = None, status: int = 0) -> str:
-    environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "PYTEST"))}
-    done = subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, check=False)
-    assert done.returncode == status, done.stdout + done.stderr
-    return done.stdout
-
-
-def uv(*arguments: str | Path) -> str:
-    require_full_run()
-    return run(sys.executable, "-m", "uv", "--no-python-downloads", *arguments)
-
-
-def install(folder: Path, *requirements: str | Path, python: str | Path = sys.executable) -> Path:
-    uv("venv", "--no-project", "--python", python, folder / ".venv")
-    uv("pip", "install", "--python", folder / ".venv", *requirements)
-    return folder / ".venv/bin/python"
 
 
 @pytest.fixture(scope="module")

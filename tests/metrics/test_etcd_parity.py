@@ -16,6 +16,7 @@ from trio.testing import MockClock
 from tests.harness.calls import call, wait_for
 from tests.harness.certificates import Certificates
 from tests.harness.servers import Server, ServerError, cluster_of, http_connection, lone_member, running
+from tests.metrics.exceptions import AFTER_UNUSUAL_REQUESTS, DURING_A_SNAPSHOT
 from tests.process.client import b64, everything, put
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
@@ -31,24 +32,6 @@ OMITTED = {
     "etcd_debugging_snap_save_marshalling_duration_seconds",
     *(f"etcd_debugging_disk_backend_commit_{phase}_duration_seconds" for phase in ("rebalance", "spill", "write")),
 }
-AFTER_UNUSUAL_REQUESTS = {
-    "etcd_debugging_server_alarms": {"server_id": "a", "alarm_type": "NOSPACE"},
-    "etcd_server_healthcheck": {"type": "livez", "name": "serializable_read"},
-    "etcd_server_healthchecks_total": {"type": "livez", "status": "success"},
-    "etcd_server_learner_promote_failures": {"Reason": "etcdserver: member not found"},
-    "etcd_network_server_stream_failures_total": {"API": "watch", "Type": "receive"},
-    "etcd_debugging_store_reads_total": {"action": "get"},
-    "etcd_debugging_store_writes_total": {"action": "delete"},
-    "etcd_debugging_store_expires_total": {},
-    "etcd_debugging_store_watch_requests_total": {},
-    "etcd_debugging_store_watchers": {},
-}
-DURING_A_SNAPSHOT = (
-    "etcd_network_snapshot_send_inflights_total",
-    "etcd_network_snapshot_receive_inflights_total",
-    "etcd_server_snapshot_apply_in_progress_total",
-)
-TESTED_SEPARATELY = (*AFTER_UNUSUAL_REQUESTS, *DURING_A_SNAPSHOT)
 
 
 def scrape(*members: MemoryMember) -> str:

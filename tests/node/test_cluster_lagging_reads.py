@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from tests.node.auth.auth_calls import ask
-from tests.node.test_two_steps import Heard, begin
+from tests.node.two_steps import Heard, begin
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.node.calls import WouldBlock

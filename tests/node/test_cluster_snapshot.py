@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partialmethod
 from random import Random
-from typing import Any
 
 import pytest
 import trio
 from trio.testing import MockClock
 
 from tests.node.faults import Faults
+from tests.node.lagging import SETTINGS, fall_behind, follower_of, one_far_behind, put_many
 from trioetcd.api import messages as m
 from trioetcd.node.consensus.snapshotting import IncomingSnapshot
-from trioetcd.peer.timeouts import DEFAULT_TIMEOUTS
 from trioetcd.raft.types import Message, MessageType, Snapshot, SnapshotMetadata
 from trioetcd.slicing.scheduling import run_slices
 from trioetcd.storage.engine.memory import MemoryEngine
@@ -27,44 +25,10 @@ from trioetcd.testing.disk import CrashMode
 from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.watch_recorder import WatchRecorder, what_was_told_wrong
 
-SETTINGS: dict[str, Any] = {"snapshot_count": 5, "snapshot_catchup_entries": 2}
-
-
-async def put_many(cluster: MemoryCluster, number: int, *, prefix: str = "") -> None:
-    leader = await cluster.wait_leader()
-    for one in range(number):
-        await leader.client.put(f"{prefix}{one % 7}", f"{one}")
-
-
-async def follower_of(cluster: MemoryCluster) -> MemoryMember:
-    leader = await cluster.wait_leader()
-    return cluster.others(leader)[0]
-
-
-async def fall_behind(cluster: MemoryCluster, behind: MemoryMember) -> None:
-    """Isolate a member until the entries that it lacks are compacted, and drop the messages in flight."""
-    cluster.isolate(behind)
-    await put_many(cluster, 20)
-    if not all(peer.active for peer in behind.parts.driver._transport.status().peers):
-        await trio.sleep(DEFAULT_TIMEOUTS.dial_seconds)  # without streams, the entries wait in a POST until it fails
-    for member in cluster.members:
-        cluster.network.drop_connections(member.name, behind.name)
-
 
 def installs(member: MemoryMember, seen: list[str]) -> None:
     """Record the disk operations that store and install a received snapshot."""
     member.before_operation = lambda what: seen.append(what) if "db" in what else None
-
-
-@asynccontextmanager
-async def one_far_behind(**settings: Any) -> AsyncIterator[tuple[MemoryCluster, MemoryMember]]:
-    """Three members, one of which was isolated for so long that it needs a snapshot."""
-    async with MemoryCluster(3, **(SETTINGS | settings)) as cluster:
-        behind = await follower_of(cluster)
-        await put_many(cluster, 3, prefix="early")
-        await cluster.wait_converged()
-        await fall_behind(cluster, behind)
-        yield cluster, behind
 
 
 async def test_a_member_that_lags_too_far_catches_up_from_a_snapshot(autojump_clock: MockClock) -> None:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from typing import Any
 from unittest.mock import patch
 
@@ -13,29 +11,12 @@ import bcrypt
 import trio
 from trio.testing import MockClock
 
+from tests.node.v2_calls import ask, connected
 from trioetcd.log import null_logger
-from trioetcd.net.http11 import ClientConnection
 from trioetcd.node.v2.auth import Caller, V2Auth
 from trioetcd.node.v2.keys import V2Keys
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
-
-FORM = ((b"Content-Type", b"application/x-www-form-urlencoded"),)
-
-
-@asynccontextmanager
-async def connected(cluster: MemoryCluster, member: MemoryMember) -> AsyncIterator[ClientConnection]:
-    stream = await cluster.network.host("client").dial(member.client_url)
-    try:
-        yield ClientConnection(stream, host=member.name)
-    finally:
-        await trio.aclose_forcefully(stream)
-
-
-async def ask(cluster: MemoryCluster, member: MemoryMember, method: str, path: str, form: str = "") -> Any:
-    async with connected(cluster, member) as connection:
-        response = await connection.request(method, f"/v2/{path}", FORM, form.encode())
-        return json.loads(response.body) if response.body else None
 
 
 async def wait_event(cluster: MemoryCluster, member: MemoryMember, path: str, found: list[Any]) -> None:

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from tests.harness.mistakes import at_address, copy_disk, restore_member, save_snapshot, set_disk
-from tests.node.maintenance.test_cluster_corruption import rot
+from tests.node.maintenance.stored_data import rot
 from tests.node.remedies import (
     WITNESS,
     assert_is_voter,
@@ -22,7 +22,7 @@ from tests.node.remedies import (
     write_witness,
 )
 from tests.node.startup.test_mistakes import Logs, follower_of, write
-from tests.node.test_cluster_v2 import ask
+from tests.node.v2_calls import ask
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.config import InitialMember, StartRefused

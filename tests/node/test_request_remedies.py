@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from tests.node.maintenance.real_disks import Lines, cluster_on
-from tests.node.test_cluster_v2 import ask
+from tests.node.v2_calls import ask
 from tests.storage.test_apply_bounds import txn
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError

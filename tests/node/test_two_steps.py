@@ -9,16 +9,15 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from tests.node.auth.auth_calls import ask, log_in, set_up
+from tests.node.two_steps import _BY_REQUEST, Heard, begin, steps_of
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.schema import Encoding
 from trioetcd.api.services import RPCS
-from trioetcd.node.calls import ANYONE, CallContext, TwoSteps, WouldBlock, run_two_steps
+from trioetcd.node.calls import ANYONE, CallContext, WouldBlock, run_two_steps
 from trioetcd.parking import Waiter
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
-
-_BY_REQUEST = {rpc.request: rpc for rpc in RPCS if rpc.client_streaming or not rpc.server_streaming}
 
 BY_PROTOBUF = CallContext(encoding=Encoding.PROTOBUF)
 PUT = m.PutRequest(key=b"a", value=b"1")
@@ -69,41 +68,6 @@ ALL: list[object] = [
     m.LeaseGrantRequest(TTL=1, ID=8),
     RANGE,
 ]
-
-
-class Heard:
-    """A waiter that records its results."""
-
-    def __init__(self) -> None:
-        self.is_waiting = True
-        self.values: list[object] = []
-        self.errors: list[Exception] = []
-        self.came = trio.Event()
-
-    def wake(self, value: object) -> None:
-        self.values.append(value)
-        self._end()
-
-    def fail(self, error: Exception) -> None:
-        self.errors.append(error)
-        self._end()
-
-    def has_hung_up(self) -> bool:
-        return False
-
-    def _end(self) -> None:
-        self.is_waiting = False
-        self.came.set()
-
-
-def steps_of(member: MemoryMember, request: object) -> TwoSteps:
-    steps = member.services.two_steps(_BY_REQUEST[type(request)])
-    assert steps is not None
-    return steps
-
-
-def begin(member: MemoryMember, request: object, waiter: Waiter, token: str | None = None) -> bool:
-    return steps_of(member, request).begin(request, CallContext(token), waiter)
 
 
 async def ask_in_two_steps(member: MemoryMember, request: object, token: str | None = None) -> object:

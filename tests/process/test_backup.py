@@ -2,34 +2,16 @@
 
 from __future__ import annotations
 
-import base64
-import json
 import subprocess
-from hashlib import sha256
 from pathlib import Path
 
 import pytest
 
-from tests.harness.servers import Server, lone_member, running, trioetcd_command
-from tests.harness.wire import BodyStream
+from tests.harness.servers import lone_member, running, trioetcd_command
 from tests.process.client import call, everything, put
+from tests.process.snapshots import save
 
 pytestmark = pytest.mark.process
-
-
-def save(server: Server, path: Path) -> None:
-    """Save a snapshot like `curl | jq -r .result.blob | base64 -d`."""
-    stream = BodyStream(server.address, "/v3/maintenance/snapshot", [b"{}"])
-    data, received = b"", b""
-    try:
-        while len(data) < 32 or data[-32:] != sha256(data[:-32]).digest():
-            received += stream.take(seconds=5.0)
-            *lines, received = received.split(b"\n")
-            for line in lines:
-                data += base64.b64decode(json.loads(line)["result"]["blob"])
-    finally:
-        stream.close()
-    path.write_bytes(data)
 
 
 def test_restoring_a_snapshot_keeps_keys_and_leases_and_assigns_a_new_member_id(tmp_path: Path) -> None:

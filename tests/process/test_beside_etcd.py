@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.config.test_config_file import ETCDS_SAMPLE
+from tests.config.samples import ETCDS_SAMPLE
 from tests.harness.servers import REPOSITORY, command_of, free_ports
 from tests.harness.tiers import require
 from tests.process.client import b64

@@ -2,34 +2,22 @@
 
 from __future__ import annotations
 
-import http.client
 import json
 import re
 import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 import pytest
-import yaml
 
 from tests.harness.servers import REPOSITORY, Server, free_ports, running
+from tests.process.container_files import dockerfile, manifests
 from trioetcd.config.sources import gather
 
 pytestmark = pytest.mark.process
 
 IMAGE = "trioetcd:0.6.0"
-
-
-def dockerfile() -> dict[str, list[str]]:
-    """Return the instructions of the Dockerfile's last stage, with their arguments."""
-    text = (REPOSITORY / "contrib" / "docker" / "Dockerfile").read_text().rpartition("\nFROM ")[2]
-    found: dict[str, list[str]] = {}
-    for line in text.splitlines()[1:]:
-        word, _, rest = line.partition(" ")
-        found.setdefault(word, []).append(rest)
-    return found
 
 
 def placed(text: str, places: dict[str, str]) -> str:
@@ -42,17 +30,6 @@ def process_of(words: Sequence[str]) -> list[str]:
     """Return a container's command, using trioetcd from this work tree."""
     assert words[0] == "trioetcd"
     return [sys.executable, "-m", "trioetcd", *words[1:]]
-
-
-def get(host: str, port: int, path: str) -> int:
-    connection = http.client.HTTPConnection(host, port, timeout=60)
-    try:
-        connection.request("GET", path)
-        return connection.getresponse().status
-    except OSError:
-        return 0
-    finally:
-        connection.close()
 
 
 def test_the_image_runs_a_member_that_passes_its_health_check(tmp_path: Path) -> None:
@@ -99,11 +76,6 @@ def test_user_environment_variables_override_the_packaged_defaults(file: str, pr
         name = variable.partition("_")[2]
         value = "https://127.0.0.1:1" if name.endswith("URLS") else "/data"
         assert gather({}, {**defaults, prefix + name: value}).text(name.lower().replace("_", "-")) == value
-
-
-def manifests() -> dict[str, Any]:
-    text = (REPOSITORY / "contrib" / "kubernetes" / "trioetcd.yaml").read_text()
-    return {f"{one['kind']} {one['metadata']['name']}": one for one in yaml.safe_load_all(text)}
 
 
 def test_all_deployment_files_use_the_same_local_image_name() -> None:

@@ -16,7 +16,7 @@ from click.testing import CliRunner
 from tests.harness.programs import program
 from tests.harness.servers import Server, lone_member, running, trioetcd_command
 from tests.process.client import Refused, b64, call, revision_of
-from tests.process.test_backup import save
+from tests.process.snapshots import save
 from tests.third_party.etcdctl import released_etcdctl
 from trioetcd.cli import main
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader

@@ -23,7 +23,7 @@ from tests.harness.certificates import Certificates
 from tests.harness.kubernetes import KubeApiServer
 from tests.harness.namespaces import PodNetwork, as_user, pod_network
 from tests.harness.servers import REPOSITORY, ServerError, lone_member, running
-from tests.process.test_containers import dockerfile, get, manifests
+from tests.process.container_files import dockerfile, get, manifests
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

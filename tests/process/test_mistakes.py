@@ -13,9 +13,9 @@ import trio
 from tests.harness.releases import earlier_command, extract_earlier_version
 from tests.harness.servers import REPOSITORY, cluster_of, free_ports, lone_member, running, trioetcd_command
 from tests.process.client import call, everything, put
-from tests.process.test_cluster import wait_until
-from tests.process.test_joining import AT_ONCE, joiner, members
-from tests.process.test_upgrade import let_lead, restart_as, start_as
+from tests.process.joining import AT_ONCE, joiner, members
+from tests.process.progress import wait_until
+from tests.process.upgrading import let_lead, restart_as, start_as
 from trioetcd.client import connect
 from trioetcd.standby.lineage import fetch_history
 from trioetcd.storage.identity.history import Relation, compare

@@ -21,7 +21,7 @@ from tests.harness.calls import wait_for
 from tests.harness.programs import program
 from tests.harness.servers import REPOSITORY, Server, cluster_of, command_of, lone_member, running
 from tests.process.client import b64, call, everything, put
-from tests.process.test_backup import save
+from tests.process.snapshots import save
 from tests.third_party.etcdctl import released_etcdctl
 from trioetcd.api import messages as m
 from trioetcd.cli import main

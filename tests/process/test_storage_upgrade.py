@@ -14,7 +14,7 @@ from tests.harness.releases import RELEASES, earlier_command, extract_earlier_ve
 from tests.harness.servers import Server, lone_member, running, trioetcd_command
 from tests.harness.wire import BodyStream
 from tests.process.client import ALL_KEYS, b64
-from tests.process.test_upgrade import restart_as, start_as
+from tests.process.upgrading import restart_as, start_as
 from trioetcd.storage.engine.leveldb_check import manifest_of
 from trioetcd.storage.engine.leveldb_splits import split_keys
 

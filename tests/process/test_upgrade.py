@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from pathlib import Path
 
 import pytest
@@ -11,8 +10,7 @@ from tests.harness.releases import RELEASES, earlier_command, extract_earlier_ve
 from tests.harness.servers import Server, cluster_of, running, trioetcd_command
 from tests.harness.wire import Connection
 from tests.process.client import call
-from tests.process.test_cluster import (
-    BROKEN,
+from tests.process.progress import (
     ENTRIES_BEHIND,
     SNAPSHOT_FLAGS,
     check_everything_is_there,
@@ -21,6 +19,7 @@ from tests.process.test_cluster import (
     wait_for_entries,
     wait_until,
 )
+from tests.process.upgrading import let_lead, restart_as, start_as
 
 pytestmark = pytest.mark.process
 
@@ -29,36 +28,6 @@ pytestmark = pytest.mark.process
 def earlier(request: pytest.FixtureRequest, tmp_path: Path) -> list[str]:
     """Return the command that starts a member of an earlier release."""
     return earlier_command(extract_earlier_version(tmp_path / "earlier", request.param))
-
-
-def start_as(server: Server, command: list[str]) -> None:
-    """Start a member with the given version, keeping its flags and data."""
-    server.use_program(command)
-    server.spawn()
-    server.wait_ready()
-
-
-def restart_as(server: Server, command: list[str]) -> None:
-    """Stop a member gracefully, and restart it with another version."""
-    assert server.stop() == 0, server.log_tail()
-    start_as(server, command)
-
-
-def let_lead(server: Server, servers: list[Server]) -> None:
-    """Transfer leadership to a member, and wait until it is the leader."""
-    own_id = call(server, "/v3/maintenance/status", {})["header"]["member_id"]
-
-    def leads() -> bool:
-        with contextlib.suppress(*BROKEN):
-            for one in servers:
-                status = call(one, "/v3/maintenance/status", {})
-                if status.get("leader") == own_id:
-                    return True
-                if status.get("leader") == status["header"]["member_id"]:
-                    call(one, "/v3/maintenance/transfer-leadership", {"targetID": own_id})
-        return False
-
-    wait_until(f"{server.name} to become the leader", leads)
 
 
 def applied_snapshots(server: Server) -> int:

@@ -26,7 +26,7 @@ from tests.harness.servers import Server, cluster_of, command_of, free_ports, ru
 from tests.harness.wire import Connection
 from tests.process.page import Page
 from tests.process.small_disk import filled, small_disk
-from tests.process.test_upgrade import start_as
+from tests.process.upgrading import start_as
 from tests.third_party.test_clients_kube_apiserver import CACHE_INITIALIZATIONS, LIFECYCLE, WRITERS, Load
 from tests.ui.browser import browsing, chromium
 from trioetcd.api import messages as m

@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from tests.frontend.fakes import FakeMember
-from tests.frontend.test_frontend_inline import SteppedKv
+from tests.frontend.stepped_kv import SteppedKv
 from tests.net.tls.authority import Authority
 from trioetcd.client import Client, EtcdError, Tls, Unavailable, connect
 from trioetcd.client.transport import endpoints

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 import structlog
 import trio
-import trustme
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from prometheus_client.parser import text_string_to_metric_families
@@ -21,14 +20,12 @@ from structlog.testing import LogCapture
 from tests.harness.certificates import issue_for_days
 from tests.harness.servers import free_ports
 from tests.harness.wire import Connection
-from tests.net.tls.test_tls_server import revocation_list, serving, shake
+from tests.net.tls.handshakes import CA, revocation_list, serving, shake
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.net.tls.certificate import Certificate, parse_certificate
 from trioetcd.net.tls.expiry import DAY_SECONDS, RECENT_MAX, Expiry, PresentedCertificates
 from trioetcd.node.background.certificates import CertificateMonitor
 from trioetcd.testing.server import MemoryServer
-
-CA = trustme.CA()
 
 
 def parsed(folder: Path, name: str, days: tuple[float, float]) -> Certificate:

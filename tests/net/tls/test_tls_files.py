@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from tests.net.tls.authority import Authority
+from tests.net.tls.handshakes import load
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.net.tls.contexts import server_context
 from trioetcd.net.tls.files import BadFile, read_certificates, read_key
@@ -26,10 +27,6 @@ from trioetcd.net.tls.self_signed import is_valid_at, make_self_signed
 @pytest.fixture
 def pair(authority: Authority, tmp_path: Path) -> KeyPair:
     return authority.issue("localhost", into=tmp_path)
-
-
-def load(pair: KeyPair) -> None:
-    server_context(TlsConfig(own=pair), protocols=["h2"], read=Path.read_bytes)
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import socket
 import ssl
 import subprocess
 from collections.abc import Awaitable, Callable
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -20,6 +20,7 @@ from tests.harness.programs import program
 from tests.harness.servers import free_ports, lone_member, running
 from tests.net.tls.authority import Authority, connected
 from tests.net.tls.matrix import ALL, IS_CA, LOCALHOST, Case, chain_cases, host_cases, issue, rsa_key
+from tests.net.tls.presenting import dialer_verdict, present, presenting, rejection, verdict
 from trioetcd.client import Tls
 from trioetcd.client.transport import endpoints
 from trioetcd.config.tls import KeyPair, TlsConfig
@@ -31,51 +32,11 @@ from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.net.tls.server import TlsServer
 
 
-def presenting(pair: KeyPair, *, server: bool, version: str = "TLSv1_3") -> ssl.SSLContext:
-    """A context that presents any certificate, however weak, and verifies nothing."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    context.maximum_version = ssl.TLSVersion[version]
-    context.set_ciphers("DEFAULT:@SECLEVEL=0")
-    context.load_cert_chain(pair.certificate.path, pair.key.path)
-    return context
-
-
-async def present(stream: trio.SocketStream, context: ssl.SSLContext) -> None:
-    async with stream:
-        with suppress(trio.BrokenResourceError):  # the verdict is taken from the other end
-            await trio.SSLStream(
-                stream, context, server_side=context.protocol == ssl.PROTOCOL_TLS_SERVER
-            ).receive_some()
-
-
-async def rejection(handshake: Awaitable[trio.abc.Stream]) -> str:
-    try:
-        await (await handshake).aclose()
-    except TlsFailure as error:
-        return str(error)
-    return ""
-
-
-async def verdict(secure: Callable[[trio.SocketStream], Awaitable[trio.abc.Stream]], other: ssl.SSLContext) -> str:
-    ours, theirs = await connected()
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(present, theirs, other)
-        return await rejection(secure(ours))
-
-
 async def listener_verdict(case: Case, own: KeyPair, folder: Path, role: str, version: str = "TLSv1_3") -> str:
     pair, ca = case.write(folder)
     config = TlsConfig(own=own, trusted_ca=ca, checks_address=role == "peer")
     server = TlsServer(config, endpoint=role, log=null_logger())
     return await verdict(server.secure, presenting(pair, server=False, version=version))
-
-
-async def dialer_verdict(case: Case, folder: Path, version: str) -> str:
-    pair, ca = case.write(folder)
-    client = TlsClient(TlsConfig(trusted_ca=ca), log=null_logger())
-    context = presenting(pair, server=True, version=version)
-    return await verdict(lambda stream: client.secure(stream, host=case.host), context)
 
 
 async def library_verdict(case: Case, folder: Path, version: str) -> str:

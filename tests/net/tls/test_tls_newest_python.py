@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.tiers import require
-from tests.installation.test_wheel import NEWEST_PYTHON, PINNED, ROOT, install, run
+from tests.installation.environments import NEWEST_PYTHON, PINNED, ROOT, install, run
 
 
 @pytest.mark.process

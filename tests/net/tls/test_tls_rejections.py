@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from tests.harness.calls import wait_for
 from tests.harness.servers import free_ports, lone_member, running
 from tests.net.tls.authority import Authority
-from tests.net.tls.test_tls_server import revocation_list
+from tests.net.tls.handshakes import revocation_list
 from trioetcd.cli import main
 from trioetcd.client import Tls, Unavailable, connect
 from trioetcd.client.transport.link import Transport

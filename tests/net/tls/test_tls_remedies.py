@@ -30,10 +30,9 @@ from OpenSSL import crypto
 
 from tests.harness.tiers import require
 from tests.net.tls.authority import Authority, connected
+from tests.net.tls.handshakes import client_context, load, serving, shake
 from tests.net.tls.matrix import EXPIRED, FUTURE, IS_CA, LOCALHOST, Case, Issued, eku, issue, rsa_key, san
-from tests.net.tls.test_tls_files import load
-from tests.net.tls.test_tls_matrix import dialer_verdict, present, presenting
-from tests.net.tls.test_tls_server import client_context, serving, shake
+from tests.net.tls.presenting import dialer_verdict, present, presenting
 from trioetcd.config.build import member_config
 from trioetcd.config.sources import gather
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig

@@ -13,10 +13,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from tests.harness.certificates import issue_for_days
+from tests.net.tls.handshakes import CA, serving, shake
 from tests.net.tls.matrix import IS_CA, LOCALHOST, Case, issue
-from tests.net.tls.test_tls_expiry import CA, KeyPair, NamedFile, TlsConfig, issue_for_days, serving, shake
-from tests.net.tls.test_tls_matrix import presenting
+from tests.net.tls.presenting import presenting
 from tests.node.maintenance.real_disks import Lines
+from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.node.background.certificates import CertificateMonitor
 
 ROOT = issue("root", None, IS_CA)

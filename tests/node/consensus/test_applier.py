@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from tests.node.test_cluster_snapshot import one_far_behind
+from tests.node.lagging import one_far_behind
 from trioetcd.node.consensus.applier import SLICE_BYTES_MAX, SLICE_ENTRIES_MAX, Applier
 from trioetcd.raft.types import ConfState, Entry, SnapshotMetadata
 from trioetcd.storage.machine import AppliedPosition, Committed

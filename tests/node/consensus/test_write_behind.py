@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.node.test_cluster_snapshot import one_far_behind, put_many
+from tests.node.lagging import one_far_behind, put_many
 from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.node.background import purge

@@ -9,7 +9,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.node.monitoring.test_member_metrics import page
+from tests.node.maintenance.stored_data import rot
+from tests.node.monitoring.outputs import page
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import EtcdError
@@ -18,16 +19,7 @@ from trioetcd.log import make_logger, open_sink
 from trioetcd.node import peer_handler
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.maintenance import corruption, hashing
-from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
 from trioetcd.testing.cluster import MemoryCluster
-from trioetcd.testing.member import MemoryMember
-
-
-def rot(member: MemoryMember, last_byte: bytes = b"?") -> None:
-    """Corrupt the latest value in a member's engine."""
-    engine = member.parts.machine.engine
-    *_, (key, value) = engine.range(REVISION_PREFIX, prefix_end(REVISION_PREFIX))
-    engine.write([(key, value[:-1] + last_byte)])
 
 
 async def test_the_leader_detects_a_diverged_member_and_writes_stop(autojump_clock: MockClock) -> None:

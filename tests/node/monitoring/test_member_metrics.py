@@ -8,20 +8,12 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.metrics.test_etcd_parity import TESTED_SEPARATELY
+from tests.metrics.exceptions import TESTED_SEPARATELY
+from tests.node.monitoring.outputs import page
 from trioetcd.api import messages as m
 from trioetcd.client import DeadlineExceeded
-from trioetcd.net.http11 import ClientConnection
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
-
-
-async def page(cluster: MemoryCluster, path: str, *, number: int = 0) -> str:
-    stream = await cluster.network.host("client").dial(cluster.members[number].client_url)
-    connection = ClientConnection(stream, host="member")
-    response = await connection.request("GET", path)
-    await connection.aclose()
-    return response.body.decode()
 
 
 async def values(cluster: MemoryCluster, *names: str) -> list[float]:

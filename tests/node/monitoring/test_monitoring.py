@@ -13,13 +13,13 @@ import trio
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from trio.testing import MockClock
 
+from tests.node.monitoring.outputs import Log
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.services import RPCS
 from trioetcd.client import EtcdError
-from trioetcd.config import LogConfig
 from trioetcd.config.tracing import TracingConfig
-from trioetcd.log import Logger, make_logger, null_logger, open_sink
+from trioetcd.log import null_logger
 from trioetcd.net.http11 import ClientConnection
 from trioetcd.node.calls import CallContext
 from trioetcd.node.diagnostics.slow_work import SlowWork
@@ -29,19 +29,6 @@ from trioetcd.node.monitoring.collector import Collector
 from trioetcd.node.monitoring.traces import SPANS_MAX, Tracer
 from trioetcd.production.tcp import TcpDialer
 from trioetcd.testing.cluster import MemoryCluster
-
-
-class Log:
-    """A log file that is read back as events."""
-
-    def __init__(self, path: Path) -> None:
-        self.path = path
-        self.logger: Logger = make_logger(LogConfig(format="json"), sink=open_sink([str(path)]))
-
-    def take(self, message: str) -> list[dict[str, object]]:
-        events = [json.loads(line) for line in self.path.read_text().splitlines()]
-        self.path.write_text("")
-        return [event for event in events if event["msg"] == message]
 
 
 @pytest.fixture

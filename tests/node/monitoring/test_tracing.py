@@ -12,7 +12,7 @@ from opentelemetry.proto.trace.v1.trace_pb2 import Span
 from trio.testing import MockClock
 from trio_websocket import wrap_client_stream
 
-from tests.node.monitoring.test_monitoring import Log
+from tests.node.monitoring.outputs import Log
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.services import RPCS

@@ -93,3 +93,12 @@ def nested(request: object, depth: int) -> m.TxnRequest:
     for _ in range(depth):
         found = txn(found)
     return found
+
+
+def copy_of(machine: StateMachine) -> MemoryEngine:
+    """Return the engine that a member would have after receiving this member's snapshot."""
+    engine = MemoryEngine()
+    _, view = machine.view()
+    with view:
+        engine.write(list(view.range(b"", None)))
+    return engine

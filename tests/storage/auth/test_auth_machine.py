@@ -8,6 +8,7 @@ from tests.storage.auth.asking import (
     HASHED,
     READ,
     READWRITE,
+    copy_of,
     delete,
     do,
     enable,
@@ -48,15 +49,6 @@ class Heard:
     def take(self) -> list[object]:
         heard, self.all[:] = list(self.all), []
         return heard
-
-
-def copy_of(machine: StateMachine) -> MemoryEngine:
-    """Return the engine that a member would have after receiving this member's snapshot."""
-    engine = MemoryEngine()
-    _, view = machine.view()
-    with view:
-        engine.write(list(view.range(b"", None)))
-    return engine
 
 
 def change_password(name: str, hashed: str = OTHER_HASH) -> m.AuthUserChangePasswordRequest:

@@ -13,6 +13,7 @@ from tests.storage.auth.asking import (
     READ,
     READWRITE,
     WRITE,
+    copy_of,
     delete,
     do,
     enable,
@@ -23,7 +24,6 @@ from tests.storage.auth.asking import (
     put,
     refused,
 )
-from tests.storage.auth.test_auth_machine import copy_of
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
 from trioetcd.storage.auth.access import AuthInfo

@@ -1,0 +1,47 @@
+"""Leaves a member so far behind that it needs a snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import trio
+
+from trioetcd.peer.timeouts import DEFAULT_TIMEOUTS
+from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.testing.member import MemoryMember
+
+SETTINGS: dict[str, Any] = {"snapshot_count": 5, "snapshot_catchup_entries": 2}
+
+
+async def put_many(cluster: MemoryCluster, number: int, *, prefix: str = "") -> None:
+    leader = await cluster.wait_leader()
+    for one in range(number):
+        await leader.client.put(f"{prefix}{one % 7}", f"{one}")
+
+
+async def follower_of(cluster: MemoryCluster) -> MemoryMember:
+    leader = await cluster.wait_leader()
+    return cluster.others(leader)[0]
+
+
+async def fall_behind(cluster: MemoryCluster, behind: MemoryMember) -> None:
+    """Isolate a member until the entries that it lacks are compacted, and drop the messages in flight."""
+    cluster.isolate(behind)
+    await put_many(cluster, 20)
+    if not all(peer.active for peer in behind.parts.driver._transport.status().peers):
+        await trio.sleep(DEFAULT_TIMEOUTS.dial_seconds)  # without streams, the entries wait in a POST until it fails
+    for member in cluster.members:
+        cluster.network.drop_connections(member.name, behind.name)
+
+
+@asynccontextmanager
+async def one_far_behind(**settings: Any) -> AsyncIterator[tuple[MemoryCluster, MemoryMember]]:
+    """Three members, one of which was isolated for so long that it needs a snapshot."""
+    async with MemoryCluster(3, **(SETTINGS | settings)) as cluster:
+        behind = await follower_of(cluster)
+        await put_many(cluster, 3, prefix="early")
+        await cluster.wait_converged()
+        await fall_behind(cluster, behind)
+        yield cluster, behind
