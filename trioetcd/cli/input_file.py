@@ -7,6 +7,8 @@ import shutil
 import stat
 import sys
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, Any
 
@@ -43,7 +45,20 @@ def rereadable(path: Path, *, in_memory: bool = False) -> Path:
         raise click.ClickException(
             f"cannot copy the pipe {path} to {tempfile.gettempdir()}: {error.strerror}; set TMPDIR, or pass a file"
         ) from error
-    return Path(f"/proc/self/fd/{copy.fileno()}" if sys.platform == "linux" else copy.name)
+    return _path_of(copy)
+
+
+@contextmanager
+def memory_file(content: bytes) -> Iterator[Path]:
+    """Yield a path with this content, for a library that accepts only paths. On Linux it stays off the disk."""
+    with _scratch_file(in_memory=True) as file:
+        file.write(content)
+        file.flush()
+        yield _path_of(file)
+
+
+def _path_of(file: IO[bytes]) -> Path:
+    return Path(f"/proc/self/fd/{file.fileno()}" if sys.platform == "linux" else file.name)
 
 
 def _scratch_file(*, in_memory: bool) -> IO[bytes]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import ssl
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -18,6 +19,8 @@ from cryptography.hazmat.primitives.serialization import (
 
 from tests.net.tls.authority import Authority
 from tests.net.tls.handshakes import load
+from trioetcd.cli.ctl.exits import Refusal
+from trioetcd.cli.ctl.settings import tls_of
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.net.tls.contexts import server_context
 from trioetcd.net.tls.files import BadFile, read_certificates, read_key
@@ -116,3 +119,13 @@ def test_a_self_signed_certificate_loads_and_is_valid_for_the_requested_period(t
     assert is_valid_at(made.certificate, now.replace(year=2028, month=11))
     assert not is_valid_at(made.certificate, now.replace(year=2029))
     assert not is_valid_at(b"", now)
+
+
+def test_commands_read_the_files_in_the_same_way_if_they_skip_verification(pair: KeyPair) -> None:
+    certificate, key = (file.path for file in pair)
+    for path in (certificate, key):
+        path.write_bytes(path.read_text().replace("\n", "\r").encode("utf-16"))
+    assert isinstance(tls_of("", str(certificate), str(key), skips_verify=True), ssl.SSLContext)
+    key.write_bytes(b"")
+    with pytest.raises(Refusal, match="is empty; expected a private key"):
+        tls_of("", str(certificate), str(key), skips_verify=True)

@@ -18,7 +18,7 @@ from click.core import ParameterSource
 
 from trioetcd.cli.ctl.arguments import CtlCommand, OneOf, Unreadable
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
-from trioetcd.cli.input_file import rereadable
+from trioetcd.cli.input_file import memory_file, rereadable
 from trioetcd.cli.leading import LeadingOption, take_leading
 from trioetcd.go_values import duration_seconds
 
@@ -205,8 +205,17 @@ def tls_of(
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     if cert:
+        from trioetcd.config.tls import NamedFile  # noqa: PLC0415 # as above
+        from trioetcd.net.tls.files import BadFile, read_certificates, read_key  # noqa: PLC0415 # as above
+
         try:
-            context.load_cert_chain(cert, key)
-        except (ssl.SSLError, OSError) as error:
+            chain = read_certificates(NamedFile("--cert", Path(cert)), Path.read_bytes)
+            pem = "".join([*chain, read_key(NamedFile("--key", Path(key)), Path.read_bytes)])
+            if sys.platform == "win32":  # an open temporary file cannot be opened again
+                context.load_cert_chain(cert, key)
+            else:
+                with memory_file(pem.encode()) as path:
+                    context.load_cert_chain(path)
+        except (BadFile, ssl.SSLError, OSError) as error:
             raise bad_arguments(f"--cert {cert} and --key {key} cannot be used: {error}") from error
     return context
