@@ -21,7 +21,7 @@ from trioetcd.frontend.routes import Fixed
 from trioetcd.net.http11 import Request, ServerConnection
 from trioetcd.node.calls import CallContext
 
-_REFUSAL: Final = b"a page of another origin cannot use a client certificate, unless --cors lists that origin\n"
+_REFUSAL: Final = "a page of another origin cannot use a client certificate, unless --cors lists that origin\n"
 
 
 class BrowserPolicy(NamedTuple):
@@ -43,7 +43,7 @@ class BrowserGuard:
         self._table = table
         self._origins = frozenset(origin.encode() for origin in policy.origins if origin != "*")
         self._identifies_users = policy.identifies_users
-        self._refusal = Fixed(Cors(()), 403, TEXT, _REFUSAL)
+        self._refusal = Fixed(Cors(()), 403, TEXT, _REFUSAL.encode())
 
     def find(self, request: Request) -> Handler:
         if not self._admits(request):
