@@ -17,7 +17,7 @@ from trio.testing import MockClock
 
 from tests.backup.backups import Backups
 from tests.standby.rig import Pair, machine_of
-from tests.standby.test_replication import limit_bandwidth
+from tests.standby.steps import limit_bandwidth
 from trioetcd.api import messages as m
 from trioetcd.backup import verification
 from trioetcd.backup.recording import Recording

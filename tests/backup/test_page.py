@@ -15,7 +15,7 @@ from tests.harness.programs import program
 from tests.harness.servers import cluster_of, free_ports, running
 from tests.harness.wire import Connection
 from tests.process.page import Page
-from tests.standby.test_standby_page import create_members, secure, urls
+from tests.standby.deployment import create_members, secure, urls
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError, blocking
 

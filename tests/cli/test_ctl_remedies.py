@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner, Result
 
-from tests.cli.test_cli_rescue import KEYS, data, flip, lagging, segments, written
+from tests.cli.damaged_data import KEYS, data, flip, lagging, segments, written
 from trioetcd.cli import main
 from trioetcd.cli.check import datascale
 from trioetcd.cli.ctl import keys

@@ -16,7 +16,7 @@ import anyio
 import pytest
 import trio
 
-from tests.client.test_client_threads import answer_when_cancelled
+from tests.client.late_answers import answer_when_cancelled
 from trioetcd.client import LeaseLost, aio, aio_runner
 from trioetcd.client.thread import Result, TrioThread, wait_any
 from trioetcd.embed.blocking import embed

@@ -7,7 +7,7 @@ import trio
 from trio.testing import lockstep_stream_pair
 
 from tests.client.fake_cluster import Call, FakeCluster, cluster_of
-from tests.client.test_client_watch import batch, created, event, revisions_of
+from tests.client.watch_responses import batch, created, event, revisions_of
 from trioetcd import client as etcd
 from trioetcd.api import json_codec
 from trioetcd.api import messages as m

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from tests.client import test_client_many_events as in_memory
-from tests.client.test_client_many_events import Follower
+from tests.client import many_events as in_memory
+from tests.client.many_events import Follower
 from tests.harness.servers import Server, cluster_of, etcd_binary, running
 from trioetcd import client as etcd
 from trioetcd.api import messages as m

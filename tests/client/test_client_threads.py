@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 
 import pytest
-import trio
 
+from tests.client.late_answers import answer_when_cancelled
 from trioetcd import client as core
 from trioetcd.client import aio, aio_runner, blocking, blocking_runner
 from trioetcd.client.thread import Handle, TrioThread
@@ -89,14 +89,6 @@ def test_a_timeout_leaves_no_lock_key_behind_and_keeps_a_watch_usable(client: bl
             next(watch)
         client.put("k", "v")
         assert next(watch).value == b"v"
-
-
-async def answer_when_cancelled() -> str:
-    """Return a result just as the caller's deadline expires."""
-    try:
-        await trio.sleep_forever()
-    except trio.Cancelled:
-        return "came"
 
 
 @pytest.fixture

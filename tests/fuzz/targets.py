@@ -13,7 +13,7 @@ import trio
 
 from tests.frontend import websocket_frames as websocket
 from tests.net.http2 import rig as http2
-from tests.storage.etcd_files import log_writer, test_bolt
+from tests.storage.etcd_files import bolt_files, log_writer
 from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
@@ -243,7 +243,7 @@ def bbolt(folder: Path) -> Target:
             for name in reader.buckets:
                 list(reader.items(name))
 
-    test_bolt.write(folder / "db", {b"key": [(key, bytes(900)) for key, _ in _PAIRS[:8]], b"lease": []})
+    bolt_files.write(folder / "db", {b"key": [(key, bytes(900)) for key, _ in _PAIRS[:8]], b"lease": []})
     return _file(folder / "db", read, BoltDamage)
 
 

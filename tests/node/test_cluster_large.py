@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.node.maintenance.test_cluster_maintenance import read_snapshot
+from tests.node.maintenance.stored_data import read_snapshot
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.client import Client, EtcdError, delete_op, get_op, mod_revision_of, put_op

@@ -21,7 +21,7 @@ from tests.node.remedies import (
     run_replace,
     write_witness,
 )
-from tests.node.startup.test_mistakes import Logs, follower_of, write
+from tests.node.startup.observing import Logs, follower_of, write
 from tests.node.v2_calls import ask
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.exits import Refusal

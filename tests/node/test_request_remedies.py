@@ -12,7 +12,7 @@ import trio
 
 from tests.node.maintenance.real_disks import Lines, cluster_on
 from tests.node.v2_calls import ask
-from tests.storage.test_apply_bounds import txn
+from tests.storage.applying import txn
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
 from trioetcd.client import EtcdError

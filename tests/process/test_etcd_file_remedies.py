@@ -14,7 +14,7 @@ import pytest
 from tests.harness.servers import Server, ServerError, cluster_of, lone_member, running
 from tests.process.client import everything, put
 from tests.process.snapshots import save
-from tests.process.test_replacing_etcd import run, switched
+from tests.process.switching import run, switched
 from tests.third_party.etcdctl import released_etcdctl
 from trioetcd.cli.files.conversion import convert_in_place
 from trioetcd.cli.files.stopped import stopped_member

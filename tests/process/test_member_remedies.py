@@ -15,9 +15,9 @@ from tests.harness.servers import cluster_of, lone_member, running
 from tests.harness.tiers import require
 from tests.process.client import call, everything, put
 from tests.process.joining import AT_ONCE, joiner
+from tests.process.operating import add_flags, run
 from tests.process.progress import wait_until
 from tests.process.small_disk import small_disk
-from tests.process.test_mistakes import add_flags, run
 from tests.third_party.etcdctl import released_etcdctl
 from trioetcd.config import StartRefused
 from trioetcd.embed.blocking import embed

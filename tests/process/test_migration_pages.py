@@ -17,7 +17,7 @@ from tests.harness.servers import Server, cluster_of, command_of, free_ports, ru
 from tests.process.client import ALL_KEYS, text
 from tests.process.page import Page
 from tests.process.writer import Writer
-from tests.third_party.test_clients_kube_apiserver import LIFECYCLE, WRITERS, Load
+from tests.third_party.kubernetes_load import LIFECYCLE, WRITERS, Load
 from trioetcd.client import blocking
 from trioetcd.testing.server import MemoryServer
 

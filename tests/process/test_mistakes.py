@@ -8,42 +8,17 @@ import shutil
 import subprocess
 
 import pytest
-import trio
 
 from tests.harness.releases import earlier_command, extract_earlier_version
 from tests.harness.servers import REPOSITORY, cluster_of, free_ports, lone_member, running, trioetcd_command
 from tests.process.client import call, everything, put
 from tests.process.joining import AT_ONCE, joiner, members
+from tests.process.operating import add_flags, history, run, state_hash
 from tests.process.progress import wait_until
 from tests.process.upgrading import let_lead, restart_as, start_as
-from trioetcd.client import connect
-from trioetcd.standby.lineage import fetch_history
 from trioetcd.storage.identity.history import Relation, compare
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(400)]
-
-PROGRAM = [part for part in trioetcd_command() if part != "serve"]
-
-
-def history(server):
-    async def fetch():
-        async with connect([server.client_url]) as client:
-            return await fetch_history(client)
-
-    return trio.run(fetch)
-
-
-def run(*words):
-    done = subprocess.run([*PROGRAM, *map(str, words)], capture_output=True, text=True, check=False, timeout=120)
-    return done.stdout + done.stderr
-
-
-def state_hash(server):
-    return call(server, "/v3/maintenance/hash", {})["hash"]
-
-
-def add_flags(server, *flags):
-    server.command = [*server.command, *flags]
 
 
 @pytest.fixture

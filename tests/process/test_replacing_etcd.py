@@ -9,22 +9,20 @@ import re
 import shutil
 import subprocess
 from contextlib import ExitStack, suppress
-from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner, Result
 
 from tests.harness.calls import wait_for
 from tests.harness.programs import program
-from tests.harness.servers import REPOSITORY, Server, cluster_of, command_of, lone_member, running
+from tests.harness.servers import REPOSITORY, Server, cluster_of, lone_member, running
 from tests.process.client import b64, call, everything, put
 from tests.process.snapshots import save
+from tests.process.switching import run, switched
 from tests.third_party.etcdctl import released_etcdctl
 from trioetcd.api import messages as m
-from trioetcd.cli import main
 from trioetcd.cli.files.conversion import convert_in_place
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.client import blocking
@@ -39,16 +37,6 @@ each_etcd = pytest.mark.parametrize("kind", ["etcd", "newest-etcd"])
 
 WAL_ONLY = ["--backend-batch-interval=1h"]
 """Keeps recent writes out of etcd's database, so that only its WAL has them after a kill."""
-
-
-def run(*args: object) -> Result:
-    return CliRunner().invoke(main, [*map(str, args)], catch_exceptions=False)
-
-
-def switched(server: Server, kind: str) -> Server:
-    """The same flags and data directory with another program."""
-    flags = server.command[len(command_of(server.kind)) :]
-    return replace(server, kind=kind, command=[*command_of(kind), *flags], process=None)
 
 
 def restore_flags(server: Server) -> list[str]:

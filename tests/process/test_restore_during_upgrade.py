@@ -13,8 +13,8 @@ from tests.harness.releases import earlier_command, extract_earlier_version
 from tests.harness.servers import cluster_of, lone_member, running, trioetcd_command
 from tests.process.client import everything, put
 from tests.process.joining import AT_ONCE
+from tests.process.operating import PROGRAM, history, run, state_hash
 from tests.process.progress import wait_until
-from tests.process.test_mistakes import PROGRAM, history, run, state_hash
 from tests.process.upgrading import let_lead, restart_as, start_as
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]

@@ -24,6 +24,7 @@ from tests.standby.rig import (
     writable,
     write_and_compact,
 )
+from tests.standby.steps import wait_resynced
 from trioetcd.api import messages as m
 from trioetcd.api.standby import Action, StandbyRequest
 from trioetcd.client import AuthFailed, EtcdError, InvalidArgument
@@ -72,15 +73,6 @@ def count_downloads(pair: Pair) -> list[None]:
 async def wait_error(pair: Pair) -> str:
     return await pair.standby.wait_for(
         lambda: machine_of(pair.standby).standby.status.error, "an error in the status", timeout_seconds=60
-    )
-
-
-async def wait_resynced(pair: Pair) -> None:
-    revision = machine_of(pair.source).store.revision
-    await pair.standby.wait_for(
-        lambda: all(one.parts.machine.store.revision == revision for one in pair.standby.running),
-        "the resync",
-        timeout_seconds=200,
     )
 
 

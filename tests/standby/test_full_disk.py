@@ -24,7 +24,7 @@ from tests.standby.rig import (
     start_from,
     write_and_compact,
 )
-from tests.standby.test_failed_resync import wait_resynced
+from tests.standby.steps import wait_resynced
 from trioetcd.client.blocks import background
 from trioetcd.node.space.disk_monitor import DATABASE_RESERVE_BYTES
 from trioetcd.node.standby.readiness import ResyncCheck

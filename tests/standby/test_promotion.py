@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
-from dataclasses import replace
 
 import pytest
 import trio
 from trio.testing import MockClock
 
 from tests.standby.rig import Intercepted, Pair, enable_auth, machine_of, writable
+from tests.standby.steps import as_version, delaying_fence
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.standby import Action, StandbyRequest
@@ -208,18 +208,6 @@ async def test_a_delayed_fence_request_is_undone_if_the_promotion_was_rolled_bac
         assert await writable(pair) == ["source"]
 
 
-def delaying_fence(pair: Pair, nursery: trio.Nursery, seconds: float) -> Intercepted:
-    async def deliver(request: object) -> None:
-        await trio.sleep(seconds)
-        await pair.source_client.call(request)
-
-    async def delay(request: object) -> None:
-        nursery.start_soon(deliver, request)
-        await trio.sleep_forever()
-
-    return Intercepted(pair.source_client, m.AlarmAction.ACTIVATE, delay)
-
-
 async def test_a_failed_retry_reports_that_the_source_is_still_fenced_by_an_earlier_promotion_attempt(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -231,13 +219,6 @@ async def test_a_failed_retry_reports_that_the_source_is_still_fenced_by_an_earl
     async with pair.following():  # the operator must decide, because clients may have been switched
         await trio.sleep(20)
     assert await writable(pair) == []
-
-
-def as_version(pair: Pair, version: str) -> Intercepted:
-    async def status(request: object) -> object:
-        return replace(await pair.source_client.call(request), version=version)
-
-    return Intercepted(pair.source_client, m.StatusRequest, status)
 
 
 @pytest.mark.parametrize(

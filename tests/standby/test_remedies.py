@@ -24,8 +24,7 @@ from tests.standby.rig import (
     writable,
     write_and_compact,
 )
-from tests.standby.test_promotion import as_version, delaying_fence
-from tests.standby.test_replaced_source import has_keys, take_locks, write_keys
+from tests.standby.steps import as_version, delaying_fence, has_keys, take_locks, write_keys
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.standby import Action

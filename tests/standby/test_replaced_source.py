@@ -22,30 +22,12 @@ from tests.standby.rig import (
     without_identity,
     write_and_compact,
 )
+from tests.standby.steps import has_keys, take_locks, write_keys
 from trioetcd.api.standby import Action
-from trioetcd.client import Client
 from trioetcd.standby.promotion import PromotionFailed
 from trioetcd.standby.session import read_status
 from trioetcd.standby.snapshots import make_standby
 from trioetcd.storage.changes import Diverged
-
-
-async def take_locks(client: Client, until_revision: int) -> int:
-    """Advance the revision without leaving a key that could contradict the standby's."""
-    while True:
-        await client.put("lock", "")
-        if (revision := (await client.delete("lock")).header.revision) > until_revision:
-            return revision
-
-
-async def write_keys(pair: Pair) -> None:
-    async with pair.following():
-        for number in range(25):
-            await pair.source_client.put(f"only/{number}", "v")
-
-
-def has_keys(pair: Pair) -> bool:
-    return all(machine_of(pair.standby).store.get(b"only/%d" % number) for number in range(25))
 
 
 @pytest.mark.parametrize("has_identity", [True, False])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from random import Random
@@ -22,6 +21,7 @@ from tests.standby.rig import (
     start_from,
     without_identity,
 )
+from tests.standby.steps import limit_bandwidth
 from trioetcd.api import messages as m
 from trioetcd.api.standby import Action, StandbyRequest
 from trioetcd.client import AuthFailed, EtcdError, InvalidArgument, Unavailable, delete_op, put_op
@@ -31,7 +31,6 @@ from trioetcd.standby.replication import Follower
 from trioetcd.standby.session import NotStandby, StandbyClient, StandbySession, read_status
 from trioetcd.standby.snapshots import make_standby
 from trioetcd.storage.changes import Changes, Delete, Diverged, Put, Revision, encode_changes
-from trioetcd.testing.cluster import MemoryCluster
 
 NEXT = Changes(revisions=[Revision(3, [Put(b"next", b"v", 0, 3, 1)])])
 
@@ -228,17 +227,6 @@ async def test_a_second_replicator_takes_over_only_after_the_first_stops(autojum
         await pair.source_client.put("k", "v")
         await pair.wait_equal()
         await pair.promote()  # ends the spare replicator
-
-
-def limit_bandwidth(cluster: MemoryCluster, bytes_per_second: int) -> None:
-    """Limit each connection by letting only one buffer be in transit."""
-
-    async def deliver(arrive: Callable[[], None]) -> None:
-        await trio.sleep(0.25)
-        arrive()
-
-    cluster.network.buffer_bytes = bytes_per_second // 4
-    cluster.network.transit = lambda _, __, arrive: trio.lowlevel.spawn_system_task(deliver, arrive)
 
 
 @pytest.mark.parametrize("side", ["source", "standby"])

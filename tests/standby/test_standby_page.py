@@ -9,16 +9,13 @@ import shlex
 import shutil
 import signal
 import subprocess
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
 from tests.harness.calls import wait_for
-from tests.harness.certificates import Certificates
 from tests.harness.kubernetes import KubeApiServer
 from tests.harness.programs import program
 from tests.harness.releases import earlier_command, extract_earlier_version
@@ -27,13 +24,16 @@ from tests.harness.wire import Connection
 from tests.process.page import Page
 from tests.process.small_disk import filled, small_disk
 from tests.process.upgrading import start_as
-from tests.third_party.test_clients_kube_apiserver import CACHE_INITIALIZATIONS, LIFECYCLE, WRITERS, Load
+from tests.standby.deployment import create_members, create_standby, page, secure, urls
+from tests.third_party.kubernetes_load import CACHE_INITIALIZATIONS, LIFECYCLE, WRITERS, Load
 from tests.ui.browser import browsing, chromium
 from trioetcd.api import messages as m
 from trioetcd.api.standby import Action, StandbyRequest
 from trioetcd.client import EtcdError, blocking
 from trioetcd.node.space.disk_monitor import DATABASE_RESERVE_BYTES
 from trioetcd.storage.wal.segment import SEGMENT_BYTES
+
+__all__ = ["page"]  # fixtures
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600), pytest.mark.slow]
 
@@ -46,47 +46,10 @@ FAILING_SWITCHES = (
 """Scripts, and the exit status of `promote` that each causes."""
 
 
-@pytest.fixture
-def page(tmp_path: Path) -> Iterator[Page]:
-    page = Page("STANDBY.md", tmp_path)
-    page.environment["PATH"] = os.pathsep.join((str(tmp_path / ".venv" / "bin"), os.environ["PATH"]))
-    yield page
-    page.stop_all()
-
-
-def urls(members: list[Server]) -> str:
-    return ",".join(member.client_url for member in members)
-
-
-def create_members(page: Page, block: str, members: list[Server], suffix: str) -> None:
-    peers = {one.name: one.client_url.replace(str(one.client_port), str(one.peer_port)) for one in members}
-    page.environment["CLUSTER"] = ",".join(f"{name}={url}" for name, url in peers.items())
-    for member in members:
-        page.environment.update(NAME=member.name, PEER_URL=peers[member.name])
-        page.run(block)
-        member.command = [*member.command, f"--data-dir={page.folder / member.name}.{suffix}"]
-
-
-def create_standby(page: Page, source: list[Server], standby: list[Server]) -> subprocess.Popen[str]:
-    """Create the data directories and return the replicator, which waits for the members to start."""
-    page.environment.update(SOURCE=urls(source), STANDBY=urls(standby))
-    save, init, follow = page.blocks("Creating a standby")
-    page.run(save)
-    create_members(page, init, standby, "trioetcd")
-    return page.talk(follow)
-
-
 def enable_auth(client: blocking.Client) -> None:
     client.call(m.AuthUserAddRequest(name="root", password="secret"))
     client.call(m.AuthUserGrantRoleRequest(user="root", role="root"))
     client.call(m.AuthEnableRequest())
-
-
-def secure(page: Page, members: list[Server], user: str = "") -> Certificates:
-    certificates = Certificates(page.folder, user=user)
-    certificates.secure(members)
-    page.environment.update({f"ETCDCTL_{name}": value for name, value in certificates.variables.items()})
-    return certificates
 
 
 def set_switch(page: Page, script: str) -> None:

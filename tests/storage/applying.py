@@ -39,3 +39,9 @@ def finish(result: Any) -> Any:
             for op in response.responses:
                 finish(op.response)
     return response
+
+
+def txn(*requests: Any, compare: tuple[m.Compare, ...] = ()) -> m.TxnRequest:
+    kinds = (m.RangeRequest, m.PutRequest, m.DeleteRangeRequest, m.TxnRequest)
+    ops = [m.RequestOp(*(one if isinstance(one, kind) else None for kind in kinds)) for one in requests]
+    return m.TxnRequest(list(compare), ops)

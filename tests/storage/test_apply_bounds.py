@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.storage.applying import do, entry
+from tests.storage.applying import do, entry, txn
 from trioetcd.api import large_responses
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
@@ -21,12 +21,6 @@ from trioetcd.storage.mvcc.watch_stream import WatchStream
 
 VALUE_BYTES = 100_000
 KEYS = [b"k%03d" % number for number in range(100)]
-
-
-def txn(*requests: Any, compare: tuple[m.Compare, ...] = ()) -> m.TxnRequest:
-    kinds = (m.RangeRequest, m.PutRequest, m.DeleteRangeRequest, m.TxnRequest)
-    ops = [m.RequestOp(*(one if isinstance(one, kind) else None for kind in kinds)) for one in requests]
-    return m.TxnRequest(list(compare), ops)
 
 
 PUT = m.PutRequest(b"other")

@@ -4,19 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
-from hashlib import sha256
 from pathlib import Path
 
 import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.node.maintenance.stored_data import read_snapshot
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import EtcdError
 from trioetcd.log import null_logger
 from trioetcd.node.calls import ANYONE
-from trioetcd.node.maintenance.snapshot_stream import BLOB_BYTES
 from trioetcd.node.startup.restore import restore
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
@@ -110,22 +109,6 @@ async def test_an_unknown_alarm_action_or_alarm_type_is_rejected(autojump_clock:
 
 
 # -- snapshots
-
-
-async def read_snapshot(member: MemoryMember) -> bytes:
-    """Return the snapshot without its SHA-256, after checking the digest and `remaining_bytes`."""
-    answers = [one async for one in member.services.maintenance.snapshot(m.SnapshotRequest(), ANYONE)]
-    *blobs, digest = answers
-    total = sum(len(one.blob) for one in blobs)
-    sent = 0
-    for one in blobs:
-        assert 0 < len(one.blob) <= BLOB_BYTES
-        sent += len(one.blob)
-        assert one.remaining_bytes == total - sent
-    stream = b"".join(one.blob for one in blobs)
-    assert len(stream) % 512 == 0, "the snapshot size must be a multiple of 512, or etcdctl treats it as truncated"
-    assert (digest.remaining_bytes, digest.blob) == (0, sha256(stream).digest())
-    return stream
 
 
 def make_from(snapshot: bytes, members: Iterable[MemoryMember], path: Path) -> None:

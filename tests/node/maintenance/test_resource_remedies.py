@@ -16,7 +16,7 @@ from click.testing import CliRunner
 
 from tests.harness.tiers import require
 from tests.node.maintenance.real_disks import Lines, cluster_on, only_failure
-from tests.node.maintenance.test_short_resources import MB, no_free_descriptor, write_history
+from tests.node.maintenance.shortages import MB, no_free_descriptor, write_history
 from tests.node.remedies import assert_is_voter, error_of, replace_as_advised, write_witness
 from tests.process.small_disk import filled, small_disk, without_inodes
 from trioetcd.api import messages as m

@@ -5,15 +5,14 @@ from __future__ import annotations
 import errno
 import os
 import re
-import resource
 import shutil
-from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 import trio
 
 from tests.node.maintenance.real_disks import Lines, cluster_on, only_failure
+from tests.node.maintenance.shortages import MB, no_free_descriptor, write_history
 from tests.process.small_disk import filled, small_disk
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
@@ -22,20 +21,6 @@ from trioetcd.node.background import file_descriptors
 from trioetcd.node.space import disk_monitor
 from trioetcd.storage.engine import EngineDamage, leveldb_files
 from trioetcd.testing.cluster import MemoryCluster
-
-MB = 1 << 20
-
-
-async def write_history(member, *, megabytes, live_share, scale=1):
-    """Write values of `scale` times 2 KB. `live_share` of them, spread over the history, are never overwritten."""
-    live = round(100 * live_share)
-    for batch in range(5 * megabytes // scale):
-        keys = [b"%d/%d" % (batch if number < live else 0, number) for number in range(100)]
-        puts = [m.RequestOp(request_put=m.PutRequest(key=key, value=bytes(2000 * scale))) for key in keys]
-        await member.client.call(m.TxnRequest(success=puts))
-        if scale > 1:  # the space of merged tables is freed only as time passes
-            await trio.sleep(0.05)
-    await member.parts.write_behind.flush()
 
 
 @pytest.mark.slow
@@ -138,15 +123,6 @@ async def test_a_separate_wal_disk_needs_space_for_one_segment(tmp_path, autojum
             assert found["data", "free"] > found["data", "required"] == disk_monitor.DATABASE_RESERVE_BYTES
             assert found["wal", "free"] < found["wal", "required"] == 4_000_000
             assert [line["path"] for line in log.having("the disk is almost full")] == [str(wal / "wal")]
-
-
-@contextmanager
-def no_free_descriptor():
-    with ExitStack() as stack:
-        limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-        stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
-        yield
 
 
 @pytest.mark.parametrize("live_share", [0, 0.7])

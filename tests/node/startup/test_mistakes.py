@@ -5,9 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-import structlog
 import trio
-from structlog.testing import LogCapture
 
 from tests.harness.mistakes import (
     at_address,
@@ -19,28 +17,16 @@ from tests.harness.mistakes import (
     set_disk,
     try_start,
 )
+from tests.node.startup.observing import Logs, follower_of, write
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
 from trioetcd.raft import LogLost
 from trioetcd.testing.cluster import MemoryCluster
 
 
-class Logs(LogCapture):
-    def cluster(self, size=3, **settings):
-        return MemoryCluster(size, log=structlog.wrap_logger(None, processors=[self]), **settings)
-
-    def of(self, member, text):
-        return [line for line in self.entries if line.get("logger") == member.name and text in str(line)]
-
-
 @pytest.fixture
 def logs():
     return Logs()
-
-
-async def write(member, count=5):
-    for number in range(count):
-        await member.client.put(f"{number}", "value")
 
 
 async def is_serving(member):
@@ -51,11 +37,6 @@ async def is_serving(member):
             return False
         return True
     return False
-
-
-async def follower_of(cluster):
-    leader = await cluster.wait_leader()
-    return cluster.others(leader)[0], leader
 
 
 async def test_forcing_a_stale_follower_leaves_the_majority_serving(autojump_clock, logs):

@@ -26,7 +26,7 @@ from tests.harness.mistakes import (
 )
 from tests.node.maintenance.real_disks import Lines, cluster_on, put_on_disk
 from tests.node.remedies import WITNESS, assert_is_voter, error_of, join, peer_url, replace_as_advised, write_witness
-from tests.node.startup.test_mistakes import Logs, follower_of, write
+from tests.node.startup.observing import Logs, follower_of, write
 from trioetcd.api import messages as m
 from trioetcd.cli.member import serve
 from trioetcd.config import ConfigError, InitialMember, StartRefused, parse_url

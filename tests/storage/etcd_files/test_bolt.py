@@ -7,19 +7,10 @@ from random import Random
 
 import pytest
 
+from tests.storage.etcd_files.bolt_files import Buckets, write
 from trioetcd.storage.etcd_files.bolt_format import BRANCH, BRANCH_KIND, PAGE, BoltDamage
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
-from trioetcd.storage.etcd_files.bolt_writer import PAGE_BYTES, BoltWriter
-
-Buckets = dict[bytes, list[tuple[bytes, bytes]]]
-
-
-def write(path: Path, buckets: Buckets) -> None:
-    writer = BoltWriter()
-    pages = [page for name, pairs in buckets.items() for page in writer.bucket(name, pairs)]
-    pages.append(writer.finish())
-    path.write_bytes(b"".join((writer.meta_pages(), *pages)))
-    assert path.stat().st_size == writer.size_bytes
+from trioetcd.storage.etcd_files.bolt_writer import PAGE_BYTES
 
 
 def read(path: Path, names: list[bytes]) -> Buckets:

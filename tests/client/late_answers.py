@@ -1,0 +1,13 @@
+"""A fake response that arrives when its call is cancelled."""
+
+from __future__ import annotations
+
+import trio
+
+
+async def answer_when_cancelled() -> str:
+    """Return a result just as the caller's deadline expires."""
+    try:
+        await trio.sleep_forever()
+    except trio.Cancelled:
+        return "came"

@@ -1,0 +1,26 @@
+"""Writes to a simulated cluster, and collects its members' logs."""
+
+from __future__ import annotations
+
+import structlog
+from structlog.testing import LogCapture
+
+from trioetcd.testing.cluster import MemoryCluster
+
+
+class Logs(LogCapture):
+    def cluster(self, size=3, **settings):
+        return MemoryCluster(size, log=structlog.wrap_logger(None, processors=[self]), **settings)
+
+    def of(self, member, text):
+        return [line for line in self.entries if line.get("logger") == member.name and text in str(line)]
+
+
+async def write(member, count=5):
+    for number in range(count):
+        await member.client.put(f"{number}", "value")
+
+
+async def follower_of(cluster):
+    leader = await cluster.wait_leader()
+    return cluster.others(leader)[0], leader
