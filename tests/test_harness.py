@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.__main__ import RUNNERS
+from tests.harness.import_contract import violations
 from tests.harness.servers import REPOSITORY
 
 SAMPLE = """
@@ -68,9 +69,22 @@ def importers(folder: str, module_pattern: str) -> list[Path]:
     return [path for path in (REPOSITORY / folder).rglob("*.py") if statement.search(path.read_text())]
 
 
-@pytest.mark.parametrize("folder", ["bench", "tests/harness"])
-def test_benchmarks_and_the_harness_import_only_the_harness_from_the_tests_package(folder: str) -> None:
-    assert importers(folder, r"tests\b(?!\.harness)") == []
+@pytest.mark.parametrize(
+    ("file", "statement", "is_allowed"),
+    [
+        ("tests/node/test_a.py", "from tests.node.test_b import helper", False),
+        ("tests/node/helpers.py", "from tests.node import test_b", False),
+        ("tests/node/test_a.py", "def f(): import tests.node.test_b", False),
+        ("tests/node/test_a.py", "from tests.node.helpers import helper", True),
+        ("bench/a.py", "from tests.node.helpers import helper", False),
+        ("tests/harness/a.py", "from tests import node", False),
+        ("bench/a.py", "from tests.harness.servers import Server", True),
+    ],
+)
+def test_the_import_contract_reports_each_kind_of_violation(tmp_path, file, statement, is_allowed) -> None:
+    (tmp_path / file).parent.mkdir(parents=True)
+    (tmp_path / file).write_text(statement)
+    assert len(list(violations(tmp_path))) == (not is_allowed)
 
 
 def test_only_benchmark_tests_import_the_benchmarks() -> None:
