@@ -14,14 +14,16 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from pathlib import Path
 from random import Random
 from typing import Any
 
 import trio
 
-from bench.work.counting import Counts, mark
+from bench.work.counting import mark
 from bench.work.lockstep import Lockstep, Loop, make_tcp_repeatable
 from bench.work.traffic import LINES, Traffic, open_traffic, repeat
+from tests.harness.work import Counts
 from trioetcd.api import messages as m
 from trioetcd.config.build import member_config
 from trioetcd.config.sources import look_up
@@ -103,7 +105,7 @@ async def count_line(name: str, traffic: Traffic, members: list[Member]) -> list
         with seeded_scheduler(0):  # the order of tasks does not depend on earlier lines
             await repeat(operation, range(line.operations), callers=line.callers)
         await trio.sleep(_SETTLE_SECONDS)
-        counts = [member.counts.by_function() for member in members]
+        counts = [member.counts.by_function(without=(str(Path(__file__).parent),)) for member in members]
         for member in members:
             member.label = ""
     return [

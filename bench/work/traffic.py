@@ -15,7 +15,8 @@ from typing import Any, Final, NamedTuple
 
 import trio
 
-from bench.work.callers import Call, Channel, open_channel, open_json
+from bench.work.callers import open_channel, open_json
+from tests.harness.grpc_channel import Call, Channel
 from trioetcd.api import messages as m
 
 OBJECTS: Final = 600

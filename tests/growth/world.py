@@ -9,7 +9,7 @@ from typing import Any, Final
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from bench.work.callers import Call, Channel
+from tests.harness.grpc_channel import Call, Channel
 from tests.harness.work import Work, counting
 from trioetcd.api import messages as m
 from trioetcd.api.services import RPCS

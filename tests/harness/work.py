@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import re
 import sys
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any, Final
 
 import trioetcd
-from bench.work.counting import Counts, Tracer
+
+Tracer = Callable[[FrameType, str, Any], Any]
 
 BYTES_PER_UNIT: Final = 16
 """Reading this much from the engine counts like one bytecode."""
@@ -19,6 +22,41 @@ _PACKAGE: Final = Path(trioetcd.__file__).parent
 _ENGINE: Final = str(_PACKAGE / "storage/engine/memory.py")
 _SERVER: Final = (f"{_PACKAGE}/", "<proto ", "<log ")  # the package and its generated codecs
 _NOT_SERVER: Final = (f"{_PACKAGE}/testing/", f"{_PACKAGE}/client/")
+
+
+class Counts:
+    """The bytecodes and calls of each function. Resuming a coroutine or a generator counts as a call."""
+
+    def __init__(self) -> None:
+        self._functions: dict[int, tuple[CodeType, list[int], Tracer]] = {}
+
+    def trace(self, frame: FrameType, _event: str, _argument: Any) -> Tracer | None:
+        """The function for `sys.settrace`."""
+        code = frame.f_code
+        _, counts, step = self._functions.get(id(code)) or self._add(code)
+        counts[1] += 1
+        frame.f_trace_lines, frame.f_trace_opcodes = False, True
+        return step
+
+    def _add(self, code: CodeType) -> tuple[CodeType, list[int], Tracer]:
+        counts = [0, 0]
+
+        def step(_frame: FrameType, event: str, _argument: Any) -> None:
+            if event == "opcode":
+                counts[0] += 1
+
+        found = self._functions[id(code)] = (code, counts, step)
+        return found
+
+    def by_function(self, without: tuple[str, ...] = ()) -> dict[str, list[int]]:
+        """Return the bytecodes and calls of each function, by "module path:name", except under some paths."""
+        found: dict[str, list[int]] = defaultdict(lambda: [0, 0])
+        for code, (bytecodes, calls), _ in self._functions.values():
+            if not code.co_filename.startswith(without):
+                path = re.sub(r".*/(site-packages/|(?=trioetcd/)|(?=python3))", "", code.co_filename)
+                total = found[f"{path}:{code.co_qualname}"]
+                total[:] = total[0] + bytecodes, total[1] + calls
+        return found
 
 
 class Work(Counts):
