@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
+from io import BufferedIOBase
 
 import pytest
 import trio
@@ -13,6 +14,7 @@ from tests.backup.backups import Backups
 from tests.backup.mistakes import hidden_identity, replace_source, run_seed
 from tests.standby.rig import Pair, machine_of, save_snapshot, start_again, stop_all
 from trioetcd.client.blocks import background
+from trioetcd.standby.source import Source
 
 REPLACED = "wiped, restored or replaced"
 
@@ -237,3 +239,25 @@ async def test_retention_keeps_a_generation_that_outlasted_the_next_one(
     async with archive.recording(retention_seconds=0.1):
         pass
     assert "Restored revision 8 from generation-000001" in archive.restore()
+
+
+@pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
+async def test_a_snapshot_from_a_lagging_member_is_not_a_replacement(
+    autojump_clock: MockClock, archive: Backups, pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Members serve snapshots without a leader, so a failover just before the download can reach a stale one."""
+
+    async def download_stale(_: Source, file: BufferedIOBase) -> None:
+        patch.undo()
+        file.write(stale)
+        file.flush()
+        await trio.lowlevel.checkpoint()
+
+    stale = (await save_snapshot(pair.source_client, pair.snapshot.with_name("stale"))).read_bytes()
+    async with archive.recording():
+        await archive.write(3)
+    with monkeypatch.context() as patch:
+        patch.setattr(Source, "download", download_stale)
+        async with archive.recording():
+            await archive.write(20)
+    assert archive.restore().startswith("Restored revision 25 ")

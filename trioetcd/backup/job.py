@@ -355,11 +355,13 @@ class Backup:
 
     async def _download_plaintext(self, source: Source, file: BufferedIOBase, previous: _Previous | None) -> _Snapshot:
         """The snapshot is taken after `previous` was read, so only a replaced source can have a lower revision."""
-        await source.head()
+        revision = (await source.head()).revision
         await _check_unfenced(source)
         await source.download(file)
         await _check_unfenced(source)
         snapshot: _Snapshot = await self._runtime.run_blocking(partial(_read_snapshot, file, previous))
+        if snapshot.position.revision < revision:  # the client failed over, and a snapshot needs no leader
+            raise Unavailable(Code.UNAVAILABLE, "the snapshot came from a member that is lagging")
         return snapshot
 
     @asynccontextmanager
