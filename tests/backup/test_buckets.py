@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -102,6 +103,8 @@ def test_create_never_overwrites_an_existing_object(url: str) -> None:
     with pytest.raises(FileExistsError):
         store.create("object", b"second")
     store.create("empty", b"")
+    store.create("folder/object", b"four")
+    assert (store.sizes("folder"), store.sizes("missing")) == ({"object": 4}, {})
     assert (store.read("object", 1, 100), store.read("empty", 0, 100)) == ((b"irst", 5), (b"", 0))
     with pytest.raises(FileNotFoundError):
         store.read("missing", 0, 1)
@@ -177,6 +180,24 @@ async def test_a_restore_gives_up_after_the_retry_timeout_and_a_longer_one_helps
     archive.restore("--retry-timeout=5m")
     relay.intercept = lambda _: error_response("403 Forbidden", "InvalidAccessKeyId")
     assert "retrying" not in archive.restore(code=1)
+
+
+@pytest.mark.parametrize(
+    ("status", "code"), [("403 Forbidden", "InvalidObjectState"), ("400 Bad Request", "KMS.DisabledException")]
+)
+async def test_a_generation_that_s3_refuses_to_serve_stops_neither_the_backup_nor_a_later_restore(
+    archive: Backups, pair: Pair, relay: Relay, status: str, code: str
+) -> None:
+    async with archive.recording(upload_seconds=0.2):
+        await wait_stored(archive)
+    relay.intercept = lambda head: (
+        error_response(status, code) if re.match(rb"GET \S+/generation-000001/(manifest|snapshot)", head) else None
+    )
+    assert code in archive.restore(code=1)
+    async with archive.recording(upload_seconds=0.2):
+        await archive.write(1)
+        await wait_stored(archive)
+    assert archive.restored_hash() == machine_of(pair.source).store.hash_kv().hash
 
 
 @pytest.mark.parametrize("command", ["run", "verify"])

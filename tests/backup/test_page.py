@@ -1,9 +1,11 @@
-"""Runs the commands in BACKUP.md against real processes."""
+"""Runs every command in BACKUP.md against real processes."""
 
 from __future__ import annotations
 
 import os
+import pty
 import re
+import subprocess
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -12,12 +14,13 @@ import pytest
 from tests.harness.installs import conda_program
 from tests.harness.object_storage import client_environment, s3_server
 from tests.harness.programs import program
-from tests.harness.servers import cluster_of, free_ports, running
+from tests.harness.secured import Secured
+from tests.harness.servers import REPOSITORY, cluster_of, free_ports, running
 from tests.harness.wire import Connection
 from tests.process.page import Page
-from tests.standby.deployment import create_members, secure, urls
+from tests.standby.deployment import create_members, urls
 from trioetcd.api import messages as m
-from trioetcd.client import EtcdError, blocking
+from trioetcd.client import PermissionDenied, blocking
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600), pytest.mark.slow]
 
@@ -46,78 +49,93 @@ def contents(kvs: Sequence[m.KeyValue]) -> list[tuple[bytes, bytes, int]]:
     return [(kv.key, kv.value, kv.lease) for kv in kvs]
 
 
-def put_back_one_prefix(page: Page) -> None:
-    create, serve, copy = page.blocks("Putting back one prefix")
-    page.run(create)
-    name = page.start(serve)
-    page.wait_serving(serve)
-    page.run(copy)
-    page.kill(name)
+def answer(page: Page, command: str, text: bytes, variables: dict[str, str]) -> subprocess.CompletedProcess[str]:
+    """Run a command whose standard input is a terminal."""
+    keyboard, terminal = pty.openpty()
+    try:
+        os.write(keyboard, text)
+        options = {"cwd": page.folder, "env": page.environment | variables, "stdin": terminal, "timeout": 100}
+        return subprocess.run(["bash", "-ec", command], capture_output=True, text=True, check=False, **options)
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
 
 
-def test_documented_commands_restore_a_cluster_from_s3_after_losing_every_host(page: Page) -> None:
+def test_documented_commands_repair_and_restore_a_cluster_that_is_secured_as_in_the_tutorial(page: Page) -> None:
     for name in ("age", "age-keygen"):
         (page.folder / ".venv/bin" / name).symlink_to(conda_program(name))
-    source = cluster_of("trioetcd", page.folder / "source", count=3, extra=["--bcrypt-cost=4"])
+    source = cluster_of("trioetcd", page.folder / "source", count=3)
     restored = cluster_of("trioetcd", page.folder / "new", count=3)
-    certificates = secure(page, [*source, *restored])
-    root = {"tls": certificates.context, "credentials": ("root", "secret")}
-    create_key, record, save = page.blocks("S3 and encryption")
-    restore, create_member = page.blocks("Restoring")
-    list_generations, find_deletion = page.blocks("Finding an accident")
-    with s3_server(page.folder / "s3", certificates) as s3_port:
+    secured = Secured(page.folder)
+    secured.secure([*source, *restored])
+    blocks = (
+        (record_directory := page.blocks("Backing up to a directory")[0]),
+        *(s3_blocks := page.blocks("S3 and encryption")),
+        (verify := page.blocks("Verifying")[0]),
+        *(finding_blocks := page.blocks("Finding an accident")),
+        *(restoring_blocks := page.blocks("Restoring")),
+        (restore_prefix := page.blocks("Putting back one prefix")[0]),
+        (restore_first := page.blocks("A replaced source")[0]),
+    )
+    assert len(blocks) == (REPOSITORY / "docs/BACKUP.md").read_text().count("```sh"), "a command is not tested"
+    create_key, record, save = s3_blocks
+    restore, create_member = restoring_blocks
+    list_generations, find_deletion = finding_blocks
+    with s3_server(page.folder / "s3", secured) as s3_port:
         (metrics_port,) = free_ports(1)
         page.environment = client_environment(f"https://127.0.0.1:{s3_port}", page.environment)
         page.run(create_key)
         refusal = page.run('! trioetcd backup run unused --recipient "$(tail -n 1 backup.key)" 2>&1')
         (print_public_key,) = re.findall(r"as printed by `(.*)`", refusal)
         page.environment.update(
-            SSL_CERT_FILE=str(certificates.ca),
+            secured.variables("backup"),
+            SSL_CERT_FILE=str(secured.ca),
             SOURCE=urls(source),
             RECIPIENT=page.run(print_public_key.replace("FILE", "backup.key")).strip(),
             METRICS_URL=f"http://127.0.0.1:{metrics_port}",
-            ETCDCTL_USER="root:secret",
         )
         with running(*source):
-            with blocking.connect([source[0].client_url], tls=certificates.context) as setup:
-                setup.call(m.AuthUserAddRequest(name="root", password="secret"))
-                setup.call(m.AuthUserGrantRoleRequest(user="root", role="root"))
-                setup.call(m.AuthEnableRequest())
-            with blocking.connect([one.client_url for one in source], **root) as client:
+            secured.enable_auth(source)
+            with blocking.connect([one.client_url for one in source], tls=secured.tls()) as client:
                 client.put("early", "v")
-                backup = page.talk(record)
+                local, backup = page.talk(record_directory), page.talk(record)
                 page.wait_for(lambda: is_backed_up(metrics_port, 2), "the first snapshot")
+                page.wait_for(lambda: any(page.folder.glob("backups/*/snapshot.sha256")), "the local snapshot")
+                local.kill()
+                assert "Restored revision 2 from generation-000001" in page.run(restore_first)
                 for number in range(50):
-                    client.put(f"/app/{number % 20}", str(number), lease=client.lease_grant(900).ID)
+                    client.put(f"app/{number % 20}", str(number), lease=client.lease_grant(900).ID)
                 before = client.get("", prefix=True).kvs
                 page.run(f"{save}trioetcd utl snapshot status backup.snap")
                 deleted = client.delete("", prefix=True).header.revision
                 page.wait_for(lambda: is_backed_up(metrics_port, deleted), "the deletion to be backed up")
                 assert f"revisions 2 to {deleted}, " in page.run(list_generations)
-                (revision,) = re.findall(r"(\d+) +\S+ +delete +20 keys +/app/0 to /app/9\n", page.run(find_deletion))
+                (revision,) = re.findall(r"(\d+) +\S+ +delete +20 keys +app/0 to app/9\n", page.run(find_deletion))
                 page.environment["REVISION"] = str(int(revision) - 1)
                 backup.kill()
-                page.run(restore)
-                put_back_one_prefix(page)
+                client.lease_revoke(before[0].lease)
+                declined = answer(page, restore_prefix, b"\n", secured.variables("app"))
+                assert (declined.returncode, "20 keys to create." in declined.stdout) == (1, True), declined.stderr
+                assert client.get("", prefix=True).kvs == []
+                assert answer(page, restore_prefix, b"y\n", secured.variables("app")).returncode == 0
                 assert contents(client.get("", prefix=True).kvs) == contents(before[:20])
             for process in source:
                 process.kill()
-        (page.folder / "restored.snap").unlink()
-        report = page.run(*page.blocks("Verifying"))
+        report = page.run(verify)
         assert "The hash matches the source's" in report
         assert f"largest deletion: 21 keys at revision {revision}" in report
         page.run(restore)
     create_members(page, create_member, restored, "trioetcd")
     with running(*restored):
-        with blocking.connect([one.client_url for one in restored], **root) as client:
+        with blocking.connect([one.client_url for one in restored], tls=secured.tls()) as client:
             assert client.get("", prefix=True).kvs == before
             assert len(client.leases().leases) == 50
             assert client.put("k", "v").header.revision > deleted
         with (
-            blocking.connect([restored[0].client_url], tls=certificates.context) as anonymous,
-            pytest.raises(EtcdError, match="user name is empty"),
+            blocking.connect([restored[0].client_url], tls=secured.tls("app")) as app,
+            pytest.raises(PermissionDenied),
         ):
-            anonymous.get("early")
+            app.get("early")
 
 
 def test_a_revision_from_before_all_keys_were_deleted_can_be_restored_into_etcd(page: Page) -> None:

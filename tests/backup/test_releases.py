@@ -31,7 +31,15 @@ def s3_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
 
 
 @pytest.mark.parametrize(
-    ("version", "kind"), [("0.3.0", "directory"), ("0.4.0", "directory"), ("0.4.0", "s3"), ("0.4.0", "encrypted-s3")]
+    ("version", "kind"),
+    [
+        ("0.3.0", "directory"),
+        ("0.4.0", "directory"),
+        ("0.4.0", "s3"),
+        ("0.4.0", "encrypted-s3"),
+        ("0.5.0", "directory"),
+        ("0.5.0", "encrypted-s3"),
+    ],
 )
 def test_a_backup_of_an_earlier_release_lists_verifies_restores_and_continues(
     tmp_path: Path, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, version: str, kind: str
@@ -66,6 +74,8 @@ def test_a_backup_of_an_earlier_release_lists_verifies_restores_and_continues(
             restored.unlink()
 
     (member,) = cluster_of("etcd", tmp_path / "source", count=1)
+    if version == "0.5.0":  # its backups store the identity of its history
+        member.use_program([*old, "serve"])
     with running(member), blocking.connect([member.client_url]) as client:
 
         def write() -> None:
@@ -96,14 +106,15 @@ def test_a_backup_of_an_earlier_release_lists_verifies_restores_and_continues(
         if version == "0.3.0":
             assert '"format":1' in Path(location, "generation-000001/manifest.json").read_text()
             assert "`backup run` records one when it starts" in run("verify", "--restore", code=1)
-        if read_flags:
+        if read_flags and version == "0.4.0":
             assert "its end cannot be read without its private key" in run("list", flags=[])
             assert "checking its age needs --identity" in run("verify", "--max-age=1h", code=1, flags=[])
             run("verify", "--max-age=1h")
         check(last := record([sys.executable, "-m", "trioetcd"]))
-    assert "The hash matches" in run("verify", "--restore")
+    assert "The hash matches" in (report := run("verify", "--restore"))
+    assert version != "0.5.0" or "cannot confirm" not in report
     assert run("list").count(": revisions ") == (3 if read_flags else 1)
     run("verify", "--max-age=1h", flags=[])
-    if version == "0.4.0":  # rolling back
+    if version != "0.3.0":  # rolling back
         subprocess.run([*old, "backup", "restore", location, restored, *read_flags], cwd=tmp_path, check=True)
         assert hash_of(restored) == hashes[last]

@@ -27,6 +27,7 @@ from obstore.store import S3Store
 from tests.harness.calls import wait_for
 from tests.harness.certificates import Certificates
 from tests.harness.installs import conda_program
+from tests.harness.secured import Secured
 from tests.harness.servers import ServerError, free_ports
 
 BUCKET = "backups"
@@ -66,7 +67,7 @@ def explicit_client(port: int, *, seconds_max: float, retries: int = 0) -> S3Sto
 
 
 @contextmanager
-def s3_server(folder: Path, certificates: Certificates | None = None) -> Iterator[int]:
+def s3_server(folder: Path, certificates: Certificates | Secured | None = None) -> Iterator[int]:
     """Run a server that has `BUCKET`, and yield its port. With `certificates`, that port uses TLS."""
     folder.mkdir(exist_ok=True)
     identity = {

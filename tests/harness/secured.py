@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from tests.harness.servers import Server
 from trioetcd.api import messages as m
 from trioetcd.cli.cert.commands import cert
-from trioetcd.client import blocking
+from trioetcd.client import Tls, blocking
 
 USERS = ("root", "app", "backup")
 
@@ -31,6 +31,10 @@ class Secured:
         """Return the environment in which a command connects as `user`."""
         stem = self._folder / user
         return {"ETCDCTL_CACERT": str(self.ca), "ETCDCTL_CERT": f"{stem}.pem", "ETCDCTL_KEY": f"{stem}.key"}
+
+    def tls(self, user: str = "root") -> Tls:
+        """Return the settings for a client of this library whose certificate should name its user."""
+        return Tls(ca=self.ca, cert=self._folder / f"{user}.pem", key=self._folder / f"{user}.key")
 
     def context(self, user: str = "root") -> ssl.SSLContext:
         context = ssl.create_default_context(cafile=self.ca)
