@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from trioetcd.api.proto_codec import encode
+from trioetcd.api.schema import fields_of
 from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse, StandbyState
 from trioetcd.storage.auth.records import Grant, Role, User
 from trioetcd.storage.changes import Auth, Changes, Delete, Put, Revision
@@ -62,9 +63,11 @@ def random_request(random: Random, machine: StateMachine) -> StandbyRequest:
     data = {Action.APPLY: random_changes(random, machine), Action.DEMOTE: given, Action.INSTALL: given}.get(
         action, history
     )
+    if action == Action.REPORT and random.random() < 0.7:
+        data = (b"\xc1" + given)[: random.choice([None, None, 5])]
     revision = machine.store.revision if random.random() < 0.8 else random.choice(EXTREMES[:-1])
     return StandbyRequest(
-        action, status.session, status.sequence + 1, data, revision=revision, bump=random.randrange(2), state=state
+        action, status.session, status.sequence + 1, data, revision=revision, bump=random.randrange(2)
     )
 
 
@@ -82,3 +85,7 @@ def test_random_requests_never_stop_a_member(seed: int) -> None:
         elif index % 50 == 0:
             machine = StateMachine.open(engine=engine)
     assert machine.store.revision > 50
+
+
+def test_a_request_has_the_fields_that_earlier_releases_read_from_the_log() -> None:
+    assert len(fields_of(StandbyRequest)) == 8

@@ -23,8 +23,10 @@ class Action(IntEnum):
     APPLY = 3
     """Apply the batch made of the staged chunks and `data`. It deletes `deletions` keys."""
     REPORT = 4
-    """Record the `state` and its message, `error`. Optional: the source's history (`data`), its `source_roster`, and a
-    `revision` at which the hashes matched."""
+    """Record the state whose message is `error`, and optionally that the hashes matched at `revision`.
+
+    `data` is either the source's history, or the result of `storage.standby.notes.encode_report`.
+    """
     OPEN = 5
     """Become a normal cluster if the store is at `revision`, and skip `bump` revisions. `data` is as for REPORT."""
     DEMOTE = 6
@@ -72,6 +74,8 @@ class Roster:
 
 @message("trioetcdpb.StandbyRequest")
 class StandbyRequest:
+    """Log entries store the fields by position, so adding one would stop the members of earlier releases."""
+
     action: int = enumeration(1, Action)
     session: int = int64(2)
     sequence: int = int64(3)
@@ -80,8 +84,6 @@ class StandbyRequest:
     revision: int = int64(6)
     bump: int = int64(7)
     error: str = string(8)
-    state: StandbyState | None = nested(9, lambda: StandbyState)
-    source_roster: Roster | None = nested(10, lambda: Roster)
 
 
 @message("trioetcdpb.StandbyResponse")

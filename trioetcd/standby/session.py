@@ -22,7 +22,7 @@ from trioetcd.storage.changes import Changes, Diverged, encode_changes
 from trioetcd.storage.identity.history import NO_HISTORY, History, decode_history, encode_history
 from trioetcd.storage.standby import NOT_STANDBY
 from trioetcd.storage.standby.legacy import is_unready_member
-from trioetcd.storage.standby.notes import state_of
+from trioetcd.storage.standby.notes import encode_report, state_of
 from trioetcd.storage.standby.states import Event, State
 
 _RETRY_SECONDS: Final = 15.0
@@ -153,24 +153,30 @@ class StandbySession:
             await self._report(lambda state: state._replace(is_overtaken=is_overtaken))
 
     async def store_history(self, history: History) -> None:
-        await self._report(data=encode_history(history))
+        await self._report(history=encode_history(history))
         self.history, self.has_stored_history = history, True
 
     async def store_roster(self, roster: Roster) -> None:
         if roster != self.roster:
-            await self._report(source_roster=roster)
+            await self._report(roster=roster)
             self.roster = roster
 
-    async def _report(self, change: Callable[[State], State] = lambda state: state, **fields: Any) -> None:
+    async def _report(
+        self,
+        change: Callable[[State], State] = lambda state: state,
+        *,
+        revision: int = 0,
+        history: bytes = b"",
+        roster: Roster | None = None,
+    ) -> None:
         """REPORT replaces the entire state, so the current one must be known when it is sent."""
         async with self._reporting:
             await self._send_next()
             if self.status.is_installing:  # the members decide the next state
                 await self.confirm()
             state = change(self.state)
-            await self._send_next(
-                StandbyRequest(Action.REPORT, error=state.message, state=state.as_message(), **fields)
-            )
+            data = history or encode_report(state, roster)
+            await self._send_next(StandbyRequest(Action.REPORT, data=data, revision=revision, error=state.message))
 
     async def keep(self) -> None:
         """Keep the session active until cancelled, so that a waiting replicator does not take over."""

@@ -42,7 +42,7 @@ from trioetcd.storage.schema import (
     id_key,
     prefix_end,
 )
-from trioetcd.storage.standby.notes import Notes, reported_state, state_of
+from trioetcd.storage.standby.notes import Notes, state_of
 from trioetcd.storage.standby.resync import Pairs, resynced_pairs
 from trioetcd.storage.standby.states import Event, State
 from trioetcd.storage.state_component import Component
@@ -161,8 +161,7 @@ class Standby(Component):
         self.status.error = request.error
         self.status.verified_revision = max(self.status.verified_revision, request.revision)
         history = request.data if _decode_history(request.data) else self.notes.history
-        roster = request.source_roster or self.notes.roster
-        self._store_notes(Notes(reported_state(request.state, request.error), history, roster))
+        self._store_notes(self.notes.after_report(request)._replace(history=history))
 
     def _demote(self, request: StandbyRequest, state: ClusterState) -> None:
         given = _decode_status(request.data)
