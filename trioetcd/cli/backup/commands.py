@@ -74,7 +74,7 @@ def backup() -> None:
 async def run(
     call: Invocation, location: str, *, encrypt: Cipher | None, metrics_urls: Sequence[Url], **options: Any
 ) -> None:
-    """Write snapshots and changes to DESTINATION until interrupted."""
+    """Write snapshots and changes until interrupted."""
     call.lift_timeout()
     threads = Threads()
     runtime = real_runtime()._replace(run_blocking=threads.run)

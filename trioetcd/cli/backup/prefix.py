@@ -36,7 +36,7 @@ from trioetcd.client import EtcdError
 async def restore_prefix(
     call: Invocation, *, prefix: str, overwrite: bool, dry_run: bool, yes: bool, **options: Any
 ) -> None:
-    """Put the missing keys under PREFIX back into a running cluster.
+    """Put the missing keys under PREFIX back into a cluster.
 
     The command lists what it would change, and asks before it writes. It never deletes a key.
     """

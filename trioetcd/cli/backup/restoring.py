@@ -62,7 +62,7 @@ def scratch_engine(parent: Path | None) -> Iterator[Engine]:
 def restore(
     archive: Archive, console: Console, *, file: Path, revision: int | None, time_ms: int | None, generation: int | None
 ) -> None:
-    """Write a snapshot to FILE that trioetcd or etcd can restore.
+    """Write a snapshot to FILE, for trioetcd or etcd.
 
     Without --revision or --time, the latest state in the backup is restored.
     """
