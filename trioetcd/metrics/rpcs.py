@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterator
+from functools import cache
 from itertools import accumulate, chain
 from typing import Any, Final, Protocol
 
@@ -121,7 +122,6 @@ class RpcCounters:
         self._monitor: CallMonitor | None = None
         self._versions: dict[str, dict[str, RpcCalls]] = {}
         self._add_version(UNKNOWN_VERSION)
-        self._handled_prefixes = {rpc.grpc_path: _handled_prefixes(rpc) for rpc in RPCS}
 
     def _add_version(self, version: str) -> dict[str, RpcCalls]:
         calls = self._versions[version] = {rpc.grpc_path: RpcCalls(self._durations, self._monitor) for rpc in RPCS}
@@ -175,7 +175,7 @@ class RpcCounters:
         yield _header(_HANDLED)
         for rpc, _, calls_of in rows:
             counts = map(sum, zip(*(one.handled_counts for one in calls_of), strict=True))
-            for prefix, count in zip(self._handled_prefixes[rpc.grpc_path], counts, strict=True):
+            for prefix, count in zip(_handled_prefixes(rpc), counts, strict=True):
                 yield f"{prefix}{count}\n"
         yield _header(_MESSAGES_RECEIVED)
         for rpc, labels, calls_of in rows:
@@ -201,6 +201,7 @@ def _escaped(value: str) -> str:
     return value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
 
 
+@cache
 def _handled_prefixes(rpc: Rpc) -> list[str]:
     return [f'{_HANDLED}{{grpc_code="{name}",{labels_of(rpc)}}} ' for name in CODE_NAMES.values()]
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 import ctypes
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import accumulate, chain, islice
+from itertools import accumulate, chain, islice, repeat
 from typing import Final, TypeVar
 
 from trioetcd.slicing import Slices
@@ -33,7 +33,7 @@ Shards = tuple[dict[bytes, V], ...]
 
 
 def empty_shards() -> Shards[V]:
-    return tuple({} for _ in range(SHARDS))
+    return tuple(map(dict.copy, repeat({}, SHARDS)))
 
 
 def pop_and_shrink(shard: dict[bytes, V], key: bytes) -> V | None:
