@@ -12,7 +12,7 @@ from functools import lru_cache
 from trioetcd.storage.mvcc import encodings
 from trioetcd.storage.mvcc.encodings import key_value_of
 from trioetcd.storage.mvcc.records import encode_tombstone, key_of
-from trioetcd.storage.mvcc.revision import TOMBSTONE
+from trioetcd.storage.mvcc.revision import MAIN_IN_RECORD_KEY, TOMBSTONE
 
 
 @lru_cache(1024)
@@ -27,7 +27,7 @@ def etcd_records(records: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes
     for record, raw in records:
         # A tombstone's mod revision is omitted. So is all of etcdutl's revision marker (see `etcd_files/state.py`).
         value = key_value_of(encode_tombstone(0, key_of(raw)) if record[-1] & TOMBSTONE else raw)
-        yield record[1:9] + _sub_of(record[9:]), value
+        yield record[MAIN_IN_RECORD_KEY] + _sub_of(record[9:]), value
 
 
 def clear_caches() -> None:

@@ -24,6 +24,7 @@ TOMBSTONE: Final = 1
 NO_REVISION: Final = 0
 STEP: Final = 2  # the difference between consecutive packed revisions in one request
 _SUB_MASK: Final = 2**32 - 1
+MAIN_IN_RECORD_KEY: Final = slice(1, 9)
 
 BUCKET_SHIFT: Final = MAIN_SHIFT + 10
 OFFSET_MASK: Final = (1 << BUCKET_SHIFT) - 1

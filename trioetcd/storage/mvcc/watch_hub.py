@@ -33,7 +33,7 @@ from trioetcd.api import messages as m
 from trioetcd.storage.mvcc.compaction import HistoryReader
 from trioetcd.storage.mvcc.deletion import PendingDeletion
 from trioetcd.storage.mvcc.records import HEAD_BYTES, read_head
-from trioetcd.storage.mvcc.revision import MAIN_SHIFT, main_of, revision_of_record
+from trioetcd.storage.mvcc.revision import MAIN_IN_RECORD_KEY, main_of
 from trioetcd.storage.mvcc.versions import Change, Versions
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
 from trioetcd.storage.mvcc.watcher import Receiver, Watcher, WatcherSet
@@ -386,8 +386,9 @@ class _Replay:
     def read(self, records: Iterable[tuple[bytes, bytes]], limit: int) -> Generator[None, None, int | None]:
         """Read whole revisions, up to about `limit` records. Return the last revision read, or None if none remain."""
         read_bytes = slice_bytes = 0
+        watchers_of = self._watchers.of
         for number, (engine_key, record) in enumerate(records, 1):
-            revision = revision_of_record(engine_key) >> MAIN_SHIFT
+            revision = int.from_bytes(engine_key[MAIN_IN_RECORD_KEY])
             if revision != self._revision:
                 has_enough = self._event_bytes >= _PREFERRED_BYTES and self._event_count >= _FEW_EVENTS
                 if has_enough or number > limit or read_bytes >= _BYTES_PER_REPLAY:
@@ -395,12 +396,12 @@ class _Replay:
                 self._revision, self._previous_bytes = revision, 0
             create, mod, version, lease, key_bytes = read_head(record)
             value_at = HEAD_BYTES + key_bytes
-            if watchers := self._watchers.of(key := record[HEAD_BYTES:value_at]):
+            if watchers := watchers_of(key := record[HEAD_BYTES:value_at]):
                 loaded_bytes = self._add(m.KeyValue(key, create, mod, version, record[value_at:], lease), watchers)
                 self._previous_bytes += loaded_bytes
                 slice_bytes += loaded_bytes
-            read_bytes += len(record)
-            slice_bytes += len(record)
+            read_bytes += (record_bytes := len(record))
+            slice_bytes += record_bytes
             if not number % _CHANGES_PER_SLICE or slice_bytes >= _BYTES_PER_SLICE:
                 slice_bytes = 0
                 yield
