@@ -455,6 +455,7 @@ class Operations(Faults):
 
     async def backup(self, member: MemoryMember, _: float) -> None:
         """Check that a backup and a hash include a deletion that the engine may not have yet."""
+        run = member.is_running and member.parts  # the process that acknowledges the deletion
         if not (deletion := await self._call(member, m.DeleteRangeRequest(**ALL_KEYS))):
             return
         revision = deletion.header.revision
@@ -462,7 +463,6 @@ class Operations(Faults):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._compare_hashes, revision)
             with suppress(EtcdError), trio.move_on_after(TIMEOUT_SECONDS), NamedTemporaryFile(buffering=0) as file:
-                run = member.is_running and member.parts
                 async with client.snapshot() as pieces:
                     async for piece in pieces:
                         file.write(piece)
