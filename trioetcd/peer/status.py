@@ -15,6 +15,7 @@ import trio
 from trioetcd.log import Logger, Throttle
 from trioetcd.metrics import ROUND_TRIP_BOUNDS_SECONDS
 from trioetcd.metrics.durations import Histogram
+from trioetcd.peer.checks import CLUSTER_MISMATCH
 
 REPEAT_SECONDS: Final = 60.0
 """How often a persistent failure is logged again."""
@@ -133,4 +134,6 @@ class Activity:
         self._outage = self._outage or Outage()
         if self._outage.should_log(reason):
             peer_id = f"{self._peer_id:x}"
-            self._log.warning(f"the connection with peer {peer_id} {state}", peer_id=peer_id, reason=reason)
+            # Deployment scripts wait for this exact field, which etcd logs.
+            error = {"error": CLUSTER_MISMATCH} if CLUSTER_MISMATCH in reason else {}
+            self._log.warning(f"the connection with peer {peer_id} {state}", peer_id=peer_id, reason=reason, **error)
