@@ -20,8 +20,8 @@ from tests.net.tls.authority import Authority
 from tests.process.client import call, put
 from trioetcd.cli import main
 from trioetcd.cli.discovery.endpoints import discover_endpoints
+from trioetcd.cli.discovery.first_start import discover
 from trioetcd.cli.discovery.srv import find_members, look_up
-from trioetcd.cli.member.discovery import discover
 from trioetcd.client import connect
 from trioetcd.config import ConfigError, MemberConfig, StartRefused
 from trioetcd.config.discovery import Nameserver as DnsServer

@@ -23,7 +23,7 @@ from tests.harness.calls import wait_for
 from tests.harness.servers import free_ports, lone_member, running
 from tests.process.joining import AT_ONCE, joiner, members
 from trioetcd.cli import main
-from trioetcd.cli.member.discovery import discover
+from trioetcd.cli.discovery.first_start import discover
 from trioetcd.client import blocking
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import null_logger

@@ -31,11 +31,17 @@ class Chart:
 
     def configure(self, pod: Server, replicas: Sequence[Server], **more: str) -> None:
         variables = {
-            **{"NAME": pod.name, "DATA_DIR": pod.data_dir, "LOG_LEVEL": "info", "BCRYPT_COST": 4},
-            **{"INITIAL_CLUSTER": initial_cluster(replicas), "INITIAL_CLUSTER_TOKEN": "etcd-cluster-k8s"},
+            "NAME": pod.name,
+            "DATA_DIR": pod.data_dir,
+            "LOG_LEVEL": "info",
+            "BCRYPT_COST": 4,
+            "INITIAL_CLUSTER": initial_cluster(replicas),
+            "INITIAL_CLUSTER_TOKEN": "etcd-cluster-k8s",
             **dict.fromkeys(("LISTEN_CLIENT_URLS", "ADVERTISE_CLIENT_URLS"), pod.client_url),
             **dict.fromkeys(("LISTEN_PEER_URLS", "INITIAL_ADVERTISE_PEER_URLS"), peer_url(pod)),
-            **{"ON_K8S": "yes", "ROOT_PASSWORD": "secret", "DISASTER_RECOVERY": "yes"},  # meant for the scripts
+            "ON_K8S": "yes",
+            "ROOT_PASSWORD": "secret",
+            "DISASTER_RECOVERY": "yes",  # meant for the scripts
         }
         pod.command = with_variables(self.shell.etcd, variables | more)
 

@@ -25,11 +25,17 @@ pytestmark = [pytest.mark.process, pytest.mark.slow]
 def start(shell: Programs, member: Server, cluster: Sequence[Server], state: str) -> None:
     """The sidecar serves each member a configuration file."""
     config = {
-        **{"name": member.name, "data-dir": str(member.data_dir), "metrics": "extensive", "snapshot-count": 75_000},
-        **{"quota-backend-bytes": 8 << 30, "auto-compaction-mode": "periodic", "auto-compaction-retention": "30m"},
+        "name": member.name,
+        "data-dir": str(member.data_dir),
+        "metrics": "extensive",
+        "snapshot-count": 75_000,
+        "quota-backend-bytes": 8 << 30,
+        "auto-compaction-mode": "periodic",
+        "auto-compaction-retention": "30m",
         **dict.fromkeys(("listen-client-urls", "advertise-client-urls"), member.client_url),
         **dict.fromkeys(("listen-peer-urls", "initial-advertise-peer-urls"), peer_url(member)),
-        **{"initial-cluster": initial_cluster(cluster), "initial-cluster-state": state},
+        "initial-cluster": initial_cluster(cluster),
+        "initial-cluster-state": state,
     }
     file = member.directory / f"{member.name}.yaml"
     file.write_text(yaml.safe_dump(config))

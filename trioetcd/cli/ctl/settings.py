@@ -10,15 +10,14 @@ import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from difflib import get_close_matches
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 from click.core import ParameterSource
 
+from trioetcd.cli.client_tls import client_tls
 from trioetcd.cli.ctl.arguments import CtlCommand, OneOf, Unreadable
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
-from trioetcd.cli.input_file import memory_file, rereadable
 from trioetcd.cli.leading import LeadingOption, take_leading
 from trioetcd.go_values import duration_seconds
 
@@ -192,30 +191,8 @@ def credentials_of(user: str, password: str, *, prompt: str = "Password") -> tup
 def tls_of(
     ca: str, cert: str, key: str, *, skips_verify: bool = False, is_clear: bool = True
 ) -> Tls | ssl.SSLContext | None:
-    """Build the TLS settings, or return None if endpoints default to plaintext. Raises `Refusal` if invalid."""
-    if bool(cert) != bool(key):
-        raise bad_arguments("--cert and --key must be used together")
-    copies = {name: str(rereadable(Path(name), in_memory=True)) for name in dict.fromkeys((ca, cert, key)) if name}
-    ca, cert, key = (copies.get(name, "") for name in (ca, cert, key))
-    if not skips_verify:
-        from trioetcd.client import Tls  # noqa: PLC0415 # keeps --help fast
-
-        return Tls(ca=ca or None, cert=cert or None, key=key or None) if ca or cert or not is_clear else None
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    if cert:
-        from trioetcd.config.tls import NamedFile  # noqa: PLC0415 # as above
-        from trioetcd.net.tls.files import BadFile, read_certificates, read_key  # noqa: PLC0415 # as above
-
-        try:
-            chain = read_certificates(NamedFile("--cert", Path(cert)), Path.read_bytes)
-            pem = "".join([*chain, read_key(NamedFile("--key", Path(key)), Path.read_bytes)])
-            if sys.platform == "win32":  # an open temporary file cannot be opened again
-                context.load_cert_chain(cert, key)
-            else:
-                with memory_file(pem.encode()) as path:
-                    context.load_cert_chain(path)
-        except (BadFile, ssl.SSLError, OSError) as error:
-            raise bad_arguments(f"--cert {cert} and --key {key} cannot be used: {error}") from error
-    return context
+    """Like `client_tls`, but raise `Refusal`."""
+    try:
+        return client_tls(ca, cert, key, skips_verify=skips_verify, is_clear=is_clear)
+    except ValueError as error:
+        raise bad_arguments(str(error)) from error

@@ -170,7 +170,7 @@ async def run_production_member(
     from trioetcd.storage.engine.folder import explain_unreadable  # noqa: PLC0415 # see above
 
     if config.discovery is not None and not has_log(config.wal_directory):
-        from trioetcd.cli.member.discovery import discover  # noqa: PLC0415 # rarely needed
+        from trioetcd.cli.discovery.first_start import discover  # noqa: PLC0415 # rarely needed
 
         config = await discover(config, log=log)
     if config.memory_mlock:

@@ -18,7 +18,7 @@ async def discover(config: MemberConfig, *, log: Logger) -> MemberConfig:
             members, own_name = await find_members(config, config.discovery, log=log)
             found = replace(config, initial_cluster=members, initial_name=own_name)
         case KeyDiscovery():
-            from trioetcd.cli.member.discovery_registry import join_registry  # noqa: PLC0415 # it loads the client
+            from trioetcd.cli.discovery.registry import join_registry  # noqa: PLC0415 # it loads the client
 
             members = await join_registry(config, config.discovery, log=log)
             found = replace(config, initial_cluster=members, initial_cluster_token=config.discovery.token)

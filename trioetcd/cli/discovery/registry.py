@@ -15,8 +15,7 @@ from typing import Final
 
 import trio
 
-from trioetcd.cli.ctl.exits import Refusal
-from trioetcd.cli.ctl.settings import tls_of
+from trioetcd.cli.client_tls import client_tls
 from trioetcd.client import Client, EtcdError, EventType, Tls, connect
 from trioetcd.config import ConfigError, InitialMember, MemberConfig, StartRefused, parse_initial_cluster
 from trioetcd.config.discovery import KeyDiscovery
@@ -131,6 +130,6 @@ def _tls(discovery: KeyDiscovery) -> Tls | ssl.SSLContext | None:
         return None
     files = (discovery.authorities, discovery.certificate, discovery.key)
     try:
-        return tls_of(*("" if path is None else str(path) for path in files), skips_verify=not discovery.verifies)
-    except Refusal as refusal:
-        raise StartRefused(f"discovery: {refusal}") from refusal
+        return client_tls(*("" if path is None else str(path) for path in files), skips_verify=not discovery.verifies)
+    except ValueError as error:
+        raise StartRefused(f"discovery: {error}") from error
