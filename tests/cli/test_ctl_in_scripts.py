@@ -25,6 +25,11 @@ pytestmark = pytest.mark.process
 
 PROGRAM = [sys.executable, "-m", "trioetcd"]
 SECONDS_MAX = 60
+RESTORE_INPUT = "trioetcd utl snapshot restore /dev/stdin --data-dir restored"
+BACK_UP = (
+    "timeout 100 trioetcd backup run b & until trioetcd backup restore b s >&2; do kill -0 $!; sleep 1; done; "
+    "kill $!; wait"
+)
 
 
 def bash(script: str, folder: Path, **variables: str) -> subprocess.CompletedProcess[str]:
@@ -53,7 +58,9 @@ def server() -> Iterator[MemoryServer]:
         ("""trioetcd import <(echo '{"key": "a", "value": "b"}'); trioetcd get a""", 0, "a\nb\n"),
         ("""echo '{"key": "c", "value": "d"}' | trioetcd import /dev/stdin; trioetcd get c""", 0, "c\nd\n"),
         ("""trioetcd import <(printf '{"key": "e", "value": "f"}\\nbad\\n') || trioetcd get e""", 0, ""),
-        ("trioetcd snapshot save /dev/stdout | cat > s; trioetcd utl snapshot restore s --data-dir d", 0, ""),
+        (f"trioetcd snapshot save /dev/stdout | {RESTORE_INPUT}", 0, ""),
+        (f"trioetcd snapshot save s >&2; trioetcd utl export s /dev/stdout | {RESTORE_INPUT}", 0, ""),
+        (f"{BACK_UP}; trioetcd backup restore b /dev/stdout | {RESTORE_INPUT}", 0, ""),
         ("trioetcd lock l cat <(echo inherited)", 0, "inherited\n"),
         ("trioetcd lock l sh -c 'kill -KILL $$'", 137, ""),
         ("echo nonsense | trioetcd watch --interactive", 3, ""),
@@ -81,6 +88,7 @@ def test_an_export_to_a_named_pipe_fails_if_its_reader_has_gone(server: MemorySe
         "utl snapshot restore {} --data-dir data",
         "utl import {} --data-dir data",
         "utl export {} exported",
+        "standby init {} --data-dir data",
         "snapshot status {}",
         "snapshot restore {} --data-dir data --endpoints 127.0.0.1:1",
     ],
@@ -95,7 +103,7 @@ def test_a_snapshot_from_a_pipe_gives_the_same_result_as_the_file(
         return done.exit_code, done.stdout, sorted(path.name for path in Path().iterdir())
 
     expected = result(file, "from-file")
-    assert expected[0] == 0 or "import" in command  # which reads only etcd's format
+    assert expected[0] == 0 or "import" in command or "standby" in command  # these read only etcd's format
     with subprocess.Popen(["cat", file], stdout=subprocess.PIPE) as cat:
         assert result(f"/dev/fd/{cat.stdout.fileno()}", "from-pipe") == expected
 

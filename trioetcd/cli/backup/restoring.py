@@ -21,7 +21,7 @@ from trioetcd.backup.verification import Verification
 from trioetcd.cli.backup.reading import Console, location_argument, parse_time, reads_backup
 from trioetcd.cli.backup.stopping import scratch_directory
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.output_file import output_file
+from trioetcd.cli.output_file import is_stdout, output_file, require_new
 from trioetcd.cli.replication.runtime import PositiveDuration, real_runtime
 from trioetcd.storage.engine import Engine
 
@@ -67,18 +67,18 @@ def restore(
     Without --revision or --time, the latest state in the backup is restored.
     """
     target = target_of(revision, time_ms)
-    if file.exists():
-        raise FileExistsError(f"{file} already exists")
+    require_new(file)
+    scratch = None if file.exists() else file.parent  # a pipe has no usable directory
 
     def write(point: Point) -> tuple[Point, int]:
         with output_file(file) as output:
-            return point, _write_snapshot(point, output, scratch=file.parent)
+            return point, _write_snapshot(point, output, scratch=scratch)
 
     point, synced_ms = with_chosen(archive, target, write, number=generation, warn=console.warn)
-    console.echo(f"Restored revision {point.revision} from {point.generation.name} to {file}.")
+    console.echo(f"Restored revision {point.revision} from {point.generation.name} to {file}.", err=is_stdout(file))
     if revision is None:
         since = format_time(synced_ms) if synced_ms else "the generation's snapshot began"
-        console.echo(f"It includes every write committed before {since}.")
+        console.echo(f"It includes every write committed before {since}.", err=is_stdout(file))
 
 
 def _write_snapshot(point: Point, output: BufferedIOBase, *, scratch: Path | None, hash_at: Place | None = None) -> int:

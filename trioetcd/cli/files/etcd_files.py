@@ -6,6 +6,7 @@ import hashlib
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from io import BufferedIOBase
 from pathlib import Path
 
@@ -14,7 +15,7 @@ import click
 from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.new_member import new_member
 from trioetcd.cli.files.stopped import stopped_member, suggesting_salvage
-from trioetcd.cli.output_file import output_file
+from trioetcd.cli.output_file import is_stdout, output_file, require_new
 from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.config import LogConfig
 from trioetcd.log import make_logger, open_sink
@@ -95,8 +96,7 @@ def with_progress_bar(stream: Iterable[bytes], size_bytes: int) -> Iterable[byte
 @exit_on_signals()
 def export_files(paths: Sequence[Path], target: Path, *, wal_directory: Path | None, skip_hash_check: bool) -> None:
     """Write an etcd snapshot from a snapshot, or from the most up-to-date of a stopped cluster's data directories."""
-    if target.exists():
-        raise FileExistsError(f"{target} already exists")
+    require_new(target)
     _check_sources(paths, wal_directory)
     source = paths[0] if len(paths) == 1 else _most_up_to_date(paths)
     with (
@@ -110,8 +110,7 @@ def export_files(paths: Sequence[Path], target: Path, *, wal_directory: Path | N
 @exit_on_signals()
 def salvage_files(paths: Sequence[Path], target: Path, *, wal_directory: Path | None) -> None:
     """Write an etcd snapshot of the last consistent state in a damaged data directory, and report what it may lack."""
-    if target.exists():
-        raise FileExistsError(f"{target} already exists")
+    require_new(target)
     if len(paths) > 1 or paths[0].is_file():
         raise click.ClickException("--salvage takes one data directory: salvage each, and use the highest revision")
     member = stopped_member(paths[0], wal_directory)
@@ -120,12 +119,13 @@ def salvage_files(paths: Sequence[Path], target: Path, *, wal_directory: Path | 
         saved = f"Saved the state after entry {log.last_index}, at revision {machine.store.revision}."
     for fault in log.faults:
         click.echo(f"Warning: {fault}", err=True)
+    echo = partial(click.echo, err=is_stdout(target))
     if log.is_complete:
-        click.echo(f"{saved} That is the end of this member's WAL.")
+        echo(f"{saved} That is the end of this member's WAL.")
         return
     known = f" The WAL reached at least entry {log.last_seen}." if log.last_seen > log.last_index else ""
-    click.echo(f"{saved} Later writes may be missing, even acknowledged ones.{known}")
-    click.echo("Restore it with --bump-revision 1000000000 --mark-compacted, so that their revisions are not reused.")
+    echo(f"{saved} Later writes may be missing, even acknowledged ones.{known}")
+    echo("Restore it with --bump-revision 1000000000 --mark-compacted, so that their revisions are not reused.")
 
 
 def _most_up_to_date(directories: Sequence[Path]) -> Path:

@@ -20,6 +20,7 @@ from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.ctl.settings import CtlGroup, Duration, Settings, credentials_of, tls_of
 from trioetcd.cli.files.utl import member_flags, member_options
+from trioetcd.cli.input_file import InputFile
 from trioetcd.cli.process import UMASK
 from trioetcd.cli.replication.monitoring import metrics_option, serving_status
 from trioetcd.cli.replication.runtime import PositiveDuration, explained_failures, real_runtime, until_signal
@@ -101,7 +102,7 @@ def standby() -> None:
 
 
 @standby.command()
-@click.argument("snapshot", type=click.Path(path_type=Path, dir_okay=False))
+@click.argument("snapshot", type=InputFile(dir_okay=False))
 @member_options
 def init(snapshot: Path, **settings: str) -> None:
     """Create a standby member from a SNAPSHOT of the source.
