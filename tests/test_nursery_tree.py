@@ -20,7 +20,7 @@ from trioetcd.testing.member import MemoryMember
 
 LEVELS = (
     ("clients", ("ClientListener.run",)),
-    ("background", ("WatchResync.run", "Compactor.run", "Purge.run", "VersionMonitor.run")),
+    ("background", ("WatchCatchUp.run", "Compactor.run", "Purge.run", "VersionMonitor.run")),
     ("peers", ("PeerListener.run", "Transport.run")),
     ("core", ("RaftDriver.run", "Applier.run", "_Tree._tick")),
 )

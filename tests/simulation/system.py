@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from tests.simulation.member import ThreadedMember
 from trioetcd.net.sockets import LeanSocketStream
-from trioetcd.node.background.watches import WatchResync
+from trioetcd.node.background.watches import WatchCatchUp
 from trioetcd.node.consensus.in_flight import Batch
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.nursery_server import _Tree
@@ -216,7 +216,7 @@ class Processor:
 
     @contextmanager
     def attached(self) -> Iterator[None]:
-        slice_lock, catch_up = scheduling._slice_lock, WatchResync._catch_up
+        slice_lock, catch_up = scheduling._slice_lock, WatchCatchUp._catch_up
 
         @asynccontextmanager
         async def slow_lock(*lock: Any) -> AsyncIterator[None]:
@@ -225,14 +225,14 @@ class Processor:
             async with slice_lock(*lock):
                 yield
 
-        async def slow_catch_up(resync: WatchResync) -> bool:
+        async def slow_catch_up(task: WatchCatchUp) -> bool:
             if self._catch_up_seconds:
                 await trio.sleep(self._catch_up_seconds)
-            return await catch_up(resync)
+            return await catch_up(task)
 
         with (
             patch.object(scheduling, "_slice_lock", slow_lock),
-            patch.object(WatchResync, "_catch_up", slow_catch_up),
+            patch.object(WatchCatchUp, "_catch_up", slow_catch_up),
         ):
             yield
 

@@ -21,7 +21,7 @@ from trioetcd.node.background.publish import Publisher
 from trioetcd.node.background.purge import Purge
 from trioetcd.node.background.removed_files import RemovedFiles
 from trioetcd.node.background.versions import VersionMonitor
-from trioetcd.node.background.watches import ProgressNotifier, WatchResync
+from trioetcd.node.background.watches import ProgressNotifier, WatchCatchUp
 from trioetcd.node.components import Components
 from trioetcd.node.environment import Environment
 from trioetcd.node.maintenance.corruption import CorruptionCheck
@@ -197,7 +197,7 @@ class Assembly:
             components.compactor.run,
             components.leaderless.run,
             partial(components.quota.run, self._wait_current),
-            WatchResync(machine=components.machine).run,
+            WatchCatchUp(machine=components.machine).run,
             ProgressNotifier(
                 machine=components.machine,
                 compactor=components.compactor,

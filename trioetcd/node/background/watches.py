@@ -19,7 +19,7 @@ REFUSAL_INTERVAL_SECONDS = 0.1
 """How often a stream's watchers are canceled as compacted, as in etcd. Some clients retry at the same revision."""
 
 
-class WatchResync(CatchUpListener):
+class WatchCatchUp(CatchUpListener):
     """Replays stored events to unsynced watchers."""
 
     def __init__(self, *, machine: StateMachine) -> None:

@@ -71,7 +71,7 @@ class WatchStatus(NamedTuple):
 
 
 class CatchUpListener(Protocol):
-    """Runs `WatchHub.catch_up_slices`. A member's is `node.background.watches.WatchResync`."""
+    """Runs `WatchHub.catch_up_slices`. A member's is `node.background.watches.WatchCatchUp`."""
 
     def note_lagging_watcher(self) -> None:
         """Called when an unsynced watcher may be ready for more events."""
