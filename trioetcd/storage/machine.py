@@ -44,6 +44,7 @@ from trioetcd.storage.internal_ops import (
 from trioetcd.storage.leases import NO_LEASE, Leases
 from trioetcd.storage.members import Member, Membership, decode_member_context
 from trioetcd.storage.mvcc.cache import CACHE_BYTES_DEFAULT
+from trioetcd.storage.mvcc.checks import keys_compared
 from trioetcd.storage.mvcc.counts import OpCounts
 from trioetcd.storage.mvcc.scan import Scanned, scan_in_slices
 from trioetcd.storage.mvcc.store import MvccStore
@@ -225,7 +226,7 @@ class StateMachine:
             keys = 0
             for compare in op.compare:
                 if compare.range_end:
-                    keys += self.store.index.count_live(compare.key, end_of(compare.range_end))
+                    keys += keys_compared(self.store, compare)
                 elif compare.target != _MOD:  # reads a record
                     keys += 1
             for one in op.success + op.failure:
