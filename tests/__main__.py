@@ -12,6 +12,7 @@ RUNNERS = {
     "mutants": ("tests.simulation.mutants", "planted bugs that the randomized tests must find"),
     "standby": ("tests.standby.simulation", "failover and failback between two simulated clusters"),
     "backup": ("tests.backup.simulation", "a simulated continuous backup and its restores"),
+    "starts": ("tests.starts", "every combination of directory states, flags and start orders"),
     "member-mistakes": ("tests.node.startup.test_random_mistakes", "an operator's mistakes with members"),
     "standby-mistakes": ("tests.standby.mistakes", "an operator's mistakes with standbys"),
     "backup-mistakes": ("tests.backup.mistakes", "an operator's mistakes with backups"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from random import Random
 
 import pytest
 import trio
@@ -16,7 +17,7 @@ from trioetcd.net.http11 import ClientConnection
 from trioetcd.node.calls import ANYONE
 from trioetcd.nursery_server import GRACE_SECONDS
 from trioetcd.testing.cluster import MemoryCluster
-from trioetcd.testing.member import MemoryMember
+from trioetcd.testing.member import MemoryMember, open_client
 
 LEVELS = (
     ("clients", ("ClientListener.run",)),
@@ -91,7 +92,8 @@ async def test_shutdown_waits_only_a_grace_period_for_pending_requests(
 
         async def watch(*, task_status: trio.TaskStatus[None]) -> None:
             with suppress(EtcdError):
-                async with leader.client.watch("other") as events:
+                opened = open_client(cluster.network, [leader.client_url], Random(0))  # it outlives the member
+                async with opened as client, client.watch("other") as events:
                     task_status.started()
                     await anext(events)
 

@@ -1,9 +1,9 @@
 """Runs a member as a tree of tasks in nested nurseries.
 
     run_member
-    └─ with recover(...): data directory locked, WAL and engine open            (closed last, on every exit)
+    └─ with open_directory(...): directory locked, WAL and engine open          (closed last, on every exit)
        └─ core nursery:        socket reader, driver, reads, commit notices, applier, write-behind, snapshotter, ticks
-          └─ peers nursery:       peer listener, transport
+          └─ peers nursery:       peer listener, transport, survey
              └─ background nursery:   watches, compaction, versions, leases, publish, purge, ...
                 └─ clients nursery:     client listeners
 
@@ -24,17 +24,20 @@ from typing import Final
 import trio
 
 from trioetcd.assembly.member import Assembly, make_hash_fetcher
-from trioetcd.config import MemberConfig, join_urls
-from trioetcd.join.lost_member import replace_if_lost
+from trioetcd.config import MemberConfig, StartRefused, join_urls
 from trioetcd.node.consensus.ticking import advance_first_election, tick_loop
 from trioetcd.node.environment import Environment, RunBlocking
 from trioetcd.node.maintenance.corruption import refuse_corrupt_start
 from trioetcd.node.monitoring.member_view import MemberView
-from trioetcd.node.startup.bootstrap import Recovered, recover
+from trioetcd.node.standing.reports import Yielded
+from trioetcd.node.startup.bootstrap import DataDirectory, Recovered, open_directory
+from trioetcd.node.startup.decision import Refusal, Replacing
+from trioetcd.node.startup.marks import explain_stop
 from trioetcd.node.startup.preflight import Listeners, check_environment, listening
 from trioetcd.node.supervisor import Role
 from trioetcd.parking import cancel_at
-from trioetcd.peer.bootstrapping import fetch_peer_members, probe_cluster
+from trioetcd.peer.bootstrapping import ask_peers, decide_start
+from trioetcd.raft import LogLost
 
 __all__ = ["run_member"]
 
@@ -64,15 +67,11 @@ async def run_member(
     closes its files.
     """
     await check_environment(config, environment)
-    joining = await replace_if_lost(config, environment, stop)
-    if config.auto_replace and stop.is_set():
-        return
-    joining = joining or await probe_cluster(config, environment)
-    with recover(config, environment, joining) as recovered:
+    with open_directory(config, environment) as directory:
+        if (recovered := await _start(config, environment, directory, stop)) is None:
+            return
         if check_recovered is not None:
             check_recovered(config, recovered)
-        if recovered.has_no_known_peers:
-            recovered = await fetch_peer_members(config, environment, recovered)
         if config.initial_corrupt_check:
             await refuse_corrupt_start(
                 machine=recovered.machine,
@@ -80,7 +79,40 @@ async def run_member(
                 source=make_hash_fetcher(config, environment, recovered),
                 log=environment.log,
             )
-        await _Tree(config, environment, recovered).run(stop, task_status)
+        tree = _Tree(config, environment, recovered)
+        try:
+            await tree.run(stop, task_status)
+        except* LogLost as group:
+            directory.mark(str(_first_of(group)), tree.last_index)
+            raise
+        except* Yielded as group:
+            reason, is_proven = _first_of(group).args
+            if is_proven:
+                directory.mark(reason, tree.last_index)
+            raise StartRefused(explain_stop(config, reason)) from None
+
+
+async def _start(
+    config: MemberConfig, environment: Environment, directory: DataDirectory, stop: trio.Event
+) -> Recovered | None:
+    """Ask the peers, decide how to start, and prepare the directory. Return None if `stop` ends a replacement."""
+    peers = await ask_peers(config, environment, directory.found)
+    decision = await decide_start(config, environment, directory.found, peers)
+    if isinstance(decision, Refusal):
+        directory.refuse(decision)
+    if not isinstance(decision, Replacing):
+        return directory.recover(decision).with_members_from(peers)
+    from trioetcd.join.auto_replace import replace_former_self  # noqa: PLC0415 # it loads the client
+
+    cluster_id, members, former = decision
+    joining = await replace_former_self(
+        config, environment, cluster_id=cluster_id, members=members, former=former, stop=stop
+    )
+    return None if joining is None else directory.recover(joining)
+
+
+def _first_of(error: BaseException) -> BaseException:
+    return _first_of(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
 
 
 class _Tree:
@@ -94,6 +126,10 @@ class _Tree:
         self._member = Assembly(config, environment, recovered)
         self._components = self._member.components
         self._supervisor = self._member.supervisor
+
+    @property
+    def last_index(self) -> int:
+        return self._components.standing.last_index()
 
     async def run(self, stop: trio.Event, task_status: trio.TaskStatus[MemberView]) -> None:
         """Run the task tree, then close the WAL thread and the socket reader."""
@@ -167,16 +203,17 @@ class _Tree:
 
     async def _start_peers(self, nursery: trio.Nursery, listeners: Listeners) -> None:
         """Start the listener before the transport, because a dialed peer may connect back immediately."""
-        # Peers are judged by the membership and the history, which a forced start changes at the end of the log.
-        applier, index = self._components.applier, self._recovered.membership_index
+        # Peers are judged by the membership, the history and the recorded directories, so those must be applied first.
+        applier, index = self._components.applier, self._recovered.identity_index
         while applier.applied_index < index and not self._components.machine.standby.status.is_installing:
             with trio.move_on_after(1):  # a standby that cannot build its new database applies nothing more
                 await applier.wait_applied(index)
+        self._components.membership.changed()
         await self._supervisor.start(nursery, Role.RAFT, self._components.standing.run)
         await self._supervisor.start(nursery, Role.RAFT, self._member.make_peer_listener(listeners).run)
         await self._supervisor.start(nursery, Role.RAFT, self._member.own_address.run)
-        self._components.membership.changed()
         await self._supervisor.start(nursery, Role.RAFT, self._member.transport.run)
+        await self._supervisor.start(nursery, Role.ESSENTIAL, self._member.survey.run)
         self._log.info("serving peers", urls=join_urls(self._config.listen_peer_urls))
 
     async def _serve_clients(

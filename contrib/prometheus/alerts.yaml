@@ -28,6 +28,11 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The cluster rejects writes because of a {{ $labels.alarm_type }} alarm.
+      - alert: TrioetcdHistoryConflict
+        expr: trioetcd_history_conflict == 1
+        labels: { severity: critical }
+        annotations:
+          summary: Two clusters have accepted different writes. Choose one, and replace the members of the other.
       - alert: TrioetcdQuotaNearlyFull
         expr: etcd_mvcc_db_total_size_in_use_in_bytes{job="trioetcd"} / (etcd_server_quota_backend_bytes > 0) > 0.85
         for: 10m

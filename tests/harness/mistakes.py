@@ -7,9 +7,9 @@ from itertools import count
 from random import Random
 from typing import NamedTuple
 
+from tests.harness.earlier_members import config_for, module_of
 from trioetcd.config import StartRefused, Url
 from trioetcd.log import null_logger
-from trioetcd.node.startup.restore import restore
 from trioetcd.raft import LogLost
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
@@ -52,20 +52,43 @@ async def save_snapshot(member, directory):
     return path
 
 
-def restore_member(member, snapshot, *, bump=0):
+def read_snapshot(path):
+    with BoltReader(path) as database:
+        return list(engine_pairs(database))
+
+
+def restore_member(member, snapshot, **options):
     """Wipe a stopped member and restore a snapshot file with its flags."""
+    restore_pairs(member, read_snapshot(snapshot), member.config, **options)
+
+
+def restore_pairs(member, pairs, config, *, bump=0, release=None, is_etcdutl=False):
+    """With `is_etcdutl`, leave what a member makes of a directory that `etcdutl` restored: its log starts in term 1."""
+    module, config = module_of(release, "node.startup.restore"), config_for(release, config)
+
+    def replay(machine):
+        if bump:
+            machine.store.skip_revisions(bump)
+        if is_etcdutl:
+            machine.applied = machine.applied._replace(index=len(config.initial_cluster), term=1)
+
+    identity = None
+    if is_etcdutl:
+        members = module.initial_members(config)
+        cluster_id = module.compute_cluster_id([one.id for one in members])
+        identity = module.Identity(module.own_member(config, members).id, cluster_id, members)
     member.wipe()
     member._off = False
-    with BoltReader(snapshot) as database:
-        restore(
-            write_pairs(engine_pairs(database)),
-            config=member.config,
-            filesystem=member.filesystem,
-            engine_folder=member.engines,
-            log=null_logger(),
-            wal_segment_bytes=member._wal_segment_bytes,
-            replay=lambda machine: machine.store.skip_revisions(bump) if bump else None,
-        )
+    module.restore(
+        write_pairs(pairs),
+        config=config,
+        filesystem=member.filesystem,
+        engine_folder=member.engines,
+        log=null_logger(),
+        wal_segment_bytes=member._wal_segment_bytes,
+        replay=replay,
+        identity=identity,
+    )
 
 
 def at_address(member, host, **settings):

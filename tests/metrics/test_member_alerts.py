@@ -55,6 +55,7 @@ CASES = [
     ("NoLeader", {LEADER: "1x10 0x9"}),
     ("PeerDisconnected", {PEERS: "0x20"}),
     ("Alarm", {ALARMS: "1x20"}),
+    ("HistoryConflict", {"trioetcd_history_conflict": "0x19 1"}),
     ("QuotaNearlyFull", {USED: "90x20"}),
     ("DiskNearlyFull", {"trioetcd_disk_free_bytes": "99x20"}),
     ("DiskNearlyFull", {"trioetcd_disk_free_inodes": f"{INODES_RESERVE - 1}x20"}),

@@ -27,6 +27,7 @@ from trioetcd.api import messages as m
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.config import InitialMember, StartRefused
 from trioetcd.node.standing.reports import Standing
+from trioetcd.peer.statements import StatementFetcher
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
 from trioetcd.testing.cluster import MemoryCluster
 
@@ -121,6 +122,11 @@ async def test_replacing_a_member_whose_database_lacks_a_revision(autojump_clock
 
 async def test_adding_a_member_with_a_foreign_log_again(autojump_clock, monkeypatch):
     monkeypatch.setattr(Standing, "judge", lambda *_: None)  # as between earlier releases, which compare no histories
+    fetch_all = StatementFetcher.fetch_all
+
+    async def no_statements(*_):
+        return []
+
     logs = Logs()
     async with logs.cluster() as cluster:
         await write(cluster.members[0], 30)
@@ -135,7 +141,9 @@ async def test_adding_a_member_with_a_foreign_log_again(autojump_clock, monkeypa
         await member.stop()
         leader = await cluster.wait_leader()
         set_disk(member, foreign)
+        monkeypatch.setattr(StatementFetcher, "fetch_all", no_statements)
         await member.start()
+        monkeypatch.setattr(StatementFetcher, "fetch_all", fetch_all)
         await trio.sleep(6)
         assert logs.of(leader, "remove the member and add it again with an empty data directory")
         await leader.client.call(m.MemberRemoveRequest(ID=member.id))
@@ -152,11 +160,15 @@ async def test_a_member_of_another_cluster(autojump_clock, remedy):
     async with logs.cluster(start=False) as cluster:
         *others, odd = cluster.members
         config = odd.config
-        odd.config = replace(config, initial_cluster_token="another cluster")
-        await odd.start()
-        await odd.stop()
-        odd.config, foreign = config, copy_disk(odd)
-        odd.wipe()
+        for member in cluster.members:
+            member.config = replace(member.config, initial_cluster_token="another cluster")
+        await cluster.start_all()
+        await write(odd)
+        foreign = copy_disk(odd)
+        for member in cluster.members:
+            await member.kill()
+            member.wipe()
+            member.config = replace(member.config, initial_cluster_token=config.initial_cluster_token)
         async with trio.open_nursery() as nursery:
             for member in others if remedy == "join" else cluster.members:
                 nursery.start_soon(member.start)
@@ -210,7 +222,12 @@ async def test_keeping_the_history_of_a_minority(autojump_clock, tmp_path, kept)
         if kept == "restored":
             restore_member(member, snapshot)
         member.config = replace(member.config, force_new_cluster=kept == "forced")
+        cluster.isolate(member)
         await member.start()
+        if kept == "forced":  # without a write of its own, it would stop
+            await write(member)
+            await write(leader)
+        cluster.heal()
         (line, *_) = await cluster.wait_for(lambda: logs.of(leader, "choose the history to keep"), "the refusal")
         remedy = line["remedy"]
         for other in cluster.others(member):

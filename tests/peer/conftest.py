@@ -80,6 +80,7 @@ class Handler:
     gone: list[int] = field(default_factory=list)
     snapshots: list[tuple[int, bool]] = field(default_factory=list)
     told_removed_by: list[int] = field(default_factory=list)
+    told_refused_by: list[int] = field(default_factory=list)
     sinks: list[Sink] = field(default_factory=list)
     sources: list[Source] = field(default_factory=list)
     leads: bool = True
@@ -123,6 +124,9 @@ class Handler:
 
     def judge_history(self, member_id, report):
         return None
+
+    def refused_by(self, member_id):
+        self.told_refused_by.append(member_id)
 
     def removed_by(self, member_id: int) -> None:
         self.told_removed_by.append(member_id)

@@ -16,10 +16,10 @@ from tests.simulation.disaster_recovery import check_forced_start, entries_of
 from tests.simulation.member import ThreadedMember
 from tests.simulation.model import Model
 from tests.simulation.monitor import Monitor
+from tests.simulation.recovery import recover
 from tests.simulation.state_checks import check_state
 from trioetcd.config import StartRefused
 from trioetcd.log import null_logger
-from trioetcd.node.startup.bootstrap import recover
 from trioetcd.raft.types import NORMAL
 from trioetcd.slicing import UNLIMITED
 from trioetcd.testing.disk import CrashMode, MemoryFileSystem

@@ -12,11 +12,13 @@ from random import Random
 
 from tests.simulation.member import ThreadedMember
 from tests.simulation.model import Checkpoint, Model
+from tests.simulation.recovery import recover
 from tests.simulation.state_checks import check_state
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import null_logger
 from trioetcd.node.environment import Environment
-from trioetcd.node.startup.bootstrap import Recovered, has_log, initial_members, recover
+from trioetcd.node.startup.bootstrap import Recovered
+from trioetcd.node.startup.initial_cluster import initial_members
 from trioetcd.node.startup.restore import restore
 from trioetcd.raft import decode_conf_change_entry
 from trioetcd.raft.types import NORMAL, Entry
@@ -25,6 +27,7 @@ from trioetcd.storage.engine.transfer import write_engine
 from trioetcd.storage.machine import Committed
 from trioetcd.storage.members import Member
 from trioetcd.storage.requests import decode_proposal
+from trioetcd.storage.wal import WriteAheadLog
 from trioetcd.testing.disk import CrashMode, MemoryFileSystem
 from trioetcd.testing.engines import MemoryEngineFolder
 
@@ -136,7 +139,8 @@ def check_restore(member: ThreadedMember, model: Model, at: Checkpoint, random: 
         stream = list(write_engine(view))
     places = {"filesystem": disk.filesystem, "engine_folder": disk.engines, "wal_segment_bytes": 8000}
     is_finished = disk.interrupt(lambda: restore(stream, config=config, log=null_logger(), **places), 70)
-    has_data = has_log(config, disk.environment) or disk.filesystem.list_directory(config.data_dir / "member")
+    has_log = WriteAheadLog.exists(disk.filesystem, config.wal_directory)
+    has_data = has_log or disk.filesystem.list_directory(config.data_dir / "member")
     try:
         with recover(config, disk.environment) as recovered:
             if has_data or is_finished:

@@ -160,7 +160,7 @@ class Monitor:
                 (WriteAheadLog, "append", self._on_append),
                 (WriteAheadLog, "append_marker", self._on_marker),
                 (WriteAheadLog, "sync", self._on_sync),
-                (bootstrap, "_recover", self._on_recovered),
+                (bootstrap.DataDirectory, "_recover", self._on_recovered),
                 (Proposals, "enqueue", self._on_submitted),
                 (Proposals, "note_snapshot", self._on_outcomes_hidden),
                 (QuotaMonitor, "__init__", self._on_quota_monitor),

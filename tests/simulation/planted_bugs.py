@@ -377,9 +377,9 @@ BUGS = [
     Bug(
         "large-batch-written-in-parts",
         "leveldb",
-        "            combined.append(self._parts.popleft())\n        self._write(combined)\n",
+        "            combined.append(self._parts.popleft())\n",
         "            combined.append(self._parts.popleft())\n"
-        "            self._write(combined)\n            combined.clear()\n",
+        "            if self._parts:\n                self._write(combined)\n                combined.clear()\n",
         "storage",
     ),
     Bug(
@@ -680,5 +680,5 @@ BUGS = [
         "    place = ranges.index((request.key, request.range_end))\n"
         "    grants = role.grants[:place] + role.grants[place + 1 :]\n",
     ),
-    Bug("forced-start-ignores-learner-limit", "force_new_cluster", "elif entry.data:", "elif False:"),
+    Bug("forced-start-ignores-learner-limit", "log_end", "(is_exact or ANNOUNCEMENT_START in data)", "False"),
 ]

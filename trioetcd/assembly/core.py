@@ -168,6 +168,7 @@ class AssembledComponents(Components):
     def _make_standing(self) -> Standing:
         return Standing(
             machine=self.machine,
+            directory_id=self._recovered.directory_id,
             raw_node=self.raw_node,
             raft_log=self._recovered.raft_log,
             leadership=self.leadership,

@@ -33,10 +33,13 @@ from trioetcd.node.peer_handler import PeerHandler
 from trioetcd.node.space.quota_monitor import QuotaMonitor
 from trioetcd.node.standing.announcer import Announcer, draw_id
 from trioetcd.node.standing.seed_check import SeedCheck
+from trioetcd.node.standing.statement import Statement
+from trioetcd.node.standing.survey import Survey
 from trioetcd.node.startup.bootstrap import Recovered
 from trioetcd.node.startup.preflight import Listeners
 from trioetcd.node.supervisor import Role, Run, Supervisor
 from trioetcd.node.v2.services import V2Services
+from trioetcd.peer.bootstrapping import make_statement_fetcher
 from trioetcd.peer.duplicates import OwnAddress
 from trioetcd.peer.hashes import HashFetcher
 from trioetcd.peer.headers import PeerIdentity
@@ -44,6 +47,7 @@ from trioetcd.peer.leases import LeaseForwarder
 from trioetcd.peer.listener import PeerListener
 from trioetcd.peer.metrics import follower_stats, peer_metrics
 from trioetcd.peer.overviews import OverviewFetcher
+from trioetcd.peer.statements import statement_route
 from trioetcd.peer.timeouts import PeerTimeouts
 from trioetcd.peer.transport import Transport
 
@@ -119,8 +123,27 @@ class Assembly:
             log=environment.log,
         )
         self.self_healing = SelfHealing(config, environment, components, services, self.transport, self.publisher)
+        first = Statement(
+            member_id=recovered.member_id,
+            cluster_id=recovered.cluster_id,
+            directory_id=recovered.directory_id,
+            peer_urls=self.transport.local.peer_urls,
+        )
+        self.survey = Survey(
+            machine=recovered.machine,
+            standing=components.standing,
+            membership=components.membership,
+            leadership=components.leadership,
+            reads=components.reads,
+            election_timeout_seconds=config.election_timeout_ms / 1000,
+            first=first,
+            replayed_index=recovered.hard_state.commit,
+            source=make_statement_fetcher(config, environment, first),
+        )
         self._announcer = Announcer(
             machine=recovered.machine,
+            directory_id=recovered.directory_id,
+            standing=components.standing,
             transport=self.transport,
             leadership=components.leadership,
             proposals=components.proposals,
@@ -177,7 +200,7 @@ class Assembly:
             log=self._environment.log,
             overview=self._overview.get,
             isolates_errors=self._environment.contains_defects,
-            more_routes=self.self_healing.routes,
+            more_routes=[statement_route(self.survey.respond), *self.self_healing.routes],
         )
 
     async def _wait_current(self) -> None:

@@ -108,6 +108,7 @@ def make_services(
             driver=components.driver,
             leadership=components.leadership,
             membership=components.membership,
+            conflicts=components.standing.conflicts,
             writes=writes,
             headers=headers,
             defragmenter=components.defragmenter,

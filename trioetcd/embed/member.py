@@ -29,9 +29,9 @@ from trioetcd.log import open_file
 from trioetcd.net.sockets import LeanSocketStream
 from trioetcd.node.environment import Network
 from trioetcd.node.monitoring.member_view import MemberView
-from trioetcd.node.startup.bootstrap import has_log
 from trioetcd.nursery_server import run_member
 from trioetcd.production.environment import production_environment
+from trioetcd.production.first_start import has_log
 
 
 class MemberRemoved(Exception):
@@ -89,7 +89,7 @@ async def embed(
         run: Callable[..., Awaitable[None]] = partial(run_member, environment=environment, check_recovered=check)
         if join:
             cluster = Cluster(endpoints=join, credentials=credentials, tls=join_tls, login_hint="pass credentials=")
-            run = partial(run_joining, cluster, is_new=not has_log(config, environment), run=run, log=log)
+            run = partial(run_joining, cluster, is_new=not has_log(config.wal_directory), run=run, log=log)
         async with (
             _running(config, run) as member,
             connect([IN_PROCESS_URL], credentials=credentials, open_stream=network.dial, transport="grpc") as client,

@@ -39,6 +39,11 @@ class Row(NamedTuple):
 
 
 SERVER_GAUGES: Final = (
+    Row(
+        "trioetcd_history_conflict",
+        "1 while this member and a peer each have writes that the other lacks.",
+        lambda s: s.has_history_conflict,
+    ),
     Row("etcd_server_has_leader", "Whether or not a leader exists. 1 is existence, 0 is not.", lambda s: s.has_leader),
     Row(
         "etcd_server_is_leader", "Whether or not this member is a leader. 1 if is, 0 otherwise.", lambda s: s.is_leader

@@ -49,6 +49,7 @@ class ServerMetrics(NamedTuple):
     health_successes: int = 0
     health_failures: int = 0
     is_applying_snapshot: bool = False
+    has_history_conflict: bool = False
     known_peers: Series = _EMPTY
     alarms: Series = _EMPTY
     features: Series = _EMPTY

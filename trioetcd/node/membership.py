@@ -43,11 +43,11 @@ class MembershipView:
         """Update the peer connections after a membership change, and detect this member's removal."""
         membership = self._machine.members
         self._note_own()
-        self._transport.reconcile(self._peers(), membership.removed())
+        self._transport.reconcile(self.peers(), membership.removed())
         if membership.is_removed(self._member_id):
             self.removed.set()
 
-    def _peers(self) -> Sequence[PeerInfo]:
+    def peers(self) -> Sequence[PeerInfo]:
         """Return the other members, using the initial peer list until the applied membership has caught up.
 
         A joining member replays old configurations. Its initial list is more recent until it applies its own addition.
@@ -62,7 +62,7 @@ class MembershipView:
 
     def knows(self, member_id: int) -> bool:
         """True if this is one of the other members."""
-        return any(peer.id == member_id for peer in self._peers())
+        return any(peer.id == member_id for peer in self.peers())
 
     def _note_own(self) -> None:
         """Cache this member's role, which every request checks."""

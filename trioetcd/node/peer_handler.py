@@ -92,6 +92,9 @@ class PeerHandler:
     def removed_by(self, member_id: int) -> None:
         self._member.components.standing.note_removal(member_id)
 
+    def refused_by(self, member_id: int) -> None:
+        self._member.components.standing.suspect(member_id)
+
     def open_snapshot(self, message: Message) -> _SupervisedSnapshot:
         if self._supervisor.failure is not None:
             raise TransferDamage(_STOPPING)

@@ -1,127 +1,67 @@
-"""Validates a member's configuration against the other members before its first start.
-
-A member that the cluster has already seen running has lost its data and may not bootstrap again. A joining member gets
-the cluster ID, its own ID and the member list from the first peer with a matching configuration (see
-`node.startup.joining`).
-"""
+"""Collects the statements that a starting member needs, and passes them to `node/startup/decision.py`."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
+from typing import Final
 
-from trioetcd.config import MemberConfig, StartRefused
+from trioetcd.config import MemberConfig
+from trioetcd.config.version import MIN_CLUSTER_VERSION, SERVER_VERSION
+from trioetcd.net.sockets.steps import LOOKUP_SECONDS
 from trioetcd.node.environment import Environment
-from trioetcd.node.startup.bootstrap import Recovered, has_log, initial_members, own_member
-from trioetcd.node.startup.initial_cluster import check_initial_cluster, resolve_hosts
-from trioetcd.node.startup.joining import (
-    ClusterMismatch,
-    Joining,
-    find_successor,
-    has_same_addresses,
-    hosts_to_resolve,
-    match_cluster,
-    peer_urls_to_query,
+from trioetcd.node.standing.statement import Statement
+from trioetcd.node.startup.decision import (
+    Decision,
+    Directory,
+    Refusal,
+    counts_as_empty,
+    decide,
+    is_conclusive,
+    urls_to_ask,
 )
-from trioetcd.peer.remote import RemoteCluster, fetch_cluster
+from trioetcd.node.startup.initial_cluster import check_initial_cluster, resolve_hosts
+from trioetcd.node.startup.joining import hosts_to_resolve
+from trioetcd.peer.headers import PeerIdentity
+from trioetcd.peer.statements import StatementFetcher
 from trioetcd.peer.timeouts import PeerTimeouts
-from trioetcd.storage.members import Member, compute_cluster_id
+
+_VERSIONS: Final = (SERVER_VERSION, MIN_CLUSTER_VERSION)
 
 
-async def probe_cluster(config: MemberConfig, environment: Environment) -> Joining | None:
-    """Return the cluster to join on a first start, or None to bootstrap or restart. May raise `StartRefused`."""
-    if has_log(config, environment):
-        return None
-    await check_initial_cluster(config, resolve=environment.resolve, log=environment.log)
-    if config.initial_cluster_state == "new":
-        return await _check_earlier_bootstrap(config, environment)
-    return await _find_cluster(config, environment)
+def make_statement_fetcher(config: MemberConfig, environment: Environment, own: Statement | None) -> StatementFetcher:
+    """Peers may well be down, so each step gets only an election timeout, but no less than etcd's second.
 
-
-async def _find_cluster(config: MemberConfig, environment: Environment) -> Joining:
-    """Return the cluster to join, as reported by the first peer whose member list matches.
-
-    Lagging peers are skipped, because they may learn about this member only after it starts.
+    A member without data can do nothing useful on its own, so it allows for slow name servers, and a joining one for
+    slow peers.
     """
-    urls = peer_urls_to_query(config)
-    refusal = StartRefused(
-        "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs "
-        f"({', '.join(urls) or 'no other members listed'}); check that --initial-cluster lists a running member"
-    )
-    step_seconds = PeerTimeouts.of(config).response_seconds
-    for url in urls:
-        cluster = await fetch_cluster(environment.dialer, [url], step_seconds=step_seconds, log=environment.log)
-        if cluster is None:
-            continue
-        _refuse_etcd(cluster, url)
-        try:
-            return await _match(config, environment, cluster)
-        except ClusterMismatch as mismatch:
-            refusal = mismatch
-    raise refusal
-
-
-def _refuse_etcd(cluster: RemoteCluster, url: str) -> None:
-    if cluster.version is None:
-        raise StartRefused(
-            f"{url} is a member of an etcd cluster, which trioetcd cannot join: create a new cluster instead"
-        )
-
-
-async def _match(config: MemberConfig, environment: Environment, cluster: RemoteCluster) -> Joining:
-    """Match peer URLs as text first, because host names may not be resolvable yet."""
-    cluster_id, members = cluster.cluster_id, cluster.members
-    try:
-        return match_cluster(config, cluster_id=cluster_id, members=members)
-    except ClusterMismatch:
-        if len(members) != len(config.initial_members):
-            raise
-    hosts = hosts_to_resolve(config, members)
-    addresses = await resolve_hosts(hosts, resolve=environment.resolve, log=environment.log)
-    return match_cluster(config, cluster_id=cluster_id, members=members, addresses=addresses)
-
-
-async def fetch_peer_members(config: MemberConfig, environment: Environment, recovered: Recovered) -> Recovered:
-    """Fetch the member list from peers. If none responds, this member waits for a peer to connect.
-
-    No peer connects to a removed member, so it can only learn of its removal by connecting to the others.
-    """
-    cluster = await _probe(config, environment, peer_urls_to_query(config))
-    if cluster is None or cluster.cluster_id != recovered.cluster_id:
-        return recovered
-    return recovered.with_members(cluster.members)
-
-
-async def _probe(config: MemberConfig, environment: Environment, urls: Sequence[str]) -> RemoteCluster | None:
-    """Query peers that may well be down. Each gets an election timeout per step, but no less than etcd's second."""
     step_seconds = max(config.election_timeout_ms / 1000, 1.0)
-    return await fetch_cluster(environment.dialer, urls, step_seconds=step_seconds, log=environment.log)
+    if own is None and config.initial_cluster_state == "existing":
+        step_seconds = PeerTimeouts.of(config).response_seconds
+    return StatementFetcher(
+        dialer=environment.dialer,
+        identity=None if own is None else PeerIdentity(own.member_id, own.cluster_id, *_VERSIONS),
+        step_seconds=step_seconds,
+        lookup_seconds=LOOKUP_SECONDS if own is None else step_seconds,
+        log=environment.log,
+    )
 
 
-async def _check_earlier_bootstrap(config: MemberConfig, environment: Environment) -> Joining | None:
-    """Prevent a member that has lost its data from bootstrapping, and voting, as if it were new.
-
-    If a replacement member was added at the same address, join as that member. This lets a systemd unit or a pod keep
-    its original flags.
-    """
-    members = initial_members(config)
-    own = own_member(config, members)
-    # Any one peer may lag behind the change that matters, so the decision rests on all that respond.
-    clusters = []
-    for url in (url for member in members if member.id != own.id for url in member.peer_urls):
-        cluster = await _probe(config, environment, [url])
-        if cluster is not None and _is_own_cluster(cluster, own, members):
-            _refuse_etcd(cluster, url)
-            clusters.append(cluster)
-    if not clusters:
-        return None
-    joining = find_successor(config, own, clusters[0].cluster_id, [cluster.members for cluster in clusters])
-    if joining is not None:
-        environment.log.info("this member was replaced; rejoining the cluster", member_id=f"{joining.own.id:x}")
-    return joining
+async def ask_peers(config: MemberConfig, environment: Environment, directory: Directory | None) -> list[Statement]:
+    """Return the statements of the peers that respond in time. May raise `ConfigError` on a first start."""
+    if directory is None:
+        await check_initial_cluster(config, resolve=environment.resolve, log=environment.log)
+    fetcher = make_statement_fetcher(config, environment, directory and directory.own)
+    return await fetcher.fetch_all(urls_to_ask(config, directory), partial(is_conclusive, directory))
 
 
-def _is_own_cluster(cluster: RemoteCluster, own: Member, members: Sequence[Member]) -> bool:
-    if not any(one.client_urls for one in cluster.members):
-        return False  # the peer is still starting and may not have applied the initial membership
-    has_same_id = cluster.cluster_id == compute_cluster_id([one.id for one in members])
-    return has_same_id or has_same_addresses(own, members, cluster.members)
+async def decide_start(
+    config: MemberConfig, environment: Environment, directory: Directory | None, peers: Sequence[Statement]
+) -> Decision:
+    """Call `decide`. Peer URLs are compared as text first, because host names may not be resolvable yet."""
+    decision = decide(config, directory, peers, {})
+    if not (isinstance(decision, Refusal) and counts_as_empty(config, directory, peers)):
+        return decision
+    hosts = {host for peer in peers for host in hosts_to_resolve(config, peer.members)}
+    addresses = await resolve_hosts(hosts, resolve=environment.resolve, log=environment.log)
+    return decide(config, directory, peers, addresses)

@@ -46,7 +46,7 @@ class OwnAddress:
         if (own := self._own()) is None:  # it is joining, and the cluster has just matched its flags
             task_status.started()
             return
-        check_name(self._config, own, members, self._log)
+        check_name(self._config, own, self._log)
         # A copy of a single-member cluster disturbs no other process.
         is_unique = len(members) == 1 or await self._answers()
         task_status.started()

@@ -27,6 +27,7 @@ Version = tuple[int, int]
 _OLDEST: Final = b"2.0.0"
 _NEWEST_REQUEST_BEFORE: Final = 51
 _REPORT_NUMBERS_MIN: Final = 6
+_REPORT_NUMBERS: Final = 9
 _PEER_URLS_MAX: Final = 16
 _REQUEST_DIGITS_MAX: Final = 10
 
@@ -87,17 +88,18 @@ def read_headers(fields: Mapping[bytes, bytes]) -> PeerHeaders:
 
 
 def write_report(report: Report) -> tuple[bytes, bytes]:
-    return b"X-History", b" ".join(b"%x" % number for number in (report.witnessed, *report.claim))
+    numbers = (report.witnessed, *report.claim, report.directory_id, report.recorded)
+    return b"X-History", b" ".join(b"%x" % number for number in numbers)
 
 
 def read_report(fields: Mapping[bytes, bytes]) -> Report | None:
     """Parse the X-History header, or raise `BadHeader`. Later releases may append numbers."""
     if (value := fields.get(b"x-history")) is None:
         return None
-    numbers = [read_id(part, "X-History") for part in value.split()[: 1 + len(Claim._fields)]]
+    numbers = [read_id(part, "X-History") for part in value.split()[:_REPORT_NUMBERS]]
     if len(numbers) < _REPORT_NUMBERS_MIN:
         raise BadHeader(f"X-History: expected {_REPORT_NUMBERS_MIN} numbers, got {value[:40]!r}")
-    return Report(Claim(*numbers[1:]), numbers[0])
+    return Report(Claim(*numbers[1:7]), numbers[0], *numbers[7:])
 
 
 def read_newest_request(fields: Mapping[bytes, bytes]) -> int:

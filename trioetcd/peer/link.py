@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from http import HTTPStatus
 from typing import Final
 
 import trio
@@ -189,7 +190,9 @@ class Link:
             raise self.refused(PeerRefused(response.status, text))
 
     def refused(self, refusal: PeerRefused) -> PeerRefused:
-        """Notify the handler if `refusal` means that this member was removed. Return `refusal` for raising."""
+        """Notify the handler if `refusal` means that this member was removed or is foreign. Return it for raising."""
+        if refusal.status == HTTPStatus.PRECONDITION_FAILED:
+            self.handler.refused_by(self.peer_id)
         if refusal.reports_removal:
             if (held_back := self.throttle.admit(("removed", self.peer_id))) is not None:
                 self.log.error(

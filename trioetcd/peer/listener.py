@@ -10,6 +10,7 @@
     POST /members/replace/STEP              only with --auto-replace (see `replacement`)
     GET  /members/hashkv                    the store's hash at the revision in the JSON body
     GET  /members/overview                  this member's status, for other members' dashboards
+    GET  /members/standing                  this member's statement; POST also judges the sender's (see `statements`)
     GET  /downgrade/enabled                 `true` or `false`
     POST /leases{,/internal,/batch}         keep-alives and TTL queries; leader only (see `leases`)
 
@@ -100,7 +101,7 @@ Serve = Callable[[Exchange], Awaitable[Reply | None]]
 
 
 class PeerRoute(NamedTuple):
-    """A path and its handler. With `has_rest`, the path is followed by one variable segment."""
+    """A path, its methods as in an Allow header, and its handler. With `has_rest`, one variable segment follows."""
 
     path: str
     method: str
@@ -228,7 +229,7 @@ class PeerListener:
         if route is None:
             reason = b"invalid path\n" if request.path.startswith("/raft/stream/") else b"404 page not found\n"
             return Reply(404, reason, (_TEXT, (b"X-Content-Type-Options", b"nosniff")))
-        if request.method != route.method:
+        if request.method not in route.method.split(", "):
             return Reply(405, b"Method Not Allowed\n", (_TEXT, (b"Allow", route.method.encode())))
         try:
             return await route.serve(Exchange(request, connection, guard, rest))

@@ -76,6 +76,9 @@ class RaftHandler(Protocol):
     def removed_by(self, member_id: int) -> None:
         """Handle a peer's report that the local member has been removed."""
 
+    def refused_by(self, member_id: int) -> None:
+        """Report that the process at a peer's address takes the local member for one of another cluster."""
+
     def open_snapshot(self, message: Message) -> SnapshotSource:
         """Open the data to send for a SNAP message."""
         ...

@@ -34,7 +34,7 @@ async def fetch_cluster(
     for url in urls:
         try:
             with step_timeout(step_seconds, "connecting"):
-                cluster = await _fetch(dialer, url)
+                cluster = await fetch_members(dialer, url)
         except (*NETWORK_ERRORS, BadMembers, BadHeader) as error:
             log.info("could not fetch the member list from a peer", url=url, reason=describe(error))
             continue
@@ -43,7 +43,7 @@ async def fetch_cluster(
     return None
 
 
-async def _fetch(dialer: Dialer, url: str) -> RemoteCluster | None:
+async def fetch_members(dialer: Dialer, url: str) -> RemoteCluster | None:
     """Query one peer. Return None if it lists no members."""
     response = await get(dialer, url, "/members")
     if response.status != HTTPStatus.OK:

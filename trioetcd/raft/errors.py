@@ -24,7 +24,7 @@ class StepPeerNotFound(RaftError):
 
 
 class ForeignLog(RaftError):
-    """A follower has committed past the end of the leader's log, so their histories differ. Drop the response."""
+    """A follower has committed an entry that the leader lacks, so their histories differ. Drop the message."""
 
 
 class ConfChangeRefused(RaftError):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from trioetcd.raft.core import Core
+from trioetcd.raft.errors import ForeignLog
 from trioetcd.raft.forwarding import note_heartbeat
 from trioetcd.raft.membership import restore_configuration
 from trioetcd.raft.types import FOLLOWER, HEARTBEAT_RESP, Message, MessageType, Snapshot
@@ -24,6 +25,8 @@ def handle_append(core: Core, message: Message) -> None:
         if not is_commit_notice:
             core.acknowledge_append(message.from_, last_new)
         return
+    if message.index == committed:  # a rejection would make the leader repeat the same probe immediately, forever
+        raise ForeignLog(f"entry {committed} has term {message.log_term}, but this member has committed another")
     hint, hint_term = log.find_conflict_by_term(min(message.index, log.last_index()), message.log_term)
     core.send(
         Message(

@@ -348,6 +348,7 @@ class StateMachine:
             raise AssertionError(f"entry {index} cannot be applied before the standby has installed its snapshot")
         if term != before.term:
             self.lineage.end_branch(term=before.term, revision=self.store.revision)
+            self.lineage.begin_term(term, index)
         self.applied = make(AppliedPosition, (index, term, before.conf_state))
 
     def _run(self, request: RaftRequest) -> object:

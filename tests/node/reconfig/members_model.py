@@ -20,7 +20,7 @@ from tests.storage.applying import do
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.node.reconfig.changes import Reconfiguration
 from trioetcd.node.reconfig.check import HEALTH_SECONDS, ReconfigCheck
-from trioetcd.node.startup.force_new_cluster import members_at_end
+from trioetcd.node.startup.log_end import read_log_end
 from trioetcd.parking import Signal
 from trioetcd.raft import encode_conf_change
 from trioetcd.raft.types import ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState
@@ -265,7 +265,7 @@ class Scenario:
 
     def force(self) -> None:
         """`--force-new-cluster` finds the members from an older database and the WAL."""
-        found = members_at_end(WalContents(b"", HardState(), self.wal), StateMachine.open(engine=self.durable))
+        found = read_log_end(WalContents(b"", HardState(), self.wal), StateMachine.open(engine=self.durable)).members
         assert {one.id: one for one in found} == self.model.members, f"a forced start found the wrong members: {found}"
 
     def restore(self) -> None:

@@ -1,10 +1,12 @@
-"""Writes to a simulated cluster, and collects its members' logs."""
+"""Writes to a simulated cluster, and observes its members."""
 
 from __future__ import annotations
 
 import structlog
+import trio
 from structlog.testing import LogCapture
 
+from trioetcd.client import EtcdError
 from trioetcd.testing.cluster import MemoryCluster
 
 
@@ -19,6 +21,19 @@ class Logs(LogCapture):
 async def write(member, count=5):
     for number in range(count):
         await member.client.put(f"{number}", "value")
+
+
+async def is_serving(member):
+    """Return whether the member responds to a linearizable read."""
+    if not member.is_running:
+        return False
+    with trio.move_on_after(10):
+        try:
+            await member.client.get("0")
+        except EtcdError:
+            return False
+        return True
+    return False
 
 
 async def follower_of(cluster):

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 import structlog
-import trio
 from structlog.testing import LogCapture
 from trio.testing import MockClock
 
+from tests.node.remedies import error_of
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
@@ -32,10 +32,7 @@ async def test_a_sole_surviving_member_forms_a_new_cluster_that_accepts_new_memb
         assert (await survivor.client.get("", prefix=True, count_only=True)).count == 31
         (alone,) = (await survivor.client.member_list()).members
         assert (alone.ID, alone.name) == (survivor.id, survivor.name)
-        await lost[0].start()
-        await trio.sleep(30)
-        assert not lost[0].parts.leadership.has_leader
-        await lost[0].stop()
+        assert "was started with --force-new-cluster, which removed this member" in await error_of(lost[0])
         cluster.members = (survivor,)
         added = await cluster.add_member(through=survivor.client)
         # The unit file still has the flag: the new member stays.

@@ -17,9 +17,10 @@ from tests.harness.mistakes import (
     set_disk,
     try_start,
 )
-from tests.node.startup.observing import Logs, follower_of, write
+from tests.node.remedies import error_of
+from tests.node.startup.observing import Logs, follower_of, is_serving, write
 from trioetcd.api import messages as m
-from trioetcd.client import EtcdError
+from trioetcd.config import StartRefused
 from trioetcd.raft import LogLost
 from trioetcd.testing.cluster import MemoryCluster
 
@@ -29,23 +30,16 @@ def logs():
     return Logs()
 
 
-async def is_serving(member):
-    with trio.move_on_after(10):
-        try:
-            await member.client.get("0")
-        except EtcdError:
-            return False
-        return True
-    return False
-
-
 async def test_forcing_a_stale_follower_leaves_the_majority_serving(autojump_clock, logs):
     async with logs.cluster() as cluster:
         stale, leader = await follower_of(cluster)
         await stale.stop()
         await write(leader)
         stale.config = replace(stale.config, force_new_cluster=True)
+        cluster.isolate(stale)
         await stale.start()
+        await stale.client.put("forced", "1")
+        cluster.heal()
         await trio.sleep(30)
         for member in cluster.others(stale):
             assert member.is_running
@@ -91,7 +85,10 @@ async def test_one_restored_member_is_refused_by_the_others(autojump_clock, logs
         snapshot = await save_snapshot(leader, tmp_path)
         await restored.stop()
         restore_member(restored, snapshot, bump=bump)
+        assert "this member was restored from a snapshot, and the other was not" in await error_of(restored)
+        cluster.isolate(restored)
         await restored.start()
+        cluster.heal()
         await trio.sleep(10)
         await write(leader)
         assert not restored.parts.leadership.has_leader
@@ -204,10 +201,9 @@ async def test_a_rolled_back_member_stops_even_after_an_election(autojump_clock,
         (successor,) = set(cluster.running) - {leader}
         await leader.client.call(m.MoveLeaderRequest(targetID=successor.id))
         set_disk(victim, old)
-        for _ in range(2):
-            await try_start(victim)
-            await trio.sleep(5)
-            assert isinstance(failure_of(victim), LogLost)
+        for kind in (LogLost, StartRefused):
+            assert "missing acknowledged entries" in await error_of(victim)
+            assert isinstance(failure_of(victim), kind)
         await write(successor)
 
 

@@ -1,10 +1,12 @@
 """Random operator mistakes on random members: wiping, copying, rolling back, forcing and restoring with any options.
 
-A member is *intact* until a mistake is made on it. Three rules must hold after every round:
+Unlike `tests/starts`, it has up to five members, several rounds of mistakes, snapshots and irregular timing. A member
+is *intact* until a mistake is made on it. After every round, clients check the promise in GUARANTEES.md:
 
-1. Different histories never serve as one cluster: the members that receive a write hold identical data.
-2. A healthy majority never stops: intact members keep running, and accept writes if they are a majority.
-3. No data is discarded without confirmation: an intact member keeps every key that it has had.
+1. Two histories serve only if each has a write of its own, and both report the conflict.
+2. A history lacks a write that a running member has only after a restore or a force, or as a reported conflict.
+3. A member keeps every key that it has served, until the next mistake is made on it.
+4. An intact majority serves, unless a forced member has taken over.
 
 Run more seeds with `python -m tests.harness.seeds tests.node.startup.test_random_mistakes:run_seed`.
 """
@@ -13,9 +15,8 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from contextlib import suppress
 from dataclasses import replace
-from itertools import count
+from itertools import permutations
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -24,16 +25,13 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.harness.mistakes import clone, copy_disk, failure_of, restore_member, save_snapshot, set_disk, try_start
+from tests.harness.mistakes import clone, copy_disk, restore_member, save_snapshot, set_disk, try_start
 from tests.harness.seeds import run_seeds
-from trioetcd.client import EtcdError
-from trioetcd.config import StartRefused
-from trioetcd.raft import LogLost
-from trioetcd.storage.mvcc.records import decode_record
+from tests.starts.clients import Clients
 from trioetcd.testing.cluster import MemoryCluster
 
 MISTAKES = ("wipe", "roll_back", "copy", "force", "force_stale", "restore")
-SETTLE_SECONDS = 6
+SETTLE_SECONDS = 8
 
 
 class Scenario:
@@ -43,8 +41,10 @@ class Scenario:
         self.clones = []
         self.disks = {one: [] for one in cluster.members}
         self.snapshots = []
-        self.kept = {one: set() for one in cluster.members}
-        self.numbers = count()
+        self.clients = Clients(list(cluster.members))
+        self.kept = {}
+        self.deliberate = set()  # the members that were restored or forced, or have served with one that was
+        self.is_taken_over = False
         self.steps = []
 
     async def run(self):
@@ -61,7 +61,8 @@ class Scenario:
         for one, disks in self.disks.items():
             disks.append(copy_disk(one))
         for _ in range(self.random.randint(0, 8)):
-            await member.client.put(f"key {next(self.numbers)}", "value")
+            await member.client.put(key := f"key-{next(self.clients.numbers):03}", "value")
+            self.clients.acknowledged[key] = None
         if self.random.random() < 0.4:
             await member.kill()
             await member.start()
@@ -74,7 +75,7 @@ class Scenario:
         random, members = self.random, self.cluster.members
         victims = random.sample(members, random.choice([1, 1, 2, random.randint(1, len(members))]))
         restarted = [one for one in members if one not in victims and random.random() < 0.3]
-        self.check_kept()
+        await self.check()
         for member in (*victims, *restarted):
             if not member.is_down:  # a crash would make an intact member forget that its last entries are committed
                 await (member.kill() if member in victims else member.stop())
@@ -83,6 +84,9 @@ class Scenario:
             mistake = shared or random.choice(MISTAKES)
             member.config = replace(member.config, force_new_cluster=False)
             getattr(self, mistake)(member)
+            self.kept.pop(members.index(member), None)
+            if mistake in ("force", "force_stale", "restore"):
+                self.deliberate.add(members.index(member))
             self.steps.append(f"{mistake} {member.name}")
         self.intact = [one for one in self.intact if one not in victims]
         for member in random.sample([*victims, *restarted], len(victims) + len(restarted)):
@@ -95,6 +99,9 @@ class Scenario:
             self.steps.append(f"clone {original.name}")
             number = len(self.clones) + 1
             self.clones.append(clone(self.cluster, original, f"clone{number}", f"10.0.1.{number}"))
+            self.clients.members.append(self.clones[-1])
+            if self.clients.members.index(original) in self.deliberate:
+                self.deliberate.add(len(self.clients.members) - 1)
             self.nursery.start_soon(try_start, self.clones[-1])
             await trio.sleep(1)
 
@@ -117,44 +124,29 @@ class Scenario:
     def restore(self, member):
         restore_member(member, self.random.choice(self.snapshots), bump=self.random.choice([0, 0, 1000]))
 
-    # -- rules
+    # -- the promise
 
     async def check(self):
-        everyone = [*self.cluster.members, *self.clones]
-        for member in everyone:
-            assert isinstance(failure_of(member), StartRefused | LogLost | None), f"{member.name}: {member.failure!r}"
-        written = {}
-        async with trio.open_nursery() as nursery:
-            for member in everyone:
-                nursery.start_soon(self.try_write, member, written)
-        await trio.sleep(1)
-        running = [one for one in everyone if one.is_running]
-        for member, key in written.items():
-            hashes = {one.name: one.parts.machine.store.hash_kv() for one in running if key in keys_of(one)}
-            assert len(set(hashes.values())) == 1, f"a write to {member.name} reached different histories: {hashes}"
-        for member in self.intact:
-            assert member.is_running, f"{member.name} has stopped: {member.failure!r}"
-            is_majority = 2 * len(self.intact) > len(self.cluster.members)
-            assert member in written or not is_majority, f"{member.name} does not accept writes"
-        self.check_kept()
-
-    async def try_write(self, member, written):
-        key = f"key {next(self.numbers)}"
-        if member.is_running:
-            with trio.move_on_after(5), suppress(EtcdError):
-                await member.client.put(key, "value")
-                written[member] = key
-
-    def check_kept(self):
-        for member in self.intact:
-            keys = keys_of(member)
-            assert keys >= self.kept[member], f"{member.name} has lost {self.kept[member] - keys}"
-            self.kept[member] = keys
-
-
-def keys_of(member):
-    store = member.parts.machine.store
-    return {decode_record(raw).key.decode() for _, raw in store.records(1, store.revision)}
+        sight, size = await self.clients.look("round"), len(self.cluster.members)
+        # A copy of a single-member cluster at a new address is a cluster of its own, and clients do not use it.
+        sides = [side for side in sight.sides if side[0] < size]
+        for side, other in permutations(sides, 2):
+            assert sight.serving[side[0]] - sight.fresh - sight.serving[other[0]], f"{side} serves beside {other}"
+            assert sight.reporting.intersection(side), f"{side} does not report its conflict with {other}"
+        for side in sides:
+            if self.deliberate.intersection(side):
+                self.deliberate.update(side)
+                self.is_taken_over |= len(side) == 1
+            elif not sight.reporting.intersection(side):
+                held = set().union(*(sight.holding[place] for place in sight.running if place < size))
+                lost = held.intersection(sight.acknowledged) - sight.serving[side[0]]
+                assert not lost, f"{side} serves without {sorted(lost)}"
+        for place, keys in self.kept.items():
+            assert sight.holding[place] >= keys, f"member {place} has lost {sorted(keys - sight.holding[place])}"
+        self.kept |= sight.serving
+        if 2 * len(self.intact) > size and not self.is_taken_over:
+            silent = [one.name for one in self.intact if self.cluster.members.index(one) not in sight.serving]
+            assert not silent, f"{silent} do not serve"
 
 
 async def _run(seed, directory):

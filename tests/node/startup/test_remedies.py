@@ -32,7 +32,7 @@ from trioetcd.cli.member import serve
 from trioetcd.config import ConfigError, InitialMember, StartRefused, parse_url
 from trioetcd.node.startup import ownership
 from trioetcd.node.startup.ownership import RESTORING
-from trioetcd.peer import bootstrapping
+from trioetcd.peer import statements
 from trioetcd.testing.cluster import MemoryCluster
 
 WAL = Path("/data/member/wal")
@@ -56,7 +56,17 @@ def with_older_wal(member, older):
 
 @pytest.mark.parametrize(
     "state",
-    ["wiped", "damaged WAL", "lost database", "older WAL", "another's directory", "forced", "restored", "rolled back"],
+    [
+        "wiped",
+        "damaged WAL",
+        "lost database",
+        "older WAL",
+        "another's directory",
+        "forced",
+        "restored",
+        "restored while apart",
+        "rolled back",
+    ],
 )
 async def test_member_replace(autojump_clock, tmp_path, state):
     logs = Logs()
@@ -75,10 +85,15 @@ async def test_member_replace(autojump_clock, tmp_path, state):
             "another's directory": partial(set_disk, member, copy_disk(leader)),
             "forced": partial(setattr, member, "config", replace(member.config, force_new_cluster=True)),
             "restored": partial(restore_member, member, snapshot),
+            "restored while apart": partial(restore_member, member, snapshot),
             "rolled back": partial(set_disk, member, older),
         }[state]()
-        if state in ("forced", "restored"):
+        if state in ("forced", "restored while apart"):
+            cluster.isolate(member)
             await member.start()
+            if state == "forced":  # without a write of its own, it would stop
+                await write(member)
+            cluster.heal()
             await trio.sleep(10)
             message = logs.of(leader, "refusing a peer")[0]["remedy"]
             await member.stop()
@@ -333,7 +348,7 @@ async def test_listing_a_running_member(autojump_clock):
 
 
 async def test_creating_a_cluster_instead_of_joining_etcd(autojump_clock, monkeypatch):
-    fetch = bootstrapping.fetch_cluster
+    fetch = statements.fetch_members
 
     async def fetch_from_etcd(*args, **options):
         found = await fetch(*args, **options)
@@ -341,7 +356,8 @@ async def test_creating_a_cluster_instead_of_joining_etcd(autojump_clock, monkey
 
     async with MemoryCluster(1) as cluster:
         member = cluster.new_member(await cluster.call_member_add(is_learner=True))
-        monkeypatch.setattr(bootstrapping, "fetch_cluster", fetch_from_etcd)
+        monkeypatch.setattr(statements, "fetch_members", fetch_from_etcd)
+        monkeypatch.setattr(statements, "STATEMENT_PATH", "/unknown")
         assert "create a new cluster instead" in await error_of(member)
         own = member.config.initial_cluster[-1:]
         member.config = replace(member.config, initial_cluster=own, initial_cluster_state="new")

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from io import BufferedIOBase
+from itertools import combinations
 from pathlib import Path
 
 import click
@@ -20,14 +21,17 @@ from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.config import LogConfig
 from trioetcd.log import make_logger, open_sink
 from trioetcd.migration.importing import import_source
+from trioetcd.node.startup.inspection import require_one_history
 from trioetcd.node.startup.ownership import OWN_NAME, owner_of
 from trioetcd.node.startup.restore import require_empty
 from trioetcd.storage.etcd_files.bolt_writer import META_BYTES, BoltWriter
 from trioetcd.storage.etcd_files.membership import members_of, never_had_leader
-from trioetcd.storage.etcd_files.source import open_source
-from trioetcd.storage.etcd_files.state import engine_pairs
+from trioetcd.storage.etcd_files.source import Source, open_source
+from trioetcd.storage.etcd_files.state import engine_pairs, position
 from trioetcd.storage.etcd_files.state_writer import database_pages
 from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.storage.identity.claims import claim_of, contradiction
+from trioetcd.storage.identity.lineage import Record
 from trioetcd.storage.legacy_snapshots import BackupSummary, is_former, read_pairs, summarize
 from trioetcd.storage.machine import StateMachine
 
@@ -54,7 +58,7 @@ def import_files(
                 raise click.ClickException(f"{path} belongs to trioetcd, not etcd: use `trioetcd utl export`")
             opened = open_source(path, wal_directory=wal_directory, check_hash=not skip_hash_check)
             sources[path] = stack.enter_context(opened)
-        _require_one_cluster({path: source.log.cluster_id for path, source in sources.items()})
+        _require_one_history(sources)
         path, source = max(sources.items(), key=lambda item: item[1].last_entry)
         if path.is_dir():
             log.info("importing the most up-to-date data directory", path=str(path), last_index=source.last_entry[1])
@@ -75,10 +79,16 @@ def _check_sources(paths: Sequence[Path], wal_directory: Path | None) -> None:
         raise click.ClickException("multiple sources must all be data directories, each with its WAL in member/wal")
 
 
-def _require_one_cluster(cluster_ids: Mapping[Path, int]) -> None:
-    if len(set(cluster_ids.values())) > 1:
-        listed = ", ".join(f"{path} ({cluster_id:x})" for path, cluster_id in cluster_ids.items())
+def _require_one_history(sources: Mapping[Path, Source]) -> None:
+    """Etcd stores no identity, so only its cluster ID and the order of applied entries can tell histories apart."""
+    if len({one.log.cluster_id for one in sources.values()}) > 1:
+        listed = ", ".join(f"{path} ({one.log.cluster_id:x})" for path, one in sources.items())
         raise click.ClickException(f"the data directories belong to different clusters: {listed}")
+    applied = {path: position(one.database) for path, one in sources.items()}
+    claims = {path: claim_of(Record(), term=one.term, applied=one.index) for path, one in applied.items()}
+    for one, other in combinations(claims, 2):
+        if (reason := contradiction(claims[one], Record(), claims[other])) is not None:
+            raise click.ClickException(f"{one} and {other} have different histories, so import only one: {reason}")
 
 
 def with_progress_bar(stream: Iterable[bytes], size_bytes: int) -> Iterable[bytes]:
@@ -129,14 +139,13 @@ def salvage_files(paths: Sequence[Path], target: Path, *, wal_directory: Path | 
 
 
 def _most_up_to_date(directories: Sequence[Path]) -> Path:
-    cluster_ids, last_entries = {}, {}
+    survivors = []
     for directory in directories:
         member = stopped_member(directory)
         with member.held(), suggesting_salvage(member):
-            wal = member.read_log()
-        cluster_ids[directory], last_entries[directory] = wal.cluster_id, (wal.last_term, wal.last_index)
-    _require_one_cluster(cluster_ids)
-    return max(directories, key=last_entries.__getitem__)
+            survivors.append(member.read_survivor(member.read_log()))
+    require_one_history(survivors)
+    return max(survivors, key=lambda one: one.rank).data_dir
 
 
 def write_snapshot(pairs: Iterable[tuple[bytes, bytes]], file: BufferedIOBase) -> None:

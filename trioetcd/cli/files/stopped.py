@@ -8,7 +8,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from itertools import count
 from pathlib import Path
-from typing import NamedTuple
 
 import click
 
@@ -17,15 +16,12 @@ from trioetcd.cli.files.errors import explained, in_use
 from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.config import LogConfig, StartRefused
 from trioetcd.log import make_logger, open_sink
-from trioetcd.node.startup.force_new_cluster import NOTE, lineage_at_end, members_at_end
-from trioetcd.node.startup.inspection import StoppedLog, StoppedMember
+from trioetcd.node.startup.force_new_cluster import NOTE
+from trioetcd.node.startup.inspection import StoppedMember, Survivor, require_one_history
 from trioetcd.raft import decode_conf_change
 from trioetcd.raft.types import Entry, EntryType
 from trioetcd.storage.engine.closed_copy import CopyFailed
 from trioetcd.storage.filesystem import DirectoryInUse, ReadOnlyFileSystem
-from trioetcd.storage.identity.claims import seeds_differ
-from trioetcd.storage.identity.lineage import Record
-from trioetcd.storage.members import Member
 from trioetcd.storage.requests import decode_proposal
 from trioetcd.storage.wal import WalDamage
 
@@ -76,16 +72,6 @@ def check(directory: Path, wal_dir: Path | None) -> None:
 # -- recover
 
 
-class _Candidate(NamedTuple):
-    """A surviving member from which the cluster could be recovered."""
-
-    data_dir: Path
-    log: StoppedLog
-    members: tuple[Member, ...]
-    revision: int
-    lineage: Record
-
-
 @click.command("recover")
 @click.argument("directories", nargs=-1, required=True, type=click.Path(path_type=Path))
 @explained()
@@ -101,7 +87,7 @@ def recover(directories: Sequence[Path]) -> None:
         click.echo(escape_line(line))
 
 
-def _candidate(directory: Path, stack: ExitStack) -> _Candidate:
+def _candidate(directory: Path, stack: ExitStack) -> Survivor:
     member = stopped_member(directory)
     stack.enter_context(member.held())
     if not (wal := directory / "member" / "wal").exists():
@@ -112,39 +98,29 @@ def _candidate(directory: Path, stack: ExitStack) -> _Candidate:
         )
     with suggesting_salvage(member):
         log = member.read_log()
-    with member.open_state(log) as machine:
-        members, lineage = members_at_end(log.contents, machine), lineage_at_end(log.contents, machine)
-        return _Candidate(directory, log, members, machine.store.revision, lineage)
+    return member.read_survivor(log)
 
 
-def _advice(candidates: Sequence[_Candidate]) -> Iterator[str]:
-    clusters = {one.log.cluster_id for one in candidates}
-    if len(clusters) > 1:
-        names = ", ".join(f"{one.data_dir} of {one.log.cluster_id:x}" for one in candidates)
-        raise click.ClickException(f"the data directories belong to different clusters: {names}")
-    lineages = [one.lineage for one in candidates]
-    if seeds_differ(*lineages) or len({one.origin for one in lineages} - {0}) > 1:
-        names = ", ".join(f"{one.data_dir} has {one.lineage.origin or one.lineage.seed:x}" for one in candidates)
-        raise click.ClickException(
-            f"the data directories have different histories ({names}), because some were wiped, restored or forced: "
-            "run this command on each history's directories separately"
-        )
+def _advice(candidates: Sequence[Survivor]) -> Iterator[str]:
+    require_one_history(candidates)
     for one in candidates:
-        own = next((each for each in one.members if each.id == one.log.member_id), None)
+        own = next((each for each in one.own.members if each.id == one.log.member_id), None)
         yield (
             f"{one.data_dir}: member {one.log.member_id:x} {own.name if own else '(removed from the cluster)'}, "
             f"entries up to {one.log.last_index} of term {one.log.last_term}, committed "
             f"{one.log.contents.hard_state.commit}, database at revision {one.revision}"
         )
-    remaining = [one for one in candidates if any(each.id == one.log.member_id for each in one.members)]
+        if one.mark is not None:
+            yield f"  It starts only with --force-new-cluster, because {one.mark}"
+    remaining = [one for one in candidates if any(each.id == one.log.member_id for each in one.own.members)]
     if not remaining:
         raise click.ClickException(
             "none of these members belongs to the cluster according to its own log, so none can be started: save the "
             "data with `trioetcd utl export DIRECTORY FILE`, and restore that snapshot"
         )
-    best = max(remaining, key=lambda one: (one.log.last_term, one.log.last_index))
-    voters = {one.id: one for one in best.members if not one.is_learner}
-    surviving = voters.keys() & {one.log.member_id for one in remaining}
+    best = max(remaining, key=lambda one: one.rank)
+    voters = {one.id: one for one in best.own.members if not one.is_learner}
+    surviving = voters.keys() & {one.log.member_id for one in remaining if one.mark is None}
     yield ""
     yield f"The voters of the cluster: {', '.join(f'{one.name} ({one.id:x})' for one in voters.values())}."
     if 2 * len(surviving) > len(voters):

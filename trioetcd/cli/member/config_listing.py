@@ -9,12 +9,12 @@ from typing import Final
 
 import click
 
-from trioetcd.cli.member.serve import has_log
 from trioetcd.config import ConfigError
 from trioetcd.config.build import member_config
 from trioetcd.config.flag import Flag, Kind
 from trioetcd.config.flags import SECTIONS
 from trioetcd.config.sources import Settings, look_up
+from trioetcd.production.first_start import has_log
 
 _PLAIN: Final = re.compile(r"[A-Za-z0-9/._][A-Za-z0-9/._:=+-]*")
 """Matches values that need no quotes in YAML."""

@@ -10,11 +10,12 @@ from typing import Any, Final
 import trio
 
 from trioetcd.cli.ctl.settings import credentials_of, tls_of
-from trioetcd.cli.member.serve import has_log, run_production_member, serve_production
+from trioetcd.cli.member.serve import run_production_member, serve_production
 from trioetcd.client import Tls
 from trioetcd.config import MemberConfig
 from trioetcd.join.member import Cluster, run_joining
 from trioetcd.log import Logger
+from trioetcd.production.first_start import has_log
 
 _LOGIN_HINT: Final = "use --user NAME:PASSWORD, or the --cacert, --cert and --key of a user with the root role"
 

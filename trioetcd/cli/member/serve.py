@@ -36,6 +36,7 @@ from trioetcd.node.background.file_descriptors import (
     raise_descriptor_limit,
 )
 from trioetcd.production.clock import PlainClock
+from trioetcd.production.first_start import has_log
 
 _START_ERRNOS: Final = frozenset(
     {
@@ -117,17 +118,6 @@ def _convert_etcd_directory(config: MemberConfig, log: Logger) -> None:
         from trioetcd.cli.files.conversion import convert_in_place  # noqa: PLC0415 # rarely needed
 
         convert_in_place(config, OsFileSystem(), log)
-
-
-def has_log(directory: Path) -> bool:
-    """Return True if the directory contains a WAL."""
-    from trioetcd.storage.filesystem import OsFileSystem  # noqa: PLC0415 # rarely needed
-    from trioetcd.storage.wal import WalDamage, WriteAheadLog  # noqa: PLC0415 # as above
-
-    try:
-        return WriteAheadLog.exists(OsFileSystem(), directory)
-    except (WalDamage, PermissionError):
-        return True  # startup will report the problem
 
 
 def _run_until_stopped(

@@ -49,10 +49,11 @@ class Publisher:
         self._published = trio.Event()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Publish, retrying until it succeeds, then wait for the cluster version to be set."""
+        """Publish, retrying until it succeeds, then wait for the cluster version and the record of the directory."""
         task_status.started()
         await self._publish()
-        while self._machine.members.cluster_version is None:
+        machine = self._machine
+        while machine.members.cluster_version is None or self._member_id not in machine.lineage.record.directories:
             await self._wait_applied(self._machine.applied.index + 1)
         self._published.set()
 

@@ -1,9 +1,9 @@
-"""Proposes the origin and each leader's branch.
+"""Proposes the origin, each leader's branch, and this member's directory ID.
 
 The origin must be drawn only once, or members would refuse each other. A member that ran an earlier release may have
 skipped its announcement. So a leader draws one only if it has applied the group's entire log in this process, or if
 every other member has applied all earlier terms and reports that it has none. A member that lacks the origin that
-another reports announces that one again.
+another reports announces that one again. For the same reason, a member repeats its directory ID if a peer lacks it.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from trioetcd.log import Logger
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.protocols import Transport
+from trioetcd.node.standing.reports import Standing
 from trioetcd.storage.identity.claims import BLANK, contradiction
 from trioetcd.storage.identity.history import Cause
 from trioetcd.storage.identity.lineage import Announcement
@@ -39,6 +40,8 @@ class Announcer:
         self,
         *,
         machine: StateMachine,
+        directory_id: int,
+        standing: Standing,
         transport: Transport,
         leadership: Leadership,
         proposals: Proposals,
@@ -46,6 +49,8 @@ class Announcer:
         log: Logger,
     ) -> None:
         self._machine = machine
+        self._directory = (leadership.member_id, directory_id)
+        self._standing = standing
         self._transport = transport
         self._leadership = leadership
         self._proposals = proposals
@@ -55,6 +60,7 @@ class Announcer:
         self._complete = machine.lineage if machine.applied.index == machine.lineage.record.seed_index else None
         self._drawn = Announcement(term=0)  # repeated until it is applied, since an earlier attempt may still commit
         self._opened_term = 0
+        self._recorded_index = 0  # an applied index at which this member's directory was recorded
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Check periodically and on every leader change, until cancelled."""
@@ -75,8 +81,16 @@ class Announcer:
         if self._leadership.is_leader and lineage.record.open_branch(term) is None:
             cause = Cause.RESYNC if self._opened_term == term else Cause.ELECTION
             self._opened_term = term
-            return Announcement(term, origin, draw_id(self._secrets), cause)
-        return Announcement(term, origin) if origin != lineage.record.origin else None
+            return Announcement(term, origin, draw_id(self._secrets), cause, directory=self._directory)
+        if origin != lineage.record.origin:
+            return Announcement(term, origin)
+        return Announcement(term, directory=self._directory) if self._is_directory_missing() else None
+
+    def _is_directory_missing(self) -> bool:
+        if self._leadership.member_id not in self._machine.lineage.record.directories:
+            return True
+        self._recorded_index = self._recorded_index or self._machine.applied.index
+        return self._standing.is_unrecorded_by_a_peer(self._recorded_index)
 
     def _missing_origin(self) -> int:
         """Return the origin that this member should announce, or 0 if it must wait."""
@@ -101,6 +115,8 @@ class Announcer:
             self._log.info("failed to announce the cluster's history; retrying", error=error.message)
             return False
         self._drawn = Announcement(term=0)
+        if announcement.directory is not None:
+            self._recorded_index = self._machine.applied.index
         if (origin := self._machine.lineage.record.origin) != before:
             self._log.info("set the identity of the cluster's history", history=f"{origin:x}")
         return True

@@ -4,13 +4,13 @@ Raft assumes that all members descend from one bootstrap and never lose an entry
 break both assumptions, and Raft then diverges silently. Members therefore exchange a `Report` whenever they connect,
 and every few seconds afterward:
 
-- A peer whose claim contradicts this member's (`storage/identity/claims.py`) is refused. Neither side stops, because
-  neither can know which history the operator wants. The side with a majority keeps serving.
+- A peer is refused if its claim contradicts this member's (`storage/identity/claims.py`), or if either member is on
+  another directory than the other has recorded. It becomes a suspect, and `survey.py` finds out which one must stop.
 - A member stops if a peer witnessed an entry in its log that is now missing. It has also forgotten its votes.
 - A member does not count votes while a peer has applied an entry that its own log lacks. Raft rules out such a win,
   unless the voters were wiped or rolled back, and then it would overwrite the only copy.
 
-Peers keep this evidence in memory, so a rollback goes unnoticed if all of them have restarted since.
+Peers keep what they witnessed in memory, so a rollback goes unnoticed if all of them have restarted since.
 """
 
 from __future__ import annotations
@@ -20,10 +20,12 @@ from typing import Final
 
 import trio
 
-from trioetcd.config import how_to_replace
 from trioetcd.log import Logger
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.membership import MembershipView
+from trioetcd.node.standing.conflicts import HOW_TO_CHOOSE, Conflicts
+from trioetcd.node.standing.rules import Stop
+from trioetcd.parking import Signal
 from trioetcd.raft import LogLost, RawNode
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import Message, MessageType
@@ -34,9 +36,14 @@ LEADERLESS_TIMEOUTS: Final = 10
 """After this many election timeouts without a leader, one peer's report of a removal is believed."""
 
 EVICTED: Final = "the peer was removed when this cluster was started with --force-new-cluster"
-HOW_TO_CHOOSE: Final = f"choose the history to keep, and stop each member of the other; then, {how_to_replace('NAME')}"
+PEER_MISPLACED: Final = "the peer runs on another data directory than the one that this cluster has recorded"
+OWN_MISPLACED: Final = "the peer has recorded another data directory for this member"
 
 _VOTES: Final = frozenset({MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP})
+
+
+class Yielded(Exception):
+    """The member must stop. The arguments are the fields of a `Stop`."""
 
 
 class Standing:
@@ -46,6 +53,7 @@ class Standing:
         self,
         *,
         machine: StateMachine,
+        directory_id: int,
         raw_node: RawNode,
         raft_log: MemoryStorage,
         leadership: Leadership,
@@ -54,33 +62,64 @@ class Standing:
         log: Logger,
     ) -> None:
         self._machine = machine
+        self._directory_id = directory_id
         self._raw_node = raw_node
         self._raft_log = raft_log
         self._leadership = leadership
         self._membership = membership
         self._leaderless_seconds = LEADERLESS_TIMEOUTS * election_timeout_seconds
         self._log = log
-        self._claims: dict[int, Claim] = {}  # each known peer's latest
+        self.conflicts = Conflicts(log)
+        self.has_suspects = Signal()
+        self._suspects: set[int] = set()
+        self._reports: dict[int, Report] = {}  # each known peer's latest
         self._witnessed: dict[int, int] = {}  # the highest committed index that each peer is known to have stored
-        self._foreign: set[int] = set()  # the peers whose claim contradicts `_judged`
+        self._foreign: set[int] = set()  # the peers whose report contradicts `_judged`
+        self._misplaced: dict[int, int] = {}  # the last unrecorded directory that was logged for each peer
         self._judged = machine.lineage.record
         self._furthest = 0  # the highest index that a peer of this history claims to have applied
         self._reporting_removal: set[int] = set()
-        self._loss: LogLost | None = None
-        self._is_lost = trio.Event()
+        self._verdict: LogLost | Yielded | None = None
+        self._has_verdict = trio.Event()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Raise `LogLost` as soon as a peer proves that this member was rolled back."""
+        """Raise `LogLost` as soon as a peer proves that this member was rolled back, or `Yielded` after `stop`."""
         task_status.started()
-        await self._is_lost.wait()
-        assert self._loss is not None
-        raise self._loss
+        await self._has_verdict.wait()
+        assert self._verdict is not None
+        raise self._verdict
+
+    def stop(self, stop: Stop) -> None:
+        self._end(Yielded(*stop))
+
+    @property
+    def is_stopping(self) -> bool:
+        return self._verdict is not None
+
+    def _end(self, verdict: LogLost | Yielded) -> None:
+        self._verdict = self._verdict or verdict
+        self._has_verdict.set()
+
+    def suspect(self, peer_id: int) -> None:
+        """Note that this member and the process at a peer's address refuse each other."""
+        if self._membership.knows(peer_id):
+            self._suspects.add(peer_id)
+            self.has_suspects.set()
+
+    def take_suspects(self) -> set[int]:
+        suspects, self._suspects = self._suspects, set()
+        return suspects
 
     # -- reports
 
     def report_for(self, peer_id: int) -> Report:
-        own = self._own_claim()
-        return Report(own, 0 if own == BLANK else self._witnessed.get(peer_id, 0))
+        own, recorded = self._own_claim(), self._machine.lineage.record.directories.get(peer_id, 0)
+        return Report(own, 0 if own == BLANK else self._witnessed.get(peer_id, 0), self._directory_id, recorded)
+
+    def is_unrecorded_by_a_peer(self, index: int) -> bool:
+        """Return whether a peer lacks this member's directory ID, although it has applied the entry at `index`."""
+        reports = (report for peer_id, report in self._reports.items() if peer_id not in self._foreign)
+        return any(one.directory_id and not one.recorded and one.claim.applied >= index for one in reports)
 
     def judge(self, peer_id: int, report: Report | None) -> str | None:
         """Record a peer's report, and return the reason for refusing that peer, if any. Earlier releases send none."""
@@ -88,24 +127,42 @@ class Standing:
         if peer_id in record.evicted:
             return EVICTED
         if report is None:
-            self._claims.pop(peer_id, None)
+            self._reports.pop(peer_id, None)
+        elif not record.accepts(peer_id, report.directory_id):
+            # The report is not kept, because the real member may be connected too.
+            why = contradiction(self._own_claim(), record, report.claim) or PEER_MISPLACED
+            if self._misplaced.get(peer_id) != report.directory_id:
+                self._misplaced[peer_id] = report.directory_id
+                self._log_refusal(peer_id, why)
+            self.suspect(peer_id)
+            return why
         elif self._membership.knows(peer_id):
-            self._claims[peer_id] = report.claim
+            self._reports[peer_id] = report
         self._judge_all()
         if report is None:
             return None
+        if (reason := self._contradiction(peer_id, report)) is not None:
+            self.suspect(peer_id)
+            return reason
+        if peer_id in self._reports:
+            self._witness(peer_id, report.claim.applied)
+        if report.witnessed > self.last_index():
+            self._end(
+                LogLost(
+                    f"member {peer_id:x} has seen entry {report.witnessed} in this member's log, which now ends at "
+                    f"{self.last_index()}. The log is missing acknowledged entries: it was corrupted, truncated, or "
+                    "restored from an old copy"
+                )
+            )
+        return None
+
+    def _contradiction(self, peer_id: int, report: Report) -> str | None:
+        record = self._machine.lineage.record
         if (reason := contradiction(self._own_claim(), record, report.claim)) is not None:
             return reason
-        if peer_id in self._claims:
-            self._witness(peer_id, report.claim.applied)
-        if report.witnessed > self._last_index():
-            self._loss = LogLost(
-                f"member {peer_id:x} has seen entry {report.witnessed} in this member's log, which now ends at "
-                f"{self._last_index()}. The log is missing acknowledged entries: it was corrupted, truncated, or "
-                "restored from an old copy"
-            )
-            self._is_lost.set()
-        return None
+        if report.recorded not in (0, self._directory_id):
+            return OWN_MISPLACED
+        return None if record.accepts(peer_id, report.directory_id) else PEER_MISPLACED
 
     def note_progress(self, peer_id: int) -> None:
         """Remember how much a follower has stored. The core forgets that when this member stops leading."""
@@ -118,22 +175,24 @@ class Standing:
     def _own_claim(self) -> Claim:
         return self._machine.read_claim(self._leadership.member_id)
 
-    def _last_index(self) -> int:
+    def last_index(self) -> int:
         return max(self._raft_log.last_index(), self._machine.applied.index)
 
     def _judge_all(self) -> None:
-        own, record = self._own_claim(), self._machine.lineage.record
-        self._claims = {one: claim for one, claim in self._claims.items() if self._membership.knows(one)}
-        reasons = {one: reason for one, claim in self._claims.items() if (reason := contradiction(own, record, claim))}
+        self._reports = {one: report for one, report in self._reports.items() if self._membership.knows(one)}
+        reasons = {one: why for one, report in self._reports.items() if (why := self._contradiction(one, report))}
         for peer_id in sorted(reasons.keys() - self._foreign):
-            self._log.error(
-                "refusing a peer that has a different history",
-                peer_id=f"{peer_id:x}",
-                reason=reasons[peer_id],
-                remedy=HOW_TO_CHOOSE,
-            )
-        self._judged, self._foreign = record, set(reasons)
-        self._furthest = max((claim.applied for one, claim in self._claims.items() if one not in reasons), default=0)
+            self._log_refusal(peer_id, reasons[peer_id])
+            self.suspect(peer_id)
+        self._judged, self._foreign = self._machine.lineage.record, set(reasons)
+        # A restored member is expected to lack the entries of a peer that was not restored with it.
+        claims = [report.claim for one, report in self._reports.items() if one not in reasons]
+        self._furthest = max((one.applied for one in claims if self._judged.seed in (0, one.seed)), default=0)
+
+    def _log_refusal(self, peer_id: int, reason: str) -> None:
+        self._log.error(
+            "refusing a peer that has a different history", peer_id=f"{peer_id:x}", reason=reason, remedy=HOW_TO_CHOOSE
+        )
 
     # -- messages
 
@@ -141,11 +200,11 @@ class Standing:
         """Return the messages that the core may see. Connections outlast the reports that they were accepted with."""
         if self._judged is not self._machine.lineage.record:
             self._judge_all()
-        if self._loss is not None:
+        if self._verdict is not None:
             return ()
         if not self._foreign and self._furthest <= self._machine.applied.index:
             return messages
-        may_win = self._furthest <= self._last_index()
+        may_win = self._furthest <= self.last_index()
         return [
             one
             for one in messages

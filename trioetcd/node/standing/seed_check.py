@@ -19,7 +19,7 @@ from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.maintenance.corruption import collect_hashes, compare_members
 from trioetcd.node.protocols import HashSource, Transport
-from trioetcd.node.standing.reports import HOW_TO_CHOOSE
+from trioetcd.node.standing.conflicts import HOW_TO_CHOOSE
 from trioetcd.storage.identity.lineage import Announcement
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import RaftRequest

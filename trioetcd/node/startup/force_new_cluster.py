@@ -4,8 +4,8 @@ A committed removal entry is appended for every other member, so startup proceed
 same history. The entire local log is treated as committed. This may include unacknowledged writes, but preserves every
 acknowledged write that reached this member. (etcd discards entries not known to be committed.)
 
-The other members may in fact be running. The removals are therefore preceded by a new origin
-(`storage/identity/history.py`), so that those members are refused as another cluster, instead of being told to stop.
+The other members may come back. The removals are therefore preceded by a new origin (`storage/identity/history.py`), so
+that those members are not simply told that they were removed: `node/standing/rules.py` decides which side stops.
 
 The flag takes effect only once, because leaving it in a unit file would otherwise remove new members on every restart.
 A marker file records that it was used, and starting without the flag deletes the marker.
@@ -13,30 +13,40 @@ A marker file records that it was used, and starting without the flag deletes th
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from pathlib import Path
 from typing import Final
 
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import Logger
-from trioetcd.raft import decode_conf_change, encode_conf_change
+from trioetcd.node.startup.log_end import read_log_end
+from trioetcd.node.startup.own_record import chosen_peer_urls
+from trioetcd.raft import encode_conf_change
 from trioetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, HardState
 from trioetcd.storage.filesystem import FileSystem
 from trioetcd.storage.identity.history import Cause
-from trioetcd.storage.identity.lineage import ANNOUNCER, Announcement, Lineage, Record
-from trioetcd.storage.internal_ops import MemberAttributes
+from trioetcd.storage.identity.lineage import Announcement
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.members import Member, Membership, encode_member_context
-from trioetcd.storage.requests import Proposal, RaftRequest, decode_proposal, encode_proposal
+from trioetcd.storage.members import Member, encode_member_context
+from trioetcd.storage.requests import Proposal, RaftRequest, encode_proposal
 from trioetcd.storage.wal import WalContents, WriteAheadLog
-from trioetcd.storage.writes import PendingWrites
 
 NOTE: Final = "forced-new-cluster"
 
-_CHANGES: Final = frozenset({EntryType.CONF_CHANGE, EntryType.CONF_CHANGE_V2})
+
+def note_path(config: MemberConfig) -> Path:
+    return config.data_dir / "member" / NOTE
+
+
+def has_moved(config: MemberConfig, members: Sequence[Member]) -> bool:
+    """Return whether the flags give this member an address that no member had, as for a copy in a test."""
+    urls = chosen_peer_urls(config)
+    return bool(urls) and all(set(urls).isdisjoint(one.peer_urls) for one in members)
 
 
 def must_remove_others(config: MemberConfig, filesystem: FileSystem, log: Logger) -> bool:
     """Return whether `--force-new-cluster` takes effect now. Delete the marker if the flag is no longer set."""
-    note = config.data_dir / "member" / NOTE
+    note = note_path(config)
     if not filesystem.exists(note):
         return config.force_new_cluster
     if config.force_new_cluster:
@@ -53,27 +63,27 @@ def must_remove_others(config: MemberConfig, filesystem: FileSystem, log: Logger
 
 def write_note(config: MemberConfig, filesystem: FileSystem) -> None:
     """Write the marker file. Call this after the other members have been removed, or before joining a cluster."""
-    directory = config.data_dir / "member"
-    if not filesystem.exists(directory / NOTE):
-        filesystem.create(directory / NOTE).close()
-    filesystem.sync_directory(directory)
+    if not filesystem.exists(note := note_path(config)):
+        filesystem.create(note).close()
+    filesystem.sync_directory(note.parent)
 
 
 def remove_others(
     wal: WriteAheadLog,
     contents: WalContents,
     *,
+    config: MemberConfig,
     machine: StateMachine,
     member_id: int,
+    directory_id: int,
     origin: int,
-    peer_urls: tuple[str, ...],
     log: Logger,
 ) -> WalContents:
     """Durably append entries that remove all other members, and return the updated WAL contents.
 
-    `peer_urls` replace this member's registered URLs, unless there are none.
+    The advertised peer URLs replace this member's registered ones, unless they are the default.
     """
-    members = members_at_end(contents, machine)
+    members, peer_urls = read_log_end(contents, machine).members, chosen_peer_urls(config)
     if member_id not in {one.id for one in members}:
         raise StartRefused(
             f"member {member_id:x} is missing from the membership in its own log; use --force-new-cluster "
@@ -90,7 +100,15 @@ def remove_others(
     if peer_urls and set(peer_urls) != set(own.peer_urls):
         moved = encode_member_context(own._replace(peer_urls=peer_urls))
         changes.append(ConfChange(ConfChangeType.UPDATE_NODE, own.id, moved))
-    announcement = Announcement(term, origin, cause=Cause.FORCE, evicted=tuple(one.id for one in others))
+    former = () if has_moved(config, members) else members
+    announcement = Announcement(
+        term,
+        origin,
+        cause=Cause.FORCE,
+        evicted=tuple(one.id for one in others),
+        directory=(member_id, directory_id),
+        former_urls=tuple(url for one in former for url in one.peer_urls if url not in (peer_urls or own.peer_urls)),
+    )
     announced = encode_proposal(Proposal(0, (RaftRequest(announcement.as_request()),)))
     entries = [Entry(term, last_index + 1, EntryType.NORMAL, announced)] + [
         Entry(term, index, EntryType.CONF_CHANGE, encode_conf_change(change))
@@ -109,34 +127,3 @@ def remove_others(
         last_index=last_index,
     )
     return contents._replace(hard_state=hard_state, entries=[*contents.entries, *entries])
-
-
-def lineage_at_end(contents: WalContents, machine: StateMachine) -> Record:
-    """Return the origin and seed that result from applying the committed entries."""
-    lineage = Lineage(engine=machine.engine, writes=PendingWrites(machine.engine))  # never flushed
-    for term, index, kind, data in contents.entries:
-        if machine.applied.index < index <= contents.hard_state.commit and kind is EntryType.NORMAL and data:
-            for op, _, _ in decode_proposal(data).requests:
-                if isinstance(op, MemberAttributes) and op.member_id == ANNOUNCER:
-                    lineage.announce(op, term=term, index=index, revision=0)
-    record = lineage.record
-    return Record(origin=record.origin, seed=record.seed, is_seed_optional=record.is_seed_optional)
-
-
-def members_at_end(contents: WalContents, machine: StateMachine) -> tuple[Member, ...]:
-    """Return the membership that results from applying the entire log."""
-    membership = Membership(engine=machine.engine, writes=PendingWrites(machine.engine))  # never flushed
-    for entry in contents.entries:
-        if entry.index <= machine.applied.index:
-            continue
-        if entry.type in _CHANGES:
-            change = decode_conf_change(entry.data)
-            if membership.check(change) is None:
-                membership.apply(change, index=entry.index)
-        elif entry.data:  # a request can change the learner limit, which decides whether later changes are valid
-            for op, _, _ in decode_proposal(entry.data).requests:
-                if isinstance(op, MemberAttributes):
-                    membership.set_attributes(op.member_id, op.name, op.client_urls)
-                elif (apply := membership.changes.get(type(op))) is not None:
-                    apply(op)
-    return membership.members()

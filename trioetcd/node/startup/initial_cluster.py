@@ -5,7 +5,7 @@ URLs that differ as text are compared again after resolving their host names.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 import trio
 
@@ -13,6 +13,7 @@ from trioetcd.config import ConfigError, MemberConfig, Url, join_urls, same_urls
 from trioetcd.config.errors import Problems
 from trioetcd.config.member import contradictions
 from trioetcd.log import Logger
+from trioetcd.storage.members import Member, compute_member_id
 
 RESOLVE_SECONDS = 30.0
 """How long to retry DNS lookups, as in etcd. A new container's name often takes a while to appear."""
@@ -69,3 +70,18 @@ async def resolve_hosts(hosts: Iterable[str], *, resolve: Resolve, log: Logger) 
             for host in hosts:
                 nursery.start_soon(look_up, host)
     return addresses
+
+
+def own_member(config: MemberConfig, members: Sequence[Member]) -> Member:
+    """Find this member in the initial cluster. `check_initial_cluster` guarantees that it is present."""
+    return next(one for one in members if one.name == config.own_initial_name)
+
+
+def initial_members(config: MemberConfig) -> list[Member]:
+    """Return a new cluster's members sorted by ID, which is the order of their bootstrap entries."""
+    members = []
+    for one in config.initial_members:
+        urls = tuple(str(url) for url in one.peer_urls)
+        identity = compute_member_id(urls, config.initial_cluster_token)
+        members.append(Member(id=identity, name=one.name, peer_urls=urls, client_urls=(), is_learner=False))
+    return sorted(members, key=lambda member: member.id)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from itertools import permutations
 from pathlib import Path
 from typing import NamedTuple
 
@@ -12,6 +13,10 @@ import msgpack
 
 from trioetcd.config import StartRefused
 from trioetcd.log import Logger
+from trioetcd.node.standing.rules import difference
+from trioetcd.node.standing.statement import Statement
+from trioetcd.node.startup.log_end import read_log_end
+from trioetcd.node.startup.marks import read_directory_id, read_mark
 from trioetcd.node.startup.ownership import OWN_NAME, OWNER_FILE, check_not_truncated_by_etcd, check_owner, owner_of
 from trioetcd.raft.types import Entry, EntryType
 from trioetcd.storage.engine import EngineDamage
@@ -53,6 +58,34 @@ class StoppedLog(NamedTuple):
         return self.contents.entries[-1].term if self.contents.entries else self.start.term
 
 
+class Survivor(NamedTuple):
+    """A stopped member from which its cluster could be recovered. `mark` is why it may not simply be started."""
+
+    data_dir: Path
+    log: StoppedLog
+    own: Statement
+    revision: int
+    mark: str | None
+
+    @property
+    def rank(self) -> tuple[bool, int, int]:
+        """The highest is the most up to date. A rolled-back member may have reached a later term, but is marked."""
+        return self.mark is None, self.log.last_term, self.log.last_index
+
+
+def require_one_history(survivors: Sequence[Survivor]) -> None:
+    """Raise `StartRefused` if any two of these members would refuse each other."""
+    if len({one.log.cluster_id for one in survivors}) > 1:
+        names = ", ".join(f"{one.data_dir} ({one.log.cluster_id:x})" for one in survivors)
+        raise StartRefused(f"the data directories belong to different clusters: {names}")
+    for one, other in permutations(survivors, 2):
+        if (reason := difference(one.own, other.own)) is not None:
+            raise StartRefused(
+                f"{one.data_dir} and {other.data_dir} have different histories. As seen from the first: {reason}. Run "
+                "this command on each history's directories separately"
+            )
+
+
 class StoppedMember:
     """A stopped member's data. Use `held` to keep the member from starting during inspection."""
 
@@ -89,6 +122,14 @@ class StoppedMember:
         contents, _, _ = read_log(self._filesystem, self._wal_dir, start)
         member_id, cluster_id, *_ = msgpack.unpackb(contents.metadata)
         return StoppedLog(member_id, cluster_id, start, contents)
+
+    def read_survivor(self, log: StoppedLog) -> Survivor:
+        """Describe the member as it would when it starts. May raise `EngineDamage` or `CopyFailed`."""
+        directory_id = read_directory_id(self._filesystem, self.data_dir)
+        with self.open_state(log) as machine:
+            end, revision = read_log_end(log.contents, machine), machine.store.revision
+        own = end.statement(member_id=log.member_id, cluster_id=log.cluster_id, directory_id=directory_id)
+        return Survivor(self.data_dir, log, own, revision, read_mark(self._filesystem, self.data_dir, log.last_index))
 
     @contextmanager
     def open_state(self, log: StoppedLog | None = None) -> Iterator[StateMachine]:

@@ -113,7 +113,12 @@ def lost(config: MemberConfig, member: Member) -> StartRefused:
 
 
 def hosts_to_resolve(config: MemberConfig, members: Sequence[Member]) -> set[str]:
-    """Return the host names in both the configured and the discovered peer URLs."""
+    """Return the host names in the configured and discovered peer URLs, if their addresses could make them match."""
+    configured = config.initial_members
+    if config.initial_cluster_state != "existing" or len(members) != len(configured):
+        return set()
+    if all(any(_same(member, one.peer_urls, {}) for one in configured) for member in members):
+        return set()
     found = (urlsplit(url).hostname for member in members for url in member.peer_urls)
     named = {url.host for one in config.initial_members for url in one.peer_urls if not url.is_path}
     return named | set(filter(None, found))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 
-from trioetcd.config import MemberConfig, StartRefused, how_to_replace
+from trioetcd.config import MemberConfig
 from trioetcd.config.member import DEFAULT_PEER_URL
 from trioetcd.log import Logger
 from trioetcd.storage.members import Member
@@ -17,18 +17,18 @@ def chosen_peer_urls(config: MemberConfig) -> tuple[str, ...]:
     return () if urls == (DEFAULT_PEER_URL,) else tuple(map(str, urls))
 
 
-def check_name(config: MemberConfig, own: Member, members: Sequence[Member], log: Logger) -> None:
-    """Warn about a rename. Raises `StartRefused` if both the name and the peer URLs are another member's."""
-    if not own.name or own.name == config.name:
+def owner_of_flags(config: MemberConfig, member_id: int, members: Sequence[Member]) -> Member | None:
+    """Return the other member that has both the configured name and a configured peer URL, if any."""
+    own, urls = next((one for one in members if one.id == member_id), None), set(chosen_peer_urls(config))
+    if own is None or own.name in ("", config.name):
+        return None
+    return next((one for one in members if one.name == config.name and not urls.isdisjoint(one.peer_urls)), None)
+
+
+def check_name(config: MemberConfig, own: Member, log: Logger) -> None:
+    """Warn about a rename."""
+    if own.name in ("", config.name):
         return
-    urls = set(chosen_peer_urls(config))
-    for other in members:
-        if other.name == config.name and not urls.isdisjoint(other.peer_urls):
-            raise StartRefused(
-                f"{config.data_dir} is the data directory of member {own.id:x} ({own.name}), but the flags are those "
-                f"of member {other.id:x} ({other.name}): give it its own directory; or, "
-                f"{how_to_replace(f'{other.id:x}', other.peer_urls)}"
-            )
     log.warning(
         "renaming this member; if that is not intended, --name is wrong or --data-dir belongs to another member",
         member_id=f"{own.id:x}",

@@ -16,7 +16,8 @@ import msgpack
 
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import Logger
-from trioetcd.node.startup.bootstrap import encode_identity, initial_members, own_member
+from trioetcd.node.startup.bootstrap import encode_identity
+from trioetcd.node.startup.initial_cluster import initial_members, own_member
 from trioetcd.node.startup.ownership import RESTORING, is_empty, lock_out_etcd, write_owner
 from trioetcd.raft.types import HardState, SnapshotMetadata
 from trioetcd.storage.engine.folder import EngineFolder
@@ -84,7 +85,7 @@ def restore(
         write_owner(filesystem, config.data_dir)
         lock_out_etcd(filesystem, config.data_dir)
         _receive(stream, engine_folder)
-        position, revision = _regroup(engine_folder, members, replay, is_seeded=identity is None)
+        position, revision = _regroup(engine_folder, members, replay, is_converted=identity is not None)
         snapshots = SnapshotFiles(fs=filesystem, directory=config.snapshot_directory)
         snapshots.save(SnapshotMetadata(position.conf_state, position.index, position.term))
         wal = WriteAheadLog.create(
@@ -138,7 +139,7 @@ def _receive(stream: Iterable[bytes], engine_folder: EngineFolder) -> None:
 
 
 def _regroup(
-    engine_folder: EngineFolder, members: list[Member], replay: Callable[[StateMachine], None], *, is_seeded: bool
+    engine_folder: EngineFolder, members: list[Member], replay: Callable[[StateMachine], None], *, is_converted: bool
 ) -> tuple[AppliedPosition, int]:
     engine = engine_folder.open(create=False)
     try:
@@ -146,7 +147,13 @@ def _regroup(
         parent = machine.read_history()
         replay(machine)
         position = machine.regroup(members)
-        machine.lineage.restart(parent, seed=_seed_of(machine) if is_seeded else 0, index=position.index)
+        machine.lineage.restart(
+            parent,
+            seed=_seed_of(machine),
+            index=position.index,
+            revision=machine.store.revision,
+            is_seed_optional=is_converted,  # earlier releases convert etcd's directories without a seed
+        )
         machine.durable_barrier()
         return position, machine.store.revision
     except _UNREADABLE as error:  # the checksums passed, so the snapshot was invalid when written

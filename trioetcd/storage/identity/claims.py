@@ -33,10 +33,14 @@ BLANK: Final = Claim()
 
 
 class Report(NamedTuple):
-    """A member's claim, and the highest committed index that it has seen in the recipient's log."""
+    """A member's claim and directory ID, and what it knows about the recipient. A field is 0 if it is unknown."""
 
     claim: Claim
     witnessed: int = 0
+    """The highest committed index that the sender has seen in the recipient's log."""
+    directory_id: int = 0
+    recorded: int = 0
+    """The recipient's directory ID, as recorded in the sender's state."""
 
 
 def claim_of(record: Record, *, term: int, applied: int) -> Claim:
@@ -45,7 +49,7 @@ def claim_of(record: Record, *, term: int, applied: int) -> Claim:
         return BLANK
     branch = record.open_branch(term)
     elected = branch.id if branch is not None and branch.cause is Cause.ELECTION else 0
-    return Claim(record.origin, record.seed, term, applied, elected, record.is_seed_optional)
+    return Claim(record.origin, record.seed, term, applied, elected, int(record.is_seed_optional))
 
 
 def seeds_differ(*members: Claim | Record) -> bool:

@@ -50,8 +50,8 @@ class Cause(IntEnum):
 class Branch(msgspec.Struct, frozen=True, array_like=True):
     """The revisions after `start` and up to `end`, which is None while the branch is open.
 
-    A marker has ID 0 and no revisions. `term` and `index` locate the announcement in the log of the current Raft group,
-    and are 0 in a branch that was inherited from another group.
+    A marker has ID 0 and no revisions. `term` and `index` locate the earliest known entry of the branch's term in the
+    log of the current Raft group, and are 0 in a branch that was inherited from another group.
     """
 
     id: int

@@ -23,9 +23,15 @@ from trioetcd.storage.writes import PendingWrites
 ANNOUNCER: Final = 0
 """The member ID in the `MemberAttributes` that carry an announcement. No member has it."""
 
+ANNOUNCEMENT_START: Final = b'{"term":'
+"""Every entry with an announcement contains these bytes."""
+
 
 class Announcement(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Sets the origin, opens a branch or makes the seed optional. It takes effect only in `term`."""
+    """Sets the origin, opens a branch or makes the seed optional. That takes effect only in `term`.
+
+    `directory` is the proposer's member ID and directory ID, and is recorded in any term.
+    """
 
     term: int
     origin: int = 0
@@ -33,13 +39,15 @@ class Announcement(msgspec.Struct, frozen=True, omit_defaults=True):
     cause: Cause = Cause.ELECTION
     evicted: tuple[int, ...] = ()
     is_seed_optional: bool = False
+    directory: tuple[int, int] | None = None
+    former_urls: tuple[str, ...] = ()
 
     def as_request(self) -> MemberAttributes:
         return MemberAttributes(member_id=ANNOUNCER, name=msgspec.json.encode(self).decode())
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True):
-    """The stored state."""
+    """The stored state. An earlier release drops the fields that it does not know, which resets them."""
 
     origin: int = 0
     branches: tuple[Branch, ...] = ()
@@ -51,6 +59,16 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     """The members that forced starts have removed. They may still be running as a cluster."""
     is_seed_optional: bool = False
     """Whether members without a seed were found to have the same data (`node/standing/seed_check.py`)."""
+    seed_revision: int = 0
+    """The revision with which this Raft group was restored, including any bump."""
+    directories: dict[int, int] = msgspec.field(default_factory=dict)
+    """The ID of each member's data directory. The first one stays, even after a removal. Replaced, never modified."""
+    former_urls: tuple[str, ...] = ()
+    """The peer URLs of the evicted members, unless the forced member had moved to a new address."""
+
+    def accepts(self, member_id: int, directory_id: int) -> bool:
+        """Any directory counts until one is recorded, and so does a release that sends none."""
+        return directory_id in (0, self.directories.get(member_id, directory_id))
 
     def open_branch(self, term: int) -> Branch | None:
         """Return the branch that is open in `term`, if any."""
@@ -81,12 +99,18 @@ class Lineage(Component):
         self._writes = writes
         self.record = decode_lineage(engine.get(META_HISTORY))
         self.changes = {}
+        self._term_start = (0, 0)  # the term and index of the first entry of a term, if this process applied it
 
     def announce(self, request: MemberAttributes, *, term: int, index: int, revision: int) -> None:
         try:
             announced = msgspec.json.decode(request.name, type=Announcement)
         except msgspec.DecodeError as error:
             raise MalformedProposal(f"entry {index} has an invalid announcement: {error}") from error
+        if announced.directory is not None:
+            member_id, directory_id = announced.directory
+            if member_id not in self.record.directories or announced.cause is Cause.FORCE:
+                self.record = replace(self.record, directories=self.record.directories | {member_id: directory_id})
+                self._store(*self.record.branches)
         if announced.term != term:  # its proposer is no longer the leader, or acted on outdated information
             return
         if announced.origin:
@@ -95,13 +119,19 @@ class Lineage(Component):
             self.record = replace(self.record, is_seed_optional=True)
         if announced.cause is Cause.FORCE:
             self.end_branch(term=term, revision=revision)
-            self.record = replace(self.record, evicted=(*self.record.evicted, *announced.evicted))
+            evicted = (*self.record.evicted, *announced.evicted)
+            self.record = replace(self.record, evicted=evicted, former_urls=announced.former_urls)
             self._store(*self.record.branches, Branch(0, Cause.FORCE, revision, revision))
         elif announced.branch and all(one.id != announced.branch for one in self.record.branches):
             self.end_branch(term=term, revision=revision)
-            self._store(*self.record.branches, Branch(announced.branch, announced.cause, revision, None, term, index))
+            first = self._term_start[1] if self._term_start[0] == term else index
+            self._store(*self.record.branches, Branch(announced.branch, announced.cause, revision, None, term, first))
         else:
             self._store(*self.record.branches)
+
+    def begin_term(self, term: int, index: int) -> None:
+        """Note the first entry of a term. Another member's entry at that index proves that the logs differ."""
+        self._term_start = (term, index)
 
     def end_branch(self, *, term: int, revision: int) -> None:
         """Close the open branch, if any, after the last entry of `term`."""
@@ -109,11 +139,10 @@ class Lineage(Component):
             *earlier, last = self.record.history(term=term, revision=revision).branches
             self._store(*earlier, replace(last, end=revision) if last.end is None else last)
 
-    def restart(self, parent: History, *, seed: int, index: int) -> None:
-        """Begin a new Raft group with the data of `parent`."""
-        revision = parent.revision
-        self.record = Record(seed=seed, seed_index=index)
-        self._store(*cut(parent.branches, revision), Branch(0, Cause.RESTORE, revision, revision))
+    def restart(self, parent: History, *, seed: int, index: int, revision: int, is_seed_optional: bool) -> None:
+        """Begin a new Raft group at `index` and `revision`, with the data of `parent`."""
+        self.record = Record(seed=seed, seed_index=index, is_seed_optional=is_seed_optional, seed_revision=revision)
+        self._store(*cut(parent.branches, parent.revision), Branch(0, Cause.RESTORE, parent.revision, parent.revision))
 
     def promote(self, source: History, revision: int) -> None:
         """Record that this standby has parted from `source` at `revision`."""

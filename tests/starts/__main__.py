@@ -1,0 +1,105 @@
+"""Runs every combination of directory states, flags and start orders, and updates `outcomes.txt`.
+
+It fails on a violation that GUARANTEES.md does not list. Review other changes of the table in its diff.
+"""
+# ruff: noqa: T201
+
+from __future__ import annotations
+
+import argparse
+import gc
+import os
+import signal
+import sys
+from collections import Counter
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
+
+import structlog
+
+from tests.starts.cases import SUITES, Case, cases_of
+from tests.starts.limits import is_listed
+from tests.starts.promise import VIOLATIONS, cell_of, verdicts_in
+from tests.starts.scenario import run_case
+from tests.starts.table import PATH, read_table, write_table
+
+EARLIER = ("0.4.0", "0.5.0")
+CASE_SECONDS_MAX = 8
+
+
+def run(case, release=None):
+    signal.signal(signal.SIGVTALRM, partial(interrupt, case))
+    signal.setitimer(signal.ITIMER_VIRTUAL, CASE_SECONDS_MAX)
+    try:
+        return cell_of(case, run_case(case, release))
+    except Exception as error:
+        error.add_note(f"in case {case} of {release or 'the current code'}")
+        raise
+
+
+def interrupt(case, *_):
+    raise AssertionError(f"busy loop: {case} used {CASE_SECONDS_MAX} CPU-seconds")
+
+
+def run_earlier(case):
+    return [run(case, release) for release in EARLIER]
+
+
+def enumerate_all(pool, suites, every):
+    cells, failures = read_table() if PATH.exists() else {}, 0
+    for suite in suites:
+        cases = list(cases_of(suite))[::every]
+        found = dict(zip(cases, pool.map(run, cases, chunksize=8), strict=True))
+        for case, cell in found.items():
+            if not is_listed(case, verdicts_in(cell)):
+                failures += 1
+                print(f"FAILED {case}: {cell}")
+        counts = Counter(one.name.lower() for cell in found.values() for one in verdicts_in(cell))
+        print(f"{suite.name}: {len(cases)} cases; {dict(sorted(counts.items()))}", flush=True)
+        write_table(cells := cells | found)
+    return failures
+
+
+def compare(pool, suites, every):
+    """Run the cases that have any letter on earlier releases. Those cannot run a suite that needs a new flag."""
+    cells, failures = read_table(), 0
+    for suite in suites:
+        if suite.earlier is not None or "auto_replace" in dict(suite.settings):
+            continue
+        cases = [case for case in cases_of(suite) if verdicts_in(cells[case])][::every]
+        violations = Counter()
+        for case, earlier in zip(cases, pool.map(run_earlier, cases, chunksize=4), strict=True):
+            for release, cell in zip(EARLIER, earlier, strict=True):
+                violations[release] += bool(verdicts_in(cell) & VIOLATIONS)
+                if verdicts_in(cell) < verdicts_in(cells[case]):
+                    failures += 1
+                    print(f"FAILED {case}: {cells[case]}, but {cell} in {release}")
+        print(f"{suite.name}: {len(cases)} cases; violations in earlier releases: {dict(violations)}", flush=True)
+    return failures
+
+
+def explain(case, release):
+    sights = run_case(case, release, log=structlog.get_logger())
+    print(*sights, cell_of(case, sights), sep="\n")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--suite", nargs="+", choices=SUITES, default=SUITES, help="run only these suites")
+    parser.add_argument("--every", type=int, default=1, metavar="N", help="run only every Nth case")
+    parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="the number of processes")
+    parser.add_argument("--compare", action="store_true", help="fail if an earlier release does better than the table")
+    parser.add_argument("--case", type=Case.parse, help="print the logs of one case, such as busy/ELI")
+    parser.add_argument("--release", choices=EARLIER, help="run that case on an earlier release")
+    arguments = parser.parse_args()
+    if arguments.case:
+        explain(arguments.case, arguments.release)
+        return 0
+    gc.freeze()
+    with ProcessPoolExecutor(arguments.jobs) as pool:
+        suites = [SUITES[name] for name in arguments.suite]
+        return int(bool((compare if arguments.compare else enumerate_all)(pool, suites, arguments.every)))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

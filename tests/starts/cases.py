@@ -1,0 +1,130 @@
+"""The combinations. A case gives each of three members a directory state, in the order in which they start.
+
+The members of a founded cluster are interchangeable, so ordered states cover every start order. Where one member is
+special, as the founder or the member of an earlier release, a suite exists for each of its three positions.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from itertools import product
+from typing import NamedTuple
+
+
+class State(Enum):
+    INTACT = "I"
+    LAGGING = "L"
+    ROLLED_BACK = "B"
+    EMPTY = "E"
+    COPY = "C"
+    FORCED = "F"
+    STALE_FORCED = "S"
+    RESTORED = "R"
+    ETCDUTL = "U"
+    RESTORED_OTHER = "r"
+    ETCDUTL_OTHER = "u"
+
+
+LEGEND = """\
+Three members write the keys a, b and c, and are stopped. Their directories are then given these states:
+
+  I  intact                                    F  intact, with --force-new-cluster
+  L  lagging: it lacks c                       S  rolled back, with --force-new-cluster
+  B  rolled back: it lacks b and c             R  restored from a snapshot with a and b;   r  with only a
+  E  empty                                     U  the same, but restored by etcdutl;       u  with only a
+  C  a copy of the next member's directory
+"""
+
+_ORIGINAL = {State.RESTORED_OTHER: State.RESTORED, State.ETCDUTL_OTHER: State.ETCDUTL}
+FORCED = {State.FORCED, State.STALE_FORCED}
+RESTORED = {*_ORIGINAL, *_ORIGINAL.values()}
+
+
+class Suite(NamedTuple):
+    name: str
+    description: str
+    needs: frozenset[State] = frozenset()
+    """Cases without any of these states would repeat those of another suite."""
+    is_busy: bool = False
+    is_partitioned: bool = False
+    keeps_intact_running: bool = False
+    founder: int | None = None
+    earlier: int | None = None
+    settings: tuple[tuple[str, object], ...] = ()
+
+
+_EMPTY = frozenset({State.EMPTY})
+_POSITIONS = ("first", "second", "third")
+
+SUITES = {
+    suite.name: suite
+    for suite in (
+        Suite("quiet", "The members start one by one. Clients only read until all have started."),
+        Suite("busy", "The members start one by one. Clients write after each start.", is_busy=True),
+        Suite(
+            "running",
+            "Intact members keep running, and the others start one by one.",
+            needs=frozenset({State.INTACT}),
+            keeps_intact_running=True,
+        ),
+        Suite(
+            "apart-quiet",
+            "The members start together, with the third cut off. Clients only read until the partition heals.",
+            is_partitioned=True,
+        ),
+        Suite(
+            "apart-busy",
+            "The members start together, with the third cut off. Clients write to both sides before it heals.",
+            is_partitioned=True,
+            is_busy=True,
+        ),
+        Suite(
+            "existing",
+            "Like busy, with --initial-cluster-state=existing.",
+            needs=_EMPTY,
+            is_busy=True,
+            settings=(("initial_cluster_state", "existing"),),
+        ),
+        Suite(
+            "auto-replace", "Like busy, with --auto-replace.", _EMPTY, is_busy=True, settings=(("auto_replace", True),)
+        ),
+        *(
+            Suite(
+                f"grown-{name}",
+                f"Like busy, but the {name} member founded the cluster alone, and the others joined it.",
+                needs=_EMPTY,
+                is_busy=True,
+                founder=place,
+            )
+            for place, name in enumerate(_POSITIONS)
+        ),
+        *(
+            Suite(f"mixed-{name}", f"Like busy, but the {name} member runs 0.5.0.", is_busy=True, earlier=place)
+            for place, name in enumerate(_POSITIONS)
+        ),
+    )
+}
+
+
+class Case(NamedTuple):
+    suite: Suite
+    states: tuple[State, ...]
+
+    @classmethod
+    def parse(cls, text):
+        """Read the form that `str` returns, such as `busy/ELI`."""
+        name, letters = text.split("/")
+        return cls(SUITES[name], tuple(map(State, letters)))
+
+    def __str__(self):
+        return f"{self.suite.name}/{''.join(one.value for one in self.states)}"
+
+
+def cases_of(suite):
+    order = list(State)
+    for states in product(State, repeat=3):
+        # A second snapshot matters only beside the first, and two members on one side of a partition start together.
+        is_redundant = any(_ORIGINAL[one] not in states for one in states if one in _ORIGINAL)
+        is_mirrored = suite.is_partitioned and order.index(states[0]) > order.index(states[1])
+        if not (is_redundant or is_mirrored) and (not suite.needs or suite.needs.intersection(states)):
+            yield Case(suite, states)

@@ -1,0 +1,113 @@
+"""Clients that write to and read from each member separately, and record what they see."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from contextlib import suppress
+from itertools import count
+from typing import NamedTuple
+
+import trio
+
+from tests.harness.mistakes import failure_of
+from trioetcd.client import EtcdError
+from trioetcd.config import StartRefused
+from trioetcd.raft import LogLost
+
+REQUEST_SECONDS = 0.5
+
+
+class Sight(NamedTuple):
+    """What clients see at one moment. Members are identified by their positions."""
+
+    step: str
+    reachable: frozenset[int]
+    """The members that have been started, and are not stopped on purpose."""
+    is_partitioned: bool
+    running: frozenset[int]
+    serving: dict[int, frozenset[str]]
+    """The keys that each member returns for a linearizable read."""
+    holding: dict[int, frozenset[str]]
+    """The keys that each member returns for a serializable read, or has on its disk if it does not respond."""
+    reporting: frozenset[int]
+    """The members whose status reports a conflict."""
+    acknowledged: dict[str, int | None]
+    """Every write so far, with the member that acknowledged it. Those before the case began have None."""
+    fresh: frozenset[str]
+    """The writes that were acknowledged just before these reads."""
+
+    @property
+    def sides(self):
+        """The serving members, grouped by what they return."""
+        sides = defaultdict(list)
+        for place, keys in sorted(self.serving.items()):
+            sides[keys].append(place)
+        return list(sides.values())
+
+
+class Clients:
+    """The caller keeps `reachable` and `is_partitioned` up to date. Keys start with `key-`."""
+
+    def __init__(self, members, written=()):
+        self.members = members
+        self.sights = []
+        self.reachable = set()
+        self.is_partitioned = False
+        self.acknowledged = dict.fromkeys(written)
+        self.numbers = count()
+
+    async def look(self, step, *, writes=True):
+        before, serving, holding, reporting = set(self.acknowledged), {}, {}, set()
+
+        async def write(place, client):
+            await client.put(key := f"key-{next(self.numbers):03}", "value")
+            self.acknowledged[key] = place
+
+        async def read(place, client):
+            holding[place] = await keys_of(client, serializable=True)
+            if any("history conflict" in error for error in (await client.status()).errors):
+                reporting.add(place)
+            serving[place] = await keys_of(client)
+
+        if writes:
+            await self.on_each(write)
+        await self.on_each(read)
+        for place, member in enumerate(self.members):
+            assert isinstance(failure_of(member), StartRefused | LogLost | None), f"{member.name}: {member.failure!r}"
+            if place not in holding:
+                holding[place] = keys_on_disk(member, self.acknowledged)
+        self.sights.append(
+            Sight(
+                step=step,
+                reachable=frozenset(self.reachable),
+                is_partitioned=self.is_partitioned,
+                running=frozenset(place for place, member in enumerate(self.members) if not member.is_down),
+                serving=serving,
+                holding=holding,
+                reporting=frozenset(reporting),
+                acknowledged=dict(self.acknowledged),
+                fresh=frozenset(self.acknowledged.keys() - before),
+            )
+        )
+        return self.sights[-1]
+
+    async def on_each(self, request):
+        async def attempt(place, client):
+            with trio.move_on_after(REQUEST_SECONDS), suppress(EtcdError):  # the caller records only successes
+                await request(place, client)
+
+        async with trio.open_nursery() as nursery:
+            for place, member in enumerate(self.members):
+                if member.is_running:
+                    nursery.start_soon(attempt, place, member.client)
+
+
+async def keys_of(client, **options):
+    return frozenset(one.key.decode() for one in (await client.get("key-", prefix=True, **options)).kvs)
+
+
+def keys_on_disk(member, keys):
+    directory, filesystem = member.config.wal_directory, member.filesystem
+    files = [filesystem.content(directory / name) for name in filesystem.list_directory(directory)]
+    values = [value for store in member.engines._stores.values() for _, value in store.live.range(b"", None)]
+    return frozenset(key for key in keys if any(key.encode() in data for data in (*files, *values)))

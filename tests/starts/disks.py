@@ -1,0 +1,90 @@
+"""Runs a cluster once, and keeps the disks and snapshots from which every directory state is made."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import cache
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import NamedTuple
+
+import trio
+
+from tests.harness.earlier_members import running_releases
+from tests.harness.mistakes import copy_disk, read_snapshot, restore_pairs, save_snapshot, set_disk
+from tests.starts.cases import FORCED, State
+from trioetcd.api import messages as m
+from trioetcd.config import InitialMember
+from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.testing.simulation import simulate
+
+SEGMENT_BYTES = 32_000
+KEYS = ("key-a", "key-b", "key-c")
+
+_KEY_COUNTS = {
+    **dict.fromkeys((State.INTACT, State.FORCED, State.COPY), 3),
+    **dict.fromkeys((State.LAGGING, State.RESTORED, State.ETCDUTL), 2),
+    **dict.fromkeys((State.ROLLED_BACK, State.STALE_FORCED, State.RESTORED_OTHER, State.ETCDUTL_OTHER), 1),
+    State.EMPTY: 0,
+}
+
+
+def keys_in(state):
+    return frozenset(KEYS[: _KEY_COUNTS[state]])
+
+
+class Past(NamedTuple):
+    """`disks` and `snapshots` are indexed by the number of keys that had been written."""
+
+    configs: list
+    initial_cluster: tuple
+    disks: dict
+    snapshots: dict
+
+    def give(self, member, place, state, release):
+        """Put a stopped member's directory into a state, and set the flags that belong to it."""
+        member.config = replace(member.config, force_new_cluster=state in FORCED)
+        count = _KEY_COUNTS[state]
+        if state is State.EMPTY:
+            member.wipe()
+        elif state.value in "RrUu":
+            config = replace(member.config, initial_cluster=self.initial_cluster, initial_cluster_state="new")
+            restore_pairs(member, self.snapshots[count], config, release=release, is_etcdutl=state.value in "Uu")
+        else:
+            set_disk(member, self.disks[count][(place + (state is State.COPY)) % 3])
+
+
+@cache
+def past_of(founder, releases):
+    with running_releases({f"m{place}": one for place, one in enumerate(releases)}), TemporaryDirectory() as scratch:
+        return simulate(lambda: _run(founder, Path(scratch)), seed=0)
+
+
+async def _run(founder, scratch):
+    async with MemoryCluster(3, start=False, wal_segment_bytes=SEGMENT_BYTES) as cluster:
+        initial_cluster = cluster.members[0].config.initial_cluster
+        await (cluster.start_all() if founder is None else _grow(cluster, cluster.members[founder]))
+        await trio.sleep(10)
+        disks, snapshots = {}, {}
+        for count, key in enumerate(KEYS, 1):
+            await cluster.members[0].client.put(key, "value")
+            await trio.sleep(1)
+            snapshots[count] = read_snapshot(await save_snapshot(cluster.members[0], scratch))
+            # A member stores the commit index with its next entry.
+            await cluster.members[0].client.call(m.AlarmRequest(action=m.AlarmAction.GET))
+            await trio.sleep(1)
+            disks[count] = [copy_disk(one) for one in cluster.members]
+        return Past([one.config for one in cluster.members], initial_cluster, disks, snapshots)
+
+
+async def _grow(cluster, founder):
+    listed = ()
+    for member in (founder, *cluster.others(founder)):
+        urls = member.config.initial_advertise_peer_urls
+        listed += (InitialMember(member.name, urls),)
+        if member is not founder:
+            await trio.sleep(6)
+            await founder.client.call(m.MemberAddRequest(peerURLs=[str(url) for url in urls]))
+        state = "new" if member is founder else "existing"
+        member.config = replace(member.config, initial_cluster=listed, initial_cluster_state=state)
+        await member.start()

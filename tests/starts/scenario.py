@@ -1,0 +1,100 @@
+"""Runs one case, and records what clients see.
+
+1. The members start, as the suite says. Clients read from each after every step.
+2. Clients write to each member, and read from each.
+3. If some members have stopped, the others are stopped too, as for `recover`. A supervisor restarts the first group.
+4. All members are started once more.
+
+Clients write and read after steps 3 and 4 too.
+"""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from dataclasses import replace
+from unittest.mock import patch
+
+import trio
+
+from tests.harness.earlier_members import module_of, running_releases
+from tests.harness.mistakes import set_disk, try_start
+from tests.starts.cases import State
+from tests.starts.clients import Clients
+from tests.starts.disks import KEYS, SEGMENT_BYTES, past_of
+from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.testing.simulation import simulate
+
+SETTLE_SECONDS = 6
+REDIAL_SECONDS = 1.0
+"""Ten times the real pause, because dialing stopped members would take most of the CPU time."""
+
+
+class Scenario(Clients):
+    def __init__(self, case, cluster, nursery):
+        super().__init__(cluster.members, KEYS)
+        self.case, self.cluster, self.nursery = case, cluster, nursery
+
+    async def run(self, past, releases):
+        suite, changed = self.case.suite, list(range(3))
+        for member, config in zip(self.members, past.configs, strict=True):
+            member.config = replace(config, **dict(suite.settings))
+        if suite.keeps_intact_running:
+            for member, disk in zip(self.members, past.disks[len(KEYS)], strict=True):
+                set_disk(member, disk)
+            await self.start(0, 1, 2)
+            changed = [place for place in changed if self.case.states[place] is not State.INTACT]
+            await self.kill(*changed)
+            await trio.sleep(SETTLE_SECONDS / 2)
+        for place in changed:
+            past.give(self.members[place], place, self.case.states[place], releases[place])
+        if suite.is_partitioned:
+            self.cluster.isolate(self.members[2])
+            self.is_partitioned = True
+            await self.start(*changed)
+            await self.look("apart", writes=suite.is_busy)
+            self.cluster.heal()
+            self.is_partitioned = False
+            await trio.sleep(SETTLE_SECONDS)
+        else:
+            for place in changed:
+                await self.start(place)
+                if place != changed[-1]:
+                    await self.look("starting", writes=suite.is_busy)
+        await self.look("started")
+        if stopped := [place for place, member in enumerate(self.members) if member.is_down]:
+            await self.kill(*(place for place in range(3) if place not in stopped))
+            await self.start(*stopped)
+            await self.look("supervised")
+            await self.start(*(place for place, member in enumerate(self.members) if member.is_down))
+            await self.look("restarted")
+
+    async def start(self, *places):
+        self.reachable.update(places)
+        for place in places:
+            self.nursery.start_soon(try_start, self.members[place])
+        await trio.sleep(SETTLE_SECONDS)
+
+    async def kill(self, *places):
+        self.reachable.difference_update(places)
+        for place in places:
+            await self.members[place].kill()
+
+
+def run_case(case, release=None, log=None):
+    """Return what clients saw. With `release`, every member runs that release instead of the current code."""
+    releases = tuple("0.5.0" if place == case.suite.earlier else release for place in range(3))
+    past = past_of(case.suite.founder, releases)
+
+    async def run():
+        cluster = MemoryCluster(3, seed=1, start=False, wal_segment_bytes=SEGMENT_BYTES, log=log)
+        async with cluster, trio.open_nursery() as nursery:
+            scenario = Scenario(case, cluster, nursery)
+            await scenario.run(past, releases)
+            nursery.cancel_scope.cancel()
+        return scenario.sights
+
+    with ExitStack() as stack:
+        stack.enter_context(running_releases({f"m{place}": one for place, one in enumerate(releases)}))
+        for one in set(releases):
+            stack.enter_context(patch.object(module_of(one, "peer.stream"), "REDIAL_SECONDS", REDIAL_SECONDS))
+        return simulate(run, seed=0)

@@ -1,0 +1,237 @@
+"""Decides how a member starts, from its directory, its flags and its peers' statements. These functions are pure.
+
+    directory                 peers                                              result
+    empty, state "existing"   list this member, which has never run              join
+    empty, state "new"        list a replacement at this address                 join
+    empty                     list this member, which has run, or do not list it refuse, or replace (--auto-replace)
+    empty, state "new"        serve another cluster                              refuse
+    empty, state "new"        otherwise                                          found
+    only bootstrap entries    know this member on another directory, or not      as if it were empty
+    data, forced              have a quorum and a related history                refuse
+    data, forced              otherwise                                          force
+    data, marked              any                                                refuse
+    data                      are rivals (`node/standing/rules.py`)              refuse
+    data                      otherwise                                          restart
+
+Peers that do not respond are missing from the input. If they show up later, `node/standing/survey.py` judges them.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Collection, Mapping, Sequence
+from enum import Enum, auto
+from typing import NamedTuple
+
+from trioetcd.config import MemberConfig, StartRefused, how_to_replace
+from trioetcd.node.standing.rules import difference, is_misplaced, judge_start, occupied, stops_force
+from trioetcd.node.standing.statement import Program, Statement
+from trioetcd.node.startup.force_new_cluster import has_moved, note_path
+from trioetcd.node.startup.initial_cluster import initial_members, own_member
+from trioetcd.node.startup.joining import (
+    ClusterMismatch,
+    Joining,
+    find_successor,
+    has_same_addresses,
+    lost,
+    match_cluster,
+    peer_urls_to_query,
+)
+from trioetcd.node.startup.marks import explain_stop
+from trioetcd.node.startup.own_record import owner_of_flags
+from trioetcd.storage.identity.claims import BLANK
+from trioetcd.storage.members import Member, compute_cluster_id
+from trioetcd.storage.vacancies import is_replacement
+
+Addresses = Mapping[str, Collection[str]]
+"""Resolved addresses by host name."""
+
+
+class Directory(NamedTuple):
+    """What the data directory of a member that has run before contains."""
+
+    own: Statement
+    has_joined: bool = False
+    is_blank: bool = False
+    """Whether the log has only bootstrap entries, so that nothing is lost with it."""
+    is_forced: bool = False
+    """Whether --force-new-cluster is set, and has not been used yet."""
+    mark: str | None = None
+    """Why this directory may not serve again (`marks.py`)."""
+
+
+class Action(Enum):
+    FOUND = auto()
+    RESTART = auto()
+    FORCE = auto()
+
+
+class Replacing(NamedTuple):
+    """Replace `former`, the member at this address. Without one, the cluster may be waiting for its replacement."""
+
+    cluster_id: int
+    members: tuple[Member, ...]
+    former: Member | None
+
+
+class Refusal(NamedTuple):
+    """`message` includes the remedy. `mark` is a reason to store, and `spends_force` disables --force-new-cluster."""
+
+    message: str
+    mark: str | None = None
+    spends_force: bool = False
+
+
+Decision = Action | Joining | Replacing | Refusal
+
+
+def urls_to_ask(config: MemberConfig, directory: Directory | None) -> list[str]:
+    """Return the peer URLs whose statements `decide` needs."""
+    if directory is None:
+        return peer_urls_to_query(config)
+    own = directory.own
+    if directory.is_forced:  # the original of a copy may be running
+        others = () if has_moved(config, own.members) else own.members
+    else:
+        others = tuple(one for one in own.members if one.id != own.member_id)
+    flagged = peer_urls_to_query(config) if directory.is_blank or own.claim == BLANK else []
+    advertised = set(map(str, config.initial_advertise_peer_urls))
+    return [url for url in (*(url for one in others for url in one.peer_urls), *flagged) if url not in advertised]
+
+
+def is_conclusive(directory: Directory | None, peer: Statement) -> bool:
+    """Return whether other statements cannot change the decision: a member with a quorum knows the whole cluster."""
+    is_own_side = directory is None or difference(directory.own, peer) is None
+    return peer.has_quorum and peer.program is Program.CURRENT and is_own_side
+
+
+def counts_as_empty(config: MemberConfig, directory: Directory | None, peers: Sequence[Statement]) -> bool:
+    """Return whether the flags decide, because there is no directory, or it is blank and the peers do not expect it."""
+    if directory is None:
+        return True
+    if not directory.is_blank or all(one.name != config.own_initial_name for one in config.initial_members):
+        return False
+    own = directory.own
+
+    def is_unexpected_by(peer: Statement) -> bool:
+        is_listed = peer.cluster_id == own.cluster_id and any(one.id == own.member_id for one in peer.members)
+        return is_misplaced(own, peer) or not (is_listed or directory.has_joined)
+
+    return any(is_unexpected_by(peer) for peer in peers if _has_started(peer))
+
+
+def decide(
+    config: MemberConfig, directory: Directory | None, peers: Sequence[Statement], addresses: Addresses
+) -> Decision:
+    """`addresses` is needed only for an empty directory whose flags spell a peer URL differently than the cluster."""
+    if directory is not None and not counts_as_empty(config, directory, peers):
+        return _decide_with_data(config, directory, peers)
+    try:
+        decision = _decide_without_data(config, [one for one in peers if one.members], addresses)
+    except StartRefused as refusal:
+        return Refusal(str(refusal))
+    cluster_id = compute_cluster_id(one.id for one in initial_members(config))
+    is_founded = decision is Action.FOUND and directory is not None and directory.own.cluster_id == cluster_id
+    return Action.RESTART if is_founded else decision
+
+
+def _decide_with_data(config: MemberConfig, directory: Directory, peers: Sequence[Statement]) -> Decision:
+    own = directory.own
+    if directory.is_forced:
+        serving = next((peer for peer in peers if stops_force(own, peer)), None)
+        return Action.FORCE if serving is None else _refuse_force(config, serving)
+    if directory.mark is not None and not directory.is_blank:
+        return Refusal(explain_stop(config, directory.mark))
+    if (other := owner_of_flags(config, own.member_id, own.members)) is not None:
+        name = next(one.name for one in own.members if one.id == own.member_id)
+        return Refusal(
+            f"{config.data_dir} is the data directory of member {own.member_id:x} ({name}), but the flags are those of "
+            f"member {other.id:x} ({other.name}): give it its own directory; or, "
+            f"{how_to_replace(f'{other.id:x}', other.peer_urls)}"
+        )
+    if any(peer.has_quorum and difference(own, peer) is None for peer in peers):
+        return Action.RESTART  # its side serves with or without it
+    for stop in filter(None, (judge_start(own, peer) for peer in peers)):
+        return Refusal(explain_stop(config, stop.reason), stop.reason if stop.is_proven else None)
+    return Action.RESTART
+
+
+def _refuse_force(config: MemberConfig, serving: Statement) -> Refusal:
+    """A supervisor would repeat the force until the others lose their quorum for a moment, so the flag is spent."""
+    message = (
+        f"--force-new-cluster would create a second cluster, because {serving.label} has a quorum. Remove the flag to "
+        "restart as before. To force this member anyway, stop the other members, run "
+        f"`{shlex.join(['rm', str(note_path(config))])}`, and start it again. To force a copy for a test, run that "
+        "command and give it new --listen-peer-urls and --initial-advertise-peer-urls"
+    )
+    return Refusal(message, spends_force=True)
+
+
+def _decide_without_data(config: MemberConfig, peers: Sequence[Statement], addresses: Addresses) -> Decision:
+    """Raises `StartRefused`."""
+    configured = initial_members(config)
+    own = own_member(config, configured)
+    kin = [peer for peer in peers if _is_own_cluster(peer, own, configured)]
+    is_new = config.initial_cluster_state == "new"
+    for peer in kin if is_new else peers:
+        if peer.program is Program.ETCD:
+            raise StartRefused(
+                f"{peer.peer_urls[0]} is a member of an etcd cluster, which trioetcd cannot join: create a new cluster "
+                "instead"
+            )
+    if config.auto_replace and (replacing := _find_former_self(own, kin)) is not None:
+        return replacing
+    if not is_new:
+        return _find_cluster(config, peers, addresses)
+    if kin:  # any one of them may lag behind the change that matters
+        joining = find_successor(config, own, kin[0].cluster_id, [peer.members for peer in kin])
+        _require_unrecorded(config, own if joining is None else joining.own, kin)
+        return joining or Action.FOUND
+    cluster_id = compute_cluster_id(one.id for one in configured)
+    for peer in peers:
+        if peer.has_quorum and peer.cluster_id != cluster_id:
+            raise StartRefused(f"{occupied(peer)}. To create a new cluster instead, stop that member first")
+    return Action.FOUND
+
+
+def _find_former_self(own: Member, kin: Sequence[Statement]) -> Replacing | None:
+    for peer in sorted(kin, key=lambda one: not one.has_quorum):
+        former = peer.member_at(own.peer_urls)
+        if former is None or former.client_urls or former.id in peer.lineage.directories or is_replacement(former.id):
+            return Replacing(peer.cluster_id, peer.members, former)
+        if peer.has_quorum:
+            break
+    return None
+
+
+def _find_cluster(config: MemberConfig, peers: Sequence[Statement], addresses: Addresses) -> Joining:
+    """Join the first cluster whose member list matches. A lagging peer may not know this member yet."""
+    refusal = StartRefused(
+        "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs "
+        f"({', '.join(peer_urls_to_query(config)) or 'no other members listed'}); check that --initial-cluster lists a "
+        "running member"
+    )
+    for peer in peers:
+        try:
+            joining = match_cluster(config, cluster_id=peer.cluster_id, members=peer.members, addresses=addresses)
+        except ClusterMismatch as mismatch:
+            refusal = mismatch
+        else:
+            _require_unrecorded(config, joining.own, [one for one in peers if one.cluster_id == peer.cluster_id])
+            return joining
+    raise refusal
+
+
+def _require_unrecorded(config: MemberConfig, member: Member, peers: Sequence[Statement]) -> None:
+    if any(member.id in peer.lineage.directories for peer in peers):
+        raise lost(config, member)
+
+
+def _has_started(peer: Statement) -> bool:
+    """A peer that is still starting may not have applied the initial membership."""
+    return any(one.client_urls for one in peer.members)
+
+
+def _is_own_cluster(peer: Statement, own: Member, configured: Sequence[Member]) -> bool:
+    has_same_id = peer.cluster_id == compute_cluster_id(one.id for one in configured)
+    return _has_started(peer) and (has_same_id or has_same_addresses(own, configured, peer.members))

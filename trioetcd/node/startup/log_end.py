@@ -1,0 +1,79 @@
+"""Computes the membership and the identity at the end of a WAL, without applying it to the database."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from trioetcd.node.standing.statement import Statement
+from trioetcd.raft import decode_conf_change
+from trioetcd.raft.types import EntryType
+from trioetcd.storage.identity.claims import BLANK, claim_of
+from trioetcd.storage.identity.lineage import ANNOUNCEMENT_START, ANNOUNCER, Lineage, Record
+from trioetcd.storage.internal_ops import MemberAttributes
+from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.members import Member, Membership
+from trioetcd.storage.requests import decode_proposal
+from trioetcd.storage.wal import WalContents
+from trioetcd.storage.writes import PendingWrites
+
+_CHANGES: Final = frozenset({EntryType.CONF_CHANGE, EntryType.CONF_CHANGE_V2})
+
+
+class LogEnd(NamedTuple):
+    """`members` include uncommitted changes. The other fields reflect only committed entries.
+
+    The revisions in `lineage` are wrong, because writes are skipped.
+    """
+
+    members: tuple[Member, ...]
+    removed: frozenset[int]
+    lineage: Record
+    term: int
+    commit: int
+    identity_index: int
+    """The last committed entry that changes the membership or the recorded directories, or 0."""
+
+    def statement(self, *, member_id: int, cluster_id: int, directory_id: int) -> Statement:
+        own = next((one for one in self.members if one.id == member_id), None)
+        is_added = own is not None or member_id in self.removed
+        return Statement(
+            member_id=member_id,
+            cluster_id=cluster_id,
+            directory_id=directory_id,
+            peer_urls=() if own is None else own.peer_urls,
+            members=self.members,
+            claim=claim_of(self.lineage, term=self.term, applied=self.commit) if is_added else BLANK,
+            lineage=self.lineage,
+        )
+
+
+def read_log_end(contents: WalContents, machine: StateMachine, *, is_exact: bool = True) -> LogEnd:
+    """Without `is_exact`, most entries are not decoded, so names and the learner limit may be out of date."""
+    engine = machine.engine
+    membership = Membership(engine=engine, writes=PendingWrites(engine))  # neither is ever flushed
+    lineage = Lineage(engine=engine, writes=PendingWrites(engine))
+    commit, commit_term, identity_index = machine.applied.index, machine.applied.term, 0
+    for entry in contents.entries:
+        term, index, kind, data = entry
+        if index <= machine.applied.index:
+            continue
+        directories = lineage.record.directories
+        if is_committed := index <= contents.hard_state.commit:
+            commit, commit_term = index, term
+        if kind in _CHANGES:
+            change = decode_conf_change(data)
+            if membership.check(change) is None:
+                membership.apply(change, index=index)
+        elif data and (is_exact or ANNOUNCEMENT_START in data):
+            for op, _, _ in decode_proposal(data).requests:
+                if not isinstance(op, MemberAttributes):
+                    # A request can change the learner limit, which decides whether later changes are valid.
+                    if (apply := membership.changes.get(type(op))) is not None:
+                        apply(op)
+                elif op.member_id != ANNOUNCER:
+                    membership.set_attributes(op.member_id, op.name, op.client_urls)
+                elif is_committed:
+                    lineage.announce(op, term=term, index=index, revision=0)
+        if is_committed and (kind in _CHANGES or lineage.record.directories is not directories):
+            identity_index = index
+    return LogEnd(membership.members(), membership.removed(), lineage.record, commit_term, commit, identity_index)

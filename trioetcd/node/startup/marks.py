@@ -1,0 +1,65 @@
+"""Two small files that bind a member to its data directory. Earlier releases ignore both.
+
+    member/id         the directory's random ID, as 16 hexadecimal digits; drawn anew with every new WAL
+    member/stopped    why the directory may not serve again: the log's last index, a newline, and the reason
+
+They are inside `member` because restore scripts move only that directory.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from pathlib import Path
+from typing import Final
+
+from trioetcd.config import MemberConfig, how_to_replace
+from trioetcd.storage.filesystem import FileSystem, read_file, replace_file
+
+_ID: Final = "id"
+_STOPPED: Final = "stopped"
+_BYTES_MAX: Final = 4096
+
+
+def read_directory_id(filesystem: FileSystem, data_dir: Path) -> int:
+    """Return the ID, or 0 if an earlier release created the directory or the file is damaged."""
+    text = _read(filesystem, data_dir / "member" / _ID) or ""
+    return int(text, 16) if re.fullmatch(r"[0-9a-f]{16}\s*", text) else 0
+
+
+def write_directory_id(filesystem: FileSystem, data_dir: Path, directory_id: int) -> None:
+    replace_file(filesystem, data_dir / "member" / _ID, b"%016x\n" % directory_id)
+
+
+def read_mark(filesystem: FileSystem, data_dir: Path, last_index: int) -> str | None:
+    """Return the reason of the mark, if any. It is void once the log has grown, as under an earlier release."""
+    path = data_dir / "member" / _STOPPED
+    if (text := _read(filesystem, path)) is None:
+        return None
+    index, _, reason = text.partition("\n")
+    if not re.fullmatch(r"[0-9]{1,20}\s*", index):
+        return f"{path} shows that this member was stopped for good, but the reason is unreadable"
+    return reason.strip() if last_index <= int(index) else None
+
+
+def write_mark(filesystem: FileSystem, data_dir: Path, last_index: int, reason: str) -> None:
+    replace_file(filesystem, data_dir / "member" / _STOPPED, f"{last_index}\n{reason}\n".encode())
+
+
+def clear_mark(filesystem: FileSystem, data_dir: Path) -> None:
+    if filesystem.exists(path := data_dir / "member" / _STOPPED):
+        filesystem.unlink(path)
+        filesystem.sync_directory(path.parent)
+
+
+def explain_stop(config: MemberConfig, reason: str) -> str:
+    """Add the remedies to the reason for which a member may not serve."""
+    return (
+        f"{reason}. This member keeps its data, but does not serve it. To rejoin, "
+        f"{how_to_replace(config.name, map(str, config.initial_advertise_peer_urls))}. To keep this data instead, stop "
+        f"the other members and run `{shlex.join(['trioetcd', 'recover', str(config.data_dir)])}`"
+    )
+
+
+def _read(filesystem: FileSystem, path: Path) -> str | None:
+    return read_file(filesystem, path, _BYTES_MAX).decode(errors="replace") if filesystem.exists(path) else None
