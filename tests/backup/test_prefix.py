@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import signal
 from io import BytesIO
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
@@ -96,7 +98,7 @@ async def test_many_and_large_keys_fit_into_the_limits_of_a_transaction(
 
 @pytest.mark.process
 @pytest.mark.slow
-def test_the_command_writes_to_etcd_only_with_consent(tmp_path: Path) -> None:
+def test_the_command_writes_to_etcd_only_with_consent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     member, page = lone_member("etcd", tmp_path / "source"), Page("BACKUP.md", tmp_path)
 
     def run(*words: str, code: int | None = 0) -> str:
@@ -124,6 +126,13 @@ def test_the_command_writes_to_etcd_only_with_consent(tmp_path: Path) -> None:
         )
         assert "has no keys under that prefix" in run("restore-prefix", "q/", "--yes", code=1)
         assert "does not contain" in run("restore-prefix", "p/", "--yes", "--revision=9", code=1)
+        with monkeypatch.context() as patch:
+            patch.setattr("trioetcd.cli.backup.prefix._show", Mock(side_effect=BrokenPipeError))
+            assert "standard output was closed" in run("restore-prefix", "p/", "--yes", code=1)
+            patch.setattr("tempfile.tempdir", str(tmp_path))
+            patch.setattr("trioetcd.cli.backup.prefix.SavedKeys", lambda *_: signal.raise_signal(signal.SIGTERM))
+            run("restore-prefix", "p/", "--yes", code=143)
+            assert [*tmp_path.glob("trioetcd-restore-*")] == []
         assert client.get("p/").header.revision == revision
         assert "Wrote 2 keys." in run("restore-prefix", "p/", "--yes", "--overwrite")
         assert [one.value for one in client.get("p/", prefix=True).kvs] == [b"old", b"old"]

@@ -9,7 +9,8 @@ An interrupted run can therefore be repeated, and its plan is the remainder.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterator
+from contextlib import aclosing
 from dataclasses import dataclass, field
 from enum import Enum
 from io import BufferedIOBase
@@ -52,6 +53,7 @@ class SavedKeys:
                 file.write(_LENGTH.pack(len(data)) + data)
             self.count += len(pairs)
             request.key = pairs[-1].key + b"\0"
+        file.flush()
 
     def __iter__(self) -> Iterator[SavedKey]:
         self._file.seek(0)
@@ -82,22 +84,23 @@ async def make_plan(
 ) -> Plan:
     """Compare the cluster with `saved`, and pass each key of either to `show`."""
     plan = Plan()
-    async for old, current in _side_by_side(client, saved):
-        if old is None:
-            state = State.ADDED
-        elif current.mod_revision:
-            state = State.EQUAL if (old.value, old.lease) == (current.value, current.lease) else State.DIFFERENT
-        else:
-            state = State.MISSING
-        plan.counts[state] += 1
-        show(state, current.key)
-        if old is not None and (state is State.MISSING or (state is State.DIFFERENT and overwrites)):
-            plan.writes[old.key] = current.mod_revision
-            plan.leased_writes += bool(old.lease)
+    async with aclosing(_side_by_side(client, saved)) as pairs:
+        async for old, current in pairs:
+            if old is None:
+                state = State.ADDED
+            elif current.mod_revision:
+                state = State.EQUAL if (old.value, old.lease) == (current.value, current.lease) else State.DIFFERENT
+            else:
+                state = State.MISSING
+            plan.counts[state] += 1
+            show(state, current.key)
+            if old is not None and (state is State.MISSING or (state is State.DIFFERENT and overwrites)):
+                plan.writes[old.key] = current.mod_revision
+                plan.leased_writes += bool(old.lease)
     return plan
 
 
-async def _side_by_side(client: Client, saved: SavedKeys) -> AsyncIterator[tuple[SavedKey | None, m.KeyValue]]:
+async def _side_by_side(client: Client, saved: SavedKeys) -> AsyncGenerator[tuple[SavedKey | None, m.KeyValue], None]:
     remaining = iter(saved)
     old = next(remaining, None)
     async for current in client.scan(saved.prefix, prefix=True):

@@ -6,9 +6,11 @@ import os
 import sys
 import tempfile
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from io import BufferedIOBase
-from typing import Any
+from typing import Any, Final
 
 import click
 
@@ -22,6 +24,8 @@ from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.client import EtcdError
+
+_AGAIN: Final = "run the command again to see what remains"
 
 
 @command("restore-prefix")
@@ -44,7 +48,7 @@ async def restore_prefix(
     target, wanted = target_of(options.pop("revision"), options.pop("time_ms")), os.fsencode(prefix)
     # Wrong endpoints or permissions should fail now, not after the download.
     header = (await call.client.get(wanted, prefix=True, count_only=True)).header
-    with tempfile.TemporaryFile() as file:
+    with tempfile.TemporaryFile() as file, nullcontext() if dry_run else _requiring_output():
         point, saved = _read_keys(target, wanted, file, **options)
         origin = f"revision {point.revision} of {point.generation.name}"
         if not saved.count:
@@ -58,6 +62,15 @@ async def restore_prefix(
             if not yes:
                 _confirm(f"Write {_keys(len(plan.writes))}?")
             await _write(call, saved, plan)
+
+
+@contextmanager
+def _requiring_output() -> Iterator[None]:
+    """Other commands succeed when a reader such as `head` exits, but this one has not done its work by then."""
+    try:
+        yield
+    except BrokenPipeError as error:
+        raise Refusal(f"standard output was closed before the command had finished: {_AGAIN}") from error
 
 
 def _read_keys(
@@ -105,16 +118,15 @@ async def _write(call: Invocation, saved: SavedKeys, plan: Plan) -> None:
         if not is_written:
             click.echo(f"{'skipped':9}  {_text(key)}")
 
-    again = "run the command again to see what remains"
     try:
         await write_keys(call.client, saved, plan, report)
     except EtcdError as error:
         raise Refusal(
-            f"{error.message}; at least {outcomes[True]} of {_keys(len(plan.writes))} were written: {again}"
+            f"{error.message}; at least {outcomes[True]} of {_keys(len(plan.writes))} were written: {_AGAIN}"
         ) from error
     click.echo(f"Wrote {_keys(outcomes[True])}.")
     if outcomes[False]:
-        raise Refusal(f"skipped {_keys(outcomes[False])} that changed after the comparison: {again}")
+        raise Refusal(f"skipped {_keys(outcomes[False])} that changed after the comparison: {_AGAIN}")
 
 
 def _keys(count: int) -> str:
