@@ -1,4 +1,4 @@
-"""Standbys that 0.4.0 wrote continue after an upgrade, in a mixed cluster, and after a rollback."""
+"""Standbys that earlier releases wrote continue after an upgrade, in a mixed cluster, and after a rollback."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import re
 import shlex
 import shutil
 import subprocess
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from tests.harness.releases import earlier_command, extract_earlier_version
 from tests.harness.servers import REPOSITORY, Server, cluster_of, command_of, running
 from tests.process.page import Page
 from tests.standby.deployment import create_standby, page, urls
+from trioetcd.api import messages as m
 from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
 from trioetcd.client import blocking
 
@@ -177,3 +179,56 @@ def test_a_standby_that_0_4_0_left_behind_a_compaction_is_resynced_only_with_evi
         with running(member):  # the flag was needed only once
             page.talk(follow)
             wait_copied(page, standby, revision)
+
+
+def test_a_standby_of_0_5_0_keeps_its_state_through_a_rolling_upgrade_and_a_rollback(page: Page) -> None:
+    earlier, current = earlier_command(extract_earlier_version(page.folder / "old", "0.5.0")), command_of("trioetcd")
+    source = cluster_of("trioetcd", page.folder / "source", count=1)
+    standby = cluster_of("trioetcd", page.folder / "standby", count=2)
+    follow, (promote, unfence) = page.blocks("Creating a standby")[2], page.blocks("Promoting")
+    foreign = m.AlarmRequest(m.AlarmAction.ACTIVATE, 99, m.AlarmType.CORRUPT)
+    use_release(page, earlier)
+    for member in (*source, *standby):
+        member.use_program(earlier)
+    with running(*source), blocking.connect([urls(source)]) as client:
+        replicator = create_standby(page, source, standby)
+        with running(*standby):
+            wait_copied(page, standby, client.put("k", "by 0.5.0").header.revision)
+            killed = page.talk(promote.replace("./switch-clients", "'kill -9 $PPID'"))
+            assert killed.wait(120) == -9
+            client.call(foreign)
+            page.wait_for(lambda: bool(status_of(standby[0]).error), "0.5.0 to record the fence")
+            stop(replicator)
+        client.call(replace(foreign, action=m.AlarmAction.DEACTIVATE))
+
+        use_release(page, current)
+        standby[0].use_program(current)
+        with running(*standby):
+            for member in standby:
+                assert "overtaken: yes" in page.run(f"trioetcd standby status --endpoints {member.client_url}")
+            assert "does not identify its standby" in page.run(f"! {promote.strip()} 2>&1")
+            page.run(unfence)
+            replicator = page.talk(follow)
+            wait_copied(page, standby, client.put("k", "in a mixed cluster").header.revision)
+            page.wait_for(lambda: not status_of(standby[0]).error, "the fence to be forgotten")
+            stop(replicator)
+            revision = overwrite_and_compact(client)  # only the history that 0.5.0 stored can justify this resync
+            replicator = page.talk(follow)
+            wait_copied(page, standby, revision)
+            client.call(foreign)
+            page.wait_for(lambda: all(status_of(one).error for one in standby), "the fence to be recorded")
+            stop(replicator)
+            page.wait_for(lambda: len({hash_of(one) for one in standby}) == 1, "the members' hashes to match")
+
+        use_release(page, earlier)
+        standby[0].use_program(earlier)
+        with running(*standby):
+            assert "add --ignore-fence" in page.run('! trioetcd standby promote --endpoints "$STANDBY" --force 2>&1')
+            client.call(replace(foreign, action=m.AlarmAction.DEACTIVATE))
+            use_release(page, current)
+            assert f"Promoted at revision {revision}" in page.run(promote.replace("./switch-clients", "true"))
+
+
+def hash_of(member: Server) -> int:
+    with blocking.connect([member.client_url]) as client:
+        return client.call(m.HashRequest()).hash
