@@ -97,6 +97,7 @@ BANS = (
         owners=(
             *("cli/member/serve.py", "cli/proxy/gateway.py", "cli/proxy/grpc_proxy.py"),
             *("cli/member/config_command.py", "cli/commands.py", "cli/ctl/", "cli/stores.py"),
+            "client/environment.py",  # `connect()` without endpoints
             "storage/engine/closed_copy.py",  # TMPDIR, for offline commands
         ),
     ),

@@ -89,7 +89,7 @@ class Blocking:
 
     @asynccontextmanager
     async def group(self) -> AsyncIterator[Start]:
-        pool, futures = ThreadPoolExecutor(), []
+        pool, futures = ThreadPoolExecutor(64), []
 
         async def start(*functions: Test) -> None:
             futures.extend(pool.submit(self.run, function) for function in functions)
@@ -141,6 +141,9 @@ class AsyncSyntax:
 
     def __getitem__(self, key: Any) -> Any:
         return self.target[key]
+
+    def __contains__(self, key: Any) -> bool:
+        return key in self.target
 
     async def __aenter__(self) -> Any:
         return self._wrap(self._invoke(self.target.__enter__))

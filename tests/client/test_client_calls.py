@@ -211,7 +211,7 @@ def test_comparison_operators_build_txn_compare_messages() -> None:
     assert (etcd.mod_revision_of(b"k") != 3) == m.Compare(result=3, target=2, key=b"k", mod_revision=3)
 
 
-@pytest.mark.parametrize("endpoints", [[], "http://one:2379", ["ftp://one"], ["http://"], ["http://one/path"]])
+@pytest.mark.parametrize("endpoints", [[], "", " , ", ["ftp://one"], ["http://"], ["http://one/path"]])
 async def test_connect_rejects_invalid_endpoints(endpoints: list[str]) -> None:
     with pytest.raises(ValueError, match="endpoint"):
         async with etcd.connect(endpoints):

@@ -68,7 +68,7 @@ def serving(program, project, etcd, flags="", **variables):
     """Run the page's command for a program, and stop it with SIGTERM. Yield a function that returns its log."""
     (line,) = re.findall(rf"^```sh\n({program} .*)$", PAGE, re.MULTILINE)
     log = project / f"{program}.log"
-    variables = environment(project, ETCD_ENDPOINTS=",".join(etcd.endpoints), **variables)
+    variables = environment(project, ETCDCTL_ENDPOINTS=",".join(etcd.endpoints), **variables)
     command = [sys.executable, "-m", *shlex.split(f"{line} {flags}")]
     with log.open("w") as output:
         process = subprocess.Popen(

@@ -16,7 +16,9 @@ async def test_an_invalid_key_or_value_is_rejected_before_writing(autojump_clock
     async with MemoryCluster(1) as cluster:
         client = cluster.client
         await client.put("k", "kept")
-        with pytest.raises(TypeError, match="expected bytes or str for a key or a value, not"):
+        with pytest.raises(
+            TypeError, match=r"expected bytes or str for a value, or a dataclass or a msgspec\.Struct, not"
+        ):
             await client.put("k", value)
         with pytest.raises(TypeError, match="expected bytes or str"):
             await client.get(value)

@@ -163,7 +163,7 @@ async def test_cancelling_a_watch_read_loses_no_event_and_keeps_the_connection(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async def handle(call: Call) -> None:
-        await call.begin()
+        watches.append(await call.begin())
         await call.tell(created(1))
         line = json_codec.encode_stream_result(json_codec.encode(batch(2, 3)))
         for start in range(0, len(line), 10):
@@ -171,14 +171,15 @@ async def test_cancelling_a_watch_read_loses_no_event_and_keeps_the_connection(
             await call.send(line[start : start + 10])
         await trio.sleep_forever()
 
-    async with cluster_of(handle) as (client, cluster), client.watch("k") as watch:
+    watches: list[m.WatchCreateRequest] = []
+    async with cluster_of(handle) as (client, _), client.watch("k") as watch:
         seen: list[m.Event] = []
         while not seen:
             with trio.move_on_after(0.7):
                 seen.append(await watch.__anext__())
         assert seen == [event(2)]
         assert await watch.__anext__() == event(3)
-    assert cluster.dials == ["one"]
+    assert len(watches) == 1
 
 
 async def test_a_slow_reader_applies_backpressure() -> None:

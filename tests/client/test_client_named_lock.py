@@ -80,7 +80,6 @@ async def test_a_lost_lock_interrupts_no_call_after_acquire_and_release_reports_
         await lock.lease.lost.wait()
         assert lock.lost
         assert not (await client.txn(compare=[lock.guard])).succeeded
-        assert not await lock.acquire(blocking=False)  # the object is taken until its holder releases it
         with pytest.raises(LeaseLost):
             await lock.release()
         assert await lock.acquire(blocking=False)

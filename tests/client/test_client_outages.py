@@ -15,6 +15,7 @@ import pytest
 import trio
 
 from tests.client.flavors import FLAVORS, for_each_client
+from trioetcd.client import blocks
 from trioetcd.client.core import lease
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
@@ -102,7 +103,7 @@ def test_a_timeout_does_not_wait_for_the_revocation_of_a_lease(flavor, etcd, mon
         async with client.lock("name", ttl=600):
             pytest.fail("the lock was acquired twice")
 
-    async def revoke(*args, seconds_max=None, revoke=lease._revoke):
+    async def revoke(*args, revoke=lease._revoke):
         with trio.CancelScope(shield=True):
             while not has_returned:  # noqa: ASYNC110 # set by another thread
                 await trio.sleep(0.01)
@@ -133,7 +134,7 @@ def test_finishing_a_queue_item_times_out_during_an_outage(etcd, method):
 
 
 def test_leaving_a_lock_during_an_outage_returns_at_the_timeout(etcd, monkeypatch):
-    monkeypatch.setitem(lease._revoke.__kwdefaults__, "seconds_max", NEVER)
+    monkeypatch.setattr(blocks, "PATIENCE_SECONDS", NEVER)
     with etcd.connect() as client:
         view = client.within(60)
         with view.lock("name", ttl=600):

@@ -115,7 +115,7 @@ async def test_concurrent_calls_share_one_login(autojump_clock: MockClock) -> No
             guard.valid = b""
 
 
-async def test_a_waiting_call_retries_the_shared_login_when_the_call_that_started_it_is_cancelled(
+async def test_the_shared_login_continues_when_the_call_that_started_it_is_cancelled(
     autojump_clock: MockClock,
 ) -> None:
     guard, done = Guard(), []
@@ -130,7 +130,7 @@ async def test_a_waiting_call_retries_the_shared_login_when_the_call_that_starte
         await trio.sleep(0.1)
         for _ in range(3):
             nursery.start_soon(put, 5)
-    assert (done, guard.logins) == ([5, 5, 5], 2)
+    assert (done, guard.logins) == ([5, 5, 5], 1)
 
 
 async def test_a_rejected_login_fails_every_call_waiting_for_that_login(autojump_clock: MockClock) -> None:

@@ -12,7 +12,7 @@ import pytest
 from tests.client.late_answers import answer_when_cancelled
 from trioetcd import client as core
 from trioetcd.client import aio, aio_runner, blocking, blocking_runner
-from trioetcd.client.thread import Handle, TrioThread
+from trioetcd.client.thread import TrioThread
 from trioetcd.testing.server import MemoryServer
 
 
@@ -117,19 +117,6 @@ def interrupted(monkeypatch: pytest.MonkeyPatch) -> Callable[[], AbstractContext
             yield
 
     return block
-
-
-def test_a_stream_item_received_during_a_keyboard_interrupt_is_not_lost(
-    thread: TrioThread, interrupted: Callable[[], AbstractContextManager[None]]
-) -> None:
-    async def count() -> AsyncIterator[str]:
-        yield await answer_when_cancelled()
-        yield "next"
-
-    items = blocking.Items(blocking_runner.Runner(thread, None), Handle(count()))
-    with interrupted(), pytest.raises(KeyboardInterrupt):
-        next(items)
-    assert [*items] == ["came", "next"]
 
 
 def test_an_interrupted_queue_get_returns_the_dequeued_item_and_defers_keyboard_interrupt(

@@ -25,21 +25,41 @@ CLASSES: Final = {
     "Client": {"attempts", "follower"},
     "Barrier": set(),
     "Election": set(),
-    "Lease": {"abandon", "catch_up", "guarding", "keep", "lost_error"},
+    "Lease": {
+        "abandon",
+        "catch_up",
+        "guarding",
+        "hasten_revocation",
+        "keep",
+        "leave_to_expire",
+        "lost_error",
+        "wait_revoked",
+    },
     "Lock": set(),
     "Leadership": set(),
     "Mirror": {"apply", "closed_copy", "replace", "replicate"},
     "NamedLock": {"attempt", "copy"},
-    "Observation": {"aclose"},
-    "Queue": set(),
+    "Observation": {"aclose", "next_nowait", "wait_ready"},
+    "Queue": {"decode", "put_back", "take"},
     "Registration": {"run"},
-    "Scan": {"next_nowait"},
-    "Snapshot": set(),
+    "Scan": {"next_nowait", "wait_ready"},
+    "Snapshot": {"next_nowait", "wait_ready"},
     "Transaction": {"commit"},
-    "Watch": {"aclose", "next_nowait", "next_revision_events", "start"},
+    "Watch": {
+        "aclose",
+        "next_nowait",
+        "next_revision_events",
+        "response_nowait",
+        "start",
+        "wait_ready",
+        "wait_response",
+    },
 }
 """The classes to wrap, with their internal members."""
 SURVIVE_FORK: Final = {"Barrier", "Client", "Election", "Mirror", "NamedLock", "Queue"}
+GENERIC: Final = {"Mirror", "Queue"}
+REDOCUMENTED: Final = {"Mirror": ("wait_synced",), "NamedLock": ("acquire", "release"), "Watch": ("next_response",)}
+"""Methods that are written by hand, and repeated in the generated class with their documentation."""
 COMMITTING: Final = {"claim", "work"}
 """Blocks whose exit changes data, so that the caller must learn of a timeout."""
 ITERATORS: Final = {"Changes": "Items[int]", "Revisions": "Items[list[m.Event]]"}
@@ -59,8 +79,9 @@ from typing import Any, TypeVar
 
 from trioetcd import client as core
 from trioetcd.api import messages as m
-from trioetcd.client import Claim, LeaseId, OpenStream, Text, Tls, facade, {module}_runner
+from trioetcd.client import Claim, LeaseId, OpenStream, Text, Tls, Value, facade, {module}_runner
 from trioetcd.client.{module}_runner import Items, Loss, Runner
+from trioetcd.client.core.values import V
 from trioetcd.client.thread import Handle
 from trioetcd.client.transport.link import Transport
 
@@ -145,7 +166,7 @@ def _class(module: str, name: str) -> Iterator[str]:
         base, written = facade.LockBase, "Lock"
         members = {key: node for key, node in members.items() if key not in dict(_members(core.Lock))}
     elif hasattr(runner, f"{name}Base"):
-        base, written = getattr(runner, f"{name}Base"), f"{module}_runner.{name}Base"
+        base, written = getattr(runner, f"{name}Base"), f"{module}_runner.{name}Base{'[V]' * (name in GENERIC)}"
     elif hasattr(facade, f"{name}Base"):
         base, written = getattr(facade, f"{name}Base"), f"facade.{name}Base[Runner]"
     elif "__anext__" in members:
@@ -154,7 +175,7 @@ def _class(module: str, name: str) -> Iterator[str]:
         written = f"facade.Facade[Runner, core.{name}]"
     note = base.__doc__ if base.__name__ == f"{name}Base" else None
     yield f"class {name}({written}):\n" + _docstring("\n\n".join(filter(None, [inspect.getdoc(cls), note])), 1)
-    if written.startswith(("Items", "Lock")):  # narrows the types of the base class
+    if "__anext__" in members or written == "Lock":  # narrows the types of the base class
         yield f"    _inner: core.{name}" + ("" if written == "Lock" else f"\n    _handle: Handle[core.{name}]")
     if name in SURVIVE_FORK:
         yield "    _survives_fork = True"
@@ -163,11 +184,11 @@ def _class(module: str, name: str) -> Iterator[str]:
             yield _member(module, name, node)
     if name == "NamedLock":
         yield NAMED_LOCK.format(a="a" if module == "aio" else "")
-        for key in ("acquire", "release"):  # written by hand, and repeated here with their documentation
-            node = members[key]
-            body = f"return await super().{key}({_arguments(node)})"
-            yield f"    async def {key}({ast.unparse(node.args)}) -> {ast.unparse(node.returns)}:"
-            yield f"{_docstring(ast.get_docstring(node), 2)}\n        {body}"
+    for key in REDOCUMENTED.get(name, ()):
+        node = members[key]
+        body = f"return await super().{key}({_arguments(node)})"
+        yield f"    async def {key}({ast.unparse(node.args)}) -> {ast.unparse(node.returns)}:"
+        yield f"{_docstring(ast.get_docstring(node), 2)}\n        {body}"
 
 
 def _members(cls: type) -> Iterator[tuple[str, Any]]:
@@ -192,23 +213,23 @@ def _member(module: str, owner: str, node: Any) -> str:
     decorators = [ast.unparse(one) for one in node.decorator_list]
     returns = ast.unparse(node.returns)
     returns = ITERATORS.get(returns, returns)
-    is_wrapped = returns in CLASSES or returns.startswith("Items")
+    is_wrapped = returns.removesuffix("[V]") in CLASSES or returns.startswith("Items")
     call = f"{node.name}({_arguments(node)})"
     start = "def"
     if "property" in decorators:
         start = "@property\n    def"
         body = f'{returns}(self.runner, self._handle.part("{node.name}"))' if is_wrapped else None
         if owner == "NamedLock" and is_wrapped:
-            body = "Lease(self.runner, self._lease_handle())"
+            body = "Lease(self.runner, self._lock_handle().part('lease'))"
         body = body or f"self.{'_inner' if owner in SURVIVE_FORK else '_handle.value'}.{node.name}"
     elif block := re.fullmatch(r"(?:AbstractAsyncContextManager|AsyncIterator)\[(.+)\]", returns):
         returns = f"AbstractAsyncContextManager[{block[1]}]"
-        wrapper = block[1] if block[1] in CLASSES else "facade.unwrapped"
+        wrapper = block[1] if block[1].removesuffix("[V]") in CLASSES else "facade.unwrapped"
         body = f"self.runner.block(lambda: self._inner.{call}, {wrapper})"
         if module == "blocking" and node.name in COMMITTING:
             body = f"{body[:-1]}, commits=True)"
         elif module == "blocking" and node.name == "mirror":
-            body = f"self.runner.mirror(lambda: self._inner.follower({_arguments(node)}), Mirror)"
+            body = f"self.runner.mirror(lambda: self._inner.follower({_arguments(node)}), Mirror[V])"
     elif node.name == "transact":
         start, body = "async def", "await self.runner.transact(self._inner.attempts(), function, Transaction)"
     elif isinstance(node, ast.AsyncFunctionDef):
@@ -216,7 +237,7 @@ def _member(module: str, owner: str, node: Any) -> str:
         function = f"partial({method}, {arguments})" if arguments else method
         start, body = "async def", f"await self.runner.run({function})"
     elif is_wrapped:
-        body = f"{returns}(self.runner, self._derive(lambda inner: inner.{call}))"
+        body = f"{returns.removesuffix('[V]')}(self.runner, self._derive(lambda inner: inner.{call}))"
     else:  # runs in the caller's thread; a method that needs the Trio thread is written by hand
         body = f"self._inner.{call}"
     doc = _docstring(ast.get_docstring(node), 2)

@@ -1,13 +1,20 @@
 """An etcd client for Trio programs, over gRPC or the JSON gateway.
 
+```python
+import trio
+
+from trioetcd.client import connect
+
+
 async def main() -> None:
-async with connect(["http://127.0.0.1:2379"]) as client:
-await client.put("greeting", "hello")
-async with client.watch("greeting", start_revision=1) as watch:
-async for event in watch:
-print(event.key, event.value)
+    async with connect("http://127.0.0.1:2379") as client, client.watch("greeting") as watch:
+        await client.put("greeting", "hello")
+        event = await anext(watch)
+        print(event.key, event.value)
+
 
 trio.run(main)
+```
 """
 
 from trioetcd.api.messages import EventType, FilterType, SortOrder, SortTarget
@@ -28,6 +35,7 @@ from trioetcd.client.core.txn import (
     value_of,
     version_of,
 )
+from trioetcd.client.core.values import Value, decode_value
 from trioetcd.client.core.watch import Watch
 from trioetcd.client.errors import (
     AuthFailed,
@@ -37,6 +45,7 @@ from trioetcd.client.errors import (
     FailedPrecondition,
     FutureRevision,
     InvalidArgument,
+    InvalidValue,
     KeyNotFound,
     LeaseLost,
     LeaseNotFound,
@@ -80,6 +89,7 @@ __all__ = [
     "FilterType",
     "FutureRevision",
     "InvalidArgument",
+    "InvalidValue",
     "KeyNotFound",
     "Leadership",
     "Lease",
@@ -112,9 +122,11 @@ __all__ = [
     "Unauthenticated",
     "Unavailable",
     "Unimplemented",
+    "Value",
     "Watch",
     "connect",
     "create_revision_of",
+    "decode_value",
     "delete_op",
     "get_op",
     "lease_of",

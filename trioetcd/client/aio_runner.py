@@ -13,11 +13,13 @@ from typing import Any, Final, Self, TypeVar
 import trio
 
 from trioetcd import client as core
-from trioetcd.client.blocks import CLEANUP_SECONDS
-from trioetcd.client.facade import BaseRunner, Hold, LeaseFacade, LossFacade, MirrorFacade, NamedLockFacade, Stream
-from trioetcd.client.recipes.mirror import Contents
+from trioetcd.api import messages as m
+from trioetcd.client.blocks import CLEANUP_SECONDS, Actor
+from trioetcd.client.core.values import V
+from trioetcd.client.facade import BaseRunner, Facade, LeaseFacade, LossFacade, MirrorFacade, NamedLockFacade, Stream
+from trioetcd.client.recipes.mirror import Changes, Contents
 from trioetcd.client.recipes.transaction import Attempts
-from trioetcd.client.thread import Handle, Held, Result, TrioThread, Work
+from trioetcd.client.thread import CLOSED, Block, Handle, Result, TrioThread, Work
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -31,10 +33,12 @@ class Runner(BaseRunner):
     def __init__(self, thread: TrioThread) -> None:
         super().__init__(Handle(thread))
 
-    async def run(self, function: Callable[[], Awaitable[T]]) -> T:
+    async def run(self, function: Callable[[], Awaitable[T]], undo: Callable[[T], object] | None = None) -> T:
         """Return the function's result. Cancelling the caller cancels the function and waits for it to exit.
 
-        If the function completes anyway, its result is returned and the task is cancelled at its next await.
+        If the function completes anyway, its result is returned and the task is cancelled at its next await. That task
+        may have none, and whoever cancelled it ignores its result. So a result that cannot be fetched again goes to
+        `undo` in the Trio thread instead.
         """
         await _deliver_cancellation()
         self.check_blocks()
@@ -43,11 +47,14 @@ class Runner(BaseRunner):
         try:
             await _wait_any(work.result)
         except asyncio.CancelledError as first:
-            work.cancel()
+            if undo is None:
+                work.cancel()
+            else:
+                work.discard(undo)
             cancellations = [first, *await _wait_uncancelled(work.result)]
-            is_interrupted = any(held.interrupted.is_done for held in self._enclosing_blocks())
+            is_interrupted = any(block.interrupted.is_done for block in self._enclosing_blocks())
             # An interrupted block raises its own error, which is the likely cause of the function's error.
-            if work.result.is_cancelled or (work.result.error is not None and is_interrupted):
+            if undo is not None or work.result.is_cancelled or (work.result.error is not None and is_interrupted):
                 raise cancellations[-1] from None
             _defer(cancellations)
         return work.result.get()
@@ -55,10 +62,11 @@ class Runner(BaseRunner):
     @asynccontextmanager
     async def hold(
         self, context: AbstractAsyncContextManager[T], *, outlives_others: bool = False
-    ) -> AsyncIterator[Held[T]]:
+    ) -> AsyncIterator[Block[T]]:
         """Keep a Trio context entered during the block, and propagate its cancellation to the block."""
         self.check_blocks()
-        held = Held(self.thread, context, outlives_others=outlives_others)
+        block = Block(self.thread, context, outlives_others=outlives_others)
+        block.occupant = self.actor()
         task = _current_task()
         earlier_cancellations = task.cancelling()
         may_cancel, has_cancelled, has_failed = True, False, True
@@ -70,12 +78,20 @@ class Runner(BaseRunner):
                 may_cancel, has_cancelled = False, True
                 task.cancel()
 
-        held.start()
+        def evict() -> None:
+            if task.cancelling() <= earlier_cancellations:  # a second cancellation would abort the task's cleanup
+                cancel_block()
+
+        block.start()
         try:
-            await _wait_any(held.value, held.result)
-            held.entered()
-            with self._inside(held), Result.notifying([held.interrupted], partial(_scheduler(), cancel_block)):
-                yield held
+            await _wait_any(block.value, block.result)
+            block.entered()
+            with (
+                self._inside(block),
+                Result.notifying([block.interrupted], partial(_scheduler(), cancel_block)),
+                Result.notifying([block.evicted], partial(_scheduler(), evict)),
+            ):
+                yield block
             has_failed = False
         except asyncio.CancelledError:
             if not has_cancelled or task.cancelling() > earlier_cancellations + 1:
@@ -85,32 +101,34 @@ class Runner(BaseRunner):
             may_cancel = False
             if has_cancelled:
                 task.uncancel()
-            await self.leave(held, has_failed=has_failed, is_cancelled=is_cancelled)
-        held.result.get()
+            await self.leave(block, has_failed=has_failed, is_cancelled=is_cancelled)
+        block.result.get()
+        if has_failed:  # by the cancellation that evicted it
+            raise RuntimeError(CLOSED)
 
-    async def enter(self, held: Held[Any]) -> None:
+    async def enter(self, block: Block[Any]) -> None:
         """Enter a context that does not cancel the caller, and stays entered until `leave`."""
         self.check_blocks()
-        held.start()
+        block.start()
         try:
-            await _wait_any(held.value, held.result)
+            await _wait_any(block.value, block.result)
         except asyncio.CancelledError:
-            await self.leave(held, has_failed=True, is_cancelled=True)
+            await self.leave(block, has_failed=True, is_cancelled=True)
             raise
-        held.entered()
+        block.entered()
 
     @staticmethod
-    async def leave(held: Held[Any], *, has_failed: bool, is_cancelled: bool = False) -> None:
+    async def leave(block: Block[Any], *, has_failed: bool, is_cancelled: bool = False) -> None:
         """Exit a context. A cancelled caller waits only briefly, and the Trio thread completes the exit."""
-        held.leave(has_failed=has_failed)
+        block.leave(has_failed=has_failed)
         cancellations = []
         if not is_cancelled:
             try:
-                await _wait_any(held.result)
+                await _wait_any(block.result)
             except asyncio.CancelledError as cancellation:
                 cancellations.append(cancellation)
         if is_cancelled or cancellations:
-            cancellations += await _wait_uncancelled(held.result, CLEANUP_SECONDS)
+            cancellations += await _wait_uncancelled(block.result, CLEANUP_SECONDS)
         if cancellations:
             raise cancellations[-1]
 
@@ -119,8 +137,8 @@ class Runner(BaseRunner):
         self, context: Callable[[], AbstractAsyncContextManager[T]], facade: Callable[[Runner, Handle[T]], R]
     ) -> AsyncIterator[R]:
         """Like `hold`, but yield the context's value in a facade."""
-        async with self.hold(context()) as held:
-            yield facade(self, Handle(held.entered(), block=held))
+        async with self.hold(context()) as block:
+            yield facade(self, Handle(block.entered(), block=block))
 
     async def transact(
         self,
@@ -142,6 +160,13 @@ class Runner(BaseRunner):
     def _caller(self) -> object:
         return _current_task()
 
+    def actor(self) -> Actor:
+        try:
+            task = asyncio.current_task()
+        except RuntimeError:  # another thread reads a property
+            task = None
+        return Actor(task, lambda: task is not None and not task.done())
+
 
 @asynccontextmanager
 async def open_client(
@@ -149,13 +174,13 @@ async def open_client(
 ) -> AsyncIterator[R]:
     """Enter a context that yields a Trio client in a new thread, and yield the client in a facade."""
     runner = Runner(TrioThread())
-    held = None
+    block = None
     try:
-        async with runner.hold(context(), outlives_others=True) as held:
-            yield facade(runner, Handle(held.entered()))
+        async with runner.hold(context(), outlives_others=True) as block:
+            yield facade(runner, Handle(block.entered()))
     finally:
         # Even a cancelled caller waits: the process may exit next, before the thread has revoked its leases.
-        cancellations = [] if held is None else await _wait_uncancelled(held.result)
+        cancellations = [] if block is None else await _wait_uncancelled(block.result)
         runner.thread.request_stop()
         cancellations += await _wait_uncancelled(runner.thread.stopped)
         runner.thread.stop()
@@ -231,12 +256,38 @@ class Items(Stream[Runner, T], AsyncIterator[T]):
     """A stream of items: `async for item in items`, or `await anext(items)`."""
 
     async def __anext__(self) -> T:
-        await _deliver_cancellation()
-        try:
-            return self._next_nowait()
-        except trio.WouldBlock:
-            pass
-        return await self.runner.run(self._fetch)
+        while True:
+            if _current_task().cancelling():
+                await _deliver_cancellation()
+            try:
+                return self._take_item()
+            except trio.WouldBlock:
+                pass
+            await self.runner.run(self._inner.wait_ready, _ignore)
+
+
+def _ignore(_: object) -> None:
+    """Undo a wait, which has taken nothing."""
+
+
+class WatchBase(Items[m.Event]):
+    async def next_response(self) -> m.WatchResponse:
+        inner: core.Watch = self._inner
+        while True:
+            await self.runner.run(inner.wait_response, _ignore)
+            with suppress(trio.WouldBlock):  # another task was faster
+                return self._take(inner.response_nowait)
+
+
+class QueueBase(Facade[Runner, core.Queue[V]]):
+    async def get(self) -> V:
+        """Remove and return the next item, waiting if the queue is empty.
+
+        The item is lost if this process dies before handling it; use `work` to avoid that. A cancelled call puts the
+        item back. An item that does not decode is removed, and raised in an InvalidValue.
+        """
+        inner = self._inner
+        return inner.decode(await self.runner.run(inner.take, inner.put_back))
 
 
 class Loss(LossFacade[Runner]):
@@ -256,47 +307,48 @@ class LeaseBase(LeaseFacade[Runner]):
 
 class NamedLockBase(NamedLockFacade[Runner], AsyncContextDecorator):
     async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:  # noqa: FBT001, FBT002
-        self._refuse_reentry()
-        attempt = self._inner.attempt(blocking=blocking, timeout=timeout)
-        held = Held(self.runner.thread, attempt.hold())
-        with suppress(core.LockTimeout), self._acquiring(attempt):
-            await self.runner.enter(held)
-            self._keep(Hold(attempt, held))
+        with suppress(core.LockTimeout), self._acquiring(blocking=blocking, timeout=timeout) as acquisition:
+            await self.runner.enter(self._drive(acquisition))
             return True
         return False
 
     async def release(self) -> None:
-        with self._releasing(is_block=False) as hold:
-            if hold is not None:
-                await self.runner.leave(hold.held, has_failed=False)
-                hold.held.result.get()
+        with self._releasing(is_block=False) as driver:
+            if driver is not None:
+                await self.runner.leave(driver.block, has_failed=False)
+                driver.block.result.get()
 
     async def _enter(self) -> Handle[Any]:
-        self._refuse_reentry()
-        attempt = self._inner.attempt()
-        block = self.runner.hold(attempt.hold())
-        with self._acquiring(attempt):
-            held = await block.__aenter__()
-            self._keep(Hold(attempt, held, block))
-        return Handle(held.entered(), block=held)
+        with self._acquiring() as acquisition:
+            acquisition.is_block = True
+            context = self.runner.hold(acquisition.hold())
+            return self._entered(acquisition, await context.__aenter__(), context)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool | None:
-        with self._releasing(is_block=True) as hold:
-            return hold is not None and bool(await hold.block.__aexit__(kind, error, traceback))
+        with self._releasing(is_block=True) as driver:
+            return driver is not None and bool(await driver.context.__aexit__(kind, error, traceback))
 
     def _recreate_cm(self) -> Self:
         return type(self)(self.runner, self._derive(core.NamedLock.copy))
 
 
-class MirrorBase(MirrorFacade[Runner]):
+class MirrorBase(MirrorFacade[Runner, V]):
     """Updates are applied in the asyncio loop, so a task sees a single revision between two awaits."""
 
-    def __init__(self, runner: Runner, inner: Handle[core.Mirror]) -> None:
+    def __init__(self, runner: Runner, inner: Handle[core.Mirror[V]]) -> None:
         super().__init__(runner, inner)
         schedule = _scheduler()
         self._replica = inner.value.replicate(lambda update: schedule(partial(self._apply, update)))
+
+    def changes(self) -> Items[int]:
+        """Yield the current revision, and again after each change. The iteration ends when the mirror's block exits."""
+        return Items(self.runner, self._derive(lambda inner: Changes(inner, self._replica)))
+
+    async def wait_synced(self, revision: int | None = None) -> None:
+        """The replica's updates were scheduled before the result, so it is synced too."""
+        await self.runner.run(partial(self._inner.wait_synced, revision))
 
     async def wait_changed(self, since: int | None = None) -> int:
         """Wait for a change after revision `since` (default: the current one), and return the new revision."""
@@ -306,6 +358,6 @@ class MirrorBase(MirrorFacade[Runner]):
         self._listing.items.clear()
         update()
 
-    def _contents(self) -> Contents:
+    def _contents(self) -> Contents[V]:
         super()._contents()
         return self._replica

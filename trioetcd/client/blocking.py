@@ -21,8 +21,9 @@ from typing import Any, TypeVar
 
 from trioetcd import client as core
 from trioetcd.api import messages as m
-from trioetcd.client import Claim, LeaseId, OpenStream, Text, Tls, blocking_runner, facade
+from trioetcd.client import Claim, LeaseId, OpenStream, Text, Tls, Value, blocking_runner, facade
 from trioetcd.client.blocking_runner import Items, Loss, Runner
+from trioetcd.client.core.values import V
 from trioetcd.client.thread import Handle
 from trioetcd.client.transport.link import Transport
 
@@ -51,7 +52,7 @@ _T = TypeVar("_T")
 
 
 def connect(
-    endpoints: Sequence[str],
+    endpoints: str | Sequence[str] | None = None,
     *,
     credentials: tuple[str, str] | None = None,
     tls: Tls | ssl.SSLContext | None = None,
@@ -65,7 +66,7 @@ def connect(
 ) -> Client:
     """Open a client, for a `with` block or until `close`.
 
-        with connect(["http://127.0.0.1:2379"]) as client:
+        with connect("http://127.0.0.1:2379") as client:
             client.put("greeting", "hello")
             response = client.get("greeting")
             assert response.kvs[0].value == b"hello"
@@ -74,8 +75,9 @@ def connect(
     `client.within(2).get("greeting")`.
 
     Args:
-        endpoints: The client URLs of the cluster's members.
-        credentials: A `(user, password)` pair.
+        endpoints: The client URLs of the cluster's members, as a list or separated by commas. They may contain
+            `USER:PASSWORD@`. By default, the endpoints, credentials and TLS files come from the `ETCDCTL_*` variables.
+        credentials: A `(user, password)` pair. It overrides the URLs and the variables.
         tls: TLS options for https endpoints. If given, endpoints without a scheme default to https.
         ssl_context: The former name of `tls`.
         connections_max: The maximum number of concurrent JSON calls. Further calls wait.
@@ -87,7 +89,7 @@ def connect(
             `open_stream` is given.
 
     Raises:
-        ValueError: An endpoint, the transport or a certificate file is invalid.
+        ValueError: An endpoint, a variable, the transport or a certificate file is invalid.
     """
     return blocking_runner.open_client(
         partial(
@@ -110,9 +112,10 @@ def connect(
 class Client(blocking_runner.ClientBase):
     """An etcd client; created by `connect`. It is safe to use from many threads concurrently.
 
-    Keys and values are `bytes`, or `str` encoded as UTF-8. Failed calls raise `EtcdError`. Reads are retried while no
-    endpoint is available (see `retry_seconds` in `connect`). A write is never retried once it has been sent: if it
-    raises `Unavailable` or `DeadlineExceeded`, or is cancelled, it may or may not have been applied.
+    Keys and values are `bytes`, or `str` encoded as UTF-8. A value may also be a dataclass or a `msgspec.Struct`, which
+    is stored as JSON. Failed calls raise `EtcdError`. Reads are retried while no endpoint is available (see
+    `retry_seconds` in `connect`). A write is never retried once it has been sent: if it raises `Unavailable` or
+    `DeadlineExceeded`, or is cancelled, it may or may not have been applied.
 
     Use it as a context manager, or call `close`.
     """
@@ -157,7 +160,7 @@ class Client(blocking_runner.ClientBase):
     def put(
         self,
         key: Text,
-        value: Text = b"",
+        value: Value = b"",
         *,
         lease: LeaseId = 0,
         prev_kv: bool = False,
@@ -181,15 +184,18 @@ class Client(blocking_runner.ClientBase):
             )
         )
 
-    def get_value(self, key: Text) -> bytes | None:
-        """Return the value of a key, or None if the key does not exist."""
-        return self.runner.run(partial(self._inner.get_value, key))
+    def get_value(self, key: Text, *, value_type: type[V] | None = None) -> V | None:
+        """Return the value of a key, or None if the key does not exist.
 
-    def put_if_absent(self, key: Text, value: Text, *, lease: LeaseId = 0) -> bool:
+        With `value_type`, a dataclass or a `msgspec.Struct`, the value is decoded from JSON. Raises InvalidValue.
+        """
+        return self.runner.run(partial(self._inner.get_value, key, value_type=value_type))
+
+    def put_if_absent(self, key: Text, value: Value, *, lease: LeaseId = 0) -> bool:
         """Create a key unless it exists. Return True if it was created."""
         return self.runner.run(partial(self._inner.put_if_absent, key, value, lease=lease))
 
-    def put_if_unchanged(self, key: Text, value: Text, *, mod_revision: int, lease: LeaseId = 0) -> bool:
+    def put_if_unchanged(self, key: Text, value: Value, *, mod_revision: int, lease: LeaseId = 0) -> bool:
         """Write a key only if it was last modified at `mod_revision`. Return True if it was written."""
         return self.runner.run(
             partial(self._inner.put_if_unchanged, key, value, mod_revision=mod_revision, lease=lease)
@@ -207,8 +213,10 @@ class Client(blocking_runner.ClientBase):
     ) -> Scan:
         """Iterate over a range of any size, reading it in pages at a single revision.
 
+        ```python
         for pair in client.scan("hosts/", prefix=True):
             print(pair.key, pair.value)
+        ```
         """
         return Scan(
             self.runner,
@@ -281,9 +289,11 @@ class Client(blocking_runner.ClientBase):
     def snapshot(self) -> AbstractContextManager[Snapshot]:
         """Stream a backup of the connected member's state.
 
+        ```python
         with client.snapshot() as chunks:
             for chunk in chunks:
                 file.write(chunk)
+        ```
         """
         return self.runner.block(lambda: self._inner.snapshot(), Snapshot)
 
@@ -312,8 +322,9 @@ class Client(blocking_runner.ClientBase):
         """Watch a key or a range, selected as in `get`, starting at `start_revision` (default: now).
 
             with client.watch("config/", prefix=True) as watch:
+                client.put("config/color", "green")
                 for event in watch:
-                    ...
+                    print(event.key, event.value)
 
         The block is entered once the server has created the watch. After a connection or member fails, the watch
         resumes without missing or repeating events. It raises Compacted if those events are no longer available.
@@ -341,8 +352,8 @@ class Client(blocking_runner.ClientBase):
         return self._inner.seconds_since_contact
 
     def mirror(
-        self, key: Text, *, prefix: bool = False, range_end: Text | None = None
-    ) -> AbstractContextManager[Mirror]:
+        self, key: Text, *, prefix: bool = False, range_end: Text | None = None, value_type: type[V] | None = None
+    ) -> AbstractContextManager[Mirror[V]]:
         """Maintain an up-to-date, read-only copy of a key or a range (selected as in `get`) during the block.
 
             with client.mirror("config/", prefix=True) as config:
@@ -351,8 +362,13 @@ class Client(blocking_runner.ClientBase):
 
         The block is entered once the mapping is loaded. The mirror recovers from connection failures and compactions.
         Other errors, such as PermissionDenied, interrupt the block and are raised.
+
+        With `value_type`, values are decoded as in `get_value`. A key whose value does not decode is logged, and is
+        listed in `errors` instead of in the mapping.
         """
-        return self.runner.mirror(lambda: self._inner.follower(key, prefix=prefix, range_end=range_end), Mirror)
+        return self.runner.mirror(
+            lambda: self._inner.follower(key, prefix=prefix, range_end=range_end, value_type=value_type), Mirror[V]
+        )
 
     def lock(self, name: Text, *, ttl: int = 10, timeout: float | None = None) -> NamedLock:
         """Return a reusable lock, for a `with` block or for `acquire` and `release`.
@@ -389,11 +405,11 @@ class Client(blocking_runner.ClientBase):
         """Return the barrier stored at `key`. `barrier.wait()` blocks while any client is inside `barrier.hold()`."""
         return Barrier(self.runner, self._derive(lambda inner: inner.barrier(key)))
 
-    def queue(self, name: Text) -> Queue:
-        """Return the named queue."""
-        return Queue(self.runner, self._derive(lambda inner: inner.queue(name)))
+    def queue(self, name: Text, *, value_type: type[V] | None = None) -> Queue[V]:
+        """Return the named queue. With `value_type`, its items are decoded as in `get_value`."""
+        return Queue(self.runner, self._derive(lambda inner: inner.queue(name, value_type=value_type)))
 
-    def register(self, key: Text, value: Text = b"", *, ttl: int = 10) -> AbstractContextManager[Registration]:
+    def register(self, key: Text, value: Value = b"", *, ttl: int = 10) -> AbstractContextManager[Registration]:
         """Keep a key present during the block, for example to announce a service.
 
             with client.register("services/web/7", "10.0.0.7:80"):
@@ -458,7 +474,7 @@ class Election(facade.Facade[Runner, core.Election]):
 
     _survives_fork = True
 
-    def campaign(self, value: Text = b"", *, ttl: int = 10) -> AbstractContextManager[Leadership]:
+    def campaign(self, value: Value = b"", *, ttl: int = 10) -> AbstractContextManager[Leadership]:
         """Wait until elected, remain the leader during the block, and resign on exit.
 
             with client.election("scheduler").campaign("host-7") as leadership:
@@ -528,12 +544,12 @@ class Leadership(Lock):
 
     _inner: core.Leadership
 
-    def proclaim(self, value: Text) -> None:
+    def proclaim(self, value: Value) -> None:
         """Update the leader's value. Raises LeaseLost if leadership has been lost."""
         return self.runner.run(partial(self._inner.proclaim, value))
 
 
-class Mirror(blocking_runner.MirrorBase):
+class Mirror(blocking_runner.MirrorBase[V]):
     """A read-only mapping that follows a key range; created by `Client.mirror`. Keys may be given as text.
 
     It can change between any two reads. `snapshot()`, `items()` and `dict(mirror)` each return a single revision.
@@ -554,6 +570,18 @@ class Mirror(blocking_runner.MirrorBase):
         """
         return self._inner.seconds_since_contact
 
+    def wait_synced(self, revision: int | None = None) -> None:
+        """Wait until the mirror reflects every write that completed before this call, including your own.
+
+            client.put("config/color", "blue")
+            config.wait_synced()
+
+        This reads the range's keys on the server. Passing the `header.revision` of a write usually saves that request.
+        The write need not be in the range. Raises FutureRevision if the cluster has not reached `revision`, and
+        RuntimeError if the mirror's block exits first.
+        """
+        return super().wait_synced(revision)
+
 
 class NamedLock(blocking_runner.NamedLockBase):
     """A reusable lock; created by `Client.lock`, `Client.read_lock` and `Client.write_lock`.
@@ -565,28 +593,13 @@ class NamedLock(blocking_runner.NamedLockBase):
     _survives_fork = True
 
     def locked(self) -> bool:
-        """Ask the cluster whether any client holds the lock. For this object's own hold, see `lost`."""
+        """Ask the cluster whether any client holds the lock. For this object, see `state`."""
         return self.runner.run(self._inner.locked)
 
     @property
     def lease(self) -> Lease:
         """The lease that the key is attached to. Like `key`, `revision` and `guard`, it needs an acquired lock."""
-        return Lease(self.runner, self._lease_handle())
-
-    @property
-    def key(self) -> bytes:
-        """The key that represents ownership."""
-        return self._inner.key
-
-    @property
-    def revision(self) -> int:
-        """The key's create revision. It increases with each new holder, so it can serve as a fencing token."""
-        return self._inner.revision
-
-    @property
-    def guard(self) -> m.Compare:
-        """A transaction comparison that succeeds only while the current acquisition lasts."""
-        return self._inner.guard
+        return Lease(self.runner, self._lock_handle().part("lease"))
 
     def __enter__(self) -> Lock:
         return Lock(self.runner, self._enter())
@@ -596,7 +609,7 @@ class NamedLock(blocking_runner.NamedLockBase):
 
         Returns False if it is still held by another caller after `timeout` seconds, or immediately if `blocking` is
         False. The default timeout is the one that the lock was created with. Losing the lock interrupts nothing: check
-        `lost`, and fence writes with `guard`.
+        `lost`, and fence writes with `guard`. A lost lock can be acquired again without `release`.
         """
         return super().acquire(blocking, timeout)
 
@@ -624,7 +637,7 @@ class Observation(Items[m.KeyValue]):
         return self._handle.value.header
 
 
-class Queue(blocking_runner.QueueBase):
+class Queue(blocking_runner.QueueBase[V]):
     """A distributed queue; created by `Client.queue`.
 
     A single consumer receives the items in the order in which they were put. Consumers that compete for the same items
@@ -633,22 +646,23 @@ class Queue(blocking_runner.QueueBase):
 
     _survives_fork = True
 
-    def put(self, value: Text) -> None:
+    def put(self, value: V | Text) -> None:
         """Append an item to the queue."""
         return self.runner.run(partial(self._inner.put, value))
 
-    def work(self, *, ttl: int = 10) -> AbstractContextManager[bytes]:
+    def work(self, *, ttl: int = 10) -> AbstractContextManager[V]:
         """Claim the next item, and remove it from the queue if the block succeeds.
 
             with client.queue("mails").work() as mail:
                 send(mail)
 
         If the block raises or is cancelled, the item returns to the queue. If this process dies, it returns after `ttl`
-        seconds. Raises LeaseLost if another worker may have received the item before the block finished.
+        seconds. Raises LeaseLost if another worker may have received the item before the block finished. While
+        the worker waits for an item, it outlasts any outage.
         """
         return self.runner.block(lambda: self._inner.work(ttl=ttl), facade.unwrapped, commits=True)
 
-    def claim(self, *, ttl: int = 10) -> AbstractContextManager[Claim]:
+    def claim(self, *, ttl: int = 10) -> AbstractContextManager[Claim[V]]:
         """Like `work`, but count the item's deliveries, so that an item that always fails can be set aside.
 
         ```python
@@ -705,14 +719,14 @@ class Snapshot(Items[bytes]):
 class Transaction(facade.Facade[Runner, core.Transaction]):
     """One attempt at a transaction; passed to the function given to `Client.transact`."""
 
-    def get(self, key: Text) -> bytes | None:
+    def get(self, key: Text, *, value_type: type[V] | None = None) -> V | None:
         """Return the value of a key, or None if it does not exist. The transaction sees its own writes.
 
-        Reads may run concurrently. They all see the revision of the first read.
+        Reads may run concurrently. They all see the revision of the first read. `value_type` works as in `get_value`.
         """
-        return self.runner.run(partial(self._inner.get, key))
+        return self.runner.run(partial(self._inner.get, key, value_type=value_type))
 
-    def put(self, key: Text, value: Text, *, lease: LeaseId = 0) -> None:
+    def put(self, key: Text, value: Value, *, lease: LeaseId = 0) -> None:
         """Write a key when the transaction commits."""
         return self._inner.put(key, value, lease=lease)
 
@@ -721,7 +735,7 @@ class Transaction(facade.Facade[Runner, core.Transaction]):
         return self._inner.delete(key)
 
 
-class Watch(Items[m.Event]):
+class Watch(blocking_runner.WatchBase):
     """An iterator over the events of a key or a range; created by `Client.watch`.
 
     The watch resumes automatically after a connection or member fails. Iteration raises `Compacted` if the next
@@ -746,14 +760,14 @@ class Watch(Items[m.Event]):
         """
         return self._handle.value.next_revision
 
+    def revisions(self) -> Items[list[m.Event]]:
+        """Iterate over the events grouped by revision, so that each transaction's changes arrive in one list."""
+        return Items[list[m.Event]](self.runner, self._derive(lambda inner: inner.revisions()))
+
     def next_response(self) -> m.WatchResponse:
         """Return the next response that contains events or, with `progress_notify`, a progress notification.
 
         Events that iteration has received but not yet yielded are returned first, in one response. Raises RuntimeError
         if the block exits first.
         """
-        return self.runner.run(self._inner.next_response)
-
-    def revisions(self) -> Items[list[m.Event]]:
-        """Iterate over the events grouped by revision, so that each transaction's changes arrive in one list."""
-        return Items[list[m.Event]](self.runner, self._derive(lambda inner: inner.revisions()))
+        return super().next_response()

@@ -15,12 +15,13 @@ from typing import Any, Final, NoReturn, Self, TypeVar
 import trio
 
 from trioetcd import client as core
-from trioetcd.client.blocks import CLEANUP_SECONDS
+from trioetcd.api import messages as m
+from trioetcd.client.blocks import CLEANUP_SECONDS, Actor
+from trioetcd.client.core.values import V
 from trioetcd.client.facade import (
     BaseRunner,
     Entry,
     Facade,
-    Hold,
     LeaseFacade,
     LossFacade,
     MirrorFacade,
@@ -29,7 +30,7 @@ from trioetcd.client.facade import (
 )
 from trioetcd.client.recipes.mirror import Follower
 from trioetcd.client.recipes.transaction import Attempts
-from trioetcd.client.thread import Handle, Held, Result, TrioThread, Work, wait_any
+from trioetcd.client.thread import CLOSED, Block, Handle, Result, TrioThread, Work, current_thread, wait_any
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -102,46 +103,47 @@ class Runner(BaseRunner):
     @contextmanager
     def hold(
         self, context: AbstractAsyncContextManager[T], *, commits: bool = False, outlives_others: bool = False
-    ) -> Iterator[Held[T]]:
+    ) -> Iterator[Block[T]]:
         """Keep an async context entered during the block. See `leave` for `commits`."""
-        held = Held(self.thread, context, outlives_others=outlives_others)
+        block = Block(self.thread, context, outlives_others=outlives_others)
+        block.occupant = self.actor()
         try:
-            self.enter(held)
-            with self._inside(held):
-                yield held
-            if not held.thread.is_gone:
+            self.enter(block)
+            with self._inside(block):
+                yield block
+            if not block.thread.is_gone:
                 self.check_blocks()
         except BaseException as error:
             # A finalizer that closes a generator may have interrupted code whose locks the Trio thread needs.
             is_hurried = isinstance(error, GeneratorExit | TimeoutError) and not outlives_others
-            self.abandon(held, CLEANUP_SECONDS if is_hurried else self.seconds)
+            self.abandon(block, CLEANUP_SECONDS if is_hurried else self.seconds)
             raise
-        self.leave(held, commits=commits)
+        self.leave(block, commits=commits)
 
-    def enter(self, held: Held[Any]) -> None:
+    def enter(self, block: Block[Any]) -> None:
         """Enter a context. If this raises, call `abandon`."""
         self.refuse_own_thread()
-        if not self._start_and_wait(held, held.value):
+        if not self._start_and_wait(block, block.value):
             self._raise_cancelled()
-        if held.result.error is not None:
+        if block.result.error is not None:
             self.check_blocks()  # an interrupted block is the likely cause
-        held.entered()
+        block.entered()
 
-    def leave(self, held: Held[Any], *, commits: bool = False) -> None:
+    def leave(self, block: Block[Any], *, commits: bool = False) -> None:
         """Exit a context, and raise its error.
 
         After the timeout, the exit continues in the background. That is only an error if the exit `commits` a change.
         """
-        if self._exit(held, self.seconds, has_failed=False):
-            held.result.get()
-        elif not held.thread.is_gone:
-            held.raise_if_lost()
+        if self._exit(block, self.seconds, has_failed=False):
+            block.result.get()
+        elif not block.thread.is_gone:
+            block.raise_if_lost()
             if commits:
                 self._raise_cancelled()
 
-    def abandon(self, held: Held[Any], seconds: float | None) -> None:
+    def abandon(self, block: Block[Any], seconds: float | None) -> None:
         """Exit a context whose block has failed, or cancel entering it."""
-        self._exit(held, seconds, has_failed=True)
+        self._exit(block, seconds, has_failed=True)
 
     @contextmanager
     def block(
@@ -152,31 +154,31 @@ class Runner(BaseRunner):
         commits: bool = False,
     ) -> Iterator[R]:
         """Like `hold`, but yield the context's value in a facade."""
-        with self.hold(context(), commits=commits) as held:
-            yield facade(self, Handle(held.entered(), block=held))
+        with self.hold(context(), commits=commits) as block:
+            yield facade(self, Handle(block.entered(), block=block))
 
     @contextmanager
     def mirror(
         self,
-        follower: Callable[[], Follower],
-        facade: Callable[[Runner, Handle[core.Mirror]], R],
+        follower: Callable[[], Follower[V]],
+        facade: Callable[[Runner, Handle[core.Mirror[V]]], R],
     ) -> Iterator[R]:
         """Like `block`, for a mirror, which continues in a forked child."""
-        reopened: list[Held[core.Mirror]] = []
+        reopened: list[Block[core.Mirror[V]]] = []
 
-        def reopen() -> Handle[core.Mirror]:
+        def reopen() -> Handle[core.Mirror[V]]:
             if has_exited:
-                return Handle(held.entered().closed_copy())
+                return Handle(block.entered().closed_copy())
             seconds = _RELOAD_SECONDS if self.seconds is None else min(self.seconds, _RELOAD_SECONDS)
             self.refuse_own_thread()
-            again = Held(self.thread, follower().resume(held.entered(), seconds))
+            again = Block(self.thread, follower().resume(block.entered(), seconds))
             reopened.append(again)
             return Handle(again.enter(), block=again)
 
         has_exited = False
         try:
-            with self.hold(follower().open()) as held:
-                yield facade(self, Handle(held.entered(), recreate=reopen, block=held))
+            with self.hold(follower().open()) as block:
+                yield facade(self, Handle(block.entered(), recreate=reopen, block=block))
         finally:
             has_exited = True
             for again in reopened:
@@ -209,13 +211,25 @@ class Runner(BaseRunner):
     def _caller(self) -> object:
         return threading.current_thread()
 
+    def actor(self) -> Actor:
+        return current_thread()
+
+    def is_interrupted(self, block: Block[Any]) -> bool:
+        """A thread cannot be cancelled, so its eviction must look like a lost lease."""
+        return super().is_interrupted(block) or block.evicted.is_done
+
+    def _check(self, block: Block[Any]) -> None:
+        super()._check(block)
+        if block.evicted.is_done:
+            raise RuntimeError(CLOSED)
+
     def _encloses(self, entry: Entry) -> bool:  # noqa: ARG002 # a context that moves to a thread takes its blocks along
         return True
 
     def _start_and_wait(self, work: Work[Any], goal: Result[Any]) -> bool:
         """Return False if the deadline expires first, or an enclosing block is interrupted."""
         self.raise_deferred()
-        interruptions = [held.interrupted for held in self.check_blocks()]
+        interruptions = [one for block in self.check_blocks() for one in (block.interrupted, block.evicted)]
         seconds = self.seconds
         if self._deadline is not None and (seconds := self._deadline - self.thread.loop.clock.current_time()) <= 0:
             self._raise_cancelled()
@@ -224,12 +238,12 @@ class Runner(BaseRunner):
         return goal.is_done or work.result.is_done
 
     @staticmethod
-    def _exit(held: Held[Any], seconds: float | None, *, has_failed: bool) -> bool:
+    def _exit(block: Block[Any], seconds: float | None, *, has_failed: bool) -> bool:
         """Return True if the context has exited within `seconds`."""
-        if held.thread.is_gone:
+        if block.thread.is_gone:
             return False  # after a fork, the lock or lease belongs to the parent process
-        held.leave(has_failed=has_failed)
-        return not held.thread.is_current and wait_any([held.result], seconds)
+        block.leave(has_failed=has_failed)
+        return not block.thread.is_current and wait_any([block.result], seconds)
 
     def _raise_cancelled(self) -> NoReturn:
         self.check_blocks()
@@ -264,20 +278,26 @@ def _cancel_and_wait(work: Work[Any]) -> None:
 class Items(Stream[Runner, T], Iterator[T]):
     """A stream of items: `for item in items`, or `next(items)`. Threads that share it each get different items."""
 
-    def __init__(self, runner: Runner, inner: Handle[Any]) -> None:
-        super().__init__(runner, inner)
-        self._kept: list[T] = []  # an item that arrived at the same time as Ctrl-C
-
     def __next__(self) -> T:
-        if self._kept:
-            return self._kept.pop()
         self.runner.raise_deferred()
         try:
-            with suppress(trio.WouldBlock):
-                return self._next_nowait()
-            return self.runner.run(self._fetch, self._kept.append)
+            while True:
+                try:
+                    return self._take_item()
+                except trio.WouldBlock:
+                    pass
+                self.runner.run(self._inner.wait_ready)
         except StopAsyncIteration:
             raise StopIteration from None
+
+
+class WatchBase(Items[m.Event]):
+    def next_response(self) -> m.WatchResponse:
+        inner: core.Watch = self._inner
+        while True:
+            self.runner.run(inner.wait_response)
+            with suppress(trio.WouldBlock):  # another thread was faster
+                return self._take(inner.response_nowait)
 
 
 class Loss(LossFacade[Runner]):
@@ -291,7 +311,7 @@ class Loss(LossFacade[Runner]):
         if self.is_set():
             return True
         self.runner.refuse_own_thread()
-        return wait_any([self._block.interrupted], timeout) or self.is_set()
+        return wait_any([self._block.interrupted, self._block.evicted], timeout) or self.is_set()
 
 
 class LeaseBase(LeaseFacade[Runner]):
@@ -303,49 +323,49 @@ class LeaseBase(LeaseFacade[Runner]):
 
 class NamedLockBase(NamedLockFacade[Runner], ContextDecorator):
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:  # noqa: FBT001, FBT002
-        self._refuse_reentry()
-        attempt = self._inner.attempt(blocking=blocking, timeout=timeout)
-        held = Held(self.runner.thread, attempt.hold())
-        with suppress(core.LockTimeout), self._acquiring(attempt):
-            try:
-                self.runner.enter(held)
-                self._keep(Hold(attempt, held))
-            except BaseException:
-                self.runner.abandon(held, CLEANUP_SECONDS)
-                raise
-            return True
-        return False
+        block = None
+        try:
+            with self._acquiring(blocking=blocking, timeout=timeout) as acquisition:
+                self.runner.enter(block := self._drive(acquisition))
+        except BaseException as error:
+            if block is not None:
+                self.runner.abandon(block, CLEANUP_SECONDS)
+            if isinstance(error, core.LockTimeout):
+                return False
+            raise
+        return True
 
     def release(self) -> None:
-        with self._releasing(is_block=False) as hold:
-            if hold is not None:
-                self.runner.leave(hold.held)
+        with self._releasing(is_block=False) as driver:
+            if driver is not None:
+                self.runner.leave(driver.block)
 
     def _enter(self) -> Handle[Any]:
-        self._refuse_reentry()
-        attempt = self._inner.attempt()
-        block = self.runner.hold(attempt.hold())
-        with self._acquiring(attempt):
-            held = block.__enter__()
-            self._keep(Hold(attempt, held, block))
-        return Handle(held.entered(), block=held)
+        with self._acquiring() as acquisition:
+            acquisition.is_block = True
+            context = self.runner.hold(acquisition.hold())
+            return self._entered(acquisition, context.__enter__(), context)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool | None:
-        with self._releasing(is_block=True) as hold:
-            return hold is not None and bool(hold.block.__exit__(kind, error, traceback))
+        with self._releasing(is_block=True) as driver:
+            return driver is not None and bool(driver.context.__exit__(kind, error, traceback))
 
     def _recreate_cm(self) -> Self:
         return type(self)(self.runner, self._derive(core.NamedLock.copy))
 
 
-class MirrorBase(MirrorFacade[Runner]):
+class MirrorBase(MirrorFacade[Runner, V]):
     """It can change between any two reads. `snapshot()`, `items()` and `dict(mirror)` each return a single revision."""
 
     def changes(self) -> Items[int]:
         """Yield the current revision, and again after each change."""
         return _Changes(self)
+
+    def wait_synced(self, revision: int | None = None) -> None:
+        self._listing.items.clear()
+        self.runner.run(partial(self._inner.wait_synced, revision))
 
     def wait_changed(self, since: int | None = None) -> int:
         """Wait for a change after revision `since` (default: the current one), and return the new revision."""
@@ -354,7 +374,7 @@ class MirrorBase(MirrorFacade[Runner]):
 
 
 class _Changes(Items[int]):
-    def __init__(self, mirror: MirrorBase) -> None:
+    def __init__(self, mirror: MirrorBase[Any]) -> None:
         super().__init__(mirror.runner, mirror._derive(core.Mirror.changes))  # noqa: SLF001 # the mirror's own iterator
         self._mirror = mirror
 
@@ -363,12 +383,12 @@ class _Changes(Items[int]):
         return self._mirror.revision  # this read also discards the snapshot of an earlier `keys()`
 
 
-class QueueBase(Facade[Runner, core.Queue]):
-    def get(self) -> bytes:
+class QueueBase(Facade[Runner, core.Queue[V]]):
+    def get(self) -> V:
         """Remove and return the next item, waiting if the queue is empty.
 
         Ctrl-C does not lose items: one that is already being removed is returned, and the next call raises
-        KeyboardInterrupt.
+        KeyboardInterrupt. An item that does not decode is removed, and raised in an InvalidValue.
         """
         return self.runner.take(self._inner.get)
 
@@ -376,9 +396,9 @@ class QueueBase(Facade[Runner, core.Queue]):
 class ClientBase(Facade[Runner, core.Client]):
     """Use it as a context manager, or call `close`."""
 
-    def __init__(self, runner: Runner, inner: Handle[core.Client], held: Held[core.Client] | None = None) -> None:
+    def __init__(self, runner: Runner, inner: Handle[core.Client], held: Block[core.Client] | None = None) -> None:
         super().__init__(runner, inner)
-        self._held = held  # None for a view that does not own the connections
+        self._owner = held  # None for a view that does not own the connections
 
     def __enter__(self: ClientT) -> ClientT:  # noqa: PYI019 # Jedi resolves `Self` to this base class
         return self
@@ -390,7 +410,7 @@ class ClientBase(Facade[Runner, core.Client]):
 
     def close(self) -> None:
         """Cancel pending calls, close the connections, and stop the background thread."""
-        if self._held is not None:
+        if self._owner is not None:
             self.runner.close()
 
     def within(self: ClientT, seconds: float | None) -> ClientT:  # noqa: PYI019 # as in `__enter__`
@@ -407,11 +427,11 @@ def open_client(context: Callable[..., AbstractAsyncContextManager[core.Client]]
 
     def reconnect() -> Handle[core.Client]:
         # A copy of the parent's random generator would repeat its lease IDs.
-        return Handle(Held(runner.thread, context(random=None), outlives_others=True).enter())
+        return Handle(Block(runner.thread, context(random=None), outlives_others=True).enter())
 
     try:
-        held = Held(runner.thread, context(), outlives_others=True)
-        return facade(runner, Handle(held.enter(), recreate=reconnect), held)
+        block = Block(runner.thread, context(), outlives_others=True)
+        return facade(runner, Handle(block.enter(), recreate=reconnect), block)
     except BaseException:
         runner.thread.stop()
         raise

@@ -1,10 +1,12 @@
-"""Support for the client's `async with` blocks: background tasks, reads that end with a block, and held leases."""
+"""Support for the client's `async with` blocks: background tasks, reads that end with a block, and their leases."""
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
+from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeVar
 
 import trio
@@ -13,11 +15,13 @@ T = TypeVar("T")
 
 CLEANUP_SECONDS: Final = 0.5
 """How long a caller that timed out or was cancelled waits for cleanup that can continue in the background."""
+PATIENCE_SECONDS: Final = 2.0
+"""How long any other caller waits for such cleanup, and how long closing the client waits for all of it."""
 _LOCK_SECONDS: Final = 0.01
 
 
-class HeldLease(Protocol):
-    """The part of `Lease` that is checked before a request is sent."""
+class EnclosingLease(Protocol):
+    """The part of `Lease` that the layers below it use."""
 
     @property
     def is_lost(self) -> bool: ...
@@ -26,9 +30,19 @@ class HeldLease(Protocol):
 
     def abandon(self) -> None: ...
 
+    def leave_to_expire(self) -> None: ...
 
-HELD_LEASES: Final[ContextVar[tuple[HeldLease, ...]]] = ContextVar("trioetcd.client.leases", default=())
+
+ENCLOSING_LEASES: Final[ContextVar[tuple[EnclosingLease, ...]]] = ContextVar("trioetcd.client.leases", default=())
 """The leases whose blocks enclose the current task."""
+
+
+@dataclass(frozen=True)
+class Actor:
+    """The task or thread that makes a call."""
+
+    identity: object
+    is_running: Callable[[], bool] = field(compare=False)
 
 
 @asynccontextmanager
@@ -56,6 +70,14 @@ async def background() -> AsyncIterator[trio.Nursery]:
         raise error
 
 
+async def wait_cleanup(done: trio.Event) -> None:
+    """Wait for cleanup that runs in the background, for at most `CLEANUP_SECONDS` beyond the caller's deadline."""
+    now = trio.current_time()
+    deadline = min(now + PATIENCE_SECONDS, max(now, trio.current_effective_deadline()) + CLEANUP_SECONDS)
+    with trio.move_on_at(deadline, shield=True):
+        await done.wait()
+
+
 class ThreadLock(Protocol):
     def acquire(self, blocking: bool = ..., timeout: float = ...) -> bool: ...  # noqa: FBT001 # as in `threading`
 
@@ -71,6 +93,14 @@ async def acquire_thread_lock(lock: ThreadLock) -> None:
 
 class Closed(RuntimeError):
     """An object was used after its block had exited."""
+
+
+def pop_nowait(buffer: deque[T]) -> T:
+    """Take the first item of a buffer that other threads may use too. Raises `trio.WouldBlock` if it is empty."""
+    try:
+        return buffer.popleft()
+    except IndexError:
+        raise trio.WouldBlock from None
 
 
 class Reads:
@@ -98,7 +128,7 @@ class Reads:
         raise Closed(f"this {self._name} is closed")
 
     async def next(self, read: Callable[[], Awaitable[T]]) -> T:
-        """Like `run`, for `__anext__`: closing the stream ends the iteration."""
+        """Like `run`, for an iterator: closing the stream ends the iteration."""
         try:
             return await self.run(read)
         except Closed:
@@ -114,15 +144,42 @@ class Reads:
 
 
 class Tasks:
-    """Tasks that are shielded from the enclosing block's cancellation, so that its cleanup can still use them."""
+    """Work that belongs to the client, and that no caller's deadline can cancel.
+
+    The tasks are also shielded from the cancellation of the `connect` block, so that its cleanup can still use them.
+    """
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
         self._scopes: set[trio.CancelScope] = set()
+        self._cleanups: list[trio.Event] = []
         self.is_over = False
 
     def start_soon(self, function: Callable[..., Awaitable[object]], *args: object) -> None:
         self._nursery.start_soon(self._run, function, *args)
+
+    def start_cleanup(self, function: Callable[[], Awaitable[object]]) -> trio.Event:
+        """Start a task that `finish_cleanups` waits for. Return an event that is set when it has exited."""
+        done = trio.Event()
+
+        async def run() -> None:
+            try:
+                await function()
+            finally:
+                self._cleanups.remove(done)
+                done.set()
+
+        if self.is_over:
+            done.set()
+        else:
+            self._cleanups.append(done)
+            self.start_soon(run)
+        return done
+
+    async def finish_cleanups(self) -> None:
+        with trio.move_on_after(PATIENCE_SECONDS, shield=True):
+            while self._cleanups:
+                await self._cleanups[0].wait()
 
     async def start(self, function: Callable[..., Awaitable[object]]) -> None:
         """Start a task like `Nursery.start`. The task is only shielded once it has started."""
@@ -139,6 +196,7 @@ class Tasks:
             await function(task_status=_Shielding(scope, task_status))
 
     async def _run(self, function: Callable[..., Awaitable[object]], *args: object) -> None:
+        ENCLOSING_LEASES.set(())  # the task does not depend on the blocks around the call that started it
         with self._scope(shield=True):
             await function(*args)
 

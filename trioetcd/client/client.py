@@ -11,12 +11,15 @@ from typing import TypeVar, get_args
 
 import trio
 
+from trioetcd.api import messages as m
 from trioetcd.client.blocks import Tasks, background
 from trioetcd.client.core.calls import Calls
-from trioetcd.client.core.keys import Text, to_bytes, to_int
+from trioetcd.client.core.keys import Text, key_range, to_bytes, to_int
 from trioetcd.client.core.namespace import Namespace
 from trioetcd.client.core.scan import Scan
+from trioetcd.client.core.values import V, Value
 from trioetcd.client.core.watch import Watch
+from trioetcd.client.environment import read_environment
 from trioetcd.client.errors import Compacted
 from trioetcd.client.recipes.barrier import Barrier
 from trioetcd.client.recipes.election import Election
@@ -26,9 +29,10 @@ from trioetcd.client.recipes.mirror import Follower, Mirror
 from trioetcd.client.recipes.named_lock import NamedLock
 from trioetcd.client.recipes.queue import Contention, Queue
 from trioetcd.client.recipes.registration import Registration, open_registration
+from trioetcd.client.recipes.returns import Returns
 from trioetcd.client.recipes.transaction import Attempts, Transaction
 from trioetcd.client.transport.channel import AuthSession, Caller, Channel, Credentials
-from trioetcd.client.transport.endpoints import OpenStream, network, parse_endpoints
+from trioetcd.client.transport.endpoints import OpenStream, network, parse_endpoints, split_endpoints
 from trioetcd.client.transport.link import Link, Transport
 from trioetcd.client.transport.links import Links
 from trioetcd.client.transport.tls import Tls
@@ -38,7 +42,7 @@ T = TypeVar("T")
 
 @asynccontextmanager
 async def connect(
-    endpoints: Sequence[str],
+    endpoints: str | Sequence[str] | None = None,
     *,
     credentials: tuple[str, str] | None = None,
     tls: Tls | ssl.SSLContext | None = None,
@@ -52,7 +56,7 @@ async def connect(
 ) -> AsyncIterator[Client]:
     """Open a client for the duration of an `async with` block.
 
-        async with connect(["http://127.0.0.1:2379"]) as client:
+        async with connect("http://127.0.0.1:2379") as client:
             await client.put("greeting", "hello")
             response = await client.get("greeting")
             assert response.kvs[0].value == b"hello"
@@ -61,8 +65,9 @@ async def connect(
     `with trio.fail_after(2): await client.get("greeting")`.
 
     Args:
-        endpoints: The client URLs of the cluster's members.
-        credentials: A `(user, password)` pair.
+        endpoints: The client URLs of the cluster's members, as a list or separated by commas. They may contain
+            `USER:PASSWORD@`. By default, the endpoints, credentials and TLS files come from the `ETCDCTL_*` variables.
+        credentials: A `(user, password)` pair. It overrides the URLs and the variables.
         tls: TLS options for https endpoints. If given, endpoints without a scheme default to https.
         ssl_context: The former name of `tls`.
         connections_max: The maximum number of concurrent JSON calls. Further calls wait.
@@ -74,14 +79,18 @@ async def connect(
             `open_stream` is given.
 
     Raises:
-        ValueError: An endpoint, the transport or a certificate file is invalid.
+        ValueError: An endpoint, a variable, the transport or a certificate file is invalid.
     """
     random = random or Random()  # noqa: S311 # not used for security
+    tls = tls or ssl_context
+    if endpoints is None:
+        found = read_environment(needs_credentials=credentials is None, needs_tls=tls is None)
+        endpoints, credentials, tls = found.endpoints, credentials or found.credentials, tls or found.tls
     async with (
         open_channel(
             endpoints,
             credentials=credentials,
-            tls=tls or ssl_context,
+            tls=tls,
             connections_max=connections_max,
             dial_seconds=dial_seconds,
             retry_seconds=retry_seconds,
@@ -100,7 +109,7 @@ async def connect(
 
 @asynccontextmanager
 async def open_channel(
-    endpoints: Sequence[str],
+    endpoints: str | Sequence[str],
     *,
     credentials: tuple[str, str] | None = None,
     tls: Tls | ssl.SSLContext | None = None,
@@ -120,7 +129,9 @@ async def open_channel(
     transport = transport or ("auto" if open_stream is None else "json")
     if transport not in get_args(Transport):
         raise ValueError(f"transport must be one of {', '.join(get_args(Transport))}, not {transport!r}")
-    places = parse_endpoints(endpoints, scheme="http" if tls is None else "https")
+    urls, in_urls = split_endpoints(endpoints)
+    credentials = in_urls if credentials is None else credentials
+    places = parse_endpoints(urls, scheme="http" if tls is None else "https")
     open_grpc = open_stream or network(tls, has_grpc=True)
     open_stream = open_stream or network(tls, has_grpc=False)
     json_calls = trio.CapacityLimiter(connections_max)
@@ -137,29 +148,41 @@ async def open_channel(
                 json_calls=json_calls,
                 tasks=tasks,
             ),
+            tasks,
         )
         session = AuthSession(None if credentials is None else Credentials.of(credentials))
         try:
             yield Channel(links=links, session=session, retry_seconds=retry_seconds, random=random)
         finally:
-            await links.aclose()
-            tasks.cancel()
+            try:
+                await tasks.finish_cleanups()
+                await links.aclose()
+            finally:
+                tasks.cancel()
 
 
 class Client(Calls):
     """An etcd client; created by `connect`. It is safe to use from many tasks concurrently.
 
-    Keys and values are `bytes`, or `str` encoded as UTF-8. Failed calls raise `EtcdError`. Reads are retried while no
-    endpoint is available (see `retry_seconds` in `connect`). A write is never retried once it has been sent: if it
-    raises `Unavailable` or `DeadlineExceeded`, or is cancelled, it may or may not have been applied.
+    Keys and values are `bytes`, or `str` encoded as UTF-8. A value may also be a dataclass or a `msgspec.Struct`, which
+    is stored as JSON. Failed calls raise `EtcdError`. Reads are retried while no endpoint is available (see
+    `retry_seconds` in `connect`). A write is never retried once it has been sent: if it raises `Unavailable` or
+    `DeadlineExceeded`, or is cancelled, it may or may not have been applied.
     """
 
     def __init__(
-        self, *, channel: Caller, random: Random, tasks: Tasks | None = None, contention: Contention | None = None
+        self,
+        *,
+        channel: Caller,
+        random: Random,
+        tasks: Tasks | None = None,
+        contention: Contention | None = None,
+        returns: Returns | None = None,
     ) -> None:
         super().__init__(channel=channel, random=random)
         self._tasks = tasks
         self._contention = contention or Contention()
+        self._returns = returns or Returns()
 
     @property
     def seconds_since_contact(self) -> float:
@@ -171,8 +194,8 @@ class Client(Calls):
         return self._channel.seconds_since_contact
 
     def mirror(
-        self, key: Text, *, prefix: bool = False, range_end: Text | None = None
-    ) -> AbstractAsyncContextManager[Mirror]:
+        self, key: Text, *, prefix: bool = False, range_end: Text | None = None, value_type: type[V] | None = None
+    ) -> AbstractAsyncContextManager[Mirror[V]]:
         """Maintain an up-to-date, read-only copy of a key or a range (selected as in `get`) during the block.
 
             async with client.mirror("config/", prefix=True) as config:
@@ -181,10 +204,15 @@ class Client(Calls):
 
         The block is entered once the mapping is loaded. The mirror recovers from connection failures and compactions.
         Other errors, such as PermissionDenied, cancel the block and are raised.
-        """
-        return self.follower(key, prefix=prefix, range_end=range_end).open()
 
-    def follower(self, key: Text, *, prefix: bool = False, range_end: Text | None = None) -> Follower:
+        With `value_type`, values are decoded as in `get_value`. A key whose value does not decode is logged, and is
+        listed in `errors` instead of in the mapping.
+        """
+        return self.follower(key, prefix=prefix, range_end=range_end, value_type=value_type).open()
+
+    def follower(
+        self, key: Text, *, prefix: bool = False, range_end: Text | None = None, value_type: type[V] | None = None
+    ) -> Follower[V]:
         """Return the source of a `mirror`, for callers that continue it in a forked child."""
 
         def read() -> Scan:
@@ -193,8 +221,18 @@ class Client(Calls):
         def watch(start_revision: int) -> AbstractAsyncContextManager[Watch]:
             return self.watch(key, prefix=prefix, range_end=range_end, start_revision=start_revision)
 
+        async def probe(revision: int) -> m.RangeResponse:
+            start, end = key_range(key, prefix=prefix, range_end=range_end)
+            request = m.RangeRequest(key=start, range_end=end, min_mod_revision=revision + 1, keys_only=True, limit=1)
+            return await self._channel.call(request, m.RangeResponse)
+
         return Follower(
-            read=read, watch=watch, random=self._random, seconds_since_contact=lambda: self.seconds_since_contact
+            read=read,
+            watch=watch,
+            probe=probe,
+            value_type=value_type,
+            random=self._random,
+            seconds_since_contact=lambda: self.seconds_since_contact,
         )
 
     def lock(self, name: Text, *, ttl: int = 10, timeout: float | None = None) -> NamedLock:
@@ -240,11 +278,11 @@ class Client(Calls):
         """Return the barrier stored at `key`. `barrier.wait()` blocks while any client is inside `barrier.hold()`."""
         return Barrier(self, key)
 
-    def queue(self, name: Text) -> Queue:
-        """Return the named queue."""
-        return Queue(self, self._random, name, self._contention)
+    def queue(self, name: Text, *, value_type: type[V] | None = None) -> Queue[V]:
+        """Return the named queue. With `value_type`, its items are decoded as in `get_value`."""
+        return Queue(self, self._random, name, self._contention, returns=self._returns, value_type=value_type)
 
-    def register(self, key: Text, value: Text = b"", *, ttl: int = 10) -> AbstractAsyncContextManager[Registration]:
+    def register(self, key: Text, value: Value = b"", *, ttl: int = 10) -> AbstractAsyncContextManager[Registration]:
         """Keep a key present during the block, for example to announce a service.
 
             async with client.register("services/web/7", "10.0.0.7:80"):
@@ -298,7 +336,9 @@ class Client(Calls):
         return self._view(self._channel.at(endpoint))
 
     def _view(self, channel: Caller) -> Client:
-        return Client(channel=channel, random=self._random, tasks=self._tasks, contention=self._contention)
+        return Client(
+            channel=channel, random=self._random, tasks=self._tasks, contention=self._contention, returns=self._returns
+        )
 
     def _named_lock(self, queue: KeyQueue, *, holders: KeyQueue, ttl: int, timeout: float | None) -> NamedLock:
         open_lease = partial(self.lease, to_int(ttl, "ttl"))

@@ -13,6 +13,7 @@
     ├─ PermissionDenied
     ├─ LeaseLost
     ├─ LockTimeout
+    ├─ InvalidValue
     ├─ Unimplemented
     └─ ProtocolError
 
@@ -133,6 +134,17 @@ class LockTimeout(EtcdError):
 
     def __init__(self, message: str) -> None:
         super().__init__(Code.DEADLINE_EXCEEDED, message)
+
+
+class InvalidValue(EtcdError):
+    """A stored value does not decode as the requested `value_type`."""
+
+    def __init__(self, message: str, key: bytes, value: bytes) -> None:
+        super().__init__(Code.DATA_LOSS, message)
+        self.key = key
+        """The key that has the value."""
+        self.value = value
+        """The value as it was stored."""
 
 
 class Unimplemented(EtcdError):

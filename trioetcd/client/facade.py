@@ -14,23 +14,22 @@ import os
 import threading
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import AsyncIterator, Callable, ItemsView, Iterator, KeysView, Sequence, ValuesView
+from collections.abc import Callable, ItemsView, Iterator, KeysView, Sequence, ValuesView
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeVar
 
-import trio
-
 from trioetcd import client as core
 from trioetcd.api import messages as m
-from trioetcd.client.blocks import Closed, acquire_thread_lock
-from trioetcd.client.core.keys import Text, TextMapping, to_bytes
-from trioetcd.client.recipes.key_queue import Turn
+from trioetcd.client.blocks import Actor, Closed
+from trioetcd.client.core.keys import Text, TextMapping
+from trioetcd.client.core.values import V, Value, encode_value
+from trioetcd.client.recipes.key_queue import Ownership
+from trioetcd.client.recipes.lock_state import NOT_ACQUIRED, Acquisition, Acquisitions, LockState
 from trioetcd.client.recipes.mirror import Contents
-from trioetcd.client.recipes.named_lock import HELD_BY_BLOCK, NOT_ACQUIRED, REENTERED, Attempt
-from trioetcd.client.thread import Handle, Held, TrioThread
+from trioetcd.client.thread import Block, Handle, TrioThread
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -40,11 +39,11 @@ R = TypeVar("R")
 class Entry:
     """A caller's presence in a block. It can be ended from any thread or context."""
 
-    held: Held[Any] | None
+    block: Block[Any] | None
     caller: object
 
     def end(self) -> None:
-        self.held = self.caller = None
+        self.block = self.caller = None
 
 
 _ENTRIES: Final[ContextVar[tuple[Entry, ...]]] = ContextVar("trioetcd.client.entries", default=())
@@ -69,34 +68,44 @@ class BaseRunner(ABC):
     def _caller(self) -> object:
         """Return the current thread or task."""
 
+    @abstractmethod
+    def actor(self) -> Actor:
+        """Return the current thread or task, in a form that the Trio thread can use."""
+
     def _encloses(self, entry: Entry) -> bool:
         """Return True if an entry in the current context applies to the caller."""
         return entry.caller is self._caller()
 
-    def _enclosing_blocks(self) -> Sequence[Held[Any]]:
+    def _enclosing_blocks(self) -> Sequence[Block[Any]]:
         thread = self.thread
         return [
-            held
+            block
             for entry in _ENTRIES.get()
-            if (held := entry.held) is not None and held.thread is thread and self._encloses(entry)
+            if (block := entry.block) is not None and block.thread is thread and self._encloses(entry)
         ]
 
-    def has_entered(self, held: Held[Any]) -> bool:
+    def has_entered(self, block: Block[Any]) -> bool:
         """Return True if the current thread or task is inside the block, and entered it in the current context."""
-        return any(entry.held is held and entry.caller is self._caller() for entry in _ENTRIES.get())
+        return any(entry.block is block and entry.caller is self._caller() for entry in _ENTRIES.get())
 
-    def check_blocks(self) -> Sequence[Held[Any]]:
+    def check_blocks(self) -> Sequence[Block[Any]]:
         """Return the `with` blocks that the caller is in. If one was interrupted, raise its error (e.g. LeaseLost)."""
         blocks = self._enclosing_blocks()
-        for held in blocks:
-            held.raise_if_interrupted()
+        for block in blocks:
+            self._check(block)
         return blocks
 
+    def is_interrupted(self, block: Block[Any]) -> bool:
+        return block.interrupted.is_done
+
+    def _check(self, block: Block[Any]) -> None:
+        block.raise_if_interrupted()
+
     @contextmanager
-    def _inside(self, held: Held[Any]) -> Iterator[None]:
-        entry = Entry(held, self._caller())
+    def _inside(self, block: Block[Any]) -> Iterator[None]:
+        entry = Entry(block, self._caller())
         try:
-            _ENTRIES.set((*(one for one in _ENTRIES.get() if one.held is not None), entry))
+            _ENTRIES.set((*(one for one in _ENTRIES.get() if one.block is not None), entry))
             yield
         finally:
             entry.end()
@@ -123,7 +132,7 @@ class Facade(Generic[RunnerT, T]):
         return self._handle.current(may_recreate=self._survives_fork).value
 
     @property
-    def _block(self) -> Held[Any]:
+    def _block(self) -> Block[Any]:
         assert self._handle.block is not None, "the object was created by a block"
         return self._handle.block
 
@@ -138,55 +147,49 @@ def unwrapped(_: BaseRunner, handle: Handle[T]) -> T:
 
 
 class Stream(Facade[RunnerT, Any], Generic[RunnerT, T]):
-    """Wraps an async iterator. Crossing threads costs far more than an item, so it is done once per batch.
+    """Wraps an async iterator that has the methods `wait_ready` and `next_nowait`.
 
-    An iterator that receives batches has the method `next_nowait`, which the caller's thread uses until it raises
-    WouldBlock. Items stay in the iterator's own buffer, so other methods of the iterator can still return them.
+    The Trio thread only waits for items, and the caller's thread takes them from the iterator's own buffer. No item is
+    ever between the threads, where a cancellation would lose it. Crossing threads costs far more than an item, and this
+    does it once per batch.
     """
 
     def __init__(self, runner: RunnerT, inner: Handle[Any]) -> None:
         super().__init__(runner, inner)
-        self._take: Callable[[], T] | None = getattr(inner.value, "next_nowait", None)
+        self._next_nowait: Callable[[], T] = inner.value.next_nowait
         self._ends_with = None if isinstance(inner.value, core.Snapshot) else inner.block  # a snapshot raises instead
-        self._buffer_lock = threading.RLock()
-        self._fetches = 0  # while any is running, the buffer belongs to the Trio thread
+        self._buffer_lock = threading.RLock()  # taking a revision or a response takes several steps
 
-    def _next_nowait(self) -> T:
-        self._handle.current(may_recreate=False)
-        self.runner.check_blocks()
+    def _take_item(self) -> T:
         if self._ends_with is not None and self._ends_with.result.has_value:
+            self._handle.current(may_recreate=False)
             raise StopAsyncIteration  # the block has exited, and the Trio thread may have stopped too
-        with self._buffer_lock:
-            if self._take is None or self._fetches:
-                raise trio.WouldBlock
-            return self._take()
+        return self._take(self._next_nowait)
 
-    async def _fetch(self) -> T:
-        await acquire_thread_lock(self._buffer_lock)
-        self._fetches += 1
-        self._buffer_lock.release()
-        try:
-            items: AsyncIterator[T] = self._inner
-            return await anext(items)
-        finally:
-            self._fetches -= 1
+    def _take(self, take: Callable[[], R]) -> R:
+        self._handle.current(may_recreate=False)
+        for entry in _ENTRIES.get():  # finding out which of them enclose the caller costs more than an item
+            if (block := entry.block) is not None and block.may_have_ended():
+                self.runner.check_blocks()
+        with self._buffer_lock:
+            return take()
 
 
 class _Listing(threading.local):
     """The items of this thread's last `keys()` call that have not been looked up yet."""
 
     def __init__(self) -> None:
-        self.items: deque[tuple[bytes, bytes]] = deque()
+        self.items: deque[tuple[bytes, Any]] = deque()
 
 
-class MirrorFacade(Facade[RunnerT, core.Mirror], TextMapping):
+class MirrorFacade(Facade[RunnerT, core.Mirror[V]], TextMapping[V]):
     """A mirror that any thread can read."""
 
-    def __init__(self, runner: RunnerT, inner: Handle[core.Mirror]) -> None:
+    def __init__(self, runner: RunnerT, inner: Handle[core.Mirror[V]]) -> None:
         super().__init__(runner, inner)
         self._listing = _Listing()
 
-    def _contents(self) -> Contents:
+    def _contents(self) -> Contents[V]:
         """Return the current contents. Raises the error that stopped the mirror, instead of returning stale data."""
         self._listing.items.clear()
         handle = self._handle.current()
@@ -201,10 +204,11 @@ class MirrorFacade(Facade[RunnerT, core.Mirror], TextMapping):
         self._listing.items.extend(snapshot.items())
         return snapshot.keys()
 
-    def __getitem__(self, key: Text) -> bytes:
+    def __getitem__(self, key: Text) -> V:
         listed = self._listing.items
         if listed and listed[0][0] is key:
-            return listed.popleft()[1]
+            value: V = listed.popleft()[1]
+            return value
         return self._contents()[key]
 
     def __contains__(self, key: object) -> bool:
@@ -216,10 +220,10 @@ class MirrorFacade(Facade[RunnerT, core.Mirror], TextMapping):
     def __len__(self) -> int:
         return len(self._contents())
 
-    def items(self) -> ItemsView[bytes, bytes]:
+    def items(self) -> ItemsView[bytes, V]:
         return self.snapshot().items()
 
-    def values(self) -> ValuesView[bytes]:
+    def values(self) -> ValuesView[V]:
         return self.snapshot().values()
 
     @property
@@ -227,11 +231,16 @@ class MirrorFacade(Facade[RunnerT, core.Mirror], TextMapping):
         """The cluster revision that the mapping reflects."""
         return self._contents().revision
 
+    @property
+    def errors(self) -> dict[bytes, core.InvalidValue]:
+        """The keys that are missing from the mapping because their values do not decode as `value_type`."""
+        return self._contents().errors
+
     def pair(self, key: Text) -> m.KeyValue:
         """Return a key with its revisions, version and lease. Raises KeyError."""
         return self._contents().pair(key)
 
-    def snapshot(self) -> Contents:
+    def snapshot(self) -> Contents[V]:
         """Return a copy that stays at the current revision."""
         return self._contents().snapshot()
 
@@ -241,7 +250,7 @@ class LossFacade(Facade[RunnerT, core.Lease]):
 
     def is_set(self) -> bool:
         """True if the lease may have expired. Always true in a forked child, which does not hold the lease."""
-        return self._handle.is_inherited or self._block.interrupted.is_done or self._handle.value.is_lost
+        return self._handle.is_inherited or self.runner.is_interrupted(self._block) or self._handle.value.is_lost
 
     def __bool__(self) -> bool:
         return self.is_set()
@@ -254,19 +263,11 @@ class LeaseFacade(Facade[RunnerT, core.Lease]):
         return LossFacade(self.runner, self._handle).is_set()
 
 
-class LockBase(Facade[RunnerT, Turn]):
+class LockBase(Facade[RunnerT, Ownership]):
     @property
     def lost(self) -> bool:
         """True if the lease is lost, in which case another client may have taken over."""
         return LossFacade(self.runner, self._handle.part("lease")).is_set()
-
-
-class Hold(NamedTuple):
-    """The current acquisition of a `NamedLock`. `block` is the context manager of its `with` block, if it has one."""
-
-    attempt: Attempt
-    held: Held[core.Lock]
-    block: Any = None
 
 
 class NamedLockFacade(Facade[RunnerT, core.NamedLock]):
@@ -274,60 +275,98 @@ class NamedLockFacade(Facade[RunnerT, core.NamedLock]):
 
     def __init__(self, runner: RunnerT, inner: Handle[core.NamedLock]) -> None:
         super().__init__(runner, inner)
-        self._holds: dict[int, Hold] = {}  # by process ID, because a forked child does not hold its parent's lock
+        self._acquired_in: set[int] = set()  # process IDs, because a forked child does not hold its parent's lock
+
+    @property
+    def state(self) -> LockState:
+        """The state of this object: "free", "waiting", "held", "lost" or "releasing"."""
+        if (own := self._acquisitions) is None:
+            return "free"
+        owned = own.find(self.runner.actor)
+        is_evicted = owned is not None and self.runner.is_interrupted(owned.driver.block)
+        return "lost" if is_evicted else own.state(self.runner.actor)
 
     @property
     def lost(self) -> bool:
         """True unless this object has acquired the lock and still holds it."""
-        hold = self._holds.get(os.getpid())
-        return hold is None or LockBase(self.runner, Handle[Turn](hold.held.entered(), block=hold.held)).lost
+        return self.state != "held"
 
-    def _lease_handle(self) -> Handle[core.Lease]:
-        if (hold := self._holds.get(os.getpid())) is None:
+    @property
+    def key(self) -> bytes:
+        """The key that represents ownership."""
+        return self._lock_handle().value.key
+
+    @property
+    def revision(self) -> int:
+        """The key's create revision. It increases with each new holder, so it can serve as a fencing token."""
+        return self._lock_handle().value.revision
+
+    @property
+    def guard(self) -> m.Compare:
+        """A transaction comparison that succeeds only while the current acquisition lasts."""
+        return self._lock_handle().value.guard
+
+    @property
+    def _acquisitions(self) -> Acquisitions | None:
+        """The acquisitions of this process, if it has used the object. Reading them never reconnects."""
+        return self._handle.newest().acquisitions if os.getpid() in self._acquired_in else None
+
+    def _lock_handle(self) -> Handle[core.Lock]:
+        if (own := self._acquisitions) is None:
             raise RuntimeError(NOT_ACQUIRED)
-        return Handle(hold.held.entered().lease, block=hold.held)
-
-    def _refuse_reentry(self) -> None:
-        hold = self._holds.get(os.getpid())
-        if hold is not None and self.runner.has_entered(hold.held):
-            raise RuntimeError(REENTERED)
+        acquisition = own.owned(self.runner.actor)
+        return Handle(acquisition.lock, block=acquisition.driver.block)
 
     @contextmanager
-    def _acquiring(self, attempt: Attempt) -> Iterator[None]:
-        try:
-            yield
-        except BaseException:
-            self._end(attempt)
-            raise
+    def _acquiring(self, *, blocking: bool = True, timeout: float | None = None) -> Iterator[Acquisition]:
+        """Yield an acquisition for `_drive`."""
+        inner, thread = self._inner, self.runner.thread
 
-    def _keep(self, hold: Hold) -> None:
-        self._holds[os.getpid()] = hold
+        def schedule(function: Callable[[], None]) -> None:
+            with suppress(RuntimeError):  # the client is closed, so no other caller is waiting
+                thread.run_soon(function)
+
+        acquisition = inner.attempt(blocking=blocking, timeout=timeout, actor=self.runner.actor())
+        acquisition.schedule = schedule
+        self._acquired_in.add(os.getpid())
+        with inner.acquisitions.acquiring(acquisition):
+            yield acquisition
+
+    def _drive(self, acquisition: Acquisition) -> Block[core.Lock]:
+        """Return the block that holds the lock for `acquire`. It keeps the client open, even if nothing else does."""
+        block = Block(self.runner.thread, acquisition.hold())
+        block.pinned, acquisition.driver = self.runner, Driver(block)
+        return block
+
+    def _entered(self, acquisition: Acquisition, block: Block[core.Lock], context: object) -> Handle[Any]:
+        acquisition.driver = Driver(block, context)
+        acquisition.encloses_caller = partial(self.runner.has_entered, block)
+        return Handle(block.entered(), block=block)
 
     @contextmanager
-    def _releasing(self, *, is_block: bool) -> Iterator[Hold | None]:
-        """Yield the hold to release, or None if it belongs to the parent process."""
-        hold = self._holds.get(os.getpid())
-        if hold is None and self._holds:
+    def _releasing(self, *, is_block: bool) -> Iterator[Driver | None]:
+        """Yield what holds the lock, or None if the lock belongs to the parent process."""
+        own = self._acquisitions
+        if (own is None or own.newest is None) and self._acquired_in - {os.getpid()}:
             yield None
-            return
-        if hold is not None and hold.block is not None and not is_block:
-            raise RuntimeError(HELD_BY_BLOCK)
-        if (hold := self._holds.pop(os.getpid(), None)) is None:
+        elif own is None:
             raise RuntimeError(NOT_ACQUIRED)
-        try:
-            yield hold
-        finally:
-            self._end(hold.attempt)
+        else:
+            with own.releasing(self.runner.actor, is_block=is_block) as acquisition:
+                yield acquisition.driver
 
-    def _end(self, attempt: Attempt) -> None:
-        with suppress(RuntimeError):  # the client is closed, so no other caller is waiting
-            self.runner.thread.run_soon(attempt.end)
+
+class Driver(NamedTuple):
+    """The block in the Trio thread that holds a lock, and the context manager of the caller's `with` block, if any."""
+
+    block: Block[core.Lock]
+    context: Any = None
 
 
 class RegistrationBase(Facade[RunnerT, core.Registration]):
-    def update(self, value: Text) -> None:
+    def update(self, value: Value) -> None:
         """Change the value. It is written in the background. Raises RuntimeError after the block has exited."""
-        inner, encoded = self._inner, to_bytes(value)
+        inner, encoded = self._inner, encode_value(value)
         if self._block.result.is_done:
             raise Closed("this registration is closed")
 

@@ -1,14 +1,17 @@
 """A Trio event loop in a background thread, on which the blocking and asyncio clients run the Trio client.
 
-    caller's thread                 Trio thread
-    Work(thread, function).start()  a task runs the function and stores its outcome in `result`
-    Held(thread, context).start()   a task enters the context, stores its `value`, and stays inside until `leave`
+    caller's thread                  Trio thread
+    Work(thread, function).start()   a task runs the function and stores its outcome in `result`
+    Block(thread, context).start()   a task enters the context, stores its `value`, and stays inside until `leave`
 
 Construction and `start` are separate steps, and `cancel` is valid at any point after construction. A caller that is
 interrupted by Ctrl-C can therefore always cancel the operation and learn its outcome.
 
 Finalizers and signal handlers run in any thread, at any point, and may use the client. So the Trio thread never waits
 for itself, and never blocks on a lock that a caller's thread can hold.
+
+Closing first evicts the other callers that are inside a block with a lease, and keeps their leases alive until they
+have left. Revoking those leases any earlier would let another client in while they still run.
 """
 
 from __future__ import annotations
@@ -20,16 +23,20 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from functools import partial
+from typing import Any, Final, Generic, TypeVar
 
 import trio
 
-from trioetcd.client.blocks import HELD_LEASES, HeldLease
+from trioetcd.client.blocks import ENCLOSING_LEASES, Actor, EnclosingLease
+from trioetcd.client.transport import tracing
 
 T = TypeVar("T")
 
-_CLOSED: Final = "this client is closed"
+CLOSED: Final = "this client is closed"
 _JOIN_SECONDS: Final = 1.0
+_EVICTION_SECONDS: Final = 5.0
+"""How long closing waits for other callers to leave their blocks. After that, their leases are left to expire."""
 
 
 class Result(Generic[T]):
@@ -66,7 +73,7 @@ class Result(Generic[T]):
         if not self.is_done:
             wait_any([self])
         if not self.has_value:
-            raise self.error or RuntimeError(_CLOSED)
+            raise self.error or RuntimeError(CLOSED)
         return self._value
 
     @staticmethod
@@ -108,6 +115,8 @@ class Work(Generic[T]):
         self._nursery = thread.loop.calls
         self._scope = trio.CancelScope()
         self._has_task = False
+        self._undo: Callable[[T], object] | None = None
+        self._trace = tracing.current_context()
 
     def start(self) -> None:
         self._submit(self._spawn)
@@ -115,6 +124,16 @@ class Work(Generic[T]):
     def cancel(self) -> None:
         """Request cancellation. `result` is done once the function has exited."""
         self._submit(self._cancel)
+
+    def discard(self, undo: Callable[[T], object]) -> None:
+        """Like `cancel`, but pass a value that the function has returned, or still returns, to `undo`."""
+        self._submit(partial(self._discard, undo))
+
+    def _discard(self, undo: Callable[[T], object]) -> None:
+        self._undo = undo
+        if self.result.has_value:
+            undo(self.result.get())
+        self._cancel()
 
     def _submit(self, step: Callable[[], None]) -> None:
         try:
@@ -136,8 +155,12 @@ class Work(Generic[T]):
 
     async def _run(self) -> None:
         try:
+            tracing.adopt(self._trace)
             with self._scope:
-                self.result.set(await self._function())
+                value = await self._function()
+                if self._undo is not None:
+                    self._undo(value)
+                self.result.set(value)
         except Exception as error:  # noqa: BLE001 # raised in the caller's thread
             self.result.finish(error)
         finally:
@@ -148,13 +171,16 @@ class _BlockFailed(Exception):
     """Raised inside a context whose block failed in the caller's thread."""
 
 
-class Held(Work[None], Generic[T]):
+class Block(Work[None], Generic[T]):
     """An async context manager that stays entered while another thread runs its block.
 
     Attributes:
         value: set once the context has been entered.
         interrupted: set if the context cancels its block, for example because a lease was lost.
+        evicted: set if the client is closing, and waits for the `occupant` to leave.
         result: done once the context has exited, or could not be entered.
+        occupant: the caller that runs a `with` block, if there is one.
+        pinned: an object that must not be garbage-collected while the context is entered.
     """
 
     def __init__(
@@ -166,9 +192,13 @@ class Held(Work[None], Generic[T]):
         self._outlives_others = outlives_others
         self.value: Result[T] = Result()
         self.interrupted: Result[None] = Result()
+        self.evicted: Result[None] = Result()
+        self.occupant: Actor | None = None
+        self.pinned: object = None
         self._context = context
-        self._leases: tuple[HeldLease, ...] = ()
+        self._leases: tuple[EnclosingLease, ...] = ()
         self._leaving = trio.Event()
+        self._exited = trio.Event()
         self._has_failed = False
 
     def enter(self) -> T:
@@ -182,6 +212,11 @@ class Held(Work[None], Generic[T]):
         if not self.value.is_done:
             self.result.get()
         return self.value.get()
+
+    def may_have_ended(self) -> bool:
+        if self.interrupted.is_done or self.evicted.is_done:
+            return True
+        return bool(self._leases) and any(lease.is_lost for lease in self._leases)
 
     def raise_if_lost(self) -> None:
         for lease in self._leases:
@@ -198,20 +233,42 @@ class Held(Work[None], Generic[T]):
         self._has_failed = has_failed
         self._submit(self._leaving.set if self.value.is_done else self._cancel)
 
+    async def wait_left(self) -> None:
+        """Wait until the context has exited. If this is cancelled before the caller has left, spare its leases."""
+        try:
+            await self._exited.wait()
+        finally:
+            if not self._leaving.is_set():
+                for lease in self._leases:
+                    lease.leave_to_expire()
+
     async def _stay(self) -> None:
-        with suppress(_BlockFailed):
-            async with self._context as value:
-                self._leases = HELD_LEASES.get()
-                self.value.set(value)
-                try:
-                    await self._leaving.wait()
-                    if self._outlives_others:
-                        await self.thread.loop.exit_blocks()
-                except trio.Cancelled:
-                    self.interrupted.set(None)
-                    raise
-                if self._has_failed:
-                    raise _BlockFailed
+        loop = self.thread.loop
+        try:
+            with suppress(_BlockFailed):
+                async with self._context as value:
+                    self._leases = ENCLOSING_LEASES.get()
+                    if self._leases:
+                        if loop.is_closing:
+                            raise RuntimeError(CLOSED)
+                        loop.leased[self] = None
+                    self.value.set(value)
+                    await self._wait_leaving()
+        finally:
+            self.pinned = None
+            loop.leased.pop(self, None)
+            self._exited.set()
+
+    async def _wait_leaving(self) -> None:
+        try:
+            await self._leaving.wait()
+            if self._outlives_others:
+                await self.thread.loop.exit_blocks(self.occupant)
+        except trio.Cancelled:
+            self.interrupted.set(None)
+            raise
+        if self._has_failed:
+            raise _BlockFailed
 
 
 class Handle(Generic[T]):
@@ -221,7 +278,7 @@ class Handle(Generic[T]):
     """
 
     def __init__(
-        self, value: T, *, recreate: Callable[[], Handle[T]] | None = None, block: Held[Any] | None = None
+        self, value: T, *, recreate: Callable[[], Handle[T]] | None = None, block: Block[Any] | None = None
     ) -> None:
         self.value = value
         self.block = block
@@ -297,30 +354,57 @@ class TrioThread:
         """Cancel all work without waiting. It is safe in a finalizer, which may run in any thread."""
         self.is_stopping = True
         with suppress(trio.RunFinishedError):  # stopped before
-            self.loop.token.run_sync_soon(self.loop.calls.cancel_scope.cancel)
+            self.loop.token.run_sync_soon(self.loop.stop, current_thread())
 
     def run_soon(self, function: Callable[[], object]) -> None:
         """Schedule a synchronous function, which must not raise. Raises RuntimeError if the loop has exited."""
         try:
             self.loop.token.run_sync_soon(function)
         except trio.RunFinishedError:
-            raise RuntimeError(_CLOSED) from None
+            raise RuntimeError(CLOSED) from None
 
 
-class _Loop(NamedTuple):
+def current_thread() -> Actor:
+    thread = threading.current_thread()
+    return Actor(thread, thread.is_alive)
+
+
+class _Loop:
     """The event loop of a Trio thread, with its nurseries from the outside in."""
 
-    token: trio.lowlevel.TrioToken
-    clock: trio.abc.Clock
-    clients: trio.Nursery
-    calls: trio.Nursery
-    blocks: trio.Nursery
-    blocks_exited: trio.Event
+    def __init__(self, clients: trio.Nursery, calls: trio.Nursery, blocks: trio.Nursery) -> None:
+        self.token = trio.lowlevel.current_trio_token()
+        self.clock = trio.lowlevel.current_clock()
+        self.clients, self.calls, self.blocks = clients, calls, blocks
+        self.blocks_exited = trio.Event()
+        self.leased: dict[Block[Any], None] = {}
+        """The entered blocks that have a lease."""
+        self.is_closing = False
 
-    async def exit_blocks(self) -> None:
-        """Cancel all blocks, including later ones, and wait for their cleanup."""
+    def stop(self, closer: Actor) -> None:
+        async def stop() -> None:
+            await self._evict(closer)
+            self.calls.cancel_scope.cancel()
+
+        if self.leased and not self.calls.cancel_scope.cancel_called:
+            self.calls.start_soon(stop)
+        else:
+            self.calls.cancel_scope.cancel()
+
+    async def exit_blocks(self, closer: Actor | None) -> None:
+        """End all blocks, including later ones, and wait for their cleanup."""
+        await self._evict(closer)
         self.blocks.cancel_scope.cancel()
         await self.blocks_exited.wait()
+
+    async def _evict(self, closer: Actor | None) -> None:
+        self.is_closing = True
+        occupied = [one for one in self.leased if one.occupant and one.occupant != closer and one.occupant.is_running()]
+        with trio.move_on_after(_EVICTION_SECONDS):
+            async with trio.open_nursery() as nursery:
+                for block in occupied:
+                    block.evicted.set(None)
+                    nursery.start_soon(block.wait_left)
 
 
 def _refuse_gevent() -> None:
@@ -346,14 +430,13 @@ def _run_loop(ready: Result[_Loop], stopped: Result[None], clock: trio.abc.Clock
 
 
 async def _serve(ready: Result[_Loop], stopped: Result[None]) -> None:
-    token, clock, blocks_exited = trio.lowlevel.current_trio_token(), trio.lowlevel.current_clock(), trio.Event()
     async with trio.open_nursery() as clients:
         try:
             async with trio.open_nursery() as calls:
                 async with trio.open_nursery() as blocks:
-                    ready.set(_Loop(token, clock, clients, calls, blocks, blocks_exited))
+                    ready.set(loop := _Loop(clients, calls, blocks))
                     await trio.sleep(math.inf)
-                blocks_exited.set()
+                loop.blocks_exited.set()
                 await trio.sleep(math.inf)
         finally:
             clients.cancel_scope.cancel()

@@ -24,7 +24,7 @@ import trio
 
 from trioetcd.client import Tls, blocking
 from trioetcd.client.blocking_runner import Runner
-from trioetcd.client.thread import Held, TrioThread
+from trioetcd.client.thread import Block, TrioThread
 from trioetcd.config import parse_url
 from trioetcd.testing.network import MemoryStream
 from trioetcd.testing.virtual import VirtualEtcd
@@ -85,7 +85,7 @@ class MemoryServer:
             thread = TrioThread(name="trioetcd test cluster", clock=self._clock)
             stack.callback(thread.stop)
             self._runner = Runner(thread, None)
-            self._held = Held(thread, self._serve())
+            self._held = Block(thread, self._serve())
             self._held.enter()
             self._cleanup = stack.pop_all()
         return self

@@ -13,6 +13,7 @@ from trioetcd.client.core.lease import Lease, keep_alive, open_lease
 from trioetcd.client.core.scan import Scan
 from trioetcd.client.core.snapshot import Snapshot, open_snapshot
 from trioetcd.client.core.txn import is_read_only, mod_revision_of, put_op, txn_request
+from trioetcd.client.core.values import V, Value, check_value_type, decode_value, encode_value
 from trioetcd.client.core.watch import Watch, open_watch
 from trioetcd.client.transport.channel import Caller
 from trioetcd.client.transport.methods import METHODS
@@ -65,7 +66,7 @@ class Calls:
     async def put(
         self,
         key: Text,
-        value: Text = b"",
+        value: Value = b"",
         *,
         lease: LeaseId = 0,
         prev_kv: bool = False,
@@ -80,7 +81,7 @@ class Calls:
         return await self._channel.call(
             m.PutRequest(
                 key=to_bytes(key),
-                value=to_bytes(value),
+                value=encode_value(value),
                 lease=lease_id_of(lease),
                 prev_kv=prev_kv,
                 ignore_value=ignore_value,
@@ -89,16 +90,20 @@ class Calls:
             m.PutResponse,
         )
 
-    async def get_value(self, key: Text) -> bytes | None:
-        """Return the value of a key, or None if the key does not exist."""
-        found = await self.get(key)
-        return found.kvs[0].value if found.kvs else None
+    async def get_value(self, key: Text, *, value_type: type[V] | None = None) -> V | None:
+        """Return the value of a key, or None if the key does not exist.
 
-    async def put_if_absent(self, key: Text, value: Text, *, lease: LeaseId = 0) -> bool:
+        With `value_type`, a dataclass or a `msgspec.Struct`, the value is decoded from JSON. Raises InvalidValue.
+        """
+        check_value_type(value_type)
+        found = await self.get(key)
+        return decode_value(found.kvs[0], value_type) if found.kvs else None
+
+    async def put_if_absent(self, key: Text, value: Value, *, lease: LeaseId = 0) -> bool:
         """Create a key unless it exists. Return True if it was created."""
         return await self.put_if_unchanged(key, value, mod_revision=0, lease=lease)
 
-    async def put_if_unchanged(self, key: Text, value: Text, *, mod_revision: int, lease: LeaseId = 0) -> bool:
+    async def put_if_unchanged(self, key: Text, value: Value, *, mod_revision: int, lease: LeaseId = 0) -> bool:
         """Write a key only if it was last modified at `mod_revision`. Return True if it was written."""
         guard, put = mod_revision_of(key) == mod_revision, put_op(key, value, lease=lease)
         return (await self.txn(compare=[guard], success=[put])).succeeded
@@ -115,8 +120,10 @@ class Calls:
     ) -> Scan:
         """Iterate over a range of any size, reading it in pages at a single revision.
 
+        ```python
         async for pair in client.scan("hosts/", prefix=True):
             print(pair.key, pair.value)
+        ```
         """
         start, end = key_range(key, prefix=prefix, range_end=range_end)
         request = m.RangeRequest(key=start, range_end=end, revision=to_int(revision, "revision"), keys_only=keys_only)
@@ -192,9 +199,11 @@ class Calls:
     def snapshot(self) -> AbstractAsyncContextManager[Snapshot]:
         """Stream a backup of the connected member's state.
 
+        ```python
         async with client.snapshot() as chunks:
             async for chunk in chunks:
                 await file.write(chunk)
+        ```
         """
         return open_snapshot(self._channel)
 
@@ -226,8 +235,9 @@ class Calls:
         """Watch a key or a range, selected as in `get`, starting at `start_revision` (default: now).
 
             async with client.watch("config/", prefix=True) as watch:
+                await client.put("config/color", "green")
                 async for event in watch:
-                    ...
+                    print(event.key, event.value)
 
         The block is entered once the server has created the watch. After a connection or member fails, the watch
         resumes without missing or repeating events. It raises Compacted if those events are no longer available.

@@ -8,6 +8,7 @@ from enum import IntEnum
 from typing import Any, Final, Protocol, TypeVar, overload
 
 from trioetcd.api import messages as m
+from trioetcd.client.core.values import V
 
 T = TypeVar("T")
 E = TypeVar("E", bound=IntEnum)
@@ -89,8 +90,8 @@ def key_range(key: Text, *, prefix: bool, range_end: Text | None) -> tuple[bytes
     return start, b"" if range_end is None else to_bytes(range_end)
 
 
-class TextMapping(Mapping[Any, bytes]):  # with `bytes` keys, mypy would reject `"text" in mapping`
-    """A mapping of bytes whose keys may also be given as text."""
+class TextMapping(Mapping[Any, V]):  # with `bytes` keys, mypy would reject `"text" in mapping`
+    """A mapping whose keys are bytes, and may also be given as text."""
 
     @abstractmethod
     def __iter__(self) -> Iterator[bytes]: ...
@@ -98,16 +99,16 @@ class TextMapping(Mapping[Any, bytes]):  # with `bytes` keys, mypy would reject 
     def keys(self) -> KeysView[bytes]:
         return KeysView(self)
 
-    def items(self) -> ItemsView[bytes, bytes]:
+    def items(self) -> ItemsView[bytes, V]:
         return ItemsView(self)
 
     @abstractmethod
-    def __getitem__(self, key: Text) -> bytes: ...
+    def __getitem__(self, key: Text) -> V: ...
 
     @overload
-    def get(self, key: Text, /) -> bytes | None: ...
+    def get(self, key: Text, /) -> V | None: ...
     @overload
-    def get(self, key: Text, default: T) -> bytes | T: ...
+    def get(self, key: Text, default: T) -> V | T: ...
     def get(self, key: Text, default: object = None) -> object:
         """Return the value of a key, or `default` if the key does not exist."""
         try:

@@ -3,13 +3,19 @@
 The local deadline is the time at which the last successful renewal was sent, plus the TTL in its response. A server
 never expires a lease earlier, so the block is cancelled before another client can take over what the lease protects,
 even when no server is reachable.
+
+Revoking the lease is a task of the client. The block waits for it only briefly, and it continues until it succeeds.
 """
+
+# ruff: noqa: SLF001 # `open_lease` drives the lease
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from random import Random
 from typing import Final
 
@@ -19,16 +25,13 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.api.go_compat.text import lease_text
 from trioetcd.client.backoff import Backoff
-from trioetcd.client.blocks import HELD_LEASES, sole_error
+from trioetcd.client.blocks import ENCLOSING_LEASES, PATIENCE_SECONDS, sole_error, wait_cleanup
 from trioetcd.client.errors import DeadlineExceeded, EtcdError, LeaseLost, Unavailable
-from trioetcd.client.transport.channel import Caller
+from trioetcd.client.transport.channel import Caller, ClientClosed
 from trioetcd.client.transport.contact import LOGGER
 
-REVOKE_SECONDS: Final = 2.0
-"""The timeout for revoking a lease when its block exits or is cancelled."""
-
-_CANCELLED_GRANT_REVOKE_SECONDS: Final = 0.5
-"""The revoke timeout after a cancelled grant. It is short because the server may be unreachable."""
+_REVOKE_SECONDS: Final = (0.5, 5.0)
+"""The shortest and the longest timeout of one attempt to revoke a lease. A frozen member costs one attempt."""
 
 _EXISTS: Final = ErrorKind.LEASE_EXIST.message
 _ATTEMPTS: Final = 6  # renewal attempts per TTL while no server responds
@@ -50,6 +53,8 @@ class Lease:
         self._expiry = trio.CancelScope(deadline=granted_at + ttl_seconds)
         self._clock = trio.lowlevel.current_clock()
         self._block: trio.CancelScope | None = None  # while the block runs
+        self._may_revoke = True
+        self._revoked: trio.Event | None = None  # once the block has exited
 
     def __repr__(self) -> str:
         return f"<Lease {lease_text(self.id)}, {self.ttl_seconds} s{', lost' if self.lost.is_set() else ''}>"
@@ -73,18 +78,33 @@ class Lease:
         if self._block is not None:
             self._block.cancel()
 
+    def leave_to_expire(self) -> None:
+        """Do not revoke the lease when its block exits, because another thread still relies on it."""
+        self._may_revoke = False
+
+    async def wait_revoked(self) -> None:
+        """Wait briefly for the revocation that the block's exit has started."""
+        if self._revoked is not None and not self._revoked.is_set():
+            await wait_cleanup(self._revoked)
+
+    async def hasten_revocation(self) -> None:
+        """Revoke a lease that is no longer used, without waiting for the next attempt in the background."""
+        if self._may_revoke and not (self._revoked is not None and self._revoked.is_set()):
+            with suppress(EtcdError):  # it is gone, or the background task keeps trying
+                await self._channel.call(m.LeaseRevokeRequest(ID=self.id), m.LeaseRevokeResponse, repeatable=True)
+
     @contextmanager
     def guarding(self, block: trio.CancelScope) -> Iterator[None]:
         """Check this lease before each request from the current task, in case the event loop was stalled."""
         self._block = block
-        HELD_LEASES.set((*HELD_LEASES.get(), self))
+        ENCLOSING_LEASES.set((*ENCLOSING_LEASES.get(), self))
         try:
             yield
         finally:
             if self.is_lost:
                 self.lost.set()
             self._block = None
-            HELD_LEASES.set(tuple(lease for lease in HELD_LEASES.get() if lease is not self))
+            ENCLOSING_LEASES.set(tuple(lease for lease in ENCLOSING_LEASES.get() if lease is not self))
 
     async def catch_up(self) -> None:
         """Renew the lease if granting it, including retries, took longer than its TTL."""
@@ -93,7 +113,7 @@ class Lease:
 
     async def keep(self, block: trio.CancelScope) -> None:
         """Renew the lease until cancelled. If it is lost, set `lost` and cancel `block`."""
-        HELD_LEASES.set(())  # renewals need no check of the enclosing leases
+        ENCLOSING_LEASES.set(())  # renewals need no check of the enclosing leases
         with self._expiry:
             while await self._renew():
                 pass
@@ -145,12 +165,28 @@ async def open_lease(*, channel: Caller, grant: m.LeaseGrantRequest, random: Ran
     finally:
         if lease.lost.is_set():
             LOGGER.warning("%s", lease.lost_error())
-        if not lease.lost.is_set() or lease._deleted_key is not None:  # noqa: SLF001 # the lease's own block
-            await _revoke(channel, lease.id, random)
+        if lease._may_revoke:
+            await _release(lease, random, is_reusable=grant.ID != 0)
     if error is not None:
         raise error
     if lease.lost.is_set():
         raise lease.lost_error()
+
+
+async def _release(lease: Lease, random: Random, *, is_reusable: bool) -> None:
+    """Revoke a lease whose block has exited. The caller may grant a reusable ID again, so no attempt may come later."""
+    channel = lease._channel
+    is_renewable = not lease.lost.is_set() or lease._deleted_key is not None
+    if is_reusable:
+        if is_renewable:
+            with trio.CancelScope(shield=True):
+                await channel.tasks.start_cleanup(partial(_revoke, channel, lease.id, random, PATIENCE_SECONDS)).wait()
+    elif is_renewable:
+        lease._revoked = channel.tasks.start_cleanup(partial(_revoke, channel, lease.id, random))
+        await lease.wait_revoked()
+    elif not channel.tasks.is_over:
+        # A new leader extends all leases, so the keys of a lease that was lost in an outage would block others again.
+        channel.tasks.start_soon(_revoke, channel, lease.id, random)
 
 
 async def _grant_new(channel: Caller, grant: m.LeaseGrantRequest, rng: Random) -> m.LeaseGrantResponse:
@@ -159,7 +195,8 @@ async def _grant_new(channel: Caller, grant: m.LeaseGrantRequest, rng: Random) -
     try:
         return await channel.call(grant, m.LeaseGrantResponse, repeatable=True)
     except trio.Cancelled:
-        await _revoke(channel, grant.ID, rng, seconds_max=_CANCELLED_GRANT_REVOKE_SECONDS)
+        # The lease has no keys, so it is not worth a task for as long as an outage lasts.
+        await wait_cleanup(channel.tasks.start_cleanup(partial(_revoke, channel, grant.ID, rng, PATIENCE_SECONDS)))
         raise
     except EtcdError as error:
         if error.message != _EXISTS:
@@ -167,13 +204,15 @@ async def _grant_new(channel: Caller, grant: m.LeaseGrantRequest, rng: Random) -
         return m.LeaseGrantResponse(ID=grant.ID, TTL=(await keep_alive(channel, grant.ID)).TTL)
 
 
-async def _revoke(channel: Caller, lease_id: int, random: Random, *, seconds_max: float = REVOKE_SECONDS) -> None:
-    """Try to revoke a lease, for a short time. If that fails, the lease expires by itself."""
-    backoff = Backoff(random)
-    request = m.LeaseRevokeRequest(ID=lease_id)
-    with trio.move_on_after(seconds_max, shield=True), suppress(EtcdError):
+async def _revoke(channel: Caller, lease_id: int, random: Random, seconds_max: float = math.inf) -> None:
+    """Retry until a server has revoked the lease or refused to. In that case, the lease expires by itself."""
+    backoff, started_at = Backoff(random), trio.current_time()
+    shortest, longest = _REVOKE_SECONDS
+    with trio.move_on_after(seconds_max), suppress(EtcdError, ClientClosed):
         while True:
-            with suppress(Unavailable, DeadlineExceeded):
-                await channel.call(request, m.LeaseRevokeResponse)
-                return
-            await trio.sleep(backoff.next_seconds())
+            # The timeout grows, so that a slow cluster can respond. On timeout, the channel moves to the next endpoint.
+            with trio.move_on_after(min(max(shortest, (trio.current_time() - started_at) / 4), longest)):
+                with suppress(Unavailable, DeadlineExceeded):
+                    await channel.call(m.LeaseRevokeRequest(ID=lease_id), m.LeaseRevokeResponse, repeatable=True)
+                    return
+                await trio.sleep(backoff.next_seconds())

@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from trioetcd.api import messages as m
+from trioetcd.client.blocks import Tasks
 from trioetcd.client.core.keys import FROM_KEY, prefix_end
 from trioetcd.client.transport import Messages
 from trioetcd.client.transport.channel import Caller
@@ -40,6 +41,14 @@ class Namespace:
 
     def retry_deadline(self) -> float:
         return self._caller.retry_deadline()
+
+    @property
+    def tasks(self) -> Tasks:
+        return self._caller.tasks
+
+    @property
+    def prefix(self) -> bytes:
+        return self._caller.prefix + self._prefix
 
     @property
     def endpoint_count(self) -> int:

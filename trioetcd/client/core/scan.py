@@ -5,11 +5,16 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from typing import Final
 
 import trio
+from trio.lowlevel import checkpoint_if_cancelled
 
 from trioetcd.api import messages as m
-from trioetcd.client.blocks import Reads
+from trioetcd.client.blocks import Reads, pop_nowait
+
+_SLICE_SECONDS: Final = 0.001
+"""How often a scan lets other tasks run. Doing so for every key would cost more than decoding it."""
 
 
 class Scan:
@@ -28,6 +33,7 @@ class Scan:
         self._request: m.RangeRequest | None = replace(request, limit=page_size)
         self._pairs: deque[m.KeyValue] = deque()
         self._reads = Reads("scan")
+        self._slice_ends_at = 0.0
         self.revision: int = request.revision
         """The revision being read. If none was requested, it is 0 until the first page arrives."""
 
@@ -35,16 +41,22 @@ class Scan:
         return self
 
     async def __anext__(self) -> m.KeyValue:
+        if self._pairs and trio.current_time() < self._slice_ends_at:
+            await checkpoint_if_cancelled()
+        else:
+            await self.wait_ready()
+            self._slice_ends_at = trio.current_time() + _SLICE_SECONDS
+        return self._pairs.popleft()
+
+    async def wait_ready(self) -> None:
+        """Wait until `next_nowait` has a key. Raises StopAsyncIteration after the last one."""
         await trio.lowlevel.checkpoint()
         while not self._pairs:
             await self._reads.run(self._read_page)
-        return self._pairs.popleft()
 
     def next_nowait(self) -> m.KeyValue:
         """Return the next key of the current page, or raise `trio.WouldBlock`."""
-        if not self._pairs:
-            raise trio.WouldBlock
-        return self._pairs.popleft()
+        return pop_nowait(self._pairs)
 
     async def _read_page(self) -> None:
         if self._pairs:

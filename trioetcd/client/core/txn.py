@@ -1,10 +1,12 @@
 """Builders for the comparisons and operations of a transaction.
 
+```python
 await client.txn(
-compare=[version_of("lock") == 0],
-success=[put_op("lock", "mine")],
-failure=[get_op("lock")],
+    compare=[version_of("lock") == 0],
+    success=[put_op("lock", "mine")],
+    failure=[get_op("lock")],
 )
+```
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from trioetcd.api import messages as m
 from trioetcd.client.core.keys import LeaseId, Text, key_range, lease_id_of, to_bytes
+from trioetcd.client.core.values import Value, encode_value
 
 V = TypeVar("V", int, Text, LeaseId)
 _TEXT_FIELD: Final = "value"
@@ -91,9 +94,9 @@ def get_op(key: Text, *, prefix: bool = False, range_end: Text | None = None, **
     return m.RequestOp(request_range=m.RangeRequest(key=start, range_end=end, **options))
 
 
-def put_op(key: Text, value: Text, *, lease: LeaseId = 0, **options: Any) -> m.RequestOp:
+def put_op(key: Text, value: Value, *, lease: LeaseId = 0, **options: Any) -> m.RequestOp:
     """Return an operation that writes a key. `options` are fields of `m.PutRequest`."""
-    put = m.PutRequest(key=to_bytes(key), value=to_bytes(value), lease=lease_id_of(lease), **options)
+    put = m.PutRequest(key=to_bytes(key), value=encode_value(value), lease=lease_id_of(lease), **options)
     return m.RequestOp(request_put=put)
 
 

@@ -22,7 +22,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.client.backoff import Backoff
-from trioetcd.client.blocks import Reads
+from trioetcd.client.blocks import Reads, pop_nowait
 from trioetcd.client.errors import Compacted, DeadlineExceeded, EtcdError, RolledBack, Unavailable, error_of_reason
 from trioetcd.client.transport import BROKEN, Messages, Untouched
 from trioetcd.client.transport.channel import STALE_TOKEN, Caller
@@ -53,6 +53,7 @@ class Watch:
         """If False, a broken connection raises Unavailable instead of resuming the watch."""
         self._highest_revision = 0  # in any response header
         self._events: deque[m.Event] = deque()
+        self._progress: deque[m.WatchResponse] = deque(maxlen=1)  # for `next_response`, until newer events arrive
         self._watch_id = 0
         self._failure: EtcdError | None = None
         self._connection = AsyncExitStack()
@@ -72,15 +73,12 @@ class Watch:
         return self
 
     async def __anext__(self) -> m.Event:
-        await self._wait_events()
+        await self.wait_ready()
         return self._events.popleft()
 
     def next_nowait(self) -> m.Event:
         """Return the next event if it has already been received. Raises `trio.WouldBlock` otherwise."""
-        try:
-            return self._events.popleft()
-        except IndexError:
-            raise trio.WouldBlock from None
+        return pop_nowait(self._events)
 
     async def next_response(self) -> m.WatchResponse:
         """Return the next response that contains events or, with `progress_notify`, a progress notification.
@@ -88,7 +86,18 @@ class Watch:
         Events that iteration has received but not yet yielded are returned first, in one response. Raises RuntimeError
         if the block exits first.
         """
-        return await self._reads.run(self._receive_response)
+        await self.wait_response()
+        return self.response_nowait()
+
+    async def wait_response(self) -> None:
+        """Wait until `response_nowait` has a response."""
+        await self._reads.run(self._receive_response)
+
+    def response_nowait(self) -> m.WatchResponse:
+        """Like `next_response`, but raise `trio.WouldBlock` instead of waiting."""
+        if events := self._pop_all():
+            return m.WatchResponse(header=self.header, watch_id=self._watch_id, events=events)
+        return pop_nowait(self._progress)
 
     def revisions(self) -> Revisions:
         """Iterate over the events grouped by revision, so that each transaction's changes arrive in one list."""
@@ -96,7 +105,7 @@ class Watch:
 
     async def next_revision_events(self) -> list[m.Event]:
         """Return all events of the next revision."""
-        await self._wait_events()
+        await self.wait_ready()
         return self._pop_revision()
 
     async def start(self) -> None:
@@ -125,13 +134,15 @@ class Watch:
         """End the iteration, and cancel the watch on the server."""
         await self._reads.aclose()
         self._events.clear()
+        self._progress.clear()
         await self._disconnect()
 
     async def _disconnect(self) -> None:
         self._messages = None
         await self._connection.aclose()
 
-    async def _wait_events(self) -> None:
+    async def wait_ready(self) -> None:
+        """Wait until `next_nowait` has an event. Raises StopAsyncIteration if the block exits first."""
         if self._events:
             await trio.lowlevel.checkpoint()
         while not self._events:
@@ -144,14 +155,13 @@ class Watch:
             for response in self._messages.receive_backlog():
                 self._take(response)
 
-    async def _receive_response(self) -> m.WatchResponse:
-        if self._events:
+    async def _receive_response(self) -> None:
+        if self._events or self._progress:
             await trio.lowlevel.checkpoint()
-        while not (events := self._pop_all()):
+        while not (self._events or self._progress):
             response = await self._receive()
             if response is not None and self._request.progress_notify and not (response.created or response.events):
-                return response
-        return m.WatchResponse(header=self.header, watch_id=self._watch_id, events=events)
+                self._progress.append(response)
 
     def _pop_all(self) -> list[m.Event]:
         events = []
@@ -163,8 +173,9 @@ class Watch:
     def _pop_revision(self) -> list[m.Event]:
         events = [self.next_nowait()]
         revision = _revision_of(events[0])  # servers never split a revision, so the rest is already buffered
-        while self._events and _revision_of(self._events[0]) == revision:
-            events.append(self._events.popleft())
+        with suppress(IndexError):  # the Trio thread may have closed the watch
+            while self._events and _revision_of(self._events[0]) == revision:
+                events.append(self._events.popleft())
         return events
 
     async def _receive(self) -> m.WatchResponse | None:
@@ -251,7 +262,9 @@ class Watch:
         if response.created:
             self._next_revision = self._next_revision or revision + 1
         elif response.events:
-            self._events.extend(_without_repetitions(response.events, self._next_revision))
+            self._progress.clear()
+            # Adding a list is atomic, so no other thread sees part of a revision.
+            self._events.extend([*_without_repetitions(response.events, self._next_revision)])
             self._next_revision = max(self._next_revision, _revision_of(response.events[-1]) + 1)
         else:
             self._next_revision = max(self._next_revision, revision + 1)
@@ -276,6 +289,9 @@ class Revisions:
 
     async def __anext__(self) -> list[m.Event]:
         return await self._watch.next_revision_events()
+
+    async def wait_ready(self) -> None:
+        await self._watch.wait_ready()
 
     def next_nowait(self) -> list[m.Event]:
         """Return the next revision's events if they have already been received. Raises `trio.WouldBlock` otherwise."""

@@ -27,7 +27,7 @@ from trioetcd.api import messages as m
 from trioetcd.client.blocks import background
 from trioetcd.client.core.calls import Calls
 from trioetcd.client.errors import Compacted
-from trioetcd.client.recipes.holding import revision_of
+from trioetcd.client.recipes.deletions import revision_of
 
 _ITEM_ID: Final = re.compile(rb"[0-9a-f]{16}|[0-9]{19}")
 _OURS: Final = (b"00000", b"00001")

@@ -10,7 +10,7 @@ from trioetcd.client.core.calls import Calls
 from trioetcd.client.core.keys import Text, to_bytes
 from trioetcd.client.core.txn import create_revision_of, put_op
 from trioetcd.client.errors import FailedPrecondition
-from trioetcd.client.recipes.holding import holding, revision_of, wait_deleted
+from trioetcd.client.recipes.deletions import abandon_if_deleted, revision_of, wait_deleted
 
 
 class Barrier:
@@ -34,7 +34,7 @@ class Barrier:
             )
             if not created.succeeded:
                 raise FailedPrecondition(Code.FAILED_PRECONDITION, f"the barrier {self._key!r} is already held")
-            async with holding(self._calls, self._key, seen_at=revision_of(created), lease=lease):
+            async with abandon_if_deleted(self._calls, self._key, seen_at=revision_of(created), lease=lease):
                 yield
 
     async def wait(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from typing import Protocol
@@ -9,12 +10,12 @@ from typing import Protocol
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.client.blocks import Reads
-from trioetcd.client.core.keys import Text
+from trioetcd.client.blocks import Reads, pop_nowait
 from trioetcd.client.core.lease import Lease
+from trioetcd.client.core.values import Value
 from trioetcd.client.core.watch import Watch
 from trioetcd.client.errors import Compacted
-from trioetcd.client.recipes.key_queue import KeyQueue, Place, Turn
+from trioetcd.client.recipes.key_queue import KeyQueue, Ownership, Place
 
 
 class WatchOpener(Protocol):
@@ -31,7 +32,7 @@ def _either(queue: KeyQueue | None, line: KeyQueue | None) -> KeyQueue:
     return given[0]
 
 
-class Leadership(Turn):
+class Leadership(Ownership):
     """The leadership of an election. Fence writes with `guard` or `revision`."""
 
     def __init__(
@@ -40,7 +41,7 @@ class Leadership(Turn):
         super().__init__(place=place, lease=lease)
         self._queue = _either(queue, line)
 
-    async def proclaim(self, value: Text) -> None:
+    async def proclaim(self, value: Value) -> None:
         """Update the leader's value. Raises LeaseLost if leadership has been lost."""
         await self._queue.write(self._place, value)
 
@@ -59,6 +60,7 @@ class Observation:
         self._watch: Watch | None = None
         self._candidates: dict[bytes, m.KeyValue] = {}
         self._last_leader: m.KeyValue | None = None
+        self._unread: deque[m.KeyValue] = deque()  # at most one leader
         self._reads = Reads("observation")
         self.header: m.ResponseHeader = m.ResponseHeader()
         """The header of the response that reported the latest leader."""
@@ -67,22 +69,33 @@ class Observation:
         return self
 
     async def __anext__(self) -> m.KeyValue:
-        return await self._reads.next(self._next_leader)
+        await self.wait_ready()
+        return self.next_nowait()
+
+    async def wait_ready(self) -> None:
+        """Wait until `next_nowait` has a leader. Raises StopAsyncIteration if the block exits first."""
+        await self._reads.next(self._find_leader)
+
+    def next_nowait(self) -> m.KeyValue:
+        """Return the leader that `wait_ready` has found, or raise `trio.WouldBlock`."""
+        return pop_nowait(self._unread)
 
     async def aclose(self) -> None:
         """End the iteration and close the underlying watch."""
         await self._reads.aclose()
+        self._unread.clear()
         await self._disconnect()
 
-    async def _next_leader(self) -> m.KeyValue:
+    async def _find_leader(self) -> None:
         await trio.lowlevel.checkpoint()
-        while True:
+        while not self._unread:
             if self._watch is None:
                 await self._reload()
             leader = min(self._candidates.values(), key=lambda kv: kv.create_revision, default=None)
             if leader is not None and leader != self._last_leader:
                 self._last_leader = leader
-                return leader
+                self._unread.append(leader)
+                return
             await self._follow()
 
     async def _disconnect(self) -> None:
@@ -130,7 +143,7 @@ class Election:
         self._open_watch = open_watch
 
     @asynccontextmanager
-    async def campaign(self, value: Text = b"", *, ttl: int = 10) -> AsyncIterator[Leadership]:
+    async def campaign(self, value: Value = b"", *, ttl: int = 10) -> AsyncIterator[Leadership]:
         """Wait until elected, remain the leader during the block, and resign on exit.
 
             async with client.election("scheduler").campaign("host-7") as leadership:
@@ -139,7 +152,7 @@ class Election:
         The candidate has a lease of `ttl` seconds that is kept alive. If the lease is lost or the leader's key is
         deleted, the block is cancelled and LeaseLost is raised.
         """
-        async with self._open_lease(ttl) as lease, self._queue.turn(lease, value) as place:
+        async with self._open_lease(ttl) as lease, self._queue.own(lease, value) as place:
             yield Leadership(queue=self._queue, place=place, lease=lease)
 
     async def leader(self) -> m.KeyValue | None:

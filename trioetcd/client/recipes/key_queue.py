@@ -26,8 +26,9 @@ from trioetcd.client.core.calls import Calls
 from trioetcd.client.core.keys import Text, prefix_end, to_bytes
 from trioetcd.client.core.lease import Lease
 from trioetcd.client.core.txn import create_revision_of, get_op, put_op
+from trioetcd.client.core.values import Value
 from trioetcd.client.errors import Compacted, DeadlineExceeded, LeaseLost, LockTimeout, Unavailable
-from trioetcd.client.recipes.holding import holding, revision_of, wait_deleted
+from trioetcd.client.recipes.deletions import abandon_if_deleted, revision_of, wait_deleted
 from trioetcd.client.transport.channel import Caller
 
 T = TypeVar("T")
@@ -52,7 +53,7 @@ class Place(NamedTuple):
         return create_revision_of(self.key) == self.revision
 
 
-class Turn:
+class Ownership:
     """Ownership of a lock, or leadership of an election. It lasts as long as its key, which is attached to `lease`."""
 
     def __init__(self, *, place: Place, lease: Lease) -> None:
@@ -96,7 +97,7 @@ class KeyQueue:
         self._random = random
 
     @asynccontextmanager
-    async def turn(self, lease: Lease, value: Text, *, deadline: float = math.inf) -> AsyncIterator[Place]:
+    async def own(self, lease: Lease, value: Value, *, deadline: float = math.inf) -> AsyncIterator[Place]:
         """Join the queue, and enter the block at its front. To leave the queue, revoke the lease.
 
         Raises LockTimeout if another key is still ahead at `deadline`, and LeaseLost if our key was deleted while
@@ -112,10 +113,10 @@ class KeyQueue:
         own = await self._repeat(lambda: self._range(m.RangeRequest(key=place.key)))
         if not own.kvs or own.kvs[0].create_revision != place.revision:
             raise LeaseLost(f"the key {place.key!r} was deleted while waiting in the queue")
-        async with holding(self._calls, place.key, seen_at=revision_of(own), lease=lease):
+        async with abandon_if_deleted(self._calls, place.key, seen_at=revision_of(own), lease=lease):
             yield place
 
-    async def write(self, place: Place, value: Text) -> None:
+    async def write(self, place: Place, value: Value) -> None:
         """Update the value of a waiter's key. Raises LeaseLost if the key was deleted."""
         put = put_op(place.key, value, lease=place.lease)
         if not (await self._txn(m.TxnRequest(compare=[place.guard], success=[put]))).succeeded:
@@ -161,7 +162,7 @@ class KeyQueue:
     def _key_of(self, lease: int) -> bytes:
         return self.prefix + f"{lease:x}".encode()
 
-    async def _enter(self, key: bytes, lease: int, value: Text) -> Place:
+    async def _enter(self, key: bytes, lease: int, value: Value) -> Place:
         request = m.TxnRequest(
             compare=[create_revision_of(key) == 0],
             success=[put_op(key, value, lease=lease), get_op(key)],

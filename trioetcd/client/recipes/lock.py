@@ -21,14 +21,14 @@ from trioetcd.api.errors import Code
 from trioetcd.client.core.keys import Text, prefix_end
 from trioetcd.client.core.lease import Lease
 from trioetcd.client.errors import Unavailable
-from trioetcd.client.recipes.key_queue import KeyQueue, Turn
+from trioetcd.client.recipes.key_queue import KeyQueue, Ownership
 from trioetcd.client.transport.channel import Caller
 
 _RESPONSE_SECONDS: Final = 5.0
 """How long requests may outlast a lock's timeout. Even a single attempt needs responses, perhaps across an election."""
 
 
-class Lock(Turn):
+class Lock(Ownership):
     """A held lock. Fence writes with `guard` or `revision`."""
 
 
@@ -43,7 +43,7 @@ async def open_lock(
 ) -> AsyncIterator[Lock]:
     """Hold a lock, and keep its lease alive, for the duration of the block. `timeout` expires at `deadline`."""
     with trio.move_on_at(deadline + _RESPONSE_SECONDS) as acquiring:
-        async with lease as kept, queue.turn(kept, b"", deadline=deadline) as place:
+        async with lease as kept, queue.own(kept, b"", deadline=deadline) as place:
             acquiring.deadline = math.inf
             if acquiring.cancel_called:  # too late to lift the deadline
                 await trio.lowlevel.checkpoint()

@@ -14,89 +14,126 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import partial
 from random import Random
+from typing import Any, Final, Generic
 
 import trio
 
 from trioetcd.api import messages as m
+from trioetcd.api.errors import ErrorKind
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import Closed, acquire_thread_lock, background, beside
-from trioetcd.client.core.keys import Text, TextMapping, to_bytes
+from trioetcd.client.core.keys import Text, TextMapping, to_bytes, to_int
 from trioetcd.client.core.scan import Scan
+from trioetcd.client.core.values import V, check_value_type, decode_value
 from trioetcd.client.core.watch import Watch
-from trioetcd.client.errors import Compacted, DeadlineExceeded, FutureRevision, Unavailable
+from trioetcd.client.errors import Compacted, DeadlineExceeded, FutureRevision, InvalidValue, Unavailable
+from trioetcd.client.recipes.deletions import revision_of
+from trioetcd.client.transport.contact import LOGGER
 
 Schedule = Callable[[Callable[[], None]], object]
+Probe = Callable[[int], Awaitable[m.RangeResponse]]
+"""Counts the keys of the range, and returns at least one of those that were modified after a revision."""
+_Entry = tuple[m.KeyValue, Any]
+"""A pair with its decoded value, or with an `InvalidValue`."""
+_Update = Mapping[bytes, _Entry | None]
+
+_SYNC_SECONDS: Final = (0.05, 2.0)
+"""The first and the longest wait for the watch, before `wait_synced` asks whether there is anything to wait for."""
 
 
-class Contents(TextMapping):
+class Contents(TextMapping[V]):
     """The keys and values of a range at one revision. A single read never sees part of an update, in any thread."""
 
-    def __init__(self, pairs: dict[bytes, m.KeyValue], revision: int) -> None:
-        self.revision = revision
+    def __init__(self) -> None:
+        self.revision = 0
         """The cluster revision that the mapping reflects."""
-        self._pairs = pairs
+        self._entries: dict[bytes, _Entry] = {}
+        self._invalid: dict[bytes, _Entry] = {}
+        self._updates = 0
         self._lock = threading.RLock()
-        self._replicas: list[tuple[Contents, Schedule]] = []
-        self._unfinished: tuple[Mapping[bytes, m.KeyValue | None], int] | None = None  # a fork may interrupt an update
+        self._replicas: list[tuple[Contents[V], Schedule]] = []
+        self._unfinished: tuple[_Update, int] | None = None  # a fork may interrupt an update
 
-    def __getitem__(self, key: Text) -> bytes:
-        return self.pair(key).value
+    def __getitem__(self, key: Text) -> V:
+        with self._lock:
+            value: V = self._entries[to_bytes(key)][1]
+            return value
 
     def __contains__(self, key: object) -> bool:
         with self._lock:
-            return isinstance(key, str | bytes) and to_bytes(key) in self._pairs
+            return isinstance(key, str | bytes) and to_bytes(key) in self._entries
 
     def __iter__(self) -> Iterator[bytes]:
         with self._lock:
-            return iter([*self._pairs])
+            return iter([*self._entries])
 
     def __len__(self) -> int:
         with self._lock:
-            return len(self._pairs)
+            return len(self._entries)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} of {len(self)} keys at revision {self.revision}>"
 
+    @property
+    def errors(self) -> dict[bytes, InvalidValue]:
+        """The keys that are missing from the mapping because their values do not decode as `value_type`."""
+        with self._lock:
+            return {key: error for key, (_, error) in self._invalid.items()}
+
     def pair(self, key: Text) -> m.KeyValue:
         """Return a key with its revisions, version and lease. Raises KeyError."""
         with self._lock:
-            return self._pairs[to_bytes(key)]
+            return self._entries[to_bytes(key)][0]
 
-    def snapshot(self) -> Contents:
+    def snapshot(self) -> Contents[V]:
         """Return a copy that stays at the current revision."""
+        copy: Contents[V] = Contents()
         with self._lock:
-            return Contents(self._pairs.copy(), self.revision)
+            copy._copy_from(self)
+        return copy
 
-    def replicate(self, schedule: Schedule) -> Contents:
+    def replicate(self, schedule: Schedule) -> Contents[V]:
         """Return a copy whose updates are passed to `schedule`, to be run in another thread's event loop."""
         with self._lock:
             replica = self.snapshot()
             self._replicas.append((replica, schedule))
             return replica
 
-    def _update(self, changes: Mapping[bytes, m.KeyValue | None], revision: int) -> None:
+    def _copy_from(self, other: Contents[V]) -> None:
+        self._entries, self._invalid = other._entries.copy(), other._invalid.copy()
+        self.revision, self._updates = other.revision, other._updates
+
+    def _update(self, changes: _Update, revision: int) -> None:
         with self._lock:
             self._unfinished = changes, revision
-            for key, pair in changes.items():
-                if pair is None:
-                    self._pairs.pop(key, None)
-                else:
-                    self._pairs[key] = pair
+            for key, entry in changes.items():
+                self._invalid.pop(key, None)
+                if entry is not None and type(entry[1]) is not InvalidValue:
+                    self._entries[key] = entry
+                    continue
+                self._entries.pop(key, None)
+                if entry is not None:
+                    self._invalid[key] = entry
             self.revision, self._unfinished = revision, None
+            self._updates += 1
             for replica, schedule in self._replicas:
                 schedule(partial(Contents._update, replica, changes, revision))
 
 
-class Mirror(Contents):
+class Mirror(Contents[V]):
     """A read-only mapping that follows a key range; created by `Client.mirror`. Keys may be given as text."""
 
-    def __init__(self) -> None:
-        super().__init__({}, 0)
+    def __init__(self, value_type: type[V] | None = None, probe: Probe | None = None) -> None:
+        super().__init__()
+        self._value_type = value_type
+        self._probe = probe
         self._changed = trio.Event()
+        self._equal_until = 0  # the range is known to have the same contents at this later revision
+        self._loads = 0
         self._rollbacks = 0
         self._rolled_back_from = 0
         self._end: Exception | None = None  # the error that stopped the mirror, or Closed
@@ -128,7 +165,7 @@ class Mirror(Contents):
         """Wait for a change after revision `since` (default: the current one), and return the new revision.
 
         A restore of the cluster also counts as a change. The returned revision may then be lower than `since`.
-        Raises RuntimeError if the mirror's block exits first.
+        Raises RuntimeError if the mirror's block exits first. To read your own write, use `wait_synced` instead.
         """
         seen = self.revision if since is None else since  # before the checkpoint, during which a change may arrive
         rollbacks = self._rollbacks
@@ -140,34 +177,91 @@ class Mirror(Contents):
                 await self._changed.wait()
         return self.revision
 
+    async def wait_synced(self, revision: int | None = None) -> None:
+        """Wait until the mirror reflects every write that completed before this call, including your own.
+
+            await client.put("config/color", "blue")
+            await config.wait_synced()
+
+        This reads the range's keys on the server. Passing the `header.revision` of a write usually saves that request.
+        The write need not be in the range. Raises FutureRevision if the cluster has not reached `revision`, and
+        RuntimeError if the mirror's block exits first.
+        """
+        target = None if revision is None else to_int(revision, "revision")
+        seconds, seconds_max = _SYNC_SECONDS
+        await trio.lowlevel.checkpoint()
+        while target is None or self.is_stale or max(self.revision, self._equal_until) < target:
+            if self._end is not None:
+                raise self._end
+            if target is not None or self.is_stale:
+                with trio.move_on_after(seconds):
+                    await self._changed.wait()
+                    continue
+                seconds = min(seconds * 2, seconds_max)
+            if not self.is_stale:
+                current = await self._compare_with_cluster()
+                if (target := current if target is None else target) > current:
+                    raise FutureRevision(*ErrorKind.FUTURE_REV.value)
+
+    async def _compare_with_cluster(self) -> int:
+        """Return the cluster's revision, and note it if the range has the mirror's contents.
+
+        The watch reports nothing for a write elsewhere. If no key is newer and none is missing, the contents are equal.
+        """
+        assert self._probe is not None, "`Client.mirror` provides it"
+        before = self._updates, self._loads
+        found = await self._probe(self.revision)
+        is_same = not found.kvs and found.count == len(self._entries) + len(self._invalid)
+        if is_same and before == (self._updates, self._loads) and not self.is_stale:
+            self._equal_until = max(self._equal_until, revision_of(found))
+        return revision_of(found)
+
     def replace(self, pairs: dict[bytes, m.KeyValue], revision: int) -> None:
         """Replace the contents with the result of a full read."""
-        if pairs == self._pairs and 0 < self.revision <= revision:
+        self._equal_until = 0
+        self._loads += 1
+        known = self._entries | self._invalid
+        changed = {key: pair for key, pair in pairs.items() if key not in known or known[key][0] != pair}
+        if not changed and len(known) == len(pairs) and 0 < self.revision <= revision:
             return
         if revision <= self.revision:
             self._rollbacks += 1
             self._rolled_back_from = self.revision
-        self._update(dict.fromkeys(self._pairs) | pairs, revision)
+        deleted: dict[bytes, _Entry | None] = dict.fromkeys(known.keys() - pairs.keys())
+        self._update(deleted | {key: self._decode(pair) for key, pair in changed.items()}, revision)
 
     def apply(self, events: list[m.Event]) -> None:
         """Apply the events of one revision."""
-        if events and (last := events[-1].kv) is not None:
-            self._update({event.key: None if event.is_delete else event.kv for event in events}, last.mod_revision)
+        # Events up to `_equal_until` cancel out, and would show a key that a synced caller has already deleted.
+        if events and (last := events[-1].kv) is not None and last.mod_revision > self._equal_until:
+            changes = {one.key: None if one.is_delete or one.kv is None else self._decode(one.kv) for one in events}
+            self._update(changes, last.mod_revision)
 
-    def closed_copy(self) -> Mirror:
+    def _decode(self, pair: m.KeyValue) -> _Entry:
+        if self._value_type is None:
+            return pair, pair.value
+        try:
+            return pair, decode_value(pair, self._value_type)
+        except InvalidValue as error:
+            LOGGER.warning(
+                "a mirror omits a key: %r", error.message
+            )  # quoted, because another client wrote parts of it
+            return pair, error
+
+    def closed_copy(self) -> Mirror[V]:
         """Return a stale copy. This takes no lock, so it works in a forked child."""
-        copy = Mirror()
+        copy: Mirror[V] = Mirror()
         copy._inherit(self)
         copy._stop(Closed("this mirror is closed"))
         return copy
 
-    def _inherit(self, parent: Mirror) -> None:
-        self._pairs, self.revision = parent._pairs.copy(), parent.revision
+    def _inherit(self, parent: Mirror[V]) -> None:
+        self._copy_from(parent)
         if parent._unfinished is not None:
             self._update(*parent._unfinished)
         self._seconds_since_contact = parent._seconds_since_contact
 
-    def _update(self, changes: Mapping[bytes, m.KeyValue | None], revision: int) -> None:
+    def _update(self, changes: _Update, revision: int) -> None:
         super()._update(changes, revision)
         self._changed.set()
         self._changed = trio.Event()
@@ -178,25 +272,39 @@ class Mirror(Contents):
 
 
 class Changes:
-    """The iterator returned by `Mirror.changes`."""
+    """The iterator returned by `Mirror.changes`. It reports an update once `contents`, a replica, has applied it."""
 
-    def __init__(self, mirror: Mirror) -> None:
+    def __init__(self, mirror: Mirror[Any], contents: Contents[Any] | None = None) -> None:
         self._mirror = mirror
-        self._next_change = trio.Event()
-        self._next_change.set()
+        self._contents = mirror if contents is None else contents
+        self._seen = -1
 
     def __aiter__(self) -> Changes:
         return self
 
     async def __anext__(self) -> int:
-        await self._next_change.wait()
-        if (end := self._mirror._end) is not None:
-            raise StopAsyncIteration if isinstance(end, Closed) else end
-        self._next_change = self._mirror._changed
-        return self._mirror.revision
+        await self.wait_ready()
+        return self._take()
+
+    async def wait_ready(self) -> None:
+        await trio.lowlevel.checkpoint()
+        while (end := self._mirror._end) is None:
+            if self._mirror._updates != self._seen:
+                return
+            await self._mirror._changed.wait()
+        raise StopAsyncIteration if isinstance(end, Closed) else end
+
+    def next_nowait(self) -> int:
+        if self._mirror._end is not None or self._contents._updates == self._seen:
+            raise trio.WouldBlock
+        return self._take()
+
+    def _take(self) -> int:
+        self._seen = self._contents._updates  # an update counts itself last, so the revision is at least as new
+        return self._contents.revision
 
 
-class Follower:
+class Follower(Generic[V]):
     """Fills a mirror and keeps it up to date during an `async with` block."""
 
     def __init__(
@@ -206,16 +314,21 @@ class Follower:
         watch: Callable[[int], AbstractAsyncContextManager[Watch]],
         random: Random,
         seconds_since_contact: Callable[[], float] = lambda: math.inf,
+        value_type: type[V] | None = None,
+        probe: Probe | None = None,
     ) -> None:
+        check_value_type(value_type)
+        self._value_type = value_type
+        self._probe = probe
         self._read = read
         self._watch = watch
         self._backoff = Backoff(random)
         self._seconds_since_contact = seconds_since_contact
 
     @asynccontextmanager
-    async def open(self) -> AsyncIterator[Mirror]:
+    async def open(self) -> AsyncIterator[Mirror[V]]:
         """Enter the block once the range is loaded."""
-        mirror = Mirror()
+        mirror = Mirror(self._value_type, self._probe)
         try:
             async with beside(partial(self._follow, mirror)):
                 yield mirror
@@ -223,9 +336,9 @@ class Follower:
             mirror._stop(Closed("this mirror is closed"))
 
     @asynccontextmanager
-    async def resume(self, parent: Mirror, seconds: float) -> AsyncIterator[Mirror]:
+    async def resume(self, parent: Mirror[V], seconds: float) -> AsyncIterator[Mirror[V]]:
         """Start with the contents that a forked child has inherited, and wait up to `seconds` for current ones."""
-        mirror, loaded = Mirror(), trio.Event()
+        mirror, loaded = Mirror(self._value_type, self._probe), trio.Event()
         mirror._inherit(parent)
 
         async def follow() -> None:
@@ -241,7 +354,7 @@ class Follower:
         finally:
             mirror._stop(Closed("this mirror is closed"))
 
-    async def _follow(self, mirror: Mirror, *, task_status: trio.TaskStatus[None]) -> None:
+    async def _follow(self, mirror: Mirror[V], *, task_status: trio.TaskStatus[None]) -> None:
         while True:
             scan = self._read()
             try:
@@ -266,7 +379,7 @@ class Follower:
                 raise
 
     @contextmanager
-    def _following(self, mirror: Mirror) -> Iterator[None]:
+    def _following(self, mirror: Mirror[V]) -> Iterator[None]:
         mirror._is_following, mirror._seconds_since_contact = True, self._seconds_since_contact
         try:
             yield
@@ -276,7 +389,7 @@ class Follower:
             mirror._is_following, mirror._seconds_since_contact = False, lambda: now() - contact_at
 
 
-async def _change(mirror: Mirror, change: Callable[[], None]) -> None:
+async def _change(mirror: Mirror[Any], change: Callable[[], None]) -> None:
     await acquire_thread_lock(mirror._lock)
     try:
         change()

@@ -11,26 +11,27 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
-from functools import partial
+from functools import cached_property, partial
 from random import Random
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar
 
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.client.blocks import Closed, background
+from trioetcd.client.backoff import Backoff
+from trioetcd.client.blocks import Closed
 from trioetcd.client.core.calls import Calls
 from trioetcd.client.core.keys import Text, to_bytes
 from trioetcd.client.core.lease import Lease
 from trioetcd.client.core.txn import create_revision_of, delete_op, get_op, lease_of, mod_revision_of, put_op
-from trioetcd.client.errors import LeaseLost, PermissionDenied
+from trioetcd.client.core.values import V, check_value_type, decode_value, encode_value
+from trioetcd.client.errors import DeadlineExceeded, LeaseLost, LeaseNotFound, PermissionDenied, Unavailable
 from trioetcd.client.recipes.backlog import COUNTER, Backlog, item_key
-from trioetcd.client.recipes.holding import holding, revision_of
+from trioetcd.client.recipes.deletions import abandon_if_deleted, revision_of
+from trioetcd.client.recipes.returns import Returns
 
 T = TypeVar("T")
 
-_CANCEL_GRACE_SECONDS: Final = 2.0
-"""How long `get` defers cancellation while it removes an item."""
 _WINDOW_MAX: Final = 128
 _GROWTH, _DECAY = 4.0, 0.75
 """The window settles where about one attempt in six collides."""
@@ -39,7 +40,7 @@ _QUEUES_MAX: Final = 1024
 
 
 class Contention:
-    """The windows of the queues on which a client has recently collided with other consumers."""
+    """The windows of the queues on which a client has recently collided with other consumers, by full prefix."""
 
     def __init__(self) -> None:
         self._windows: dict[bytes, float] = {}
@@ -58,19 +59,24 @@ class Contention:
             self._windows[queue] = window
 
 
-class Claim:
+class Claim(Generic[V]):
     """An item that a worker is processing; created by `Queue.claim`."""
 
-    def __init__(self, value: bytes, attempt: int) -> None:
-        self.value = value
-        """The value that was put."""
+    def __init__(self, value: bytes, attempt: int, *, key: bytes = b"", value_type: type[V] | None = None) -> None:
+        self._pair = m.KeyValue(key=key, value=value)
+        self._value_type = value_type
         self.attempt = attempt
         """How many times `Queue.claim` has delivered the item, including this time and workers that died."""
         self._destination: bytes | None = None
         self._is_closed = False
 
     def __repr__(self) -> str:
-        return f"<Claim of {len(self.value)} bytes, attempt {self.attempt}>"
+        return f"<Claim of {len(self._pair.value)} bytes, attempt {self.attempt}>"
+
+    @cached_property
+    def value(self) -> V:
+        """The value that was put. Raises InvalidValue if it does not decode; the item can still be set aside."""
+        return decode_value(self._pair, self._value_type)
 
     def set_aside(self, queue: Text) -> None:
         """When the block succeeds, move the item to the named queue atomically, instead of deleting it."""
@@ -87,55 +93,81 @@ class _Keys(NamedTuple):
     counter: bytes
 
 
-class Queue:
+class Queue(Generic[V]):
     """A distributed queue; created by `Client.queue`.
 
     A single consumer receives the items in the order in which they were put. Consumers that compete for the same items
     spread out over the 128 oldest.
     """
 
-    def __init__(self, calls: Calls, random: Random, name: Text, contention: Contention | None = None) -> None:
+    def __init__(
+        self,
+        calls: Calls,
+        random: Random,
+        name: Text,
+        contention: Contention | None = None,
+        *,
+        returns: Returns | None = None,
+        value_type: type[V] | None = None,
+    ) -> None:
+        check_value_type(value_type)
+        self._value_type = value_type
+        self._channel = calls._channel  # noqa: SLF001 # the client's own recipe
+        self._returns = returns or Returns()
         self._calls = calls
         self._random = random
         self._contention = contention or Contention()
         self._name = to_bytes(name)
         self._items = self._name + b"/"
+        self._full_prefix = self._channel.prefix + self._items  # unlike the name, it is unique across namespaces
         folder, slash, last = self._name.rpartition(b"/")
         self._claims = folder + slash + b"__" + last + b"/"
         self._old_claims = b"__" + self._items
 
-    async def put(self, value: Text) -> None:
+    async def put(self, value: V | Text) -> None:
         """Append an item to the queue."""
-        value = to_bytes(value)
+        encoded = encode_value(value)
         while True:
             revision = revision_of(await self._calls.get(self._items, count_only=True))
-            if await self._calls.put_if_absent(item_key(self._name, revision, self._random.randrange(1, 1000)), value):
+            key = item_key(self._name, revision, self._random.randrange(1, 1000))
+            if await self._calls.put_if_absent(key, encoded):
                 return
 
-    async def get(self) -> bytes:
+    async def get(self) -> V:
         """Remove and return the next item, waiting if the queue is empty.
 
-        The item is lost if this process dies before handling it; use `work` to avoid that. Once removal has started,
-        cancellation is deferred for up to two seconds so that the item can still be returned.
+        The item is lost if this process dies before handling it; use `work` to avoid that. A cancelled call either
+        returns the item or puts it back. An item that does not decode is removed, and raised in an InvalidValue.
         """
+        return self.decode(await self.take())
+
+    async def take(self) -> m.KeyValue:
+        """Like `get`, for a caller in another thread, which then calls either `decode` or `put_back`."""
         _, taken = await self._with_claim_prefixes(partial(self._take, self._remove))
-        return _pair(taken, 0).value
+        return _pair(taken, 0)
+
+    def decode(self, item: m.KeyValue) -> V:
+        return decode_value(item, self._value_type)
+
+    def put_back(self, item: m.KeyValue) -> None:
+        self._returns.put_back(self._full_prefix, self._channel.tasks, item, self._calls.put_if_absent)
 
     @asynccontextmanager
-    async def work(self, *, ttl: int = 10) -> AsyncIterator[bytes]:
+    async def work(self, *, ttl: int = 10) -> AsyncIterator[V]:
         """Claim the next item, and remove it from the queue if the block succeeds.
 
             async with client.queue("mails").work() as mail:
                 await send(mail)
 
         If the block raises or is cancelled, the item returns to the queue. If this process dies, it returns after `ttl`
-        seconds. Raises LeaseLost if another worker may have received the item before the block finished.
+        seconds. Raises LeaseLost if another worker may have received the item before the block finished. While
+        the worker waits for an item, it outlasts any outage.
         """
         async with self._process(ttl, counts=False) as claim:
             yield claim.value
 
     @asynccontextmanager
-    async def claim(self, *, ttl: int = 10) -> AsyncIterator[Claim]:
+    async def claim(self, *, ttl: int = 10) -> AsyncIterator[Claim[V]]:
         """Like `work`, but count the item's deliveries, so that an item that always fails can be set aside.
 
         ```python
@@ -150,24 +182,43 @@ class Queue:
             yield claim
 
     @asynccontextmanager
-    async def _process(self, ttl: int, *, counts: bool) -> AsyncIterator[Claim]:
-        async with self._calls.lease(ttl) as lease:
-            mark = partial(self._mark, lease, counts=counts)
-            keys, taken = await self._with_claim_prefixes(partial(self._take, mark))
-            item, revision = _pair(taken, 0), revision_of(taken)
-            claim = Claim(item.value, _pair(taken, -1).version if counts else 0)
+    async def _process(self, ttl: int, *, counts: bool) -> AsyncIterator[Claim[V]]:
+        """A lease that is lost before an item is delivered protected nothing, so the worker gets another one."""
+        backoff, has_waited, is_delivered = Backoff(self._random), False, False
+        while True:
             try:
-                async with holding(self._calls, keys.claims[0], seen_at=revision, lease=lease):
-                    yield claim
-            finally:
-                claim._is_closed = True  # noqa: SLF001 # the claim's own block
-            writes = [delete_op(key) for key in (keys.item, keys.counter, *keys.claims)]
-            if (destination := claim._destination) is not None:  # noqa: SLF001 # the claim's own block
-                # No other claim has this revision, and `put` never uses the suffix 0.
-                writes.append(put_op(item_key(destination, revision, 0), item.value))
-            is_ours = [mod_revision_of(item.key) == item.mod_revision, *(lease_of(key) == lease for key in keys.claims)]
-            if not (await self._calls.txn(compare=is_ours, success=writes)).succeeded:
-                raise LeaseLost(f"the item {item.key!r} was changed or removed by another client during processing")
+                async with self._calls.lease(ttl) as lease:
+                    has_waited = True
+                    mark = partial(self._mark, lease, counts=counts)
+                    keys, taken = await self._with_claim_prefixes(partial(self._take, mark))
+                    if not lease.is_lost:
+                        is_delivered = True
+                        async with self._deliver(lease, keys, taken, counts=counts) as claim:
+                            yield claim
+                        return
+            except (LeaseLost, LeaseNotFound, Unavailable, DeadlineExceeded):
+                if is_delivered or not has_waited:
+                    raise
+            await trio.sleep(backoff.next_seconds())
+
+    @asynccontextmanager
+    async def _deliver(
+        self, lease: Lease, keys: _Keys, taken: m.TxnResponse, *, counts: bool
+    ) -> AsyncIterator[Claim[V]]:
+        item, revision = _pair(taken, 0), revision_of(taken)
+        claim = Claim(item.value, _pair(taken, -1).version if counts else 0, key=item.key, value_type=self._value_type)
+        try:
+            async with abandon_if_deleted(self._calls, keys.claims[0], seen_at=revision, lease=lease):
+                yield claim
+        finally:
+            claim._is_closed = True  # noqa: SLF001 # the claim's own block
+        writes = [delete_op(key) for key in (keys.item, keys.counter, *keys.claims)]
+        if (destination := claim._destination) is not None:  # noqa: SLF001 # the claim's own block
+            # No other claim has this revision, and `put` never uses the suffix 0.
+            writes.append(put_op(item_key(destination, revision, 0), item.value))
+        is_ours = [mod_revision_of(item.key) == item.mod_revision, *(lease_of(key) == lease for key in keys.claims)]
+        if not (await self._calls.txn(compare=is_ours, success=writes)).succeeded:
+            raise LeaseLost(f"the item {item.key!r} was changed or removed by another client during processing")
 
     async def _with_claim_prefixes(self, take: Callable[[Sequence[bytes]], Awaitable[T]]) -> T:
         """Call `take` with the prefixes under which this user can store claims."""
@@ -186,7 +237,11 @@ class Queue:
         """Call `attempt` for unclaimed items until its transaction succeeds. Both branches read the item first."""
         backlog = Backlog(self._calls, self._items, prefixes)
         while True:
+            returned = self._returns.count
+            await self._returns.wait(self._full_prefix)
             item, window = await self._choose(backlog)
+            if self._returns.count != returned:
+                continue
             name = item.key.removeprefix(self._items)
             keys = _Keys(item.key, [prefix + name for prefix in prefixes], self._claims + COUNTER + name)
             is_free = [
@@ -196,16 +251,16 @@ class Queue:
             ]
             response = await attempt(keys, is_free)
             if response.succeeded:
-                self._contention.succeeded(self._name)
+                self._contention.succeeded(self._full_prefix)
                 return keys, response
             if any(pair.lease for pair in response.responses[0].response_range.kvs):
                 backlog.ignored.add(item.key)
             else:
-                self._contention.collided(self._name, window)
+                self._contention.collided(self._full_prefix, window)
 
     async def _choose(self, backlog: Backlog) -> tuple[m.KeyValue, int]:
         """Wait for an unclaimed item. Return it with the window from which it was chosen."""
-        window = self._contention.window(self._name)
+        window = self._contention.window(self._full_prefix)
         position = self._random.randrange(window)
         started_at = trio.current_time()
         listing = await backlog.read(position + 1)
@@ -223,12 +278,9 @@ class Queue:
 
     async def _remove(self, keys: _Keys, is_free: list[m.Compare]) -> m.TxnResponse:
         read = get_op(keys.item)
-        with trio.CancelScope(shield=True) as shield:  # dropping the response would lose the removed item
-            async with background() as nursery:
-                nursery.start_soon(_lift, shield)
-                writes = [delete_op(keys.item), delete_op(keys.counter)]
-                response = await self._calls.txn(compare=is_free, success=[read, *writes], failure=[read])
-        return response
+        writes = [delete_op(keys.item), delete_op(keys.counter)]
+        remove = partial(self._calls.txn, compare=is_free, success=[read, *writes], failure=[read])
+        return await self._returns.remove(self._full_prefix, self._channel.tasks, remove, self._calls.put_if_absent)
 
     async def _mark(self, lease: Lease, keys: _Keys, is_free: list[m.Compare], *, counts: bool) -> m.TxnResponse:
         read = get_op(keys.item)
@@ -241,9 +293,3 @@ class Queue:
 def _pair(response: m.TxnResponse, index: int) -> m.KeyValue:
     """Return the key that one of a transaction's operations has read."""
     return response.responses[index].response_range.kvs[0]
-
-
-async def _lift(shield: trio.CancelScope) -> None:
-    """Remove the shield after a grace period."""
-    await trio.sleep(_CANCEL_GRACE_SECONDS)
-    shield.shield = False

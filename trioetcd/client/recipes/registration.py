@@ -13,6 +13,7 @@ from trioetcd.client.blocks import Closed, background, beside
 from trioetcd.client.core.calls import Calls
 from trioetcd.client.core.keys import Text, to_bytes
 from trioetcd.client.core.lease import Lease
+from trioetcd.client.core.values import Value, encode_value
 from trioetcd.client.errors import (
     DeadlineExceeded,
     EtcdError,
@@ -22,28 +23,29 @@ from trioetcd.client.errors import (
     ResourceExhausted,
     Unavailable,
 )
-from trioetcd.client.recipes.holding import revision_of, wait_deleted
+from trioetcd.client.recipes.deletions import revision_of, wait_deleted
 
 
 class Registration:
     """A key that exists for the duration of a block; created by `Client.register`."""
 
-    def __init__(self, calls: Calls, random: Random, *, key: Text, value: Text, ttl: int) -> None:
+    def __init__(self, calls: Calls, random: Random, *, key: Text, value: Value, ttl: int) -> None:
         self._calls = calls
         self._random = random
         self._key = to_bytes(key)
-        self._value = to_bytes(value)
+        self._value = encode_value(value)
         self._ttl = ttl
         self._changed = trio.Event()
         self._is_closed = False
+        self._lease: Lease | None = None
         # Errors to retry. ResourceExhausted is added after the first write; until then it is raised to the caller.
         self._transient_errors: tuple[type[EtcdError], ...] = (Unavailable, DeadlineExceeded)
 
-    def update(self, value: Text) -> None:
+    def update(self, value: Value) -> None:
         """Change the value. It is written in the background. Raises RuntimeError after the block has exited."""
         if self._is_closed:
             raise Closed("this registration is closed")
-        self._value = to_bytes(value)
+        self._value = encode_value(value)
         self._changed.set()
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
@@ -58,6 +60,7 @@ class Registration:
         while True:
             with suppress(LeaseLost, LeaseNotFound, *self._transient_errors):
                 async with self._calls.lease(self._ttl) as lease:
+                    self._lease = lease
                     while True:
                         revision = await self._write(lease)
                         backoff.reset()
@@ -90,3 +93,5 @@ async def open_registration(registration: Registration) -> AsyncIterator[Registr
     """Create the key before entering the block, and delete it on exit."""
     async with beside(registration.run):
         yield registration
+    if (lease := registration._lease) is not None:  # noqa: SLF001 # the registration's own block
+        await lease.wait_revoked()  # its task was cancelled, but this caller has time

@@ -17,7 +17,8 @@ from trioetcd.client.blocks import Closed
 from trioetcd.client.core.calls import Calls
 from trioetcd.client.core.keys import LeaseId, Text, to_bytes
 from trioetcd.client.core.txn import delete_op, mod_revision_of, put_op
-from trioetcd.client.recipes.holding import revision_of
+from trioetcd.client.core.values import V, Value, check_value_type, decode_value, encode_value
+from trioetcd.client.recipes.deletions import revision_of
 
 T = TypeVar("T")
 
@@ -33,15 +34,17 @@ class Transaction:
         self._seen: dict[bytes, m.KeyValue | None] = {}
         self._written: dict[bytes, tuple[bytes | None, m.RequestOp]] = {}
 
-    async def get(self, key: Text) -> bytes | None:
+    async def get(self, key: Text, *, value_type: type[V] | None = None) -> V | None:
         """Return the value of a key, or None if it does not exist. The transaction sees its own writes.
 
-        Reads may run concurrently. They all see the revision of the first read.
+        Reads may run concurrently. They all see the revision of the first read. `value_type` works as in `get_value`.
         """
+        check_value_type(value_type)
         name = to_bytes(key)
         if name in self._written:
             await trio.lowlevel.checkpoint()
-            return self._written[name][0]
+            value = self._written[name][0]
+            return None if value is None else decode_value(m.KeyValue(key=name, value=value), value_type)
         if not self._revision:
             async with self._first_read:  # concurrent reads would each choose their own revision
                 if not self._revision:
@@ -49,11 +52,12 @@ class Transaction:
         if name not in self._seen:
             await self._read(name)
         pair = self._seen[name]
-        return None if pair is None else pair.value
+        return None if pair is None else decode_value(pair, value_type)
 
-    def put(self, key: Text, value: Text, *, lease: LeaseId = 0) -> None:
+    def put(self, key: Text, value: Value, *, lease: LeaseId = 0) -> None:
         """Write a key when the transaction commits."""
-        self._buffer(key, to_bytes(value), put_op(key, value, lease=lease))
+        encoded = encode_value(value)
+        self._buffer(key, encoded, put_op(key, encoded, lease=lease))
 
     def delete(self, key: Text) -> None:
         """Delete a key when the transaction commits."""

@@ -9,7 +9,7 @@ This module is the only place that decides which calls are retried:
                                             a write raises Unavailable, because it may have been applied
     no endpoint agrees on TLS or gRPC       raises Unavailable immediately, with the reasons
     the server returned UNAVAILABLE         reads are retried for `retry_seconds`; a write raises the server's error
-    the token is invalid or outdated        any call is sent once more with a new token, which one call requests
+    the token is invalid or outdated        any call is sent once more with a new token, which all calls share (`login`)
     auth is disabled                        calls carry no token until a server requires one
     the client is closed                    a call in progress raises Unavailable; a new call raises RuntimeError
 
@@ -18,6 +18,7 @@ After a failure, or when a caller gives up waiting for a response, later calls s
 
 from __future__ import annotations
 
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
@@ -29,12 +30,13 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.client.backoff import Backoff
-from trioetcd.client.blocks import HELD_LEASES
+from trioetcd.client.blocks import ENCLOSING_LEASES, Tasks
 from trioetcd.client.errors import EtcdError, Unavailable
-from trioetcd.client.transport import BROKEN, Messages, NoGrpc, Untouched
+from trioetcd.client.transport import BROKEN, Messages, NoGrpc, Untouched, tracing
 from trioetcd.client.transport.endpoints import Endpoint, parse_endpoints
 from trioetcd.client.transport.link import CannotConnect, Link, Unresponsive, reason_of
 from trioetcd.client.transport.links import Links
+from trioetcd.client.transport.login import Logins
 from trioetcd.client.transport.methods import METHODS, Method
 from trioetcd.client.transport.scheme import WrongScheme
 from trioetcd.net.tls.reasons import TlsFailure
@@ -43,9 +45,6 @@ T = TypeVar("T")
 
 _START_SECONDS: Final = 3.0
 """How long a restarted member waits for a quorum before it serves requests that do not need one."""
-
-_SUSPECT_SECONDS: Final = 0.04
-"""A call that is cancelled after waiting this long counts against its endpoint, which may be frozen or partitioned."""
 
 STALE_TOKEN: Final = (
     ErrorKind.INVALID_AUTH_TOKEN.message,
@@ -56,6 +55,10 @@ STALE_TOKEN: Final = (
 
 _AUTH_IS_OFF: Final = ErrorKind.AUTH_NOT_ENABLED.message
 _CLOSED: Final = "this client is closed: its `async with` block has ended"
+
+
+class ClientClosed(RuntimeError):
+    """A call was made after the `connect` block had exited."""
 
 
 class Credentials(NamedTuple):
@@ -92,6 +95,16 @@ class Caller(Protocol):
         ...
 
     @property
+    def tasks(self) -> Tasks:
+        """The client's own tasks, which run until its connections close."""
+        ...
+
+    @property
+    def prefix(self) -> bytes:
+        """The prefix that is added to every key."""
+        ...
+
+    @property
     def endpoint_count(self) -> int: ...
 
     @property
@@ -124,16 +137,10 @@ class AuthSession:
         return True
 
 
-class _Login:
-    """A pending Authenticate request, shared by all calls that need a token."""
-
-    def __init__(self) -> None:
-        self.done = trio.Event()
-        self.error: EtcdError | None = None
-
-
 class Channel:
     """Sends calls over `links`, starting with the endpoint that last responded."""
+
+    prefix = b""
 
     def __init__(
         self,
@@ -149,7 +156,7 @@ class Channel:
         self._retry_seconds = retry_seconds
         self._random = random
         self._methods = methods
-        self._login: _Login | None = None
+        self._logins: Logins | None = None
 
     def at(self, url: str) -> Channel:
         """Return a channel that uses only the given endpoint. Raises ValueError if the endpoint is unknown."""
@@ -166,8 +173,11 @@ class Channel:
     async def call(self, request: object, response_type: type[T], *, repeatable: bool | None = None) -> T:
         """Send a unary request. A cancelled write may or may not have been applied."""
         if self._links.preferred.closed:
-            raise RuntimeError(_CLOSED)
-        for lease in HELD_LEASES.get():
+            raise ClientClosed(_CLOSED)
+        if tracing.API in sys.modules and tracing.needs_span():
+            with tracing.span(self._methods[type(request)], lambda: self._links.preferred.endpoint):
+                return await self.call(request, response_type, repeatable=repeatable)
+        for lease in ENCLOSING_LEASES.get():
             if lease.is_lost:
                 lease.abandon()  # the next checkpoint, which precedes sending, raises Cancelled
         token = self._session.token
@@ -213,35 +223,29 @@ class Channel:
         """The current endpoints, starting with the preferred one."""
         return [link.endpoint for link in self._links.in_order()]
 
+    @property
+    def tasks(self) -> Tasks:
+        assert self._links.tasks is not None, "`open_channel` provides them"
+        return self._links.tasks
+
     async def _get_token(self) -> str:
-        """Return the auth token, authenticating if needed. Concurrent callers share one request."""
+        """Return the auth token, authenticating if needed."""
         session, deadline = self._session, self.retry_deadline()
         while session.token is None:
-            login = self._login
-            if login is None:
-                await self._log_in()
-                continue
-            await login.done.wait()
-            is_over = not isinstance(login.error, Unavailable) or trio.current_time() >= deadline
-            if login.error is not None and is_over:  # otherwise retry until this call's own deadline
-                raise login.error
+            self._logins = self._logins or Logins(self._links, self._log_in)
+            await self._logins.join(deadline)
         return session.token
 
     async def _log_in(self) -> None:
         credentials = self._session.credentials
         assert credentials is not None, "without credentials there is no token to request"
         request = m.AuthenticateRequest(name=credentials.user, password=credentials.password)
-        login = self._login = _Login()
         try:
             self._session.token = (await self._call(request, m.AuthenticateResponse, "", repeatable=True)).token
         except EtcdError as error:
             if error.message != _AUTH_IS_OFF:
-                login.error = error
                 raise
             self._session.token = ""
-        finally:
-            self._login = None
-            login.done.set()
 
     async def _call(self, request: object, response_type: type[T], token: str, *, repeatable: bool) -> T:
         try:
@@ -283,9 +287,7 @@ class Channel:
         raise _AllEndpointsFailed(failures) from failures[-1]
 
     def _note_cancelled(self, link: Link, started_at: float) -> None:
-        if (seconds := trio.current_time() - started_at) >= _SUSPECT_SECONDS:
-            if len(self._links) > 1:
-                link.contact.abandoned(seconds)
+        if len(self._links) > 1 and link.contact.abandoned(trio.current_time() - started_at):
             self._links.avoid(link)
 
     def _record_or_raise(self, link: Link, error: Exception, failures: list[Exception], *, repeatable: bool) -> None:
@@ -314,7 +316,7 @@ class Channel:
         raises a stale-token error, the next call authenticates again.
         """
         if self._links.preferred.closed:
-            raise RuntimeError(_CLOSED)
+            raise ClientClosed(_CLOSED)
         token = await self._get_token()
         try:
             async with AsyncExitStack() as stack:

@@ -12,7 +12,9 @@ LOGGER: Final = logging.getLogger("trioetcd.client")
 LOGGER.addHandler(logging.NullHandler())  # a library prints nothing unless the program configures logging
 
 _SUSPECT_SECONDS: Final = 30.0
-_STALL_SECONDS: Final = 1.0
+STALL_SECONDS: Final = 1.0
+_WASTED_SECONDS_MAX: Final = 0.04
+"""The waits of cancelled calls add up, so that no deadline is too short to leave a frozen member."""
 
 
 class Contact:
@@ -24,6 +26,8 @@ class Contact:
         self._is_serving: bool | None = None  # unknown until the first request
         self._at = -math.inf
         self._failed_at = -math.inf
+        self._wasted_seconds = 0.0  # by the calls that were cancelled since the last response
+        self._abandoned_at = -math.inf
 
     @property
     def seconds_since(self) -> float:
@@ -38,7 +42,7 @@ class Contact:
 
     def served(self) -> None:
         """Record a response."""
-        self._at, self._failed_at = self._now(), -math.inf
+        self._at, self._failed_at, self._wasted_seconds = self._now(), -math.inf, 0.0
         if not self._is_serving:
             LOGGER.info("connected to %s" if self._is_serving is None else "%s is available again", self._url)
             self._is_serving = True
@@ -48,10 +52,14 @@ class Contact:
         if self._is_serving:
             self._at = self._now()
 
-    def abandoned(self, seconds: float) -> None:
-        """Record that a caller gave up after waiting this long."""
-        if seconds >= _STALL_SECONDS:
-            self._failed_at = self._now()
+    def abandoned(self, seconds: float) -> bool:
+        """Record that a caller gave up after waiting this long. Return True if the endpoint may be frozen."""
+        now = self._now()
+        if seconds >= STALL_SECONDS:
+            self._failed_at = now
+        self._wasted_seconds += min(seconds, now - self._abandoned_at)  # concurrent waits count once
+        self._abandoned_at = now
+        return max(seconds, self._wasted_seconds) >= _WASTED_SECONDS_MAX
 
     def failed(self, reason: str) -> None:
         self._failed_at = self._now()

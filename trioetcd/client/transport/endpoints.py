@@ -6,7 +6,7 @@ import socket
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 import trio
 
@@ -47,8 +47,48 @@ _SCHEMES_OF_PATHS: Final = {"unix": False, "unixs": True}  # whether the scheme 
 _KEEPALIVE: Final = (("TCP_KEEPIDLE", 10), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3))
 
 
+def split_credentials(text: str) -> tuple[str, str | None]:
+    """Return an endpoint without its `USER:PASSWORD@`, and that part. The password may contain any character."""
+    kind, separator, rest = text.partition("://")
+    if not (separator and kind.isalpha()):
+        kind, separator, rest = "", "", text
+    if kind in _SCHEMES_OF_PATHS or "@" not in rest:
+        return text, None
+    credentials, _, place = rest.rpartition("@")
+    return kind + separator + place, credentials
+
+
+def split_endpoints(given: str | Sequence[str]) -> tuple[list[str], tuple[str, str] | None]:
+    """Return the URLs in a list or a comma-separated string, and the user and password that they contain.
+
+    No error shows a password, even one that an unescaped comma has cut in two.
+    """
+    texts = [part.strip() for part in given.split(",") if part.strip()] if isinstance(given, str) else given
+    parts = [split_credentials(text) for text in texts]
+    found = {credentials for _, credentials in parts if credentials is not None}
+    urls = [url for url, _ in parts]
+    if not found:
+        return urls, None
+    user, colon, password = min(found).partition(":")
+    if len(found) > 1 or not (user and colon) or (isinstance(given, str) and not all(map(_is_endpoint, urls))):
+        raise ValueError(
+            "expected endpoints such as http://USER:PASSWORD@HOST:PORT, all with the same user and password or with "
+            "none; write a comma in the password as %2C"
+        )
+    return urls, (unquote(user), unquote(password))
+
+
+def _is_endpoint(text: str) -> bool:
+    try:
+        parse_endpoint(text)
+    except ValueError:
+        return False
+    return True
+
+
 def parse_endpoint(text: str, *, scheme: str = "http") -> Endpoint:
-    """Parse `[http[s]://]HOST[:PORT]` or `unix[s]://PATH`. `scheme` is the default scheme."""
+    """Parse `[http[s]://]HOST[:PORT]` or `unix[s]://PATH`. `scheme` is the default scheme. Credentials are dropped."""
+    text, _ = split_credentials(text)
     url = text if "://" in text else f"{scheme}://{text}"
     kind, _, path = url.partition("://")
     if kind in _SCHEMES_OF_PATHS and path:
@@ -68,7 +108,7 @@ def parse_endpoint(text: str, *, scheme: str = "http") -> Endpoint:
 def parse_endpoints(texts: Sequence[str], *, scheme: str = "http") -> tuple[Endpoint, ...]:
     """Parse a non-empty list of endpoints."""
     if isinstance(texts, str) or not texts:
-        raise ValueError(f"expected a list of endpoints such as ['http://127.0.0.1:2379'], not {texts!r}")
+        raise ValueError("expected a list of one or more endpoints, such as ['http://127.0.0.1:2379']")
     return tuple(parse_endpoint(text, scheme=scheme) for text in texts)
 
 

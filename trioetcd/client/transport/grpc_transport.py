@@ -3,7 +3,7 @@
 A reader task and a writer task run in the client's nursery. A call appends its request to the output buffer and sleeps
 until the reader has the complete response. Requests from one event loop iteration are sent in a single write; a call on
 an otherwise idle connection writes directly. Flow control (`http2.client`) pauses an unread stream without affecting
-the others. The server is pinged if it sends nothing while calls are pending.
+the others. The server is pinged if it sends nothing while calls are pending, or after a call was cancelled.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from trioetcd.client.errors import ProtocolError, error_of
 from trioetcd.client.transport import Messages, NoGrpc, Untouched
 from trioetcd.client.transport.grpc_watches import SharedWatches
 from trioetcd.client.transport.methods import Method
+from trioetcd.client.transport.tracing import TRACEPARENT
 from trioetcd.net.http2 import Block, ClientConnection, ClientStream, encode_block
 from trioetcd.net.sockets import InlineStream
 
@@ -81,6 +82,7 @@ class GrpcConnection:
         self._watches: dict[str | None, SharedWatches] = {}  # by auth token
         self._slot_waiters = trio.lowlevel.ParkingLot()  # calls blocked by the server's concurrent stream limit
         self._has_received = False
+        self._is_suspect = False  # a call was cancelled, and the server has sent nothing since
         self.is_silent = True
         """True until the first bytes arrive from the server."""
         self._failure = "this client was closed"  # replaced if the connection fails
@@ -122,6 +124,7 @@ class GrpcConnection:
 
         def abort(_: object) -> trio.lowlevel.Abort:
             stream.owner = None
+            self._is_suspect = True
             self.abandon(stream)
             return trio.lowlevel.Abort.SUCCEEDED
 
@@ -221,6 +224,8 @@ class GrpcConnection:
         block = self._blocks.get((method.grpc_path, token, requires_leader))
         if block is None:
             block = self._encode_block(method.grpc_path, token, requires_leader=requires_leader)
+        if traceparent := TRACEPARENT.get():
+            block = Block(block.data + encode_block([(b"traceparent", traceparent)]).data)
         ends = is_fully_read or method.has_one_request
         stream = http.open(block, _framed(request), ends=ends, is_fully_read=is_fully_read)
         if len(http.streams) == 1 or http.output_pieces >= (_READS_MAX if method.repeatable else _WRITES_MAX):
@@ -321,7 +326,7 @@ class GrpcConnection:
                         http.is_draining = True  # no write may start here while the tasks shut down
                         break
                     self._has_received = True
-                    self.is_silent = False
+                    self.is_silent = self._is_suspect = False
                     self._on_data()
                     was_open = http.is_open
                     for stream in http.receive(data):
@@ -338,12 +343,12 @@ class GrpcConnection:
             self._failure = str(group.exceptions[0])
 
     async def _watch_silence(self, scope: trio.CancelScope) -> None:
-        """Ping an idle server while calls are pending, and cancel `scope` if it does not respond."""
+        """Ping a silent server that owes a response, and cancel `scope` if it does not respond."""
         is_pinged = False
         while True:
             self._has_received = False
             await trio.sleep(_SILENCE_SECONDS)
-            if self._has_received or not self._http.streams:
+            if self._has_received or not (self._http.streams or self._is_suspect):
                 is_pinged = False
             elif is_pinged:
                 self._failure = f"the server did not respond for {2 * _SILENCE_SECONDS:.0f} s"

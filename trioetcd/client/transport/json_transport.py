@@ -13,6 +13,7 @@ from trioetcd.api.errors import Code
 from trioetcd.client.errors import ProtocolError, Unavailable, error_of
 from trioetcd.client.transport import ConnectionFailed, Messages, ServerGone
 from trioetcd.client.transport.methods import Method
+from trioetcd.client.transport.tracing import TRACEPARENT
 from trioetcd.client.transport.wire import LINES, error_of_body
 from trioetcd.net.http11 import ClientConnection, ClientExchange, HttpError
 from trioetcd.net.http11 import ServerGone as HttpServerGone
@@ -114,7 +115,10 @@ def _failures() -> Iterator[None]:
 
 
 def _headers(token: str | None) -> list[tuple[bytes, bytes]]:
-    return [_CONTENT] if not token else [_CONTENT, (b"Authorization", token.encode())]
+    headers = [_CONTENT] if not token else [_CONTENT, (b"Authorization", token.encode())]
+    if traceparent := TRACEPARENT.get():
+        headers.append((b"traceparent", traceparent))
+    return headers
 
 
 def _line(method: Method, data: bytes) -> Any:

@@ -10,7 +10,7 @@ any request, while other servers close the connection or respond in HTTP/1.1. Th
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from typing import TYPE_CHECKING, Any, Final, Literal, cast
 
 import trio
@@ -23,7 +23,7 @@ from trioetcd.client.transport.endpoints import Endpoint, OpenStream
 from trioetcd.client.transport.grpc_transport import GrpcConnection
 from trioetcd.client.transport.methods import Method
 from trioetcd.client.transport.scheme import WrongScheme, refuse_wrong_scheme
-from trioetcd.client.transport.silence import SilenceWatch
+from trioetcd.client.transport.silence import Expectation, SilenceWatch
 
 if TYPE_CHECKING:
     from trioetcd.client.transport.grpc_watches import OpenMessages
@@ -161,7 +161,8 @@ class Link:
             connection = await self._take_for_stream()
             silence = None if isinstance(connection, GrpcConnection) else self._silence
             async with connection.stream(method, request, token) as messages:
-                yield _Watched(messages, self.contact, silence)
+                with closing(_Watched(messages, self.contact, silence)) as watched:
+                    yield watched
         except NoGrpc as error:
             self._note_no_grpc(error)
             raise
@@ -346,16 +347,25 @@ class _Watched(Messages):
         self._messages = messages
         self._contact = contact
         self._silence = silence
+        self._expectation: Expectation | None = None
 
     async def receive(self) -> Any:
         if self._silence is None:
             message = await self._messages.receive()
         else:
-            with self._silence.wait():
+            self._expectation = self._expectation or self._silence.expect()
+            with self._expectation.waiting():
                 message = await self._messages.receive()
+            self.close()
         if message is not None:
             self._contact.served()
         return message
+
+    def close(self) -> None:
+        """Stop expecting a message."""
+        if self._silence is not None and self._expectation is not None:
+            self._silence.forget(self._expectation)
+            self._expectation = None
 
     def receive_backlog(self) -> list[Any]:
         return self._messages.receive_backlog()

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from trioetcd.client.transport.endpoints import Endpoint
+from trioetcd.client.blocks import Tasks
+from trioetcd.client.transport.endpoints import Endpoint, split_credentials
 from trioetcd.client.transport.link import Link
 
 
 class Links:
     """The links to the endpoints, shared by all channels of a client."""
 
-    def __init__(self, endpoints: Sequence[Endpoint], make_link: Callable[[Endpoint], Link]) -> None:
+    def __init__(
+        self, endpoints: Sequence[Endpoint], make_link: Callable[[Endpoint], Link], tasks: Tasks | None = None
+    ) -> None:
+        self.tasks = tasks
+        """The client's own tasks. Only simulated links have none."""
         self._make_link = make_link
         self._known: dict[Endpoint, Link] = {}
         self._active = self._find(endpoints)
@@ -29,9 +34,10 @@ class Links:
 
     def at(self, url: str) -> Links:
         """Return a view with only the given endpoint. Raises ValueError if the endpoint is unknown."""
+        url, _ = split_credentials(url)
         for link in self._active:
             if link.endpoint.url == url.rstrip("/"):
-                return Links([link.endpoint], self._known.__getitem__)
+                return Links([link.endpoint], self._known.__getitem__, self.tasks)
         known = ", ".join(link.endpoint.url for link in self._active)
         raise ValueError(f"{url!r} is not an endpoint of this client: expected one of {known}")
 

@@ -1,7 +1,8 @@
 """Fails HTTP/1.1 calls whose server is frozen or partitioned.
 
 HTTP/1.1 has no ping, so a slow call triggers a probe on another connection. If the probe also times out, the pending
-calls fail as if their connections had broken.
+calls fail as if their connections had broken. A stream is pending from a read until its next message, even if that read
+is cancelled, so that short deadlines do not hide a frozen server.
 """
 
 from __future__ import annotations
@@ -18,39 +19,70 @@ from trioetcd.client.transport import ServerSilent
 _SILENCE_SECONDS: Final = 5.0
 
 
+class Expectation:
+    """A response that a server owes."""
+
+    def __init__(self) -> None:
+        self.since = trio.current_time()
+        self._is_overdue = False
+        self._scope = trio.CancelScope()
+
+    @contextmanager
+    def waiting(self) -> Iterator[None]:
+        """Cancel the block and raise `ServerSilent` if the server is unresponsive."""
+        with trio.CancelScope() as self._scope:
+            if self._is_overdue:
+                self._scope.cancel()
+            yield
+        if self._scope.cancelled_caught:
+            raise ServerSilent("the server accepts connections but does not respond")
+
+    def give_up(self) -> None:
+        self._is_overdue = True
+        self._scope.cancel()
+
+
 class SilenceWatch:
     """Tracks the pending calls to one server, and probes it with `is_alive` when they are slow."""
 
     def __init__(self, is_alive: Callable[[], Awaitable[bool]], tasks: Tasks) -> None:
         self._is_alive = is_alive
         self._tasks = tasks
-        self._since: dict[trio.CancelScope, float] = {}
+        self._pending: dict[Expectation, None] = {}
         self._is_running = False
+
+    def expect(self) -> Expectation:
+        """Start to wait for a response, until `forget`."""
+        expectation = Expectation()
+        self._pending[expectation] = None
+        if not self._is_running and not self._tasks.is_over:
+            self._is_running = True
+            self._tasks.start_soon(self._run)
+        return expectation
+
+    def forget(self, expectation: Expectation) -> None:
+        self._pending.pop(expectation, None)
 
     @contextmanager
     def wait(self) -> Iterator[None]:
-        """Cancel the block and raise `ServerSilent` if the server becomes unresponsive."""
-        with trio.CancelScope() as scope:
-            self._since[scope] = trio.current_time()
-            if not self._is_running and not self._tasks.is_over:
-                self._is_running = True
-                self._tasks.start_soon(self._run)
-            try:
+        """Expect a response for the duration of the block."""
+        expectation = self.expect()
+        try:
+            with expectation.waiting():
                 yield
-            finally:
-                del self._since[scope]
-        if scope.cancelled_caught:
-            raise ServerSilent("the server accepts connections but does not respond")
+        finally:
+            self.forget(expectation)
 
     async def _run(self) -> None:
         """Check the pending calls periodically until none remain."""
         try:
-            while self._since:
+            while self._pending:
                 await trio.sleep(_SILENCE_SECONDS)
                 begun = trio.current_time() - _SILENCE_SECONDS
-                waiting = [scope for scope, since in self._since.items() if since <= begun]
+                waiting = [one for one in self._pending if one.since <= begun]
                 if waiting and not await self._is_alive():
-                    for scope in waiting:
-                        scope.cancel()
+                    for expectation in waiting:
+                        self.forget(expectation)
+                        expectation.give_up()
         finally:
             self._is_running = False

@@ -37,7 +37,7 @@ async def wait_deleted(calls: Calls, key: bytes, *, seen_at: int) -> None:
 
 
 @asynccontextmanager
-async def holding(calls: Calls, key: bytes, *, seen_at: int, lease: Lease) -> AsyncIterator[None]:
+async def abandon_if_deleted(calls: Calls, key: bytes, *, seen_at: int, lease: Lease) -> AsyncIterator[None]:
     """Abandon `lease` if `key` is deleted during the block, because another client may then take over."""
 
     async def follow() -> None:

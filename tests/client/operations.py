@@ -1,0 +1,316 @@
+"""Every public operation that can wait, with a check of what must hold after it was cancelled at any point.
+
+An operation prepares its data in an empty namespace, and yields a `Case`. It is written for any of `flavors.FLAVORS`.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from typing import Any, NamedTuple
+
+from trioetcd.api import messages as m
+from trioetcd.client import Compacted, LeaseNotFound, put_op
+
+TTL = 3600
+"""No lease expires during a test, so a lock that a cancelled call left behind blocks the check."""
+
+
+class Case(NamedTuple):
+    call: Callable[[], Awaitable[Any]]
+    check: Callable[[list[Any]], Awaitable[None]]
+    """Gets the result of `call` in a list, which is empty if the caller received none."""
+
+
+OPERATIONS: dict[str, Callable[[Any], Any]] = {}
+
+
+def operation(name: str) -> Callable[[Any], Any]:
+    return lambda function: OPERATIONS.setdefault(name, asynccontextmanager(function))
+
+
+def reading(read: Callable[[], Awaitable[Any]], view: Callable[[Any], Any], expected: list[Any]) -> Case:
+    """Further calls return exactly the items that the cancelled call did not, in order."""
+
+    async def check(results: list[Any]) -> None:
+        while len(results) < len(expected):
+            results.append(await read())
+        assert [*map(view, results)] == expected
+
+    return Case(read, check)
+
+
+async def wait_no_leased_keys(client: Any) -> None:
+    async with client.mirror("", prefix=True) as keys:
+        changes = keys.changes()
+        while True:
+            await anext(changes)
+            now = keys.snapshot()
+            if not any(now.pair(key).lease for key in now):
+                return
+
+
+# -- streams
+
+
+@operation("Watch.__anext__")
+async def _(client):
+    async with client.watch("k") as watch:
+        await client.put("k", "1")
+        await client.put("k", "2")
+        yield reading(lambda: anext(watch), lambda event: event.value, [b"1", b"2"])
+
+
+@operation("Watch.revisions")
+async def _(client):
+    async with client.watch("k", prefix=True) as watch:
+        await client.txn(success=[put_op("k1", ""), put_op("k2", "")])
+        await client.put("k3")
+        revisions = watch.revisions()
+        yield reading(lambda: anext(revisions), len, [2, 1])
+
+
+@operation("Watch.next_response")
+async def _(client):
+    async with client.watch("k") as watch:
+        await client.put("k", "1")
+        yield reading(watch.next_response, lambda response: [event.value for event in response.events], [[b"1"]])
+
+
+@operation("Scan.__anext__")
+async def _(client):
+    await client.txn(success=[put_op("k1", ""), put_op("k2", "")])
+    scan = client.scan("k", prefix=True, page_size=1)
+    yield reading(lambda: anext(scan), lambda pair: pair.key, [b"k1", b"k2"])
+
+
+@operation("Snapshot.__anext__")
+async def _(client):
+    async def check(results):
+        data = b"".join([*results, *[chunk async for chunk in chunks]])
+        assert hashlib.sha256(data[:-32]).digest() == data[-32:]
+
+    async with client.snapshot() as chunks:
+        yield Case(lambda: anext(chunks), check)
+
+
+@operation("Observation.__anext__")
+async def _(client):
+    async with client.election("e").observe() as leaders, client.election("e").campaign("1", ttl=TTL) as leadership:
+        await leadership.proclaim("2")
+        yield reading(lambda: anext(leaders), lambda leader: leader.value, [b"1", b"2"])
+
+
+@operation("Mirror.changes")
+async def _(client):
+    async with client.mirror("k") as mirror:
+        changes = mirror.changes()
+        await anext(changes)
+        revision = (await client.put("k")).header.revision
+        yield reading(lambda: anext(changes), int, [revision])
+
+
+@operation("Mirror.wait_changed")
+async def _(client):
+    async with client.mirror("k") as mirror:
+        revision = (await client.put("k")).header.revision
+        yield reading(lambda: mirror.wait_changed(revision - 1), int, [revision])
+
+
+@operation("Mirror.wait_synced")
+async def _(client):
+    async with client.mirror("k") as mirror:
+        await client.put("k", "1")
+        yield reading(mirror.wait_synced, lambda _: mirror["k"], [b"1"])
+
+
+# -- queues
+
+
+async def filled_queue(client: Any) -> Any:
+    queue = client.queue("q")
+    await queue.put("1")
+    await queue.put("2")
+    return queue
+
+
+@operation("Queue.get")
+async def _(client):
+    yield reading((await filled_queue(client)).get, bytes, [b"1", b"2"])
+    assert (await client.get("q/", prefix=True)).count == 0
+
+
+def working(method: str) -> None:
+    @operation(f"Queue.{method}")
+    async def _(client):
+        queue, finished = await filled_queue(client), []
+
+        async def work():
+            async with getattr(queue, method)(ttl=TTL) as item:
+                finished.append(getattr(item, "value", item))
+
+        async def check(results):
+            await wait_no_leased_keys(client)
+            left = [pair.value for pair in (await client.get("q/", prefix=True)).kvs]
+            assert left in ([[b"2"]] if results else [[b"1", b"2"], [b"2"]] if finished else [[b"1", b"2"]])
+
+        yield Case(work, check)
+
+
+working("work")
+working("claim")
+
+
+@operation("Queue.put")
+async def _(client):
+    async def check(results):
+        assert len(results) <= (await client.get("q/", prefix=True)).count <= 1
+
+    yield Case(lambda: client.queue("q").put("1"), check)
+
+
+# -- locks and other blocks
+
+
+@operation("NamedLock.acquire")
+async def _(client):
+    lock = client.lock("name", ttl=TTL)
+
+    async def check(results):
+        assert lock.state == ("held" if results else "free")
+        assert results or await lock.acquire(blocking=False)
+        await lock.release()
+        await wait_no_leased_keys(client)
+
+    yield Case(lock.acquire, check)
+
+
+@operation("NamedLock.release")
+async def _(client):
+    lock = client.lock("name", ttl=TTL)
+    await lock.acquire()
+
+    async def check(results):
+        if lock.state == "held":  # the call had not started
+            assert not results
+            await lock.release()
+        assert lock.state == "free"
+        await wait_no_leased_keys(client)
+
+    yield Case(lock.release, check)
+
+
+async def lease_with_key(client: Any) -> None:
+    async with client.lease(TTL) as lease:
+        await client.put("k", lease=lease)
+
+
+def entering(name: str, make: Callable[[Any], Any]) -> None:
+    """A block leaves no key behind, and can be entered again."""
+
+    @operation(name)
+    async def _(client):
+        async def call():
+            if name == "Client.lease":
+                await make(client)
+            else:
+                async with make(client):
+                    pass
+
+        async def check(_):
+            await wait_no_leased_keys(client)
+            await call()
+
+        yield Case(call, check)
+
+
+for _name, _make in {
+    "Client.lease": lease_with_key,
+    "Client.lock": lambda client: client.lock("name", ttl=TTL),
+    "Client.read_lock": lambda client: client.read_lock("name", ttl=TTL),
+    "Client.write_lock": lambda client: client.write_lock("name", ttl=TTL),
+    "Client.register": lambda client: client.register("k", ttl=TTL),
+    "Client.mirror": lambda client: client.mirror("k"),
+    "Client.snapshot": lambda client: client.snapshot(),
+    "Client.watch": lambda client: client.watch("k"),
+    "Barrier.hold": lambda client: client.barrier("k").hold(ttl=TTL),
+    "Election.campaign": lambda client: client.election("e").campaign(ttl=TTL),
+    "Election.observe": lambda client: client.election("e").observe(),
+}.items():
+    entering(_name, _make)
+
+
+@operation("Leadership.proclaim")
+async def _(client):
+    async def check(results):
+        assert (await client.election("e").leader()).value in ([b"2"] if results else [b"1", b"2"])
+        assert not leadership.lost
+
+    async with client.election("e").campaign("1", ttl=TTL) as leadership:
+        yield Case(lambda: leadership.proclaim("2"), check)
+
+
+# -- single requests
+
+
+@operation("Client.transact")
+async def _(client):
+    async def copy(txn):
+        value = await txn.get("k")
+        txn.put("a", value)
+        txn.put("b", value)
+
+    async def check(results):
+        assert (await client.get("a", range_end="c")).count in ([2] if results else [0, 2])
+
+    await client.put("k", "1")
+    yield Case(lambda: client.transact(copy), check)
+
+
+async def compact(client: Any) -> None:
+    with suppress(Compacted):
+        await client.compact(1)
+
+
+async def revoke(client: Any) -> None:
+    with suppress(LeaseNotFound):
+        await client.lease_revoke(1)
+
+
+def calling(name: str, call: Callable[[Any], Awaitable[Any]]) -> None:
+    """The call can be repeated, and no later call gets its response."""
+
+    @operation(name)
+    async def _(client):
+        async def check(_):
+            assert await client.get_value("untouched") == b"1"
+            await call(client)
+
+        await client.put("untouched", "1")
+        yield Case(lambda: call(client), check)
+
+
+CALLS = {
+    "Barrier.wait": lambda client: client.barrier("k").wait(),
+    "Client.call": lambda client: client.call(m.AlarmRequest()),
+    "Client.compact": compact,
+    "Client.delete": lambda client: client.delete("k"),
+    "Client.get": lambda client: client.get("k"),
+    "Client.get_value": lambda client: client.get_value("k"),
+    "Client.lease_grant": lambda client: client.lease_grant(TTL),
+    "Client.lease_keep_alive": lambda client: client.lease_keep_alive(1),
+    "Client.lease_revoke": revoke,
+    "Client.lease_time_to_live": lambda client: client.lease_time_to_live(1),
+    "Client.leases": lambda client: client.leases(),
+    "Client.member_list": lambda client: client.member_list(),
+    "Client.put": lambda client: client.put("k"),
+    "Client.put_if_absent": lambda client: client.put_if_absent("k", ""),
+    "Client.put_if_unchanged": lambda client: client.put_if_unchanged("k", "", mod_revision=0),
+    "Client.status": lambda client: client.status(),
+    "Client.txn": lambda client: client.txn(success=[put_op("k", "")]),
+    "Election.leader": lambda client: client.election("e").leader(),
+    "NamedLock.locked": lambda client: client.lock("name").locked(),
+}
+for _name, _call in CALLS.items():
+    calling(_name, _call)

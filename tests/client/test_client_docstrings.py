@@ -1,0 +1,85 @@
+"""The examples in the clients' docstrings run as written, in all three clients."""
+
+from __future__ import annotations
+
+import ast
+import re
+import textwrap
+from contextlib import suppress
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from tests.client.flavors import FLAVORS, PATIENCE_SECONDS
+from trioetcd import client as core
+from trioetcd.client import aio, blocking
+from trioetcd.testing.server import MemoryServer
+
+PACKAGE = Path(core.__file__).parent
+FENCED = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
+INDENTED = re.compile(r"\n\n((?: {4}.*\n|\n(?= {4}))+)")
+IS_CODE = re.compile(r"\b(client|txn)\.\w+\(|\bconnect\(")
+MODULES = {"aio.py": ("asyncio", aio), "blocking.py": ("blocking", blocking)}
+
+
+def docstrings():
+    for path in sorted(PACKAGE.rglob("*.py")):
+        for node in ast.walk(ast.parse(path.read_text())):
+            is_documented = isinstance(node, ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef)
+            if is_documented and (text := ast.get_docstring(node)):
+                yield path.name, getattr(node, "name", "module"), text + "\n"
+
+
+def examples():
+    for file, name, text in docstrings():
+        for code in (*FENCED.findall(text), *INDENTED.findall(FENCED.sub("", text))):
+            if IS_CODE.search(code):
+                yield pytest.param(file, textwrap.dedent(code), id=f"{file}-{name}")
+
+
+class Done(Exception):
+    """Ends an example that would loop forever."""
+
+
+def test_no_example_has_lost_its_indentation():
+    statement = re.compile(r"^(async |await |with client|for \w+ in client).*[:(]$", re.MULTILINE)
+    assert [f"{file}-{name}" for file, name, text in docstrings() if statement.search(FENCED.sub("", text))] == []
+    assert len([*examples()]) > 30
+
+
+@pytest.mark.parametrize(("file", "code"), [*examples()])
+def test_an_example_runs(file, code):
+    kind, module = MODULES.get(file, ("trio", core))
+
+    def use(*values):
+        raise Done
+
+    async def use_async(*values):
+        raise Done
+
+    async def main():
+        async with FLAVORS[kind].connect(etcd.endpoints) as client, client.mirror("config/", prefix=True) as config:
+            act = use if kind == "blocking" else use_async
+            names = vars(core) | vars(module) | {"send": act, "serve": act, "file": SimpleNamespace(write=act)}
+            names |= {"client": getattr(client, "target", client), "config": getattr(config, "target", config)}
+            if kind == "blocking":
+                names["client"] = names["client"].within(PATIENCE_SECONDS)
+            with suppress(Done):
+                if (running := eval(program, names | {"print": use})) is not None:
+                    await running
+
+    with MemoryServer() as etcd:
+        with etcd.connect() as setup:
+            setup.put("config/color", "blue")
+            setup.put("hosts/1")
+            setup.queue("mails").put("mail")
+            leader = setup.lease_grant(600)
+            if "observe" in code:
+                setup.put(f"scheduler/{leader.ID:x}", lease=leader)
+        source = code.replace("http://127.0.0.1:2379", etcd.endpoints[0])
+        program = compile(source, file, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True)
+        if "trio.run(" in code:
+            exec(program, {})
+        else:
+            FLAVORS[kind].run(main)

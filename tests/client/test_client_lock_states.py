@@ -1,0 +1,254 @@
+"""Every cell of a lock's state table, in all three clients, with healthy, frozen and restarted members."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import time
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+
+import pytest
+import trio
+
+from tests.client.flavors import FLAVORS, for_each_client
+from trioetcd.client import LeaseLost, LockTimeout, Unavailable
+from trioetcd.client.core import lease
+from trioetcd.testing.server import MemoryServer
+from trioetcd.testing.virtual import VirtualEtcd
+
+TTL = 3600
+PATIENCE_SECONDS = 90
+POLL_SECONDS = 0.05
+NAMES = (f"lock-{number}" for number in itertools.count())
+
+
+async def enter(lock):
+    async with lock:
+        return True
+
+
+async def guard(lock, client):
+    assert lock.key.endswith(b"/%x" % lock.lease.id)
+    assert lock.revision > 0
+    return (await client.txn(compare=[lock.guard])).succeeded
+
+
+METHODS = {
+    "acquire": lambda lock, _: lock.acquire(blocking=False),
+    "enter": lambda lock, _: enter(lock),
+    "release": lambda lock, _: lock.release(),
+    "guard": guard,
+    "locked": lambda lock, _: lock.locked(),
+}
+# The outcome of each method, and the state after it. The lock has `timeout=0`, so a caller that would wait fails.
+TABLE = {
+    "free": {
+        "acquire": (True, "held"),
+        "enter": (True, "free"),
+        "release": (RuntimeError, "free"),
+        "guard": (RuntimeError, "free"),
+        "locked": (False, "free"),
+    },
+    "waiting": {
+        "acquire": (False, "waiting"),
+        "enter": (LockTimeout, "waiting"),
+        "release": (RuntimeError, "waiting"),
+        "guard": (RuntimeError, "waiting"),
+        "locked": (True, "waiting"),
+    },
+    "held": {
+        "acquire": (False, "held"),
+        "enter": (LockTimeout, "held"),
+        "release": (None, "free"),
+        "guard": (True, "held"),
+        "locked": (True, "held"),
+    },
+    "lost": {
+        "acquire": (True, "held"),
+        "enter": (True, "free"),
+        "release": (LeaseLost, "free"),
+        "guard": (False, "lost"),
+        "locked": (False, "lost"),
+    },
+    "releasing": {
+        "acquire": (False, "releasing"),
+        "enter": (LockTimeout, "releasing"),
+        "release": (RuntimeError, "releasing"),
+        "guard": (RuntimeError, "releasing"),
+        "locked": (True, "releasing"),
+    },
+}
+
+
+@pytest.fixture(scope="module")
+def etcd():
+    with MemoryServer(3, election_timeout=1000) as server:
+        yield server
+
+
+@pytest.fixture
+def delayed(monkeypatch):
+    """The IDs of the leases whose blocks cannot finish exiting."""
+    ids = set()
+
+    async def release(one, *args, release=lease._release, **options):
+        with trio.CancelScope(shield=True):
+            while one.id in ids:  # noqa: ASYNC110 # changed by another thread
+                await trio.sleep(POLL_SECONDS)
+        await release(one, *args, **options)
+
+    monkeypatch.setattr(lease, "_release", release)
+    return ids
+
+
+async def until(flavor, condition):
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while not condition():
+        assert time.monotonic() < deadline
+        if flavor is FLAVORS["blocking"]:
+            time.sleep(POLL_SECONDS)  # noqa: ASYNC251 # there is no event loop
+        else:
+            await (trio if flavor is FLAVORS["trio"] else asyncio).sleep(POLL_SECONDS)
+
+
+@asynccontextmanager
+async def lock_in(state, flavor, client, other, delayed):
+    """`other` is a blocking client of the healthy members."""
+    name = next(NAMES)
+    lock, rival = client.lock(name, ttl=TTL, timeout=0), other.lock(name, ttl=TTL)
+    if state in ("held", "lost", "releasing"):
+        assert await lock.acquire(timeout=PATIENCE_SECONDS)
+    async with flavor.group() as start:
+        if state == "waiting":
+            rival.acquire()
+            await start(lambda: lock.acquire(timeout=TTL))
+            await until(flavor, lambda: other.get(f"{name}/", prefix=True).count == 2)
+        elif state == "lost":
+            other.delete(lock.key)
+        elif state == "releasing":
+            delayed.add(lease_id := lock.lease.id)
+            await start(lock.release)
+        await until(flavor, lambda: lock.state == state)
+        try:
+            yield lock
+        finally:
+            if state == "releasing":
+                delayed.remove(lease_id)
+            elif state == "waiting":
+                rival.release()
+    if state == "waiting":
+        assert lock.state == "held"
+    with suppress(RuntimeError, LeaseLost):
+        await lock.release()
+    await until(flavor, lambda: not rival.locked())
+
+
+async def outcome(call):
+    try:
+        return await call
+    except (RuntimeError, LeaseLost, LockTimeout) as error:
+        return type(error)
+
+
+@pytest.mark.slow(unless={"member": "healthy"})
+@pytest.mark.parametrize("member", ["healthy", "frozen", "restarted"])
+@for_each_client
+async def test_every_method_is_defined_in_every_state(flavor, etcd, delayed, monkeypatch, member):
+    """Each cell has its own lock and task. Once all are in their states, the fault hits the client's member."""
+
+    async def walk(state, method):
+        async with lock_in(state, flavor, client, other, delayed) as lock:
+            assert lock.lost == (state != "held")
+            prepared.append(lock)
+            await until(flavor, lambda: has_failed)
+            found[state][method] = await outcome(METHODS[method](lock, client)), lock.state
+            walked.append(lock)
+
+    monkeypatch.setattr("tests.client.flavors.PATIENCE_SECONDS", PATIENCE_SECONDS)
+    monkeypatch.setattr("trioetcd.client.transport.grpc_transport._SILENCE_SECONDS", 1 if member == "frozen" else 5)
+    monkeypatch.setattr("trioetcd.client.recipes.lock._RESPONSE_SECONDS", PATIENCE_SECONDS)
+    cells, found = [*itertools.product(TABLE, METHODS)], {state: {} for state in TABLE}
+    prepared, walked, has_failed = [], [], False
+    leader = etcd.leader()
+    own = (leader + 1) % 3
+    endpoints = [etcd.endpoints[number] for number in (own, leader, (leader + 2) % 3)]
+    with etcd.connect(leader, transport="json") as other:
+        async with flavor.connect(endpoints) as client, flavor.group() as start:
+            await start(*(partial(walk, *cell) for cell in cells))
+            await until(flavor, lambda: len(prepared) == len(cells))
+            if member == "frozen":
+                etcd.pause(own)
+            elif member == "restarted":
+                etcd.kill(own)
+                etcd.start(own)
+            has_failed = True
+            await until(flavor, lambda: len(walked) == len(cells))
+            etcd.resume(own)
+    assert found == TABLE
+
+
+@for_each_client
+async def test_a_caller_whose_lock_was_lost_cannot_use_or_release_the_lock_of_its_successor(flavor, etcd):
+    async def succeed():
+        assert await lock.acquire()
+        steps.append("acquired")
+        await until(flavor, lambda: "checked" in steps)
+        assert await guard(lock, client)
+        await lock.release()
+
+    async with flavor.connect(etcd.endpoints) as client, flavor.group() as start:
+        lock, steps = client.lock(next(NAMES), ttl=TTL), []
+        await lock.acquire()
+        await start(succeed)
+        await client.delete(lock.key)
+        await until(flavor, lambda: steps)
+        assert lock.lost
+        assert not await guard(lock, client)
+        assert await outcome(lock.release()) is LeaseLost
+        steps.append("checked")
+
+
+def test_a_lost_lock_can_be_acquired_again_through_wait_for(etcd):
+    async def main():
+        async with FLAVORS["asyncio"].connect(etcd.endpoints) as client:
+            lock = client.lock(next(NAMES), ttl=TTL)
+            await lock.acquire()
+            await client.delete(lock.key)
+            await lock.lease.lost.wait()
+            assert await asyncio.wait_for(lock.acquire(), PATIENCE_SECONDS)
+            assert await guard(lock, client)
+            await lock.release()
+            assert lock.state == "free"
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("fault", ["pause", "kill"])
+async def test_a_lock_can_be_acquired_again_after_an_outage_longer_than_its_ttl(autojump_clock, fault):
+    async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
+        lock = client.lock("name", ttl=10)
+        await lock.acquire()
+        await getattr(etcd, fault)(0)
+        await trio.sleep(15)
+        await (etcd.resume if fault == "pause" else etcd.start)(0)
+        assert lock.lost
+        with trio.fail_after(5):  # a restarted member has extended the lost lease by its TTL
+            assert await lock.acquire(blocking=False)
+        assert await guard(lock, client)
+
+
+async def test_a_waiter_that_loses_its_place_in_an_outage_leaves_the_object_free(autojump_clock):
+    async with VirtualEtcd(1).running() as etcd, etcd.connect() as client, client.lock("name", ttl=TTL):
+        lock = client.lock("name", ttl=10)
+        async with trio.open_nursery() as nursery:
+
+            async def wait():
+                with pytest.raises((LeaseLost, Unavailable)):
+                    await lock.acquire()
+
+            nursery.start_soon(wait)
+            await trio.sleep(1)
+            await etcd.pause(0)
+        await etcd.resume(0)
+        assert lock.state == "free"

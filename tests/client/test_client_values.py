@@ -1,0 +1,192 @@
+"""Typed values, and mirrors that reflect the caller's own writes."""
+
+from __future__ import annotations
+
+import pickle
+from dataclasses import dataclass
+
+import msgspec
+import pytest
+import trio
+
+from tests.client.flavors import FLAVORS, for_each_client
+from tests.harness.servers import lone_member, running
+from trioetcd.client import FutureRevision, InvalidValue, decode_value, put_op
+from trioetcd.client.core.watch import Revisions
+from trioetcd.testing.server import MemoryServer
+from trioetcd.testing.virtual import VirtualEtcd
+
+
+@dataclass
+class Job:
+    name: str
+    tries: int = 0
+
+    def __post_init__(self):
+        if self.tries < 0:
+            raise LookupError("the application's own check")
+
+
+class Task(msgspec.Struct):
+    name: str
+    tries: int = 0
+
+
+@pytest.fixture
+def etcd():
+    with MemoryServer() as server:
+        yield server
+
+
+@pytest.mark.parametrize("kind", [Job, Task])
+@for_each_client
+async def test_records_are_stored_as_json_wherever_a_value_is_written(flavor, etcd, kind):
+    value = kind("é", 1)
+    async with flavor.connect(etcd.endpoints) as client, client.register("k/register", value):
+        await client.put("k/put", value)
+        await client.put_if_absent("k/absent", value)
+        await client.txn(success=[put_op("k/txn", value)])
+        async with client.election("k").campaign(value), client.mirror("k/", prefix=True, value_type=kind) as mirror:
+            assert [*mirror.values()] == [value] * 5
+            assert [decode_value(pair, kind) async for pair in client.scan("k/", prefix=True)] == [value] * 5
+        assert await client.get_value("k/put") == '{"name":"é","tries":1}'.encode()
+        assert await client.get_value("k/put", value_type=kind) == value
+        assert await client.get_value("missing", value_type=kind) is None
+        queue = client.queue("q", value_type=kind)
+        for _ in range(3):
+            await queue.put(value)
+        async with queue.work() as first, queue.claim() as second:
+            assert [first, second.value, await queue.get()] == [value] * 3
+
+
+def test_a_transaction_reads_its_own_typed_write(etcd):
+    def retry(txn):
+        txn.put("k", Job("a", txn.get("k", value_type=Job).tries + 1))
+        return txn.get("k", value_type=Job)
+
+    with etcd.connect() as client:
+        client.put("k", Job("a"))
+        assert client.transact(retry) == client.get_value("k", value_type=Job) == Job("a", 1)
+
+
+@pytest.mark.parametrize("bad", [b"", b"\xff", b'{"name":1}', b'{"name":"a","tries":-1}'])
+@for_each_client
+async def test_a_value_that_does_not_decode_is_reported_and_does_not_end_the_mirror(flavor, etcd, caplog, bad):
+    async with flavor.connect(etcd.endpoints) as client:
+        await client.txn(success=[put_op("k/early", bad), put_op("k/late", Job("a")), put_op("k/good", Job("a"))])
+        async with client.mirror("k/", prefix=True, value_type=Job) as mirror:
+            await client.put("k/late", bad)
+            await mirror.wait_synced()
+            assert dict(mirror.snapshot()) == {b"k/good": Job("a")}
+            assert [(error.key, error.value) for error in mirror.errors.values()] == [
+                (b"k/early", bad),
+                (b"k/late", bad),
+            ]
+            assert ["k/early" in caplog.text, "k/late" in caplog.text] == [True, True]
+            with pytest.raises(InvalidValue, match="the value of b'k/late' is not a Job") as raised:
+                await client.get_value("k/late", value_type=Job)
+            assert pickle.loads(pickle.dumps(raised.value)).key == b"k/late"
+            await client.delete("k/early")
+            await client.put("k/late", Job("b"))
+            await mirror.wait_synced()
+            assert (mirror["k/late"], mirror.errors) == (Job("b"), {})
+
+
+@for_each_client
+async def test_a_queue_item_that_does_not_decode_is_not_lost(flavor, etcd):
+    async with flavor.connect(etcd.endpoints) as client:
+        queue = client.queue("q", value_type=Job)
+        for item in ("first", "second"):
+            await queue.put(item)
+        with pytest.raises(InvalidValue, match="the value of b'q/"):
+            async with queue.work():
+                pytest.fail("the block was entered without a value")
+        async with queue.claim() as claim:
+            with pytest.raises(InvalidValue):
+                _ = claim.value
+            claim.set_aside("failed")
+        with pytest.raises(InvalidValue) as raised:
+            await queue.get()
+        assert (await client.queue("failed").get(), raised.value.value) == (b"first", b"second")
+
+
+@pytest.mark.parametrize("kind", [str, dict, Job("an instance")])
+def test_an_unsupported_value_type_is_refused_before_any_read(etcd, kind):
+    with etcd.connect() as client:
+        for use in (client.get_value, client.queue, lambda *a, **k: client.mirror(*a, **k).__enter__()):
+            with pytest.raises(TypeError, match="value_type"):
+                use("k", value_type=kind)
+        with pytest.raises(TypeError, match="expected bytes or str"):
+            client.put("k", Job)
+
+
+# -- reading your own writes
+
+
+async def read_own_writes(client, *, passes_revision):
+    async def sync(response):
+        await mirror.wait_synced(response.header.revision if passes_revision else None)
+
+    async with client.mirror("in/", prefix=True) as mirror:
+        for number in range(20):
+            await sync(await client.put("in/k", str(number)))
+            assert mirror["in/k"] == b"%d" % number
+        await sync(await client.put("outside"))
+        await sync(await client.delete("in/missing"))
+        await sync(await client.delete("in/k"))
+        assert "in/k" not in mirror
+        with pytest.raises(FutureRevision):
+            await mirror.wait_synced(1000)
+    with pytest.raises(RuntimeError, match="this mirror is closed"):
+        await mirror.wait_synced()
+
+
+@pytest.mark.parametrize("passes_revision", [False, True])
+@for_each_client
+async def test_a_synced_mirror_reflects_the_callers_writes(flavor, etcd, passes_revision):
+    async with flavor.connect(etcd.endpoints) as client:
+        await read_own_writes(client.namespace("app/"), passes_revision=passes_revision)
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("kind", ["etcd", "newest-etcd"])
+def test_a_synced_mirror_reflects_the_callers_writes_to_etcd(kind, tmp_path):
+    async def main():
+        async with FLAVORS["blocking"].connect(server.client_url) as client:
+            await read_own_writes(client, passes_revision=False)
+
+    server = lone_member(kind, tmp_path)
+    with running(server):
+        FLAVORS["blocking"].run(main)
+
+
+async def test_a_synced_mirror_does_not_show_a_key_that_was_put_and_deleted_while_its_watch_lagged(
+    autojump_clock, monkeypatch
+):
+    async def lagging(revisions, receive=Revisions.__anext__):
+        events = await receive(revisions)
+        await trio.sleep(1)
+        return events
+
+    monkeypatch.setattr(Revisions, "__anext__", lagging)
+    async with VirtualEtcd(1).running() as etcd, etcd.connect() as client, client.mirror("k") as mirror:
+        await client.put("k")
+        await client.delete("k")
+        await mirror.wait_synced()
+        for _ in range(6):
+            assert "k" not in mirror
+            await trio.sleep(0.5)
+        await client.put("k", "later")
+        await mirror.wait_synced()
+        assert mirror["k"] == b"later"
+
+
+async def test_syncing_waits_for_a_stale_mirror_to_reload(autojump_clock):
+    async with VirtualEtcd(1).running() as etcd, etcd.connect() as client, client.mirror("k") as mirror:
+        await etcd.kill(0)
+        await trio.sleep(10)
+        await etcd.start(0)
+        await client.put("k", "v")
+        with trio.fail_after(10):
+            await mirror.wait_synced()
+        assert mirror["k"] == b"v"
