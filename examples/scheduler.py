@@ -1,29 +1,21 @@
 """A scheduler with one active instance and any number of standbys.
 
-With `trioetcd serve` running, start several:
-
-    python examples/scheduler.py host-1 http://127.0.0.1:2379
-
-The leader adds a numbered job to the queue "jobs" every second. Its writes are fenced, so a deposed leader cannot add a
-job, even if it has not yet noticed that it was replaced.
+With `trioetcd serve` running, start several: `python examples/scheduler.py host-1`. The leader adds a numbered job
+every second. Its writes are fenced, so a deposed leader cannot add one, even before it notices that it was replaced.
 """
 
 import sys
+from dataclasses import dataclass
 
 import trio
 
-from trioetcd.client import (
-    Client,
-    DeadlineExceeded,
-    Leadership,
-    LeaseLost,
-    LeaseNotFound,
-    Unavailable,
-    connect,
-    put_op,
-)
+from trioetcd.client import Client, DeadlineExceeded, Leadership, LeaseLost, LeaseNotFound, Unavailable, connect, put_op
 
-COUNTER = "scheduler-state/last-job"
+
+@dataclass
+class Job:
+    number: int
+    leader: str
 
 
 async def run_scheduler(client: Client, name: str) -> None:
@@ -39,22 +31,18 @@ async def run_scheduler(client: Client, name: str) -> None:
 
 async def schedule_job(client: Client, leadership: Leadership, name: str) -> bool:
     """Add the next job. Return False if this instance is no longer the leader."""
-    found = (await client.get(COUNTER)).kvs
-    number = int(found[0].value) + 1 if found else 1
-    response = await client.txn(
-        compare=[leadership.guard],
-        success=[put_op(COUNTER, str(number)), put_op(f"jobs/{number:08}", name)],
-    )
-    print(name, f"scheduled job {number}" if response.succeeded else "was fenced off")
+    last = await client.get_value("last-job", value_type=Job)
+    job = Job(last.number + 1 if last else 1, name)
+    writes = [put_op("last-job", job), put_op(f"jobs/{job.number:08}", job)]
+    response = await client.txn(compare=[leadership.guard], success=writes)
+    print(name, f"scheduled job {job.number}" if response.succeeded else "was fenced off")
     return response.succeeded
 
 
-async def main(name: str, endpoints: list[str]) -> None:
-    async with connect(endpoints) as client:
+async def main(name: str) -> None:
+    async with connect() as client:
         await run_scheduler(client, name)
 
 
 if __name__ == "__main__":
-    if len(sys.argv) < 3:
-        sys.exit("usage: scheduler.py NAME ENDPOINT...")
-    trio.run(main, sys.argv[1], sys.argv[2:])
+    trio.run(main, sys.argv[1] if len(sys.argv) == 2 else sys.exit("usage: scheduler.py NAME"))

@@ -7,18 +7,19 @@ from http.client import HTTPConnection
 
 import pytest
 import uvicorn
-from live_config import create_app
+from live_config import Config, app
 
 
 @pytest.fixture
-def greet(etcd_cluster):
-    """Run the service, and return a function that requests a greeting."""
-    server = uvicorn.Server(uvicorn.Config(create_app(etcd_cluster.endpoints), ws="none", log_config=None))
+def http(etcd_cluster, monkeypatch):
+    """Run the service, and return a function that sends it a request."""
+    monkeypatch.setenv("ETCDCTL_ENDPOINTS", ",".join(etcd_cluster.endpoints))
+    server = uvicorn.Server(uvicorn.Config(app, ws="none", log_config=None))
 
-    def request():
+    def request(method="GET", path="/greet/world"):
         with closing(HTTPConnection(*sock.getsockname(), timeout=30)) as connection:
-            connection.request("GET", "/greet/world")
-            return json.load(connection.getresponse())["message"]
+            connection.request(method, path)
+            return json.load(connection.getresponse())
 
     with socket.create_server(("127.0.0.1", 0)) as sock:
         thread = threading.Thread(target=server.run, args=([sock],))
@@ -28,17 +29,19 @@ def greet(etcd_cluster):
         thread.join()
 
 
-def test_configuration_follows_a_failover_and_survives_an_outage(etcd_cluster, greet):
-    assert greet() == "Hello, world!"
+def test_configuration_follows_a_failover_and_survives_an_outage(etcd_cluster, http):
+    assert http() == "Hello, world!"
+    http("PUT", "/greeting/Hey")
+    assert http() == "Hey, world!"
 
     etcd_cluster.kill(0)  # the member that the service is connected to
     with etcd_cluster.connect(etcd_cluster.leader()) as client:
-        client.put("config/greeting", "Hi")
+        client.put("config", Config("Hi"))
     deadline = time.monotonic() + 30
-    while greet() != "Hi, world!":
+    while http() != "Hi, world!":
         assert time.monotonic() < deadline
         time.sleep(0.02)
 
     etcd_cluster.kill(1)
     etcd_cluster.kill(2)
-    assert greet() == "Hi, world!"
+    assert http() == "Hi, world!"

@@ -2,7 +2,9 @@ from itertools import groupby
 
 import pytest
 import trio
-from scheduler import run_scheduler, schedule_job
+from scheduler import Job, run_scheduler, schedule_job
+
+from trioetcd.client import decode_value
 
 
 @pytest.mark.etcd_seeds(3)
@@ -20,7 +22,7 @@ async def test_a_standby_takes_over_from_a_partitioned_leader(virtual_etcd):
         jobs = (await second.get("jobs/", prefix=True)).kvs
         nursery.cancel_scope.cancel()
 
-    assert [name for name, _ in groupby(job.value for job in jobs)] == [b"first", b"second"]
+    assert [name for name, _ in groupby(decode_value(job, Job).leader for job in jobs)] == ["first", "second"]
     assert [(job.key, job.version) for job in jobs] == [(b"jobs/%08d" % (n + 1), 1) for n in range(len(jobs))]
 
 
