@@ -4,7 +4,7 @@ Each client runs in its own process with 64 closed-loop callers: tasks for async
 is installed, etcd's Go client also runs, on one connection, to show the server's limit.
 
 A second table compares the CPU time of scans and watches in our three clients and in aetcd. A third shows what
-the queue and the lock cost the server.
+the queue and the lock cost the server. If `--servers` names a release or a revision, `client_versions` runs instead.
 """
 
 from __future__ import annotations
@@ -18,20 +18,18 @@ from typing import Any, Final
 
 import trio
 
-from bench import grpc, recipes
+from bench import client_versions, grpc, readers, recipes
 from bench.callers import CLIENTS, KEY
-from bench.clusters import cluster
+from bench.clusters import KINDS, cluster
 from bench.measure import BenchError, percentile, with_servers
 from bench.options import Options
-from bench.readers import READERS, Job
+from bench.readers import CALLERS, READERS, Job
 from bench.tables import table
 from tests.harness.installs import python_etcd3
 from tests.harness.programs import program
 from tests.harness.servers import Server
 from tests.harness.tiers import Unavailable
-from trioetcd.client import Client, connect, put_op
 
-CALLERS: Final = 64
 CALLS: Final = {"get": "range of one key, linearizable", "put": "put, 256-byte value"}
 OURS: Final = "trioetcd"
 GO: Final = "Go clientv3"
@@ -48,6 +46,16 @@ READS: Final = {
 
 
 def measure(options: Options) -> dict[str, Any]:
+    if set(options.kinds) - set(KINDS):
+        versions = [*dict.fromkeys([*(kind for kind in options.kinds if kind != "etcd"), OURS])]
+        with cluster(OURS, 1) as (server, _):
+            settings = {"items": ITEMS, "seconds": options.seconds / options.turns, "turns": options.turns}
+            samples = client_versions.measure(versions, port=server.client_port, pid=server.pid, **settings)
+        return {"settings": settings, "versions": samples}
+    return _compare_libraries(options)
+
+
+def _compare_libraries(options: Options) -> dict[str, Any]:
     results: dict[str, Any] = {
         "settings": {"seconds": options.seconds, "rounds": options.rounds, "callers": CALLERS},
         "servers": {},
@@ -105,60 +113,16 @@ def run(name: str, call: str, seconds: float, *, port: int, pid: int) -> dict[st
 def measure_reads(port: int, *, items: int, rounds: int) -> dict[str, dict[str, float]]:
     """Return the median CPU seconds of each client for each of `READS`."""
     stored = Job(port, b"stored/", items, 0)
-    first_revision = trio.run(_store, stored)
+    first_revision = trio.run(readers.store, stored)
     jobs = {"scan": stored, "history": stored._replace(revision=first_revision)}
     samples: dict[str, dict[str, list[float]]] = {read: {name: [] for name in READERS} for read in READS}
     for number in range(rounds):
         for name in READERS:
             for read, job in jobs.items():
-                samples[read][name].append(_read(name, job))
-            live = Job(port, f"live/{number}/{name}/".encode(), items // 10, trio.run(_next_revision, stored))
-            samples["live"][name].append(_read(name, live, is_live=True))
+                samples[read][name].append(readers.run(name, job))
+            live = Job(port, f"live/{number}/{name}/".encode(), items // 10, trio.run(readers.next_revision, stored))
+            samples["live"][name].append(readers.run(name, live, is_live=True))
     return {read: {name: statistics.median(runs) for name, runs in names.items()} for read, names in samples.items()}
-
-
-def _read(name: str, job: Job, *, is_live: bool = False) -> float:
-    arguments = (name, job.port, job.prefix.decode(), job.items, job.revision)
-    command = [sys.executable, "-m", "bench.readers", *map(str, arguments)]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as reader:
-        assert reader.stdout is not None
-        try:
-            if reader.stdout.readline() and is_live:
-                trio.run(_put_concurrently, job)
-            if reader.wait(timeout=120):
-                raise BenchError(f"the client {name} failed")
-        finally:
-            reader.kill()
-        return float(reader.stdout.read())
-
-
-async def _next_revision(job: Job) -> int:
-    async with connect(job.endpoints) as client:
-        header = (await client.get(job.prefix)).header
-    assert header is not None
-    return header.revision + 1
-
-
-async def _store(job: Job) -> int:
-    """Write the keys in transactions of 100, and return the revision of the first."""
-    revision = await _next_revision(job)
-    puts = [put_op(job.prefix + b"%08d" % number, b"v" * 100) for number in range(job.items)]
-    async with connect(job.endpoints) as client:
-        for start in range(0, len(puts), 100):
-            await client.txn(success=puts[start : start + 100])
-    return revision
-
-
-async def _put_concurrently(job: Job) -> None:
-    numbers = iter(range(job.items))
-
-    async def put(client: Client) -> None:
-        for number in numbers:
-            await client.put(job.prefix + b"%08d" % number, b"v" * 100)
-
-    async with connect(job.endpoints) as client, trio.open_nursery() as nursery:
-        for _ in range(CALLERS):
-            nursery.start_soon(put, client)
 
 
 def has_go() -> bool:
@@ -185,6 +149,8 @@ def run_go(server: Server, call: str, seconds: float) -> dict[str, float]:
 
 
 def page(results: dict[str, Any]) -> str:
+    if "versions" in results:
+        return client_versions.page(results["versions"])
     columns = ("server", "call", "client", "calls/s", "p50/p99 ms", "cores of client + server", "trioetcd speedup")
     rows = []
     for kind, calls in results["servers"].items():

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from bench import clients, recipes
+from bench import client_versions, clients, recipes
 from bench.callers import CLIENTS
 from bench.measure import BenchError
 from trioetcd.testing.server import MemoryServer
@@ -49,3 +49,9 @@ def test_the_client_benchmark_counts_the_transactions_of_queue_workers() -> None
     assert results["queue, 1 busy workers"]["transactions"] == 2
     assert results["queue, 32 busy workers"]["transactions"] >= 2
     assert "| memory | queue, 100 waiting items | 2.00 |" in " ".join(recipes.page({"memory": results}).split())
+
+
+def test_the_report_pairs_the_turns_of_two_client_versions() -> None:
+    old, new = ([{"cpu_us": cpu} for cpu in turns] for turns in ((10.0, 20.0, 40.0), (5.0, 30.0, 32.0)))
+    page = " ".join(clients.page({"versions": {"scan": {"0.5.0": old, client_versions.CURRENT: new}}}).split())
+    assert "| scan | trioetcd | 30.0 | 0.80 (0.50 to 1.50) |" in page
