@@ -26,6 +26,7 @@ RUNNERS = {
     "soak": ("tests.process.soak", "real members under a long, varied load"),
     "leases": ("tests.process.many_leases", "10,000 leases on distant real members"),
     "fuzz": ("tests.fuzz", "one parser, with atheris"),
+    "release": ("tests.release", "all of the above, resumable, with one summary"),
 }
 
 

@@ -1,0 +1,108 @@
+"""Runs the long checks that CI leaves out, one after another, and prints one summary.
+
+Results are saved after each check, so the same command resumes after an interruption. A result counts only for the
+source that it was made with. A failed check is not repeated, because another seed would hide the failure: fix the
+source, or replay it with the command in the summary.
+"""
+# ruff: noqa: T201
+
+from __future__ import annotations
+
+import argparse
+import hashlib
+import json
+import secrets
+import shlex
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from tests.fuzz.targets import TARGETS
+from tests.harness.servers import REPOSITORY
+from tests.starts.cases import SUITES
+
+SEEDED_SECONDS = {
+    **dict.fromkeys(("standby", "backup", "member-mistakes", "standby-mistakes", "backup-mistakes", "engine"), 600),
+    **dict.fromkeys(("raft", "state", "wal", "members", "accounts"), 120),
+}
+SIMULATION_BATCHES, BATCH_SEEDS = 10, 100
+
+
+def checks(seed):
+    """Return the arguments of `python -m tests` for each check. Long ones are split, so that little work is lost."""
+    batches = (("--seed", seed + number * BATCH_SEEDS, "--count", BATCH_SEEDS) for number in range(SIMULATION_BATCHES))
+    found = {
+        **{f"starts {name}": ("starts", "--suite", name) for name in SUITES},
+        "starts compared": ("starts", "--compare"),
+        **{
+            f"simulation {number}": ("simulation", *batch, "--seconds", 9999, "--keep-going")
+            for number, batch in enumerate(batches, 1)
+        },
+        "coverage": ("coverage", "--seed", seed, "--count", 100, "--seconds", 9999),
+        **{name: (name, "--seed", seed, "--seconds", seconds) for name, seconds in SEEDED_SECONDS.items()},
+        **{name: (name, "--seed", seed) for name in ("faults", "soak")},
+        "leases": ("leases",),
+        **{f"fuzz {name}": ("fuzz", name) for name in TARGETS},
+        "mutants": ("mutants", "--seed", seed),
+    }
+    return {name: [*map(str, words)] for name, words in found.items()}
+
+
+def source_digest():
+    files = sorted(path for folder in ("trioetcd", "tests") for path in (REPOSITORY / folder).rglob("*.py"))
+    return hashlib.sha256(b"".join(path.read_bytes() for path in files)).hexdigest()[:12]
+
+
+def run_checks(folder, names, *, source, keeps_earlier=False, program=(sys.executable, "-m", "tests")):
+    """Run the checks that have no result yet, print the summary, and return whether all checks have passed."""
+    folder.mkdir(parents=True, exist_ok=True)
+    path = folder / "results.json"
+    state = json.loads(path.read_text()) if path.exists() else {"seed": secrets.randbelow(10**9), "results": {}}
+    everything, results = checks(state["seed"]), state["results"]
+
+    def save():
+        path.with_suffix(".new").write_text(json.dumps(state, indent=1))
+        path.with_suffix(".new").replace(path)
+
+    def is_current(name):
+        return name in results and (results[name]["source"] == source or (keeps_earlier and results[name]["passed"]))
+
+    save()
+    for name, words in everything.items():
+        is_named = name in names or words[0] in names
+        if (is_named or not names) and not (is_current(name) and (not is_named or results[name]["source"] == source)):
+            log = folder / f"{name.replace(' ', '-')}.log"
+            print(f"Running {name}; its output is in {log}", flush=True)
+            began = time.monotonic()
+            with log.open("wb") as output:
+                done = subprocess.run([*program, *words], stdout=output, stderr=output, cwd=REPOSITORY, check=False)
+            results[name] = {"passed": not done.returncode, "seconds": time.monotonic() - began, "source": source}
+            save()
+    for name, words in everything.items():
+        outcome = "not run"
+        if is_current(name):
+            outcome = f"{'passed' if results[name]['passed'] else 'FAILED'} in {results[name]['seconds']:.0f} s"
+            outcome += "" if results[name]["source"] == source else " (earlier source)"
+        print(f"{name:26}{outcome:36}python -m tests {shlex.join(words)}")
+    passed = sum(is_current(name) and results[name]["passed"] for name in everything)
+    print(f"{passed} of {len(everything)} checks passed on source {source}")
+    return passed == len(everything)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("names", nargs="*", help="run only these checks, or groups such as `fuzz` (default: all)")
+    parser.add_argument("--folder", type=Path, default=REPOSITORY / ".release", help="where results and logs are kept")
+    parser.add_argument(
+        "--keep-earlier", action="store_true", help="count passes on earlier source, except for the named checks"
+    )
+    arguments = parser.parse_args()
+    if unknown := set(arguments.names) - {part for name, words in checks(0).items() for part in (name, words[0])}:
+        parser.error(f"unknown checks: {', '.join(sorted(unknown))}")
+    source = source_digest()
+    return int(not run_checks(arguments.folder, arguments.names, source=source, keeps_earlier=arguments.keep_earlier))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,40 @@
+"""The command that runs the long checks covers all of them, resumes, and hides no failure."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests import release
+from tests.__main__ import RUNNERS
+
+
+def test_every_long_run_is_part_of_a_release():
+    assert {words[0] for words in release.checks(0).values()} == RUNNERS.keys() - {"release"}
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch):
+    """Run three checks with a stand-in that fails those in `failing`. Return the result, and the checks that ran."""
+    monkeypatch.setattr(release, "checks", lambda _: {name: [name] for name in ("one", "two", "three")})
+
+    def run(*names, source="a", failing="", **options):
+        (ran := tmp_path / "ran").write_text("")
+        program = ("sh", "-c", f'echo "$0" >> {ran}; test "$0" != "{failing}"')
+        passed = release.run_checks(tmp_path / "results", names, source=source, program=program, **options)
+        return passed, ran.read_text().split()
+
+    return run
+
+
+def test_a_second_run_resumes_and_does_not_repeat_a_failure(run, capsys):
+    assert run("one", "two", failing="two") == (False, ["one", "two"])
+    assert run() == (False, ["three"])
+    assert "FAILED" in capsys.readouterr().out.splitlines()[-3]
+
+
+def test_a_change_of_the_source_voids_the_results_unless_they_are_kept(run, capsys):
+    assert run(failing="two") == (False, ["one", "two", "three"])
+    assert run("three", source="b", keeps_earlier=True) == (False, ["three"])
+    assert run(source="b", keeps_earlier=True) == (True, ["two"])
+    assert "(earlier source)" in capsys.readouterr().out.splitlines()[-4]
+    assert run(source="b") == (True, ["one"])
