@@ -41,12 +41,15 @@ KINDS = (
     *("kill", "kill_all", "stop", "pause", "lose_page_cache", "slow_disk", "fail_writes", "fill_disk"),
     *("isolate", "cut_outgoing", "cut_incoming", "compact"),
 )
+MIXED_RELEASE = [*RELEASES][-1]
+"""A cluster that was upgraded from this release keeps switching single members between it and the current code."""
 
 
 class ProcessFaults:
     """Each fault lasts for about `seconds` and leaves all members running. The last member's data is on `disk`."""
 
     def __init__(self, servers: list[Server], relays: Relays, disk: Path) -> None:
+        self._programs = {one.name: trioetcd_command() for one in servers}
         self._servers = servers
         self._relays = relays
         self._disk = disk
@@ -66,6 +69,14 @@ class ProcessFaults:
         assert server.stop() == 0, server.log_tail()
         time.sleep(seconds)
         server.spawn()
+
+    def switch_release(self, server: Server, earlier: list[str], random: Random) -> str:
+        """Upgrade a member or roll it back. The next fault begins without waiting for it to catch up."""
+        is_upgrade = self._programs[server.name] == earlier
+        self._programs[server.name] = trioetcd_command() if is_upgrade else earlier
+        server.use_program(self._programs[server.name])
+        random.choice([self.stop, self.kill])(server, 0)
+        return "upgrade" if is_upgrade else "roll_back"
 
     def pause(self, server: Server, seconds: float) -> None:
         server.process.send_signal(signal.SIGSTOP)
@@ -93,7 +104,7 @@ class ProcessFaults:
             server.spawn()
 
     def lose_page_cache(self, server: Server, seconds: float) -> None:
-        """Restart all members with a page cache of their own, and then cut their power together."""
+        """Restart all members on the current code with a page cache of their own, and then cut their power together."""
         for one in self._servers:
             one.use_program([sys.executable, "-m", "tests.harness.page_cache"])
         self.kill_all(server, 0)
@@ -104,7 +115,7 @@ class ProcessFaults:
         for one in self._servers:
             one.kill()
             lose_database_tail(one.data_dir)
-            one.use_program(trioetcd_command())
+            one.use_program(self._programs[one.name])
             one.spawn()
 
     def isolate(self, server: Server, seconds: float) -> None:
@@ -139,13 +150,20 @@ class ProcessFaults:
             server.wait_ready()
 
 
-def inject_faults(faults: ProcessFaults, servers: list[Server], seconds: float, random: Random) -> Iterator[str]:
+def inject_faults(
+    faults: ProcessFaults, servers: list[Server], seconds: float, random: Random, earlier: list[str] | None
+) -> Iterator[str]:
+    """With the command of an `earlier` release, another member changes its release just before each fault."""
     end, kinds = time.monotonic() + seconds, []
     while time.monotonic() < end:
         kinds = kinds or random.sample(KINDS, len(KINDS))
         time.sleep(random.uniform(1, 3))
         kind = kinds.pop()
-        getattr(faults, kind)(random.choice([wait_leader(servers), random.choice(servers)]), random.uniform(0, 4))
+        victim = random.choice([wait_leader(servers), random.choice(servers)])
+        if earlier is not None:
+            others = [one for one in servers if one is not victim]
+            yield faults.switch_release(random.choice(others), earlier, random)
+        getattr(faults, kind)(victim, random.uniform(0, 4))
         faults.wait_ready()
         yield kind
 
@@ -231,7 +249,9 @@ def run(folder: Path, *, seconds: float, seed: int, upgrade_from: str | None = N
             try:
                 if upgrade_from is not None:
                     upgrade(faults, servers)
-                print("Faults:", dict(Counter(inject_faults(faults, servers, seconds, Random(seed)))), flush=True)
+                earlier = release if upgrade_from == MIXED_RELEASE else None
+                injected = Counter(inject_faults(faults, servers, seconds, Random(seed), earlier))
+                print("Faults:", dict(injected), flush=True)
                 client.stdin.close()
                 assert client.wait(60 + seconds) == 0, "the Go workload client exited with an error; see client.log"
             finally:
@@ -252,7 +272,8 @@ def main() -> None:
         choices=starts,
         nargs="+",
         default=starts,
-        help="run one cluster for each release, starting with a rolling upgrade (default: all, and one without)",
+        help="run one cluster for each release, starting with a rolling upgrade (default: all, and one without). "
+        f"The cluster of {MIXED_RELEASE} also upgrades and rolls back single members during the faults",
     )
     arguments = parser.parse_args()
     for seed, start in enumerate(arguments.upgrade_from, arguments.seed):
