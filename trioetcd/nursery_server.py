@@ -30,8 +30,8 @@ from trioetcd.node.environment import Environment, RunBlocking
 from trioetcd.node.maintenance.corruption import refuse_corrupt_start
 from trioetcd.node.monitoring.member_view import MemberView
 from trioetcd.node.standing.reports import Yielded
-from trioetcd.node.startup.bootstrap import DataDirectory, Recovered, open_directory
 from trioetcd.node.startup.decision import Refusal, Replacing
+from trioetcd.node.startup.directory import DataDirectory, Recovered, open_directory
 from trioetcd.node.startup.marks import explain_stop
 from trioetcd.node.startup.preflight import Listeners, check_environment, listening
 from trioetcd.node.supervisor import Role

@@ -70,10 +70,10 @@ def test_a_member_that_was_upgraded_too_early_is_accepted_after_a_rollback(tmp_p
     earlier = early.command[: early.command.index("serve") + 1]
     with running(*others):
         early.use_program(trioetcd_command())
-        early.spawn()
+        assert early.run_until_exit() == 1
+        assert "the peer was restored from a snapshot, and the other was not" in early.log_tail()
         try:
-            wait_until("the refusal", lambda: logged([early], REFUSED))
-            restart_as(early, earlier)
+            start_as(early, earlier)
             wait_until("the comparison", lambda: logged(servers, CONFIRMED))
             restart_as(early, trioetcd_command())
             put(early, "later", "1")

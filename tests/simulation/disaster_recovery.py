@@ -17,7 +17,7 @@ from tests.simulation.state_checks import check_state
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import null_logger
 from trioetcd.node.environment import Environment
-from trioetcd.node.startup.bootstrap import Recovered
+from trioetcd.node.startup.directory import Recovered
 from trioetcd.node.startup.initial_cluster import initial_members
 from trioetcd.node.startup.restore import restore
 from trioetcd.raft import decode_conf_change_entry

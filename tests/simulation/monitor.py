@@ -35,11 +35,12 @@ from trioetcd.node.reconfig.promotion import Promotion
 from trioetcd.node.service.kv import KvService
 from trioetcd.node.space.quota import Quota
 from trioetcd.node.space.quota_monitor import DISARM_PERCENT, QuotaMonitor
-from trioetcd.node.startup import bootstrap
+from trioetcd.node.startup import directory
 from trioetcd.parking import Waiter
 from trioetcd.peer.transport import Transport
 from trioetcd.raft import Ready, decode_conf_change_entry
 from trioetcd.raft.types import NORMAL, ConfChangeType, Entry, HardState, Message, MessageType
+from trioetcd.storage.identity.claims import BOOTSTRAP_TERM
 from trioetcd.storage.internal_ops import AlarmEnded, AlarmRaised, TokenGranted
 from trioetcd.storage.leases import Lease
 from trioetcd.storage.machine import AppliedPosition, StateMachine
@@ -160,7 +161,7 @@ class Monitor:
                 (WriteAheadLog, "append", self._on_append),
                 (WriteAheadLog, "append_marker", self._on_marker),
                 (WriteAheadLog, "sync", self._on_sync),
-                (bootstrap.DataDirectory, "_recover", self._on_recovered),
+                (directory.DataDirectory, "_recover", self._on_recovered),
                 (Proposals, "enqueue", self._on_submitted),
                 (Proposals, "note_snapshot", self._on_outcomes_hidden),
                 (QuotaMonitor, "__init__", self._on_quota_monitor),
@@ -300,13 +301,13 @@ class Monitor:
         while log.unsynced:
             log.unsynced.pop(0)()
 
-    def _on_recovered(self, recovered: bootstrap.Recovered, *_: object) -> None:
+    def _on_recovered(self, recovered: directory.Recovered, *_: object) -> None:
         if self._logs[recovered.member_id].unsynced:
             self.note("crash during a WAL write")
         self._logs[recovered.member_id] = self.check_recovered(recovered)
         self.restarted_at[recovered.member_id] = trio.current_time()
 
-    def check_recovered(self, recovered: bootstrap.Recovered) -> DurableLog:
+    def check_recovered(self, recovered: directory.Recovered) -> DurableLog:
         """Compare a recovered member with what it had made durable, and return the contents of its WAL."""
         self._check_machine(recovered.machine, "after a restart")
         self._check_configuration(recovered.machine)
@@ -420,7 +421,7 @@ class Monitor:
             if entry.index == len(self._committed) + 1:
                 self._commit(entry)
             assert entry == self._committed[entry.index - 1], f"members committed different entries: {entry}"
-            if entry.type is not NORMAL and entry.term > bootstrap.BOOTSTRAP_TERM:
+            if entry.type is not NORMAL and entry.term > BOOTSTRAP_TERM:
                 self.note("membership change", member_id)
         if self._model.compacted > compacted:
             self.note("compaction", member_id)

@@ -2,8 +2,8 @@
 
 from contextlib import contextmanager
 
-from trioetcd.node.startup.bootstrap import open_directory
 from trioetcd.node.startup.decision import Refusal, decide
+from trioetcd.node.startup.directory import open_directory
 
 
 @contextmanager

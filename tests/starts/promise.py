@@ -13,6 +13,7 @@ class Verdict(Enum):
     EXPLICIT = "e"
     PROTECTED = "p"
     UNDETECTED = "u"
+    WRONG_DIRECTORY = "w"
     CONFLICT = "c"
     SPLIT = "S"
     LOSS = "L"
@@ -29,6 +30,7 @@ The letters after that cover the whole case, including the supervisor's restarts
   e  a restore or a force dropped writes, as it was told to
   p  a majority does not serve, because another member has a write that it lacks
   u  a write was missing while no member that had it could be reached
+  w  a write that empty members accepted is missing; they have stopped, and keep it
   c  two sides accepted writes while they were apart, and the conflict is reported
 
 These are violations:
@@ -87,12 +89,15 @@ def _splits(case, sight):
 def _losses(case, sight):
     # A member that exits because of its own flags cannot present its evidence. One that the others stopped could have.
     silent = {one for one, state in enumerate(case.states) if state in {*FORCED, State.COPY}} - sight.running
-    witnesses = sight.reachable - silent
+    # A restored member has left the history, so its data proves as little as the snapshot file.
+    witnesses = sight.reachable - silent - {one for one, state in enumerate(case.states) if state in RESTORED}
     for side in sight.sides:
         for key in sight.acknowledged.keys() - sight.serving[side[0]]:
             holders = [one for one in witnesses if key in sight.holding[one] and _can_reach(sight, side[0], one)]
             if _is_explicit(case, side):
                 yield Verdict.EXPLICIT
+            elif holders and all(case.states[one] is State.EMPTY and one not in sight.running for one in holders):
+                yield Verdict.WRONG_DIRECTORY
             elif not holders:
                 yield Verdict.UNDETECTED
             elif all(_may_conflict(case, sight, side, one) for one in holders) and sight.reporting.intersection(side):

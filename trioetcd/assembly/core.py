@@ -46,7 +46,7 @@ from trioetcd.node.space.disk_monitor import DiskMonitor
 from trioetcd.node.space.quota import Quota
 from trioetcd.node.standby.install import StagedInstall
 from trioetcd.node.standing.reports import Standing
-from trioetcd.node.startup.bootstrap import Recovered
+from trioetcd.node.startup.directory import Recovered
 from trioetcd.parking import Signal
 from trioetcd.raft import Config, RawNode
 from trioetcd.storage.growth import PUT_OVERHEAD_BYTES

@@ -35,7 +35,7 @@ from trioetcd.node.standing.announcer import Announcer, draw_id
 from trioetcd.node.standing.seed_check import SeedCheck
 from trioetcd.node.standing.statement import Statement
 from trioetcd.node.standing.survey import Survey
-from trioetcd.node.startup.bootstrap import Recovered
+from trioetcd.node.startup.directory import Recovered
 from trioetcd.node.startup.preflight import Listeners
 from trioetcd.node.supervisor import Role, Run, Supervisor
 from trioetcd.node.v2.services import V2Services

@@ -12,6 +12,7 @@ from trioetcd.config.auth import parse_auth_token
 from trioetcd.config.auto_compaction import parse_auto_compaction
 from trioetcd.config.discovery import discovery_of
 from trioetcd.config.errors import ConfigError, Problems
+from trioetcd.config.layout import Layout
 from trioetcd.config.log_rotation import Rotation, parse_rotation
 from trioetcd.config.member import (
     ANY,
@@ -25,7 +26,6 @@ from trioetcd.config.member import (
     Metrics,
     contradictions,
     parse_initial_cluster,
-    wal_directory,
 )
 from trioetcd.config.security import client_tls, peer_tls
 from trioetcd.config.sources import Settings
@@ -54,7 +54,7 @@ def member_config(
     data_dir = Path(text("data-dir") or f"{text('name')}.{data_dir_suffix}")
     wal_dir = Path(text("wal-dir")) if text("wal-dir") else None
     with problems.gather():
-        parts["initial_cluster"] = _initial_cluster(settings, wal_directory(data_dir, wal_dir), has_log)
+        parts["initial_cluster"] = _initial_cluster(settings, Layout(data_dir, wal_dir).wal, has_log)
     missing = {_NAMED_BY.get(name, name.replace("_", "-")) for name in _PARTS if name not in parts}
     try:
         config = MemberConfig(

@@ -11,6 +11,7 @@ from trioetcd.config.auth import SIMPLE, TokenConfig
 from trioetcd.config.auto_compaction import AutoCompaction
 from trioetcd.config.discovery import Discovery
 from trioetcd.config.errors import Problems
+from trioetcd.config.layout import Layout
 from trioetcd.config.log_rotation import Rotation
 from trioetcd.config.sources import PROGRESS_INTERVAL_SECONDS_MIN, REQUEST_BYTES_MAX
 from trioetcd.config.tls import CLEAR_TEXT, CLEAR_TEXT_PEERS, TlsConfig
@@ -185,14 +186,19 @@ class MemberConfig:
         return (*self.listen_client_urls, *self.listen_client_http_urls, *self.listen_metrics_urls)
 
     @property
+    def layout(self) -> Layout:
+        """The paths in the data directory."""
+        return Layout(self.data_dir, self.wal_dir)
+
+    @property
     def wal_directory(self) -> Path:
         """Directory of the WAL segments."""
-        return wal_directory(self.data_dir, self.wal_dir)
+        return self.layout.wal
 
     @property
     def snapshot_directory(self) -> Path:
         """Directory of the snapshot files."""
-        return self.data_dir / "member" / "snap"
+        return self.layout.snapshots
 
     @property
     def own_initial_name(self) -> str:
@@ -240,11 +246,6 @@ class MemberConfig:
     def request_timeout_seconds(self) -> float:
         """The request timeout: 5 s for disk I/O, plus two election timeouts for a leader change."""
         return 5 + 2 * self.election_timeout_ms / 1000
-
-
-def wal_directory(data_dir: Path, wal_dir: Path | None) -> Path:
-    """Return the directory of the WAL segments; `wal_dir` is the value of `--wal-dir`, if it is given."""
-    return data_dir / "member" / "wal" if wal_dir is None else wal_dir
 
 
 def parse_initial_cluster(text: str) -> tuple[InitialMember, ...]:

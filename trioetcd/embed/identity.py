@@ -7,7 +7,7 @@ cluster of one, which would then keep serving, and granting locks, beside the cl
 from __future__ import annotations
 
 from trioetcd.config import MemberConfig, StartRefused
-from trioetcd.node.startup.bootstrap import Recovered
+from trioetcd.node.startup.directory import Recovered
 from trioetcd.node.startup.initial_cluster import initial_members
 from trioetcd.storage.members import compute_cluster_id
 

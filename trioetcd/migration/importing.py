@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from functools import partial
 
 from trioetcd.config import MemberConfig
+from trioetcd.config.layout import MEMBER
 from trioetcd.log import Logger
 from trioetcd.node.startup.ownership import ETCD_GUARD, OWNER_FILE, RESTORING, UNFINISHED_OWNER_FILE
 from trioetcd.node.startup.restore import Identity, restore
@@ -71,7 +72,7 @@ def create_member(
         stream,
         config=config,
         filesystem=filesystem,
-        engine_folder=LevelEngineFolder(filesystem=filesystem, directory=config.data_dir / "member", log=log),
+        engine_folder=LevelEngineFolder(filesystem=filesystem, directory=config.layout.member, log=log),
         log=log,
         replay=replay,
         identity=identity,
@@ -85,7 +86,7 @@ def _remove_on_failure(config: MemberConfig) -> Iterator[None]:
         yield
     except BaseException:
         wal_files = [path for path in config.wal_directory.glob("*") if path.is_file()]
-        names = "member", ETCD_GUARD, OWNER_FILE, UNFINISHED_OWNER_FILE, RESTORING, LOCK_FILE
+        names = MEMBER, ETCD_GUARD, OWNER_FILE, UNFINISHED_OWNER_FILE, RESTORING, LOCK_FILE
         own = [config.data_dir / name for name in names]
         for path in (*wal_files, *own):
             if path.is_dir():

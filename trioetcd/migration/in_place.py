@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Final
 
 from trioetcd.config import MemberConfig, StartRefused
+from trioetcd.config.layout import MEMBER, Layout
 from trioetcd.log import Logger
 from trioetcd.migration.importing import Progress, import_source
 from trioetcd.node.startup.ownership import CONVERTED, OWNER_FILE, lock_out_etcd, needs_conversion
@@ -60,14 +61,15 @@ def convert(config: MemberConfig, filesystem: FileSystem, log: Logger, *, progre
 
 
 def _separate_wal_dir(config: MemberConfig) -> Path | None:
-    member = config.data_dir.resolve() / "member"
+    layout = Layout(config.data_dir.resolve())
+    member = layout.member
     sources = [str(config.data_dir), *([f"--source-wal-dir={config.wal_dir}"] if config.wal_dir else [])]
     remedy = f"use `trioetcd utl import {shlex.join(sources)}` with {_IMPORT_FLAGS}"
-    for path in (member, member / "wal", member / "snap"):
+    for path in (member, layout.wal, layout.snapshots):
         if path.is_symlink() or path.is_mount():
             raise StartRefused(f"{path} is a symlink or mount point; {remedy}")
     wal_dir = config.wal_directory.resolve()
-    if wal_dir == member / "wal":
+    if wal_dir == layout.wal:
         return None
     if wal_dir.is_relative_to(member):
         raise StartRefused(f"--wal-dir is inside {member}; {remedy}")
@@ -76,7 +78,7 @@ def _separate_wal_dir(config: MemberConfig) -> Path | None:
 
 def _last_etcd_start_ns(data_dir: Path) -> int:
     """Return the mtime of `snap`, in which etcd creates and removes a test file before it opens its database."""
-    return (data_dir / "member" / "snap").stat().st_mtime_ns
+    return (Layout(data_dir).snapshots).stat().st_mtime_ns
 
 
 def _build(source: Source, config: MemberConfig, wal_dir: Path | None, log: Logger, progress: Progress) -> None:
@@ -110,15 +112,15 @@ def _swap(data_dir: Path, wal_dir: Path | None, filesystem: FileSystem) -> Path:
     """Swap the old and new files, and return the directory of the old ones. Every step is idempotent."""
     work = data_dir / CONVERTED
     wal_work = wal_dir and wal_dir / _CONVERTING
-    if not (work / "member").exists():
+    if not (Layout(work).member).exists():
         # Old and new WAL files have the same names. Moving `member` records that all old ones are out of the way.
         if wal_work:
             _move_files(filesystem, wal_work.parent, wal_work)
-        _move(filesystem, data_dir / "member", work / "member")
+        _move(filesystem, Layout(data_dir).member, Layout(work).member)
     if wal_work and wal_work.exists():
         _move_files(filesystem, wal_work / _NEW, wal_work.parent)
         _keep_as_original(filesystem, wal_work)
-    for name in ("member", OWNER_FILE):
+    for name in (MEMBER, OWNER_FILE):
         if (work / _NEW / name).exists():
             _move(filesystem, work / _NEW / name, data_dir / name)
     return _keep_as_original(filesystem, work)

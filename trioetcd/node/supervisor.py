@@ -22,6 +22,7 @@ from typing import Final
 
 import trio
 
+from trioetcd.config.layout import Layout
 from trioetcd.log import Logger, Throttle
 from trioetcd.node.errors import STORAGE_FAILURES, is_fatal
 from trioetcd.storage.engine import EngineClosed
@@ -147,7 +148,7 @@ class Supervisor:
 
     def _as_storage_failure(self, error: Exception) -> Exception | None:
         if isinstance(error, OSError) and error.errno in _FILE_ERRNOS:
-            failure = DiskFailure(Path(str(error.filename or self._data_dir / "member")), "accessing", error)
+            failure = DiskFailure(Path(str(error.filename or Layout(self._data_dir).member)), "accessing", error)
             failure.__cause__ = error
             return failure
         return error if isinstance(error, STORAGE_FAILURES) else None

@@ -54,7 +54,7 @@ def production_environment(config: MemberConfig, *, log: Logger) -> Environment:
         free_bytes=filesystem.free_bytes,
         free_inodes=filesystem.free_inodes,
         identify=filesystem.identify,
-        engine_folder=LevelEngineFolder(filesystem=filesystem, directory=config.data_dir / "member", log=log),
+        engine_folder=LevelEngineFolder(filesystem=filesystem, directory=config.layout.member, log=log),
         network=TcpNetwork(tls=tls.clients, shares_ports=config.socket_reuse_port),
         peer_network=TcpNetwork(tls=tls.peers, shares_ports=config.socket_reuse_port),
         dialer=TcpDialer(tls=tls.dialling),

@@ -100,7 +100,7 @@ class MemoryMember:
     def _new_disk(self) -> None:
         self.filesystem = MemoryFileSystem(before_operation=self._operation)
         self.engines = MemoryEngineFolder(
-            filesystem=self.filesystem, directory=self.config.data_dir / "member", random=self._random
+            filesystem=self.filesystem, directory=self.config.layout.member, random=self._random
         )
 
     # -- lifecycle

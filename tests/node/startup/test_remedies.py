@@ -193,7 +193,7 @@ async def test_an_interrupted_first_start_with_other_flags(autojump_clock, monke
         (member,) = cluster.members
         original = member.config
         with monkeypatch.context() as patch, suppress(StartRefused):
-            patch.setattr("trioetcd.node.startup.bootstrap._write_first_entries", _interrupt)
+            patch.setattr("trioetcd.node.startup.directory.write_first_entries", _interrupt)
             await member.start()
         member.config = replace(original, initial_cluster_token="other")
         assert remedy in await error_of(member)

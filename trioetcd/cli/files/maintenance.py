@@ -19,6 +19,7 @@ from trioetcd.cli.files.waiting import when_free
 from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.client.blocks import sole_error
 from trioetcd.config import LogConfig
+from trioetcd.config.layout import Layout
 from trioetcd.config.version import API_VERSION
 from trioetcd.log import make_logger, open_sink
 from trioetcd.node.space.offline import defragment_stopped
@@ -35,7 +36,7 @@ _LOWEST: Final = (3, 5)
 def defragment(data_dir: Path, *, wait_seconds: float) -> None:
     """Reclaim the disk space of compacted history."""
     log = make_logger(LogConfig(), sink=open_sink(LogConfig().outputs))
-    directory = data_dir / "member"
+    directory = Layout(data_dir).member
     folder = LevelEngineFolder(directory=directory, filesystem=OsFileSystem(), log=log)
     member = StoppedMember(data_dir=data_dir, wal_dir=None, filesystem=OsFileSystem(), log=log)  # locks exclusively
     with when_free(member.held, wait_seconds):

@@ -15,8 +15,8 @@ from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.files.errors import explained, in_use
 from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.config import LogConfig, StartRefused
+from trioetcd.config.layout import Layout
 from trioetcd.log import make_logger, open_sink
-from trioetcd.node.startup.force_new_cluster import NOTE
 from trioetcd.node.startup.inspection import StoppedMember, Survivor, require_one_history
 from trioetcd.raft import decode_conf_change
 from trioetcd.raft.types import Entry, EntryType
@@ -90,7 +90,7 @@ def recover(directories: Sequence[Path]) -> None:
 def _candidate(directory: Path, stack: ExitStack) -> Survivor:
     member = stopped_member(directory)
     stack.enter_context(member.held())
-    if not (wal := directory / "member" / "wal").exists():
+    if not (wal := Layout(directory).wal).exists():
         raise click.ClickException(
             f"{wal} does not exist. If this member runs with --wal-dir, link that directory and repeat this command:\n"
             f"  ln -s WAL-DIR {shlex.quote(str(wal))}   # WAL-DIR must be an absolute path\n"
@@ -134,7 +134,7 @@ def _advice(candidates: Sequence[Survivor]) -> Iterator[str]:
     directory = shlex.quote(str(best.data_dir))
     yield "Restart the other members if you can. Otherwise back up this one and start it as a single-member cluster:"
     yield f"  {_backup_command(best.data_dir)}"
-    if (note := best.data_dir / "member" / NOTE).exists():
+    if (note := Layout(best.data_dir).force_note).exists():
         yield f"  rm {shlex.quote(str(note))}   # it was forced before, and this file disables the flag"
     yield f"  trioetcd serve --data-dir {directory} --force-new-cluster ...   # and its other flags"
     yield "With --config-file, flags are ignored. Add this line to the file instead, and remove it after the start:"
@@ -146,7 +146,7 @@ def _backup_command(data_dir: Path) -> str:
     if data_dir.name in ("", "..") or data_dir.is_symlink():
         data_dir = data_dir.resolve()
     copies = (Path(f"{data_dir}.copy{number if number > 1 else ''}") for number in count(1))
-    options = "-aL" if (data_dir / "member" / "wal").is_symlink() else "-a"
+    options = "-aL" if (Layout(data_dir).wal).is_symlink() else "-a"
     return shlex.join(["cp", options, str(data_dir), str(next(one for one in copies if not one.exists()))])
 
 

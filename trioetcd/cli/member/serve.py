@@ -174,7 +174,7 @@ async def run_production_member(
         notify=manager.notify,
         write_audit=None if audit is None else audit.write,
     )
-    with explained_bus_errors(lambda: explain_unreadable(config.data_dir / "member"), log):
+    with explained_bus_errors(lambda: explain_unreadable(config.layout.member), log):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(manager.ping_watchdog)
             await run_member(config, environment=environment, stop=stop, task_status=task_status)

@@ -66,7 +66,7 @@ class DirectoryMonitor:
 
     def _watched(self) -> list[_Watched]:
         """Return the paths to check, parents first, so that an error names the directory that was lost."""
-        config, database = self._config, self._config.data_dir / "member" / "db"
+        config, database = self._config, self._config.layout.database
         paths = (config.data_dir, database.parent, config.wal_directory, config.snapshot_directory, self._wal.open_path)
         watched: list[_Watched] = [(path, None) for path in paths]
         if not self._snapshotter.is_installing:

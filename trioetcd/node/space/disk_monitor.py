@@ -42,7 +42,7 @@ class DiskMonitor:
     """
 
     def __init__(self, *, config: MemberConfig, environment: Environment) -> None:
-        self._data = config.data_dir / "member"
+        self._data = config.layout.member
         self._wal = config.wal_directory
         self._environment = environment
         self._log = environment.log

@@ -14,6 +14,9 @@ at most one side stops. Only a side with a quorum serves, so only such a side ha
     has a quorum, no write of its own  has a quorum, no write           one stops, see `_loses_tie`
     has a write of its own             has a write of its own           conflict: both continue, and report it
 
+Unrelated clusters ignore each other, unless the flags that founded one list a member of the other. A side without
+writes then stops too, so that scaling up by editing --initial-cluster cannot create a second cluster.
+
 A *write of its own* is a revision that the other side is not proven to have. A member that stops keeps its data.
 """
 
@@ -43,8 +46,11 @@ class Conflict(NamedTuple):
 
 def judge_start(own: Statement, other: Statement) -> Stop | None:
     """Judge a peer before this member votes. `own` has no revision yet, so the rules about writes must wait."""
-    if _loses_by_directory(own, other):
+    if loses_by_directory(own, other):
         return _wrong_directory(own, other)
+    is_founding = own.lineage.seed and not own.claim.origin  # restored, and without a leader since
+    if is_founding and other.has_quorum and not _are_related(own, other) and _is_absent_founder(other, own):
+        return Stop(occupied(other), is_proven=False)
     if not (other.has_quorum and _are_rivals(own, other)) or _has_same_origin(own, other):
         return None
     if own.claim.origin and _replaced(own, other):
@@ -59,12 +65,12 @@ def judge_start(own: Statement, other: Statement) -> Stop | None:
 
 def stops_force(own: Statement, other: Statement) -> bool:
     """Return whether forcing this member would create a rival of a side that serves."""
-    return other.has_quorum and _are_related(own, other) and not _loses_by_directory(other, own)
+    return other.has_quorum and _are_related(own, other) and not loses_by_directory(other, own)
 
 
 def judge(own: Statement, other: Statement) -> Stop | Conflict | None:
     """Judge a member that this running member lists, or that lists this one."""
-    if _loses_by_directory(own, other):
+    if loses_by_directory(own, other):
         return _wrong_directory(own, other)
     if not _are_related(own, other):
         return _judge_unrelated(own, other)
@@ -116,7 +122,7 @@ def is_misplaced(member: Statement, witness: Statement) -> bool:
     return is_same_cluster and not witness.lineage.accepts(member.member_id, member.directory_id)
 
 
-def _loses_by_directory(member: Statement, witness: Statement) -> bool:
+def loses_by_directory(member: Statement, witness: Statement) -> bool:
     """An accidental directory loses even to a lone witness. A restored or forced one was the operator's choice.
 
     If each has recorded another directory for the other, the cluster was created twice, and neither record decides.
@@ -128,7 +134,7 @@ def _loses_by_directory(member: Statement, witness: Statement) -> bool:
 
 def _are_rivals(own: Statement, other: Statement) -> bool:
     is_different = difference(own, other) is not None
-    return is_different and _are_related(own, other) and not _loses_by_directory(other, own)
+    return is_different and _are_related(own, other) and not loses_by_directory(other, own)
 
 
 def _are_related(one: Statement, other: Statement) -> bool:
@@ -178,14 +184,18 @@ def _loses_tie(own: Statement, other: Statement) -> bool:
 
 def _judge_unrelated(own: Statement, other: Statement) -> Stop | Conflict | None:
     """A member ignores other clusters, unless one was founded with the address of a member of the other."""
-    if not other.has_quorum:
+    lists_it = _is_absent_founder(other, own)
+    if not (other.has_quorum and (lists_it or _is_absent_founder(own, other))):
         return None
-    if _is_absent_founder(other, own):
-        if own.revision <= _EMPTY_REVISION and (own.has_quorum or own.claim == BLANK):
-            return Stop(occupied(other), is_proven=own.has_quorum)
-    elif not _is_absent_founder(own, other) or other.revision <= _EMPTY_REVISION:
-        return None
-    return _conflict(other) if own.has_quorum else None
+    other_has_write = other.revision > _EMPTY_REVISION
+    if own.revision > _EMPTY_REVISION:
+        return _conflict(other) if own.has_quorum and other_has_write else None
+    if lists_it and (own.has_quorum or own.claim == BLANK):
+        return Stop(occupied(other), is_proven=own.has_quorum)
+    if own.has_quorum and other_has_write:
+        reason = f"this member has founded an empty cluster at an address that belongs to the cluster of {other.label}"
+        return Stop(reason, is_proven=True)
+    return None
 
 
 def _is_absent_founder(member: Statement, cluster: Statement) -> bool:

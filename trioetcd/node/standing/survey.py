@@ -5,7 +5,7 @@ statement and responds with its own. So a member judges only processes that are 
 list its own address. A copy at a new address is neither.
 
 A forced side also polls the addresses of its former members, because two forced members do not connect to each other.
-It sends nothing to those addresses, which may have new owners.
+Those addresses may have new owners, so it sends its statement only to a former member that has lost its directory.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.membership import MembershipView
 from trioetcd.node.standing.reports import Standing
-from trioetcd.node.standing.rules import Conflict, Stop, is_former_member, judge
+from trioetcd.node.standing.rules import Conflict, Stop, is_former_member, judge, loses_by_directory
 from trioetcd.node.standing.statement import Statement, StatementSource
 from trioetcd.storage.machine import StateMachine
 
@@ -83,8 +83,12 @@ class Survey:
                 self._judge(self._describe(has_quorum=own.has_quorum), other)  # a write may have arrived meanwhile
 
         async def poll(url: str) -> None:
-            other = await self._source.fetch(url)
-            if other is not None and is_former_member(own := await self.respond(None), other):
+            if (other := await self._source.fetch(url)) is None:
+                return
+            own = await self.respond(None)
+            if loses_by_directory(other, own):
+                await self._source.fetch(url, own)
+            elif is_former_member(own, other):
                 self._judge(own, other)
 
         async with trio.open_nursery() as nursery:

@@ -1,353 +1,30 @@
-"""Recovers a member from its data directory, or initializes a new one.
-
-    data-dir/
-      trioetcd-format       identifies the directory's format; written first
-      lock                  held while a member runs
-      proxy                 an empty directory that keeps etcd from starting here
-      member/id, stopped    see marks.py
-      member/db             the storage engine (see storage/engine/folder.py for its sibling directories)
-      member/snap           snapshot files
-      member/wal            the write-ahead log, unless --wal-dir is set
-
-A member must never start with empty state by mistake. Startup fails with an error naming the path if the directory
-belongs to another program, or if the WAL or the engine is missing or damaged.
-"""
+"""Opens or creates a member's WAL and database, and checks that they belong together. `directory.py` calls these."""
 
 from __future__ import annotations
 
-import errno
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, replace
-from itertools import takewhile
-from pathlib import Path
-from typing import NamedTuple, NoReturn
+from collections.abc import Sequence
+from contextlib import ExitStack
 
 import msgpack
 
 from trioetcd.config import MemberConfig, StartRefused, how_to_replace
 from trioetcd.log import Logger
 from trioetcd.node.environment import Environment
-from trioetcd.node.protocols import PeerInfo
-from trioetcd.node.standing.announcer import draw_id
-from trioetcd.node.standing.statement import Statement
-from trioetcd.node.startup.decision import Action, Directory, Refusal
-from trioetcd.node.startup.force_new_cluster import must_remove_others, remove_others, write_note
 from trioetcd.node.startup.initial_cluster import initial_members, own_member
 from trioetcd.node.startup.joining import Joining
-from trioetcd.node.startup.log_end import read_log_end
-from trioetcd.node.startup.marks import clear_mark, read_directory_id, read_mark, write_directory_id, write_mark
-from trioetcd.node.startup.ownership import check_not_truncated_by_etcd, check_owner, lock_out_etcd, write_owner
-from trioetcd.raft import decode_conf_change, encode_conf_change
+from trioetcd.raft import encode_conf_change
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
-from trioetcd.storage.engine import Engine, EngineDamage
-from trioetcd.storage.filesystem import (
-    DirectoryInUse,
-    DiskFailure,
-    how_to_fix,
-    how_to_grant_access,
-)
+from trioetcd.storage.engine import Engine
 from trioetcd.storage.identity.claims import BOOTSTRAP_TERM
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import (
-    MalformedContext,
     Member,
     compute_cluster_id,
-    decode_member_context,
     encode_member_context,
 )
-from trioetcd.storage.requests import MalformedProposal
 from trioetcd.storage.snapshots import SnapshotFiles
-from trioetcd.storage.wal import WalContents, WalDamage, WalSnapshot, WriteAheadLog, newest, read_markers
-
-
-@dataclass(frozen=True, kw_only=True)
-class Recovered:
-    """A member's identity and open storage, either recovered or newly created."""
-
-    member_id: int
-    cluster_id: int
-    directory_id: int
-    has_joined: bool
-    """Whether the member was added to a running cluster, instead of founding one."""
-    initial_peers: tuple[PeerInfo, ...]
-    """The peers to connect to until the membership has been applied from the log."""
-    joins_as_learner: bool
-    """Whether to act as a learner until this member's own addition has been applied."""
-    identity_index: int
-    """The last committed entry that changes the membership or records a directory, or 0. Peers are judged by it."""
-    wal: WriteAheadLog
-    raft_log: MemoryStorage
-    hard_state: HardState
-    snapshot: SnapshotMetadata
-    snapshot_files: SnapshotFiles
-    machine: StateMachine
-
-    @property
-    def has_no_known_peers(self) -> bool:
-        """Whether the member has no initial peers and has not yet applied its own addition."""
-        return not self.initial_peers and not self.machine.members.knows(self.member_id)
-
-    def with_members_from(self, peers: Sequence[Statement]) -> Recovered:
-        """Return a copy that uses a peer's member list if it knows no peers. Otherwise it waits for one to connect.
-
-        No peer connects to a removed member, so it can only learn of its removal by connecting to the others.
-        """
-        members = next((one.members for one in peers if one.members and one.cluster_id == self.cluster_id), ())
-        if not (members and self.has_no_known_peers):
-            return self
-        own = next((one for one in members if one.id == self.member_id), None)
-        return replace(
-            self,
-            initial_peers=_peers_of(members, self.member_id),
-            joins_as_learner=own is not None and own.is_learner,
-        )
-
-
-class _Files(NamedTuple):
-    """A member's open WAL and database."""
-
-    wal: WriteAheadLog
-    contents: WalContents
-    snapshot: SnapshotMetadata
-    machine: StateMachine
-    directory_id: int
-
-
-@contextmanager
-def open_directory(config: MemberConfig, environment: Environment) -> Iterator[DataDirectory]:
-    """Open a member's files, if it has any, and keep them open and locked for the duration of the block.
-
-    Here and in `DataDirectory`, problems that an operator can fix raise `StartRefused` with a one-line message.
-    """
-    with ExitStack() as stack:
-        with _explained(config):
-            directory = DataDirectory(config, environment, stack)
-        yield directory
-
-
-class DataDirectory:
-    """`found` is None if there is no WAL. Then only `recover` creates files, so that a refusal leaves no trace."""
-
-    def __init__(self, config: MemberConfig, environment: Environment, stack: ExitStack) -> None:
-        self._config = config
-        self._environment = environment
-        self._filesystem = filesystem = environment.filesystem
-        self._stack = stack
-        self._files: _Files | None = None
-        self._identity_index = 0
-        self.found: Directory | None = None
-        if WriteAheadLog.exists(filesystem, config.wal_directory):
-            self._lock()
-            self._open()
-
-    def recover(self, start: Action | Joining) -> Recovered:
-        """Carry out a decision, and return the member."""
-        with _explained(self._config):
-            return self._recover(start)
-
-    def refuse(self, refusal: Refusal) -> NoReturn:
-        if refusal.mark is not None and self._files is not None:
-            self.mark(refusal.mark, _last_index(self._files))
-        if refusal.spends_force:
-            with _explained(self._config):
-                write_note(self._config, self._filesystem)
-        raise StartRefused(refusal.message)
-
-    def mark(self, reason: str, last_index: int) -> None:
-        """Store why this directory, whose log ends at `last_index`, may not serve again."""
-        with _explained(self._config):
-            write_mark(self._filesystem, self._config.data_dir, last_index, reason)
-
-    def _lock(self) -> None:
-        config, filesystem = self._config, self._filesystem
-        check_owner(filesystem, config.data_dir, self._environment.log)
-        filesystem.make_directory(config.data_dir)
-        self._stack.enter_context(filesystem.lock(config.data_dir))
-        self._open_files = self._stack.enter_context(ExitStack())
-        write_owner(filesystem, config.data_dir)
-        lock_out_etcd(filesystem, config.data_dir)
-        check_not_truncated_by_etcd(filesystem, config.wal_directory)
-        self._snapshot_files = SnapshotFiles(fs=filesystem, directory=config.snapshot_directory)
-
-    def _open(self) -> None:
-        config, environment, filesystem = self._config, self._environment, self._filesystem
-        environment.log.info("already initialized as member before, starting as etcd member", name=config.name)
-        wal, contents, snapshot = _open_log(config, environment, self._snapshot_files)
-        self._open_files.callback(wal.close)
-        engine = _open_engine(environment, snapshot)
-        self._open_files.callback(engine.close)  # closes the engine even if loading its state fails
-        machine = self._load(engine)
-        member_id, cluster_id, has_joined = msgpack.unpackb(contents.metadata)
-        if machine.members.is_removed(member_id):
-            raise StartRefused(
-                f"member {member_id:x} ({config.name}) has been permanently removed from its cluster: move "
-                f"{config.data_dir} aside (and its --wal-dir, if any), and start it with `trioetcd join` to rejoin"
-            )
-        _check_position(config, contents, snapshot, machine)
-        is_forced = must_remove_others(config, filesystem, environment.log)
-        end = read_log_end(contents, machine, is_exact=False)
-        if is_forced or not any(one.id == member_id and one.name == config.name for one in end.members):
-            end = read_log_end(contents, machine)
-        # A directory that has lost only its ID file still has its own record.
-        directory_id = read_directory_id(filesystem, config.data_dir) or self._assign_id(
-            end.lineage.directories.get(member_id)
-        )
-        self._files = files = _Files(wal, contents, snapshot, machine, directory_id)
-        self._identity_index = end.identity_index
-        self.found = Directory(
-            own=end.statement(member_id=member_id, cluster_id=cluster_id, directory_id=directory_id),
-            has_joined=has_joined,
-            is_blank=not snapshot.index and all(map(_names_first_member, contents.entries)),
-            is_forced=is_forced,
-            mark=read_mark(filesystem, config.data_dir, _last_index(files)),
-        )
-
-    def _load(self, engine: Engine) -> StateMachine:
-        slice_size, cache_bytes = self._environment.slice_size, self._config.cache_bytes
-        machine = StateMachine.open(engine=engine, slice_size=slice_size, cache_bytes=cache_bytes)
-        self._open_files.callback(machine.close)
-        return machine
-
-    def _assign_id(self, known: int | None = None) -> int:
-        directory_id = known or draw_id(self._environment.secrets)
-        write_directory_id(self._filesystem, self._config.data_dir, directory_id)
-        return directory_id
-
-    def _discard_blank(self, files: _Files) -> None:
-        """Remove bootstrap entries. The database goes first, because it may not be ahead of the WAL after a crash."""
-        assert self.found is not None
-        assert self.found.is_blank, "only a directory without data may be discarded"
-        engine, directory = files.machine.engine, self._config.wal_directory
-        engine.write([(key, None) for key, _ in engine.range(b"", None)], sync=True)
-        self._open_files.close()
-        for name in self._filesystem.list_directory(directory):
-            if name.endswith((".wal", newest.NAME)):
-                self._filesystem.unlink(directory / name)
-        self._filesystem.sync_directory(directory)
-
-    def _create(self, joining: Joining | None) -> _Files:
-        config, environment, filesystem = self._config, self._environment, self._filesystem
-        if self._files is None:
-            self._lock()
-            if WriteAheadLog.exists(filesystem, config.wal_directory):
-                raise StartRefused(f"another process has just initialized {config.data_dir}: start this member again")
-        else:
-            self._discard_blank(self._files)
-        engine = _make_engine(config, environment, self._open_files)
-        if joining is not None and config.force_new_cluster:  # or the next restart would leave the cluster again
-            write_note(config, filesystem)
-        clear_mark(filesystem, config.data_dir)
-        directory_id = self._assign_id()
-        wal, contents, snapshot = _make_log(config, environment, joining)
-        self._open_files.callback(wal.close)
-        return _Files(wal, contents, snapshot, self._load(engine), directory_id)
-
-    def _recover(self, start: Action | Joining) -> Recovered:
-        config, environment, log = self._config, self._environment, self._environment.log
-        joining = start if isinstance(start, Joining) else None
-        is_created = start not in (Action.RESTART, Action.FORCE)
-        files = self._create(joining) if is_created else self._files
-        assert files is not None, f"{start} needs a directory with a WAL"
-        wal, contents, snapshot, machine, directory_id = files
-        member_id, cluster_id, has_joined = msgpack.unpackb(contents.metadata)
-        identity_index = 0 if is_created else self._identity_index
-        if not (has_joined or contents.hard_state.term or contents.entries or snapshot.index):
-            contents = _write_first_entries(wal, contents, _first_members(config, cluster_id))
-            identity_index = contents.hard_state.commit
-        known = _known_members(contents, joining, has_joined=has_joined)
-        if start is Action.FORCE:
-            origin = draw_id(environment.secrets)
-            contents = remove_others(
-                wal,
-                contents,
-                config=config,
-                machine=machine,
-                member_id=member_id,
-                directory_id=directory_id,
-                origin=origin,
-                log=log,
-            )
-            write_note(config, self._filesystem)
-            clear_mark(self._filesystem, config.data_dir)
-            known, identity_index = (), contents.hard_state.commit
-        hard_state, raft_log = _log_of(contents, snapshot, machine)
-        _tidy(environment, self._snapshot_files)
-        log.info(
-            "created a new member" if is_created else "recovered member",
-            data_dir=str(config.data_dir),
-            member_id=f"{member_id:x}",
-            cluster_id=f"{cluster_id:x}",
-            directory_id=f"{directory_id:x}",
-            applied_index=machine.applied.index,
-            revision=machine.store.revision,
-        )
-        return Recovered(
-            member_id=member_id,
-            cluster_id=cluster_id,
-            directory_id=directory_id,
-            has_joined=has_joined,
-            initial_peers=_peers_of(known, member_id),
-            joins_as_learner=joining is not None and joining.own.is_learner,
-            identity_index=identity_index,
-            wal=wal,
-            raft_log=raft_log,
-            hard_state=hard_state,
-            snapshot=snapshot,
-            snapshot_files=self._snapshot_files,
-            machine=machine,
-        )
-
-
-@contextmanager
-def _explained(config: MemberConfig) -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        raise unusable_directory(config, error) from error
-    except (DirectoryInUse, DiskFailure, EngineDamage, MalformedContext, MalformedProposal, WalDamage) as error:
-        raise StartRefused(str(error)) from error
-
-
-def _last_index(files: _Files) -> int:
-    return files.contents.entries[-1].index if files.contents.entries else files.snapshot.index
-
-
-def unusable_directory(config: MemberConfig, error: OSError) -> StartRefused:
-    """Explain a file system error during startup."""
-    hint = "choose a --data-dir that this user can create and write to"
-    if isinstance(error, PermissionError):
-        hint += f"; {how_to_grant_access()}"
-    elif error.errno == errno.EIO:
-        hint = "check the disk"
-    elif remedy := how_to_fix(error.errno, Path(error.filename or config.data_dir / "member")):
-        hint = f"{hint}, or {remedy}" if error.errno == errno.EROFS else remedy
-    path = error.filename or config.data_dir
-    return StartRefused(f"{path} cannot be used to store data: {error.strerror or error}; {hint}")
-
-
-def _known_members(contents: WalContents, joining: Joining | None, *, has_joined: bool) -> Sequence[Member]:
-    """Return the members known before replay, from `joining` or the log's bootstrap entries.
-
-    A member that joined in an earlier run gets an empty list, because its log may start with an obsolete membership.
-    """
-    if joining is not None:
-        return joining.members
-    first = takewhile(_names_first_member, () if has_joined else contents.entries)
-    return [_member_named_by(entry) for entry in first]
-
-
-def _member_named_by(entry: Entry) -> Member:
-    return decode_member_context(decode_conf_change(entry.data).context).member
-
-
-def _names_first_member(entry: Entry) -> bool:
-    return entry.term == BOOTSTRAP_TERM and entry.type is EntryType.CONF_CHANGE
-
-
-def _peers_of(members: Sequence[Member], member_id: int) -> tuple[PeerInfo, ...]:
-    return tuple(PeerInfo(one.id, one.peer_urls) for one in members if one.id != member_id)
+from trioetcd.storage.wal import WalContents, WalDamage, WalSnapshot, WriteAheadLog, read_markers
 
 
 def encode_identity(member_id: int, cluster_id: int, *, has_joined: bool = False) -> bytes:
@@ -356,7 +33,7 @@ def encode_identity(member_id: int, cluster_id: int, *, has_joined: bool = False
     return packed
 
 
-def _make_engine(config: MemberConfig, environment: Environment, stack: ExitStack) -> Engine:
+def make_engine(config: MemberConfig, environment: Environment, stack: ExitStack) -> Engine:
     """Open an empty engine for a member without a WAL. Raise `StartRefused` rather than discard existing data."""
     engine = environment.engine_folder.open(create=True)
     applied = StateMachine.open(engine=engine).applied
@@ -370,7 +47,7 @@ def _make_engine(config: MemberConfig, environment: Environment, stack: ExitStac
     return engine
 
 
-def _make_log(
+def make_log(
     config: MemberConfig, environment: Environment, joining: Joining | None
 ) -> tuple[WriteAheadLog, WalContents, SnapshotMetadata]:
     if joining is None:
@@ -387,7 +64,7 @@ def _make_log(
     return wal, WalContents(metadata, HardState(), []), SnapshotMetadata()
 
 
-def _first_members(config: MemberConfig, cluster_id: int) -> Sequence[Member]:
+def first_members(config: MemberConfig, cluster_id: int) -> Sequence[Member]:
     """Return the initial members, checking that the flags have not changed since an interrupted first start."""
     members = initial_members(config)
     if compute_cluster_id([one.id for one in members]) != cluster_id:
@@ -399,7 +76,7 @@ def _first_members(config: MemberConfig, cluster_id: int) -> Sequence[Member]:
     return members
 
 
-def _write_first_entries(wal: WriteAheadLog, contents: WalContents, members: Sequence[Member]) -> WalContents:
+def write_first_entries(wal: WriteAheadLog, contents: WalContents, members: Sequence[Member]) -> WalContents:
     """Write the bootstrap entries: one committed configuration change per member, identical on all members."""
     entries = []
     for index, member in enumerate(members, 1):
@@ -411,7 +88,7 @@ def _write_first_entries(wal: WriteAheadLog, contents: WalContents, members: Seq
     return contents._replace(hard_state=hard_state, entries=entries)
 
 
-def _open_log(
+def open_log(
     config: MemberConfig, environment: Environment, snapshot_files: SnapshotFiles
 ) -> tuple[WriteAheadLog, WalContents, SnapshotMetadata]:
     markers = read_markers(environment.filesystem, config.wal_directory)
@@ -442,7 +119,7 @@ def _log_found(log: Logger, contents: WalContents, snapshot: SnapshotMetadata) -
     )
 
 
-def _open_engine(environment: Environment, snapshot: SnapshotMetadata) -> Engine:
+def open_engine(environment: Environment, snapshot: SnapshotMetadata) -> Engine:
     """Open the engine, first completing any snapshot installation that a crash interrupted."""
     folder = environment.engine_folder
     if folder.has_received(snapshot.index):
@@ -451,7 +128,7 @@ def _open_engine(environment: Environment, snapshot: SnapshotMetadata) -> Engine
     return folder.open(create=False)
 
 
-def _tidy(environment: Environment, snapshot_files: SnapshotFiles) -> None:
+def tidy(environment: Environment, snapshot_files: SnapshotFiles) -> None:
     """Clean up unused files. Call this only after recovery has succeeded."""
     for path in snapshot_files.damaged:
         environment.log.warning("skipped a damaged snapshot file and recovered from the WAL", file=str(path))
@@ -460,9 +137,7 @@ def _tidy(environment: Environment, snapshot_files: SnapshotFiles) -> None:
     environment.engine_folder.discard_received()
 
 
-def _log_of(
-    contents: WalContents, snapshot: SnapshotMetadata, machine: StateMachine
-) -> tuple[HardState, MemoryStorage]:
+def log_of(contents: WalContents, snapshot: SnapshotMetadata, machine: StateMachine) -> tuple[HardState, MemoryStorage]:
     """Build the core's log storage. Applied entries count as committed even if the saved commit index is lower."""
     applied = machine.applied
     hard_state = contents.hard_state._replace(commit=max(contents.hard_state.commit, applied.index))
@@ -471,7 +146,7 @@ def _log_of(
     return hard_state, MemoryStorage(hard_state=hard_state, snapshot=Snapshot(start), entries=contents.entries)
 
 
-def _check_position(
+def check_position(
     config: MemberConfig, contents: WalContents, snapshot: SnapshotMetadata, machine: StateMachine
 ) -> None:
     """Raise `StartRefused` unless the WAL covers the database's applied index."""

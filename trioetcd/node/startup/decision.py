@@ -26,7 +26,7 @@ from typing import NamedTuple
 from trioetcd.config import MemberConfig, StartRefused, how_to_replace
 from trioetcd.node.standing.rules import difference, is_misplaced, judge_start, occupied, stops_force
 from trioetcd.node.standing.statement import Program, Statement
-from trioetcd.node.startup.force_new_cluster import has_moved, note_path
+from trioetcd.node.startup.force_new_cluster import has_moved
 from trioetcd.node.startup.initial_cluster import initial_members, own_member
 from trioetcd.node.startup.joining import (
     ClusterMismatch,
@@ -161,8 +161,8 @@ def _refuse_force(config: MemberConfig, serving: Statement) -> Refusal:
     message = (
         f"--force-new-cluster would create a second cluster, because {serving.label} has a quorum. Remove the flag to "
         "restart as before. To force this member anyway, stop the other members, run "
-        f"`{shlex.join(['rm', str(note_path(config))])}`, and start it again. To force a copy for a test, run that "
-        "command and give it new --listen-peer-urls and --initial-advertise-peer-urls"
+        f"`{shlex.join(['rm', str(config.layout.force_note)])}`, and start it again. To force a copy for a test, "
+        "run that command and give it new --listen-peer-urls and --initial-advertise-peer-urls"
     )
     return Refusal(message, spends_force=True)
 

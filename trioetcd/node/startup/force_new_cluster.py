@@ -14,8 +14,6 @@ A marker file records that it was used, and starting without the flag deletes th
 from __future__ import annotations
 
 from collections.abc import Sequence
-from pathlib import Path
-from typing import Final
 
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import Logger
@@ -31,12 +29,6 @@ from trioetcd.storage.members import Member, encode_member_context
 from trioetcd.storage.requests import Proposal, RaftRequest, encode_proposal
 from trioetcd.storage.wal import WalContents, WriteAheadLog
 
-NOTE: Final = "forced-new-cluster"
-
-
-def note_path(config: MemberConfig) -> Path:
-    return config.data_dir / "member" / NOTE
-
 
 def has_moved(config: MemberConfig, members: Sequence[Member]) -> bool:
     """Return whether the flags give this member an address that no member had, as for a copy in a test."""
@@ -46,7 +38,7 @@ def has_moved(config: MemberConfig, members: Sequence[Member]) -> bool:
 
 def must_remove_others(config: MemberConfig, filesystem: FileSystem, log: Logger) -> bool:
     """Return whether `--force-new-cluster` takes effect now. Delete the marker if the flag is no longer set."""
-    note = note_path(config)
+    note = config.layout.force_note
     if not filesystem.exists(note):
         return config.force_new_cluster
     if config.force_new_cluster:
@@ -63,7 +55,7 @@ def must_remove_others(config: MemberConfig, filesystem: FileSystem, log: Logger
 
 def write_note(config: MemberConfig, filesystem: FileSystem) -> None:
     """Write the marker file. Call this after the other members have been removed, or before joining a cluster."""
-    if not filesystem.exists(note := note_path(config)):
+    if not filesystem.exists(note := config.layout.force_note):
         filesystem.create(note).close()
     filesystem.sync_directory(note.parent)
 

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import msgpack
 
 from trioetcd.config import StartRefused
+from trioetcd.config.layout import Layout
 from trioetcd.log import Logger
 from trioetcd.node.standing.rules import difference
 from trioetcd.node.standing.statement import Statement
@@ -91,7 +92,7 @@ class StoppedMember:
 
     def __init__(self, *, data_dir: Path, wal_dir: Path | None, filesystem: FileSystem, log: Logger) -> None:
         self.data_dir = data_dir
-        self._wal_dir = wal_dir or data_dir / "member" / "wal"
+        self._wal_dir = Layout(data_dir, wal_dir).wal
         self._filesystem = filesystem
         self._log = log
 
@@ -116,7 +117,7 @@ class StoppedMember:
         """Read and verify the WAL. May raise `WalDamage`."""
         check_not_truncated_by_etcd(self._filesystem, self._wal_dir)
         markers = read_markers(self._filesystem, self._wal_dir)
-        snapshots = SnapshotFiles(fs=self._filesystem, directory=self.data_dir / "member" / "snap")
+        snapshots = SnapshotFiles(fs=self._filesystem, directory=Layout(self.data_dir).snapshots)
         newest = snapshots.load_newest(markers)
         start = WalSnapshot() if newest is None else WalSnapshot(newest.index, newest.term, newest.conf_state)
         contents, _, _ = read_log(self._filesystem, self._wal_dir, start)
@@ -137,7 +138,7 @@ class StoppedMember:
 
         With `log`, this is the database that the next start would use, which may be a snapshot that is being installed.
         """
-        path = self.data_dir / "member" / "db"
+        path = Layout(self.data_dir).database
         if log is not None and self._filesystem.exists(
             (received := received_path(path.parent, log.start.index)) / CURRENT
         ):
@@ -165,7 +166,7 @@ class StoppedMember:
         """
         with ExitStack() as stack:
             database = _finding("database", lambda: self._check_database([]))
-            engine = stack.enter_context(open_copy(self.data_dir / "member" / "db", is_empty=bool(database.fault)))
+            engine = stack.enter_context(open_copy(Layout(self.data_dir).database, is_empty=bool(database.fault)))
             machine = StateMachine.open(engine=engine)
             log = SalvagedLog(self._filesystem, self._wal_dir, after=machine.applied.index)
             _replay(machine, log)

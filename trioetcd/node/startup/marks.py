@@ -1,9 +1,7 @@
 """Two small files that bind a member to its data directory. Earlier releases ignore both.
 
-    member/id         the directory's random ID, as 16 hexadecimal digits; drawn anew with every new WAL
-    member/stopped    why the directory may not serve again: the log's last index, a newline, and the reason
-
-They are inside `member` because restore scripts move only that directory.
+member/id         the directory's random ID, as 16 hexadecimal digits; drawn anew with every new WAL
+member/stopped    why the directory may not serve again: the log's last index, a newline, and the reason
 """
 
 from __future__ import annotations
@@ -14,26 +12,25 @@ from pathlib import Path
 from typing import Final
 
 from trioetcd.config import MemberConfig, how_to_replace
+from trioetcd.config.layout import Layout
 from trioetcd.storage.filesystem import FileSystem, read_file, replace_file
 
-_ID: Final = "id"
-_STOPPED: Final = "stopped"
 _BYTES_MAX: Final = 4096
 
 
 def read_directory_id(filesystem: FileSystem, data_dir: Path) -> int:
     """Return the ID, or 0 if an earlier release created the directory or the file is damaged."""
-    text = _read(filesystem, data_dir / "member" / _ID) or ""
+    text = _read(filesystem, Layout(data_dir).directory_id) or ""
     return int(text, 16) if re.fullmatch(r"[0-9a-f]{16}\s*", text) else 0
 
 
 def write_directory_id(filesystem: FileSystem, data_dir: Path, directory_id: int) -> None:
-    replace_file(filesystem, data_dir / "member" / _ID, b"%016x\n" % directory_id)
+    replace_file(filesystem, Layout(data_dir).directory_id, b"%016x\n" % directory_id)
 
 
 def read_mark(filesystem: FileSystem, data_dir: Path, last_index: int) -> str | None:
     """Return the reason of the mark, if any. It is void once the log has grown, as under an earlier release."""
-    path = data_dir / "member" / _STOPPED
+    path = Layout(data_dir).stop_mark
     if (text := _read(filesystem, path)) is None:
         return None
     index, _, reason = text.partition("\n")
@@ -43,11 +40,11 @@ def read_mark(filesystem: FileSystem, data_dir: Path, last_index: int) -> str | 
 
 
 def write_mark(filesystem: FileSystem, data_dir: Path, last_index: int, reason: str) -> None:
-    replace_file(filesystem, data_dir / "member" / _STOPPED, f"{last_index}\n{reason}\n".encode())
+    replace_file(filesystem, Layout(data_dir).stop_mark, f"{last_index}\n{reason}\n".encode())
 
 
 def clear_mark(filesystem: FileSystem, data_dir: Path) -> None:
-    if filesystem.exists(path := data_dir / "member" / _STOPPED):
+    if filesystem.exists(path := Layout(data_dir).stop_mark):
         filesystem.unlink(path)
         filesystem.sync_directory(path.parent)
 

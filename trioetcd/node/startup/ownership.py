@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from trioetcd.config import StartRefused
+from trioetcd.config.layout import MEMBER, Layout
 from trioetcd.log import Logger
 from trioetcd.storage.filesystem import LOCK_FILE, TEMPORARY_SUFFIX, FileSystem, read_file, replace_file
 
@@ -54,7 +55,7 @@ def check_owner(filesystem: FileSystem, data_dir: Path, log: Logger) -> None:
         hint = "; 'trioetcd utl import' can import it" if owner == "etcd" else ""
         raise StartRefused(f"{data_dir} is the data directory of {owner}: give this member another --data-dir{hint}")
     names = set(filesystem.list_directory(data_dir)) - _PART_OF_A_VOLUME
-    if foreign := sorted(names - {LOCK_FILE, CERTIFICATES, "member", UNFINISHED_OWNER_FILE}):
+    if foreign := sorted(names - {LOCK_FILE, CERTIFICATES, MEMBER, UNFINISHED_OWNER_FILE}):
         log.warning(
             "the data directory contains files that are not trioetcd's; ignoring them",
             count=len(foreign),
@@ -67,9 +68,9 @@ def owner_of(filesystem: FileSystem, data_dir: Path) -> str | None:
     names = set(filesystem.list_directory(data_dir))
     if needs_conversion(filesystem, data_dir):
         return "etcd"
-    if OWNER_FILE in names or filesystem.exists(data_dir / "member" / "db"):  # restore scripts move only `member`
+    if OWNER_FILE in names or filesystem.exists(Layout(data_dir).database):  # restore scripts move only `member`
         return OWN_NAME
-    if "proxy" in names or any(filesystem.exists(data_dir / "member" / name) for name in ("snap", "wal")):
+    if "proxy" in names or any(map(filesystem.exists, (Layout(data_dir).snapshots, Layout(data_dir).wal))):
         return "etcd"
     return next((owner for name, owner in _DATA_OF_OTHERS.items() if name in names), None)
 
@@ -79,16 +80,16 @@ def needs_conversion(filesystem: FileSystem, data_dir: Path) -> bool:
 
     The format file does not decide this, because restore scripts often replace only `member`.
     """
-    member = data_dir / "member"
+    member = Layout(data_dir).member
     return filesystem.exists(data_dir / CONVERTED) or (
-        filesystem.exists(member / "snap" / "db")
+        filesystem.exists(Layout(data_dir).snapshots / "db")
         and not any(name.startswith("db") for name in filesystem.list_directory(member))
     )
 
 
 def lock_out_etcd(filesystem: FileSystem, data_dir: Path) -> None:
     """Keep etcd from starting on this directory. It would mistake our WAL for a damaged one and truncate it."""
-    filesystem.make_directory(data_dir / "member")
+    filesystem.make_directory(Layout(data_dir).member)
     filesystem.make_directory(data_dir / ETCD_GUARD)
 
 
