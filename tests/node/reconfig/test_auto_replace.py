@@ -9,7 +9,7 @@ from itertools import count
 import pytest
 import trio
 
-from tests.harness.mistakes import at_address
+from tests.harness.mistakes import at_address, try_start
 from tests.node.remedies import (
     WITNESS,
     assert_is_voter,
@@ -140,6 +140,34 @@ async def test_a_member_whose_usual_command_is_join_replaces_itself(autojump_clo
     async with healing_cluster() as cluster:
         await lose_disk(member := follower(cluster))
         await join(cluster, member, cluster.leader())
+
+
+@pytest.mark.parametrize("second", ["intact", "lagging"])
+async def test_an_empty_member_that_boots_first_after_a_power_failure_replaces_itself(autojump_clock, second):
+    """It finds no peer, so it writes bootstrap entries. Only the intact member has the last acknowledged write."""
+
+    async def restart_on_exit():
+        while True:
+            await try_start(member)
+            await member.wait_ended()
+            await trio.sleep(1)
+
+    async with healing_cluster() as cluster, trio.open_nursery() as nursery:
+        member = cluster.leader()
+        former, (intact, lagging) = member.id, cluster.others(member)
+        await lagging.kill()
+        await member.client.put("acknowledged", "by two members")
+        await intact.kill()
+        await lose_disk(member)
+        nursery.start_soon(restart_on_exit)
+        for one in (intact, lagging) if second == "intact" else (lagging, intact):
+            await trio.sleep(10)
+            await one.start()
+        await wait_healed(cluster)
+        await cluster.wait_converged()
+        assert member.id != former
+        assert await member.client.get_value("acknowledged") == b"by two members"
+        nursery.cancel_scope.cancel()
 
 
 async def test_no_credentials_are_needed(autojump_clock):
