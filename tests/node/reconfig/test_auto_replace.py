@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
+from functools import partial
 from itertools import count
 
 import pytest
 import trio
 
-from tests.harness.mistakes import at_address, try_start
+from tests.harness.mistakes import at_address, failure_of, try_start
 from tests.node.remedies import (
     WITNESS,
     assert_is_voter,
@@ -66,12 +67,15 @@ async def wait_healed(cluster):
     await cluster.wait_for(is_healed, "every member to be a voter", timeout_seconds=120)
 
 
-async def supervise(member):
-    """Restart a member that was killed. It must not exit for any other reason."""
+async def supervise(member, *, may_boot_alone=False):
+    """Restart a member that was killed. An empty member that found no peer may also exit when it meets them."""
     while True:
         if member.is_down:
-            await member.start()
+            await try_start(member)
         await member.wait_ended()
+        if (failure := failure_of(member)) is not None:
+            assert may_boot_alone, failure
+            assert "has run before on another data directory" in str(failure)
         await trio.sleep(0.5)
 
 
@@ -145,13 +149,6 @@ async def test_a_member_whose_usual_command_is_join_replaces_itself(autojump_clo
 @pytest.mark.parametrize("second", ["intact", "lagging"])
 async def test_an_empty_member_that_boots_first_after_a_power_failure_replaces_itself(autojump_clock, second):
     """It finds no peer, so it writes bootstrap entries. Only the intact member has the last acknowledged write."""
-
-    async def restart_on_exit():
-        while True:
-            await try_start(member)
-            await member.wait_ended()
-            await trio.sleep(1)
-
     async with healing_cluster() as cluster, trio.open_nursery() as nursery:
         member = cluster.leader()
         former, (intact, lagging) = member.id, cluster.others(member)
@@ -159,7 +156,7 @@ async def test_an_empty_member_that_boots_first_after_a_power_failure_replaces_i
         await member.client.put("acknowledged", "by two members")
         await intact.kill()
         await lose_disk(member)
-        nursery.start_soon(restart_on_exit)
+        nursery.start_soon(partial(supervise, member, may_boot_alone=True))
         for one in (intact, lagging) if second == "intact" else (lagging, intact):
             await trio.sleep(10)
             await one.start()
@@ -309,7 +306,7 @@ async def replace_with_fault(cluster, monkeypatch, fault, number):
     steps.number, steps.interrupt, steps.first_index = number, interrupt, leader.parts.machine.applied.index
     async with supervised_under_writes(cluster) as nursery:
         for one in cluster.members:
-            nursery.start_soon(supervise, one)
+            nursery.start_soon(partial(supervise, one, may_boot_alone=one is member and fault == "all are killed"))
         await wait_healed(cluster)
         await trio.sleep(0.01)
         steps.number, taken = -1, [*steps.taken]
