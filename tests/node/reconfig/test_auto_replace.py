@@ -23,7 +23,7 @@ from tests.node.remedies import (
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.client import EtcdError
-from trioetcd.config import StartRefused
+from trioetcd.config import InitialMember, StartRefused
 from trioetcd.peer.errors import PeerRefused
 from trioetcd.peer.replacement import ReplacementClient
 from trioetcd.peer.requests import send
@@ -165,6 +165,18 @@ async def test_an_empty_member_that_boots_first_after_a_power_failure_replaces_i
         assert member.id != former
         assert await member.client.get_value("acknowledged") == b"by two members"
         nursery.cancel_scope.cancel()
+
+
+async def test_a_founder_replaces_itself_once_it_lists_the_members_that_joined(autojump_clock):
+    async with healing_cluster(1) as cluster:
+        (founder,) = cluster.members
+        for _ in range(2):
+            await cluster.promote_member(await cluster.add_member(is_learner=True))
+        await lose_disk(founder)
+        everyone = tuple(InitialMember(one.name, one.config.initial_advertise_peer_urls) for one in cluster.members)
+        founder.config = replace(founder.config, initial_cluster=everyone)
+        await founder.start()
+        await assert_is_voter(cluster, founder)
 
 
 async def test_no_credentials_are_needed(autojump_clock):
