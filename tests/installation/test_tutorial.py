@@ -110,6 +110,8 @@ def replace_a_host(reader: Session, steps: Iterator[str]) -> None:
     assert [row["ENDPOINT"] for row in rows(output)] == [f"https://{ADDRESSES[n]}:2379" for n in (0, 1, 3)]
     assert output.endswith(PROGRAM_OUTPUT)
     reader.run(next(steps))
+    # Neither environment file lists the current members.
+    reader.run("for HOST in $HOST3 $HOST1; do ssh $HOST sudo systemctl restart trioetcd </dev/null; done")
     members = reader.run("trioetcd member list")
     assert sorted(re.findall(r", started, (.+?), .*, false\n", members)) == [ADDRESSES[n] for n in (0, 1, 3)]
     assert ADDRESSES[2] not in members + reader.run("cat /etc/default/trioetcd-backup /etc/prometheus/prometheus.yml")
