@@ -55,8 +55,8 @@ ELECTION = "jobs/scheduler"  # under the name of a queue, which must leave it al
 TTL = 12
 OPERATION_SECONDS = 12.0
 CANCELLED_SHARE, CANCEL_SECONDS_MAX = 0.1, 0.02
-OVERRUN_SECONDS_MAX = 12.0
-"""Cleanup takes at most 4 s, and the rest allows for a busy machine. A wait that ignores its timeout takes 30 s."""
+OVERRUN_SECONDS_MAX = 3.0
+"""An operation waits at most twice for half a second of cleanup. The rest allows for a busy machine."""
 SHUTDOWN_TTL = 3600  # of the leases that only a clean shutdown removes
 OUTAGES = (Unavailable, DeadlineExceeded, TimeoutError, LeaseLost, LeaseNotFound)
 
@@ -82,7 +82,7 @@ class History:
         self.stored: list[bytes] = []
         self.started: list[bytes] = []  # by `work`
         self.removed: list[bytes] = []
-        self.failed_gets: list[BaseException] = []
+        self.doubts: list[str] = []  # the warnings that a `get` may have lost an item
         self.events: dict[str, list[m.Event]] = defaultdict(list)
         self.observed: dict[str, list[int]] = defaultdict(list)
         self.mirrored: dict[str, dict[bytes, bytes]] = {}
@@ -241,14 +241,7 @@ class Program:
 
     async def _get(self, client: Any, random: Random) -> None:
         await self._put(client, "mails")
-        started_at = time.monotonic()
-        try:
-            self._history.removed.append(await client.queue("mails").get())
-        except BaseException as error:
-            is_cancelled = isinstance(error, TimeoutError) or not isinstance(error, Exception)
-            if not is_cancelled or time.monotonic() - started_at >= 2:  # a prompt cancellation loses nothing
-                self._history.failed_gets.append(error)
-            raise
+        self._history.removed.append(await client.queue("mails").get())
 
     async def _work(self, client: Any, random: Random) -> None:
         await self._put(client, "jobs")
@@ -388,7 +381,7 @@ def check_queues(history: History) -> None:
     )
     lost = set(history.stored) - {*history.removed, *history.started}
     assert [item for item in lost if item.startswith(b"jobs")] == [], "Queue.work() lost items"
-    assert len(lost) <= len(history.failed_gets), "more queue items were lost than there were failed Queue.get() calls"
+    assert len(lost) <= len(history.doubts), "Queue.get() lost an item without a warning"
 
 
 def check_streams(history: History, final: dict[bytes, m.KeyValue]) -> None:

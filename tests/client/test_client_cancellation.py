@@ -16,7 +16,7 @@ from trioetcd.testing.simulation import simulate
 from trioetcd.testing.virtual import VirtualEtcd
 
 IS_CLIENT = ContextVar("is_client", default=False)
-STALL_SECONDS = 1.5
+STALL_SECONDS = 3.0
 """Longer than a cancelled caller waits for a response."""
 WITH_CLEANUP = ["Queue.get", "Queue.work", "NamedLock.acquire", "NamedLock.release", "Client.register"]
 
@@ -61,7 +61,7 @@ async def cancel_at(steps, case, etcd, nursery, *, stalls):
         finally:
             trio.lowlevel.remove_instrument(countdown)
     if cancelled_at and not results:
-        assert trio.current_time() - cancelled_at[0] <= (2 if stalls else 0.1)
+        assert trio.current_time() - cancelled_at[0] <= (0.51 if stalls else 0.1)
     with trio.fail_after(30):
         await case.check(results)
     return bool(cancelled_at)

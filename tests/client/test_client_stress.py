@@ -112,7 +112,9 @@ async def forking(endpoints: list[str], seed: int) -> AsyncIterator[None]:
             await process.stdout.aclose()
 
 
-async def run_programs(servers: list[Server], relays: Relays, seed: int, hosts: dict[str, Host]) -> None:
+async def run_programs(
+    servers: list[Server], relays: Relays, seed: int, hosts: dict[str, Host], caplog: pytest.LogCaptureFixture
+) -> None:
     endpoints, history = [server.client_url for server in servers], stress.History()
     programs = [stress.Program(name, host, endpoints, history, seed) for name, host in hosts.items()]
 
@@ -139,20 +141,22 @@ async def run_programs(servers: list[Server], relays: Relays, seed: int, hosts: 
     assert not nursery.cancel_scope.cancelled_caught, (
         "timed out waiting for the watch, mirror and election observer clients to see the final write"
     )
+    history.doubts = [message for message in caplog.messages if "may have lost" in message]
     await in_thread(with_client, stress.check, history, hosts)
     print(f"{len(history.completed)} operations, {len(history.totals)} totals, {len(history.stored)} items")  # noqa: T201
+    print("longest overruns:", {name: round(max(host.overruns), 2) for name, host in hosts.items()})  # noqa: T201
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("TRIOETCD_STRESS_SEEDS", "1"))))
 @pytest.mark.parametrize("kind", ["trioetcd", "newest-etcd"])
 def test_concurrency_recipes_stay_correct_when_leaders_are_killed_or_partitioned(
-    kind: str, seed: int, tmp_path: Path
+    kind: str, seed: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     servers = cluster_of(kind, tmp_path, count=3)
     relays = Relays(servers)
     gc.freeze()  # makes the workers' collections cheap
     try:
         with relays.running(), running(*servers), ThreadPoolExecutor(stress.WORKERS) as pool:
-            trio.run(run_programs, servers, relays, seed, hosts(pool))
+            trio.run(run_programs, servers, relays, seed, hosts(pool), caplog)
     finally:
         gc.unfreeze()

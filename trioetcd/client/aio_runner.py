@@ -32,6 +32,8 @@ class Runner(BaseRunner):
 
     def __init__(self, thread: TrioThread) -> None:
         super().__init__(Handle(thread))
+        self.deferrals = 0
+        """The cancellations that `run` has deferred, and that the loop has not yet delivered."""
 
     async def run(self, function: Callable[[], Awaitable[T]], undo: Callable[[T], object] | None = None) -> T:
         """Return the function's result. Cancelling the caller cancels the function and waits for it to exit.
@@ -57,7 +59,12 @@ class Runner(BaseRunner):
             if undo is not None or work.result.is_cancelled or (work.result.error is not None and is_interrupted):
                 raise cancellations[-1] from None
             _defer(cancellations)
+            self.deferrals += 1
+            asyncio.get_running_loop().call_soon(self._count_delivery)
         return work.result.get()
+
+    def _count_delivery(self) -> None:
+        self.deferrals -= 1
 
     @asynccontextmanager
     async def hold(
@@ -257,10 +264,10 @@ class Items(Stream[Runner, T], AsyncIterator[T]):
 
     async def __anext__(self) -> T:
         while True:
-            if _current_task().cancelling():
+            if self.runner.deferrals:  # finding the current task would cost as much as the item
                 await _deliver_cancellation()
             try:
-                return self._take_item()
+                return self._take(self._next_nowait, self._ends_with)
             except trio.WouldBlock:
                 pass
             await self.runner.run(self._inner.wait_ready, _ignore)

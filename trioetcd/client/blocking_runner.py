@@ -283,7 +283,7 @@ class Items(Stream[Runner, T], Iterator[T]):
         try:
             while True:
                 try:
-                    return self._take_item()
+                    return self._take(self._next_nowait, self._ends_with)
                 except trio.WouldBlock:
                     pass
                 self.runner.run(self._inner.wait_ready)

@@ -160,14 +160,10 @@ class Stream(Facade[RunnerT, Any], Generic[RunnerT, T]):
         self._ends_with = None if isinstance(inner.value, core.Snapshot) else inner.block  # a snapshot raises instead
         self._buffer_lock = threading.RLock()  # taking a revision or a response takes several steps
 
-    def _take_item(self) -> T:
-        if self._ends_with is not None and self._ends_with.result.has_value:
-            self._handle.current(may_recreate=False)
-            raise StopAsyncIteration  # the block has exited, and the Trio thread may have stopped too
-        return self._take(self._next_nowait)
-
-    def _take(self, take: Callable[[], R]) -> R:
+    def _take(self, take: Callable[[], R], ends_with: Block[Any] | None = None) -> R:
         self._handle.current(may_recreate=False)
+        if ends_with is not None and ends_with.result.has_value:
+            raise StopAsyncIteration  # the block has exited, and the Trio thread may have stopped too
         for entry in _ENTRIES.get():  # finding out which of them enclose the caller costs more than an item
             if (block := entry.block) is not None and block.may_have_ended():
                 self.runner.check_blocks()

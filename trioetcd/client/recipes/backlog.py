@@ -143,6 +143,8 @@ class _Changes:
 
 async def _together(reads: Sequence[Callable[[], Awaitable[m.RangeResponse]]]) -> list[m.RangeResponse]:
     """Run reads concurrently, and return their responses in order."""
+    if len(reads) == 1:
+        return [await reads[0]()]
     responses: dict[int, m.RangeResponse] = {}
     done = trio.Event()
 

@@ -52,6 +52,9 @@ class Place(NamedTuple):
         """A comparison that holds until the key is deleted."""
         return create_revision_of(self.key) == self.revision
 
+    def is_among(self, found: m.RangeResponse) -> bool:
+        return any(pair.key == self.key and pair.create_revision == self.revision for pair in found.kvs)
+
 
 class Ownership:
     """Ownership of a lock, or leadership of an election. It lasts as long as its key, which is attached to `lease`."""
@@ -104,16 +107,18 @@ class KeyQueue:
         waiting. If it is deleted during the block, the lease is abandoned.
         """
         place = await self._enter(self._key_of(lease.id), lease.id, value)
-        while (ahead := await self._ahead_of(place)) is not None:
+        found = await self._repeat(self.candidates)
+        while ahead := [pair for pair in found.kvs if pair.create_revision < place.revision]:
             if trio.current_time() >= deadline:
                 raise LockTimeout(f"the lock {self.name!r} is held by another client")
-            key, seen_at = ahead
             with trio.move_on_at(deadline):
-                await wait_deleted(self._calls, key, seen_at=seen_at)
-        own = await self._repeat(lambda: self._range(m.RangeRequest(key=place.key)))
-        if not own.kvs or own.kvs[0].create_revision != place.revision:
-            raise LeaseLost(f"the key {place.key!r} was deleted while waiting in the queue")
-        async with abandon_if_deleted(self._calls, place.key, seen_at=revision_of(own), lease=lease):
+                await wait_deleted(self._calls, max(ahead, key=_CREATED).key, seen_at=revision_of(found))
+            found = await self._repeat(self.candidates)
+        if not place.is_among(found):  # a reader of a read-write lock is not one of its own candidates
+            found = await self._repeat(lambda: self._range(m.RangeRequest(key=place.key)))
+            if not place.is_among(found):
+                raise LeaseLost(f"the key {place.key!r} was deleted while waiting in the queue")
+        async with abandon_if_deleted(self._calls, place.key, seen_at=revision_of(found), lease=lease):
             yield place
 
     async def write(self, place: Place, value: Value) -> None:
@@ -172,12 +177,6 @@ class KeyQueue:
         found = response.responses[-1].response_range
         assert found is not None, "the last part of both branches is a range"
         return Place(key, found.kvs[0].create_revision, lease)
-
-    async def _ahead_of(self, place: Place) -> tuple[bytes, int] | None:
-        """Return the predecessor's key and the revision at which it was read, or None if `place` is first."""
-        found = await self._repeat(self.candidates)
-        pair = max((pair for pair in found.kvs if pair.create_revision < place.revision), key=_CREATED, default=None)
-        return None if pair is None else (pair.key, revision_of(found))
 
     async def _txn(self, request: m.TxnRequest) -> m.TxnResponse:
         return await self._channel.call(request, m.TxnResponse)

@@ -238,8 +238,8 @@ class Queue(Generic[V]):
         backlog = Backlog(self._calls, self._items, prefixes)
         while True:
             returned = self._returns.count
-            await self._returns.wait(self._full_prefix)
             item, window = await self._choose(backlog)
+            await self._returns.wait(self._full_prefix)
             if self._returns.count != returned:
                 continue
             name = item.key.removeprefix(self._items)

@@ -13,7 +13,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.client.blocks import PATIENCE_SECONDS, Tasks, wait_cleanup
-from trioetcd.client.errors import EtcdError, Unavailable
+from trioetcd.client.errors import DeadlineExceeded, EtcdError, Unavailable
 from trioetcd.client.transport.channel import ClientClosed
 from trioetcd.client.transport.contact import LOGGER
 
@@ -25,15 +25,15 @@ class Returns:
 
     def __init__(self) -> None:
         self.count = 0
-        """Increases whenever an item may be about to return, which outdates every listing that is being read."""
-        self._pending: dict[trio.Event, tuple[bytes, float]] = {}
+        """Increases whenever an item may have returned, which outdates every listing that was read before."""
+        self._pending: dict[trio.Event, bytes] = {}
 
     async def wait(self, queue: bytes) -> None:
-        """Wait for the returning items of a queue. A frozen member delays the other items only briefly."""
-        for done, (name, deadline) in [*self._pending.items()]:
-            if name == queue:
-                with trio.move_on_at(deadline):
-                    await done.wait()
+        """Wait for the returning items of a queue, unless they are stuck at a member other than the caller's."""
+        for done in [done for done, name in self._pending.items() if name == queue]:
+            with trio.move_on_after(PATIENCE_SECONDS):
+                await done.wait()
+            self._pending.pop(done, None)
 
     async def remove(
         self, queue: bytes, tasks: Tasks, transaction: Callable[[], Awaitable[m.TxnResponse]], write: Write
@@ -45,15 +45,15 @@ class Returns:
         async def run() -> None:
             try:
                 outcomes.append(response := await transaction())
-            except Exception as error:  # noqa: BLE001 # raised in the caller, or logged
+            except Exception as error:  # noqa: BLE001 # raised in the caller
                 outcomes.append(error)
-                if is_abandoned:
-                    LOGGER.warning("a cancelled `get` may have lost an item of the queue %r: %r", queue, error)
+                if isinstance(error, Unavailable | DeadlineExceeded):  # a cancelled caller never sees it
+                    LOGGER.warning("`get` may have lost an item of the queue %r: %r", queue, error)
             else:
                 if is_abandoned and response.succeeded:
                     await _put_back(response.responses[0].response_range.kvs[0], write)
             finally:
-                self._pending.pop(done, None)
+                self._settle(done)
 
         await trio.lowlevel.checkpoint_if_cancelled()
         done = tasks.start_cleanup(run)
@@ -79,15 +79,18 @@ class Returns:
             try:
                 await _put_back(item, write)
             finally:
-                self._pending.pop(done, None)
+                self._settle(done)
 
         done = tasks.start_cleanup(run)
         self._expect(queue, done)
 
     def _expect(self, queue: bytes, done: trio.Event) -> None:
         if not done.is_set():
+            self._pending[done] = queue
+
+    def _settle(self, done: trio.Event) -> None:
+        if self._pending.pop(done, None) is not None:
             self.count += 1
-            self._pending[done] = queue, trio.current_time() + PATIENCE_SECONDS
 
 
 async def _put_back(item: m.KeyValue, write: Write) -> None:
