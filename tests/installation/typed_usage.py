@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from dataclasses import dataclass
 from typing import assert_type
 
 from trioetcd import client as core
@@ -101,3 +102,22 @@ async def with_reusable_locks(client: blocking.Client, async_client: aio.Client,
         assert_type(claim.attempt, int)
     with block, client.lock("name") as lock:
         return lock.revision
+
+
+@dataclass
+class Job:
+    name: str
+
+
+async def with_typed_values(client: blocking.Client, async_client: aio.Client, trio_client: core.Client) -> None:
+    assert_type(client.get_value("k"), bytes | None)
+    assert_type(client.get_value("k", value_type=Job), Job | None)
+    assert_type(await async_client.queue("q", value_type=Job).get(), Job)
+    await trio_client.put("k", Job("name"))
+    client.put("k", {"name": "not a record"})  # mistake
+    client.queue("q").put(Job("name"))  # mistake
+    async with async_client.mirror("k", value_type=Job) as jobs, trio_client.mirror("k") as plain:
+        untyped: core.Mirror = plain
+        assert_type((jobs["k"], untyped.get("k")), tuple[Job, bytes | None])
+    with client.queue("q", value_type=Job).claim() as claim:
+        assert_type(claim.value, Job)
