@@ -55,7 +55,8 @@ def parse_arguments(benchmarks: Sequence[tuple[str, str]], arguments: Sequence[s
     lines = WORK_LINES if given["benchmarks"] == ("work",) else LINES
     known = {"benchmarks": names, "lines": lines, "scenarios": SCENARIOS}
     given["lines"] = given["lines"] or (lines if lines is WORK_LINES else STANDARD_LINES)
-    if not {"workloads", "work", "stress", "clients", "load", "maintenance"}.issuperset(given["benchmarks"]):
+    with_revisions = {"workloads", "work", "stress", "clients", "load", "maintenance", "standby"}
+    if not with_revisions.issuperset(given["benchmarks"]):
         known["servers"] = KINDS
     if given["fsync_ms"] and given["benchmarks"] != ("workloads",):
         parser.error("--fsync-ms applies only to the `workloads` benchmark")

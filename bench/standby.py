@@ -1,66 +1,77 @@
 """Measures a standby of etcd over mutual TLS: lag under load, and the write pause when it is promoted.
 
-etcd's peak rate is that of the `update` workload without a standby. etcd's `benchmark` tool then overwrites objects at
-half that rate until the source is fenced. Both clusters share this machine, so compare the achieved and target rates.
+etcd's `benchmark` tool overwrites objects at a fixed rate until the source is fenced. Both clusters share this machine,
+so check that the rate was achieved. With git revisions in `--servers`, each round measures all of them in turn, and
+each revision runs the standby's members and commands. The final hash comparison is kept out of the pause at every
+`--scale`, as it is by default at full size.
 """
 
 from __future__ import annotations
 
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from bench.clusters import QUOTA_FLAG, cluster
-from bench.go_generator import GoGenerator
+from bench.clusters import QUOTA_FLAG, cluster, configure
 from bench.measure import BenchError, Usage, status_bytes
 from bench.options import Options
 from bench.tables import table
 from tests.harness.calls import wait_for
 from tests.harness.certificates import Certificates
 from tests.harness.programs import program
-from tests.harness.servers import REPOSITORY, Server, cluster_of, running
+from tests.harness.servers import REPOSITORY, Server, running
 from trioetcd.api.standby import StandbyRequest
 from trioetcd.client import EtcdError, Tls, blocking
 
 DATA_BYTES = 1_000_000_000
 VALUE_BYTES = 4608  # the mean size in the `update` workload
 STEP_SECONDS_MAX = 900
-TRIOETCD = (sys.executable, "-m", "trioetcd")
+UPDATES_PER_SECOND = 400
 QUOTA = (QUOTA_FLAG,)
 
 
 def measure(options: Options) -> dict[str, Any]:
     members, keys = options.members or 3, max(100, int(DATA_BYTES * options.scale / VALUE_BYTES))
+    runs: dict[str, list[dict[str, float]]] = {kind: [] for kind in options.kinds if kind != "etcd"}
+    if not runs:
+        raise BenchError("etcd cannot be a standby: add trioetcd or a git revision to --servers")
+    for number in range(options.rounds):
+        for kind in list(runs)[:: -1 if number % 2 else 1]:
+            runs[kind].append(measure_once(kind, members, keys, 5 * options.seconds))
+    settings = {"members": members, "data MB": keys * VALUE_BYTES // 10**6, "updates/s": UPDATES_PER_SECOND}
+    return {"settings": settings, "runs": runs}
+
+
+def measure_once(kind: str, members: int, keys: int, seconds: float) -> dict[str, float]:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-standby-")))
         certificates = Certificates(folder)
         tls = [f"--{name.lower()}={path}" for name, path in certificates.variables.items()]
-        rate = round(peak_update_rate(members, certificates, options) / 2)
         _, source = stack.enter_context(cluster("etcd", members, extra=QUOTA, certificates=certificates))
         put = [program("benchmark"), "put", f"--endpoints={urls(source)}", *tls, "--conns=3", "--clients=32"]
         put += [f"--val-size={VALUE_BYTES}", "--key-size=48", f"--key-space-size={keys}"]
         run([*put, "--sequential-keys", f"--total={keys}"])
 
-        standby = cluster_of("trioetcd", folder, count=members, extra=QUOTA)
+        standby = configure(kind, members, folder, QUOTA)
+        trioetcd = standby[0].command[: standby[0].command.index("serve")]
         certificates.secure(standby)
-        run([*TRIOETCD, "snapshot", "save", folder / "snapshot", f"--endpoints={urls(source)}", *tls])
+        run([*trioetcd, "snapshot", "save", folder / "snapshot", f"--endpoints={urls(source)}", *tls])
         for member in standby:
             flags = [flag for flag in member.command if flag.startswith(("--name", "--data-dir", "--initial-"))]
-            run([*TRIOETCD, "standby", "init", folder / "snapshot", *flags])
+            run([*trioetcd, "standby", "init", folder / "snapshot", *flags])
         stack.enter_context(running(*standby))
         client_tls = Tls(ca=certificates.ca, cert=certificates.certificate, key=certificates.key)
-        old, new = (
-            stack.enter_context(blocking.connect(urls(servers).split(","), tls=client_tls))
+        old, new = (  # the pauses between a client's retries would count as part of the write pause
+            stack.enter_context(blocking.connect(urls(servers).split(","), tls=client_tls, retry_seconds=0))
             for servers in (source, standby)
         )
         both = [f"--endpoints={urls(standby)}", f"--source-endpoints={urls(source)}", *tls]
-        replicator = stack.enter_context(started([*TRIOETCD, "standby", "follow", *both]))
+        replicator = stack.enter_context(started([*trioetcd, "standby", "follow", *both]))
         wait_for(
             lambda: new.call(StandbyRequest()).verified_revision or None,
             "a hash check",
@@ -68,29 +79,17 @@ def measure(options: Options) -> dict[str, Any]:
             every=0.5,
         )
 
-        stack.enter_context(started([*put, f"--rate={rate}", f"--total={rate * STEP_SECONDS_MAX}"], quiet=True))
+        load = [*put, f"--rate={UPDATES_PER_SECOND}", f"--total={UPDATES_PER_SECOND * STEP_SECONDS_MAX}"]
+        stack.enter_context(started(load, quiet=True))
         wait_for(lambda: revision(old) > keys + 1 or None, "the load to start", seconds_max=60, every=0.1)
-        figures = {"target updates/s": rate} | measure_lag(old, new, replicator.pid, standby, 5 * options.seconds)
-        promotion = stack.enter_context(started([*TRIOETCD, "standby", "promote", *both, "--fence-source"]))
+        figures = measure_lag(old, new, replicator.pid, standby, seconds)
+        promote = [*trioetcd, "standby", "promote", *both, "--fence-source", "--max-hash-pause=0s"]
+        promotion = stack.enter_context(started(promote))
         figures |= measure_pause(old, new, promotion)
         figures["standby member peak RSS, MB"] = max(status_bytes(one.pid, "VmHWM") for one in standby) / 1e6
         if promotion.wait(STEP_SECONDS_MAX):
             raise BenchError("the promotion failed its final hash check")
-    return {"settings": {"members": members, "data MB": keys * VALUE_BYTES // 10**6}, "figures": figures}
-
-
-def peak_update_rate(members: int, certificates: Certificates, options: Options) -> float:
-    log_path = certificates.ca.with_name("generator.log")
-    with (
-        cluster("etcd", members, extra=QUOTA, certificates=certificates) as (_, servers),
-        closing(
-            GoGenerator(servers, certificates, objects=options.objects, seconds=options.seconds, log_path=log_path)
-        ) as generator,
-    ):
-        generator.prepare("create")
-        generator.run()
-        generator.prepare("update")
-        return generator.run().rate
+    return figures
 
 
 def measure_lag(
@@ -170,5 +169,15 @@ def started(command: Sequence[str | Path], *, quiet: bool = False) -> Iterator[s
 
 
 def page(results: dict[str, Any]) -> str:
-    rows = [(name, f"{value:,.0f}" if value >= 100 else f"{value:.3g}") for name, value in results["figures"].items()]
-    return table(("standby of etcd", ""), rows)
+    runs = results["runs"]
+    names = next(iter(runs.values()))[0]
+    rows = [(name, *(spread([one[name] for one in rounds]) for rounds in runs.values())) for name in names]
+    return table(("standby of etcd: median (range)", *runs), rows)
+
+
+def spread(values: Sequence[float]) -> str:
+    median, low, high = (
+        f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
+        for value in (statistics.median(values), min(values), max(values))
+    )
+    return f"{median} ({low} to {high})"
