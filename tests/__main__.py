@@ -15,6 +15,7 @@ RUNNERS = {
     "starts": ("tests.starts", "every combination of directory states, flags and start orders"),
     "member-mistakes": ("tests.node.startup.test_random_mistakes", "an operator's mistakes with members"),
     "standby-mistakes": ("tests.standby.mistakes", "an operator's mistakes with standbys"),
+    "standby-sequences": ("tests.standby.sequences", "every sequence of up to three standby commands"),
     "backup-mistakes": ("tests.backup.mistakes", "an operator's mistakes with backups"),
     "raft": ("tests.raft.simulate", "the Raft core on its own"),
     "engine": ("tests.storage.model", "the storage stack on real LevelDB"),
