@@ -10,7 +10,7 @@ import shutil
 import signal
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 
 import pytest
@@ -211,9 +211,10 @@ def test_a_standby_reports_lag_and_can_be_promoted_after_the_source_is_lost(page
     with running(*source):
         page.run(f"trioetcd put k v --endpoints {urls(source)}")
         create_standby(page, source, standby)
-        with running(*standby), Connection(standby[0].address) as http:
+        with running(*standby), ExitStack() as stack:
             wait_verified(page)
             source[0].kill()
+            http = stack.enter_context(Connection(standby[0].address))  # an unused connection would be closed
 
             def lag() -> float:
                 metrics = http.request("GET", "/metrics").body.decode()

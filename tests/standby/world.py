@@ -17,6 +17,7 @@ from tests.standby.rig import machine_of, save_snapshot, start_standby
 from trioetcd.api import messages as m
 from trioetcd.client import Client, EtcdError
 from trioetcd.config import Url
+from trioetcd.storage.standby.states import TRANSITIONS
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.disk import CrashMode
 from trioetcd.testing.member import MemoryMember, open_client
@@ -148,7 +149,7 @@ class World:
     def summary(self, included: Collection[str] = FAMILY, names: Sequence[str] = FAMILY) -> str:
         """Describe all that a command can depend on in the `included` clusters, calling each by its place in `names`.
 
-        Revisions, sessions and random IDs are reduced to their relations.
+        Revisions, sessions and random IDs are reduced to their relations, and a phase to the events that it allows.
         """
         machines = {
             name: machine_of(self.clusters[name]) for name in names if name in self.running and name in included
@@ -161,8 +162,16 @@ class World:
             standby, source = machine.standby, self.facts.sources.get(name)
             members = standby.notes.roster.members if standby.notes.roster else ()
             parts += (
-                (names.index(name), standby.state.phase.name, standby.state.is_overtaken),
-                (bool(standby.status.source_id), bool(standby.status.snapshot_chunks)),
+                (
+                    names.index(name),
+                    [event.name for event in TRANSITIONS[standby.state.phase]],
+                    standby.state.is_overtaken,
+                ),
+                (
+                    bool(standby.status.promoted_revision),
+                    bool(standby.status.source_id),
+                    bool(standby.status.snapshot_chunks),
+                ),
                 sorted({hosts[url] for one in members for url in one.clientURLs}),
                 sorted({origins.get(alarm.memberID >> 32, -1) for alarm in machine.alarms.get()}),
                 (source and names.index(source), name in self.facts.warned, keys[name] >= self.facts.acknowledged),
