@@ -19,7 +19,7 @@ import structlog
 
 from tests.starts.cases import SUITES, Case, cases_of
 from tests.starts.limits import is_listed
-from tests.starts.promise import VIOLATIONS, cell_of, verdicts_in
+from tests.starts.promise import VIOLATIONS, Verdict, cell_of, verdicts_in
 from tests.starts.scenario import run_case
 from tests.starts.table import PATH, read_table, write_table
 
@@ -61,12 +61,13 @@ def enumerate_all(pool, suites, every):
 
 
 def compare(pool, suites, every):
-    """Run the cases that have any letter on earlier releases. Those cannot run a suite that needs a new flag."""
+    """Run the cases with an unwanted outcome on earlier releases. Those cannot run a suite that needs a new flag."""
     cells, failures = read_table(), 0
     for suite in suites:
-        if suite.earlier is not None or "auto_replace" in dict(suite.settings):
+        if "auto_replace" in dict(suite.settings):
             continue
-        cases = [case for case in cases_of(suite) if verdicts_in(cells[case])][::every]
+        relevant = set(Verdict) - {Verdict.EXPLICIT} if suite.earlier is None else VIOLATIONS
+        cases = [case for case in cases_of(suite) if verdicts_in(cells[case]) & relevant][::every]
         violations = Counter()
         for case, earlier in zip(cases, pool.map(run_earlier, cases, chunksize=4), strict=True):
             for release, cell in zip(EARLIER, earlier, strict=True):

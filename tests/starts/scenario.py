@@ -10,6 +10,7 @@ Clients write and read after steps 3 and 4 too.
 
 from __future__ import annotations
 
+from collections import Counter
 from contextlib import ExitStack
 from dataclasses import replace
 from unittest.mock import patch
@@ -25,6 +26,7 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.simulation import simulate
 
 SETTLE_SECONDS = 6
+BURSTS_MAX = 60
 REDIAL_SECONDS = 1.0
 """Ten times the real pause, because dialing stopped members would take most of the CPU time."""
 
@@ -80,6 +82,18 @@ class Scenario(Clients):
             await self.members[place].kill()
 
 
+def dropping_storms(inbox):
+    """Earlier releases can repeat a rejected append forever, which would stop virtual time. Drop some messages then."""
+    deliver, counts = inbox.deliver, Counter()
+
+    def deliver_some(self, messages, *, sender):
+        counts[moment := (trio.current_time(), self)] += 1
+        if counts[moment] <= BURSTS_MAX:
+            deliver(self, messages, sender=sender)
+
+    return patch.object(inbox, "deliver", deliver_some)
+
+
 def run_case(case, release=None, log=None):
     """Return what clients saw. With `release`, every member runs that release instead of the current code."""
     releases = tuple("0.5.0" if place == case.suite.earlier else release for place in range(3))
@@ -97,4 +111,6 @@ def run_case(case, release=None, log=None):
         stack.enter_context(running_releases({f"m{place}": one for place, one in enumerate(releases)}))
         for one in set(releases):
             stack.enter_context(patch.object(module_of(one, "peer.stream"), "REDIAL_SECONDS", REDIAL_SECONDS))
+            if one is not None:
+                stack.enter_context(dropping_storms(module_of(one, "peer.inbox").Inbox))
         return simulate(run, seed=0)

@@ -180,7 +180,8 @@ class DataDirectory:
         member_id, cluster_id, has_joined = msgpack.unpackb(contents.metadata)
         if machine.members.is_removed(member_id):
             raise StartRefused(
-                f"member {member_id:x} ({config.name}) has been permanently removed from its cluster: move "
+                # Deployment scripts wait for etcd's exact sentence.
+                f"{member_id:x} ({config.name}): the member has been permanently removed from the cluster: move "
                 f"{config.data_dir} aside (and its --wal-dir, if any), and start it with `trioetcd join` to rejoin"
             )
         check_position(config, contents, snapshot, machine)
