@@ -75,7 +75,8 @@ def remove_others(
 
     The advertised peer URLs replace this member's registered ones, unless they are the default.
     """
-    members, peer_urls = read_log_end(contents, machine).members, chosen_peer_urls(config)
+    end, peer_urls = read_log_end(contents, machine), chosen_peer_urls(config)
+    members = end.members
     if member_id not in {one.id for one in members}:
         raise StartRefused(
             f"member {member_id:x} is missing from the membership in its own log; use --force-new-cluster "
@@ -92,14 +93,14 @@ def remove_others(
     if peer_urls and set(peer_urls) != set(own.peer_urls):
         moved = encode_member_context(own._replace(peer_urls=peer_urls))
         changes.append(ConfChange(ConfChangeType.UPDATE_NODE, own.id, moved))
-    former = () if has_moved(config, members) else members
+    known = {url for one in members for url in one.peer_urls}.union(end.lineage.former_urls)
     announcement = Announcement(
         term,
         origin,
         cause=Cause.FORCE,
         evicted=tuple(one.id for one in others),
         directory=(member_id, directory_id),
-        former_urls=tuple(url for one in former for url in one.peer_urls if url not in (peer_urls or own.peer_urls)),
+        former_urls=() if has_moved(config, members) else tuple(sorted(known.difference(peer_urls or own.peer_urls))),
     )
     announced = encode_proposal(Proposal(0, (RaftRequest(announcement.as_request()),)))
     entries = [Entry(term, last_index + 1, EntryType.NORMAL, announced)] + [
