@@ -274,6 +274,21 @@ async def test_a_copy_that_is_forced_at_a_new_address_leaves_its_former_peers_al
         assert [await count_keys(one) for one in (*cluster.members, copy)] == [1, 1, 1, 6]
 
 
+async def test_of_two_forced_copies_of_one_directory_only_one_keeps_serving(autojump_clock):
+    async with MemoryCluster(3) as cluster:
+        first, second, _ = cluster.members
+        await write_witness(cluster)
+        await kill_all(cluster)
+        set_disk(second, copy_disk(first))
+        cluster.isolate(first)
+        for member in (first, second):
+            configure(member, force_new_cluster=True)
+        await start_together(first, second)
+        cluster.heal()
+        await trio.sleep(10)
+        assert await is_serving(first) != await is_serving(second)
+
+
 # -- rollbacks
 
 

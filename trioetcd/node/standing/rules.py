@@ -98,7 +98,8 @@ def judge(own: Statement, other: Statement) -> Stop | Conflict | None:
 
 def is_former_member(own: Statement, other: Statement) -> bool:
     """Return whether `other` belongs to the cluster that this side left, and did not merely get an address of it."""
-    return _evicted(own, other) or other.member_at(own.peer_urls) is not None
+    polls_this_member = not set(own.peer_urls).isdisjoint(other.lineage.former_urls)
+    return _evicted(own, other) or polls_this_member or other.member_at(own.peer_urls) is not None
 
 
 def difference(own: Statement, other: Statement) -> str | None:
