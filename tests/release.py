@@ -35,6 +35,7 @@ def checks(seed):
     found = {
         **{f"starts {name}": ("starts", "--suite", name) for name in SUITES},
         "starts compared": ("starts", "--compare"),
+        "standby-sequences": ("standby-sequences",),
         **{
             f"simulation {number}": ("simulation", *batch, "--seconds", 9999, "--keep-going")
             for number, batch in enumerate(batches, 1)

@@ -38,6 +38,7 @@ from trioetcd.node.supervisor import Role
 from trioetcd.parking import cancel_at
 from trioetcd.peer.bootstrapping import ask_peers, decide_start
 from trioetcd.raft import LogLost
+from trioetcd.storage.identity.claims import BOOTSTRAP_TERM
 
 __all__ = ["run_member"]
 
@@ -89,6 +90,8 @@ async def run_member(
             reason, is_proven = _first_of(group).args
             if is_proven:
                 directory.mark(reason, tree.last_index)
+            if config.auto_replace and tree.is_blank:
+                raise StartRefused(f"{reason}. Restart it, and it replaces its former self") from None
             raise StartRefused(explain_stop(config, reason)) from None
 
 
@@ -126,6 +129,12 @@ class _Tree:
         self._member = Assembly(config, environment, recovered)
         self._components = self._member.components
         self._supervisor = self._member.supervisor
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether the member has never received an entry from a leader."""
+        log = self._recovered.raft_log
+        return not self._recovered.snapshot.index and log.term(log.last_index()) <= BOOTSTRAP_TERM
 
     @property
     def last_index(self) -> int:

@@ -96,7 +96,7 @@ async def test_an_empty_member_that_started_first_replaces_itself_at_its_next_st
         empty.wipe()
         await start_together(empty)
         await start_together(*others)
-        assert empty.is_down
+        assert "Restart it, and it replaces its former self" in str(failure_of(empty))
         await empty.start()
         await assert_is_voter(cluster, empty)
 
@@ -317,6 +317,28 @@ async def test_members_that_were_shown_to_be_rolled_back_know_it_after_a_restart
             await others[0].start()
             await write(others[0])
             await others[0].stop()
+
+
+@pytest.mark.parametrize("elections", [0, 2])
+async def test_a_rolled_back_majority_without_writes_stops_when_the_intact_member_starts(autojump_clock, elections):
+    async with MemoryCluster(3) as cluster:
+        intact, *others = cluster.members
+        await trio.sleep(1)
+        disks = [copy_disk(one) for one in others]
+        for _ in range(elections):  # the intact member's term then stays ahead of the majority's
+            await write(intact)
+            await (leader := await cluster.wait_leader()).stop()
+            await leader.start()
+        await write(intact)
+        for member in cluster.members:
+            await member.stop()
+        for member, disk in zip(others, disks, strict=True):
+            set_disk(member, disk)
+        await start_together(*others)
+        assert await count_keys(others[0]) == 0
+        await start_together(intact)
+        assert not any([await is_serving(one) for one in cluster.members])
+        assert any("has writes that this member lacks" in str(failure_of(one)) for one in others)
 
 
 # -- other clusters

@@ -45,6 +45,8 @@ class Scenario:
         self.kept = {}
         self.deliberate = set()  # the members that were restored or forced, or have served with one that was
         self.is_taken_over = False
+        for member in cluster.members:
+            member.may_fail = True  # an intact member stops for a forced side
         self.steps = []
 
     async def run(self):

@@ -110,8 +110,10 @@ def difference(own: Statement, other: Statement) -> str | None:
         return "it removed this member when it was started with --force-new-cluster"
     if other.member_id in own.lineage.evicted:
         return "it was removed when this cluster was started with --force-new-cluster"
-    if (reason := contradiction(own.claim, own.lineage, other.claim)) is not None:
-        return reason
+    # Only the member with the later term may have the branches that show a contradiction.
+    for one, two in ((own, other), (other, own)):
+        if (reason := contradiction(one.claim, one.lineage, two.claim)) is not None:
+            return reason
     if is_misplaced(own, other):
         return "it has recorded another data directory for this member"
     return "this member has recorded another data directory for it" if is_misplaced(other, own) else None

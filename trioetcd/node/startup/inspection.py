@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from itertools import permutations
+from itertools import combinations
 from pathlib import Path
 from typing import NamedTuple
 
@@ -79,7 +79,7 @@ def require_one_history(survivors: Sequence[Survivor]) -> None:
     if len({one.log.cluster_id for one in survivors}) > 1:
         names = ", ".join(f"{one.data_dir} ({one.log.cluster_id:x})" for one in survivors)
         raise StartRefused(f"the data directories belong to different clusters: {names}")
-    for one, other in permutations(survivors, 2):
+    for one, other in combinations(survivors, 2):
         if (reason := difference(one.own, other.own)) is not None:
             raise StartRefused(
                 f"{one.data_dir} and {other.data_dir} have different histories. As seen from the first: {reason}. Run "
