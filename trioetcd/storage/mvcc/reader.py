@@ -348,17 +348,20 @@ class StoredKvs(Sequence[m.KeyValue]):
 
     def slices(self, encoding: Encoding | None = None) -> Iterator[list[Any]]:
         """Yield the pairs one slice at a time. With an `encoding` they may be `EncodedKv`."""
-        convert = decode_record if encoding is None else ENCODERS[encoding]
+        convert: Callable[[bytes], Any] = decode_record if encoding is None else ENCODERS[encoding]
         size, start = self._view.slice_size, 0
         while revs := self._revs[start : start + size.records]:
-            records = self._view.read(revs, size.size_bytes) if self._heads is None else self._read_heads(revs)
-            start += len(records)
-            yield [*map(convert, records)]
+            if self._heads is None:
+                kvs = self._view.read(revs, size.size_bytes, convert)
+            else:
+                kvs = [*map(convert, self._read_heads(revs))]
+            start += len(kvs)
+            yield kvs
 
     def _read_heads(self, revs: Sequence[int]) -> list[bytes]:
-        """Like `RecordView.read`, without the values."""
+        """Return the heads of as many leading revisions as one slice can read."""
         assert self._heads is not None
         kept = [*map(self._heads.get, revs)]
         missing = [*compress(revs, map(not_, kept))]
-        read = map(without_value, self._view.read(missing, self._view.slice_size.size_bytes))
+        read = iter(self._view.read(missing, self._view.slice_size.size_bytes, without_value))
         return [*takewhile(bool, (head or next(read, b"") for head in kept))]

@@ -8,8 +8,8 @@ watch events in `changes`, until `StateMachine.apply` flushes and publishes them
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Final, TypeVar
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
@@ -46,6 +46,8 @@ from trioetcd.storage.mvcc.revision import (
 from trioetcd.storage.mvcc.scan import Scanned
 from trioetcd.storage.writes import PendingWrites
 
+T = TypeVar("T")
+
 _PENDING_COST: Final = 32
 """Deletions up to 1/32 of a slice are never deferred, because each pending deletion slows down every lookup."""
 SMALL_DELETION_KEYS: Final = SLICE_SIZE.deletions // _PENDING_COST
@@ -64,16 +66,16 @@ class RecordView:
         self._view = view
         self._pending = dict(pending)  # unflushed writes of the entry being applied, if any
 
-    def read(self, revs: Sequence[int], bytes_max: int) -> list[bytes]:
-        """Return the records of the leading revisions, up to the first that brings their size to `bytes_max`."""
-        records: list[bytes] = []
+    def read(self, revs: Sequence[int], bytes_max: int, convert: Callable[[bytes], T]) -> list[T]:
+        """Convert the records of the leading revisions, up to the first that brings their size to `bytes_max`."""
+        converted: list[T] = []
         for raw in map(self._view.get, record_keys(revs)):
-            record = raw or self._unflushed(revs[len(records)])
-            records.append(record)
+            record = raw or self._unflushed(revs[len(converted)])
+            converted.append(convert(record))  # while the record is in the CPU's cache
             bytes_max -= len(record)
             if bytes_max <= 0:
                 break
-        return records
+        return converted
 
     def _unflushed(self, rev: int) -> bytes:
         raw = self._pending.get(record_key(rev))
