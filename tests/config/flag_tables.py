@@ -22,7 +22,7 @@ def tables() -> str:
 def _lines() -> Iterator[str]:
     yield "If a flag has two names, the second is its name in etcd 3.5.\n"
     for title, flags in SECTIONS.items():
-        yield from _table(title, flags, "Description")
+        yield from _table(title, flags)
     yield "### Feature gates\n"
     yield "| Gate | Equivalent flag |"
     yield "|---|---|"
@@ -32,20 +32,33 @@ def _lines() -> Iterator[str]:
     )
     yield from (f"| `{name}` | {meaning} |" for name, meaning in sorted(rows.items()))
     yield ""
-    yield from _table("Ignored flags", IGNORED, "Reason")
-    yield from _table("Rejected flags", REFUSED, "Reason")
+    yield from _reasons("Ignored flags", IGNORED)
+    yield from _reasons("Rejected flags", REFUSED)
 
 
-def _table(title: str, flags: tuple[Flag, ...], last_column: str) -> Iterator[str]:
+def _names(flag: Flag) -> str:
+    return ", ".join(f"`--{name}`" for name in reversed(flag.names))
+
+
+def _reasons(title: str, flags: tuple[Flag, ...]) -> Iterator[str]:
+    """List flags that have no effect, and so no meaningful default, in one row for each reason."""
     yield f"### {title}\n"
-    yield f"| Flag | Default | {last_column} |"
+    yield "| Flags | Reason |"
+    yield "|---|---|"
+    for reason in dict.fromkeys(flag.help for flag in flags):
+        yield f"| {', '.join(_names(flag) for flag in flags if flag.help == reason)} | {reason} |"
+    yield ""
+
+
+def _table(title: str, flags: tuple[Flag, ...]) -> Iterator[str]:
+    yield f"### {title}\n"
+    yield "| Flag | Default | Description |"
     yield "|---|---|---|"
     for flag in flags:
-        names = ", ".join(f"`--{name}`" for name in reversed(flag.names))
         kind = "|".join(flag.choices) or ("" if flag.kind in (Kind.TEXT, Kind.SECRET) else flag.kind.value)
         kind = f" {kind}" if kind else ""
         default = f"`{flag.default}`" if flag.default else ""
-        yield f"| {names}{kind.replace('|', chr(92) + '|')} | {default} | {flag.help} |"
+        yield f"| {_names(flag)}{kind.replace('|', chr(92) + '|')} | {default} | {flag.help} |"
     yield ""
 
 
