@@ -1,3 +1,3 @@
-"""The messages, RPCs, errors and codecs of etcd's API. It depends only on `trioetcd.varint`."""
+"""The messages, RPCs, errors and codecs of etcd's API. It imports only `json_text`, `slicing` and `varint`."""
 
 __all__ = ["messages"]

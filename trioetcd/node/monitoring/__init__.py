@@ -1,4 +1,4 @@
-"""Observability: metrics, status overviews, profiling, audit logs, traces and slow request logs.
+"""Observability: metrics, status overviews, audit logs, traces and slow request logs.
 
 Disabled observers add no per-call overhead.
 """
