@@ -1,1 +1,1 @@
-"""Adds a member to a running cluster, for `trioetcd join`, `trioetcd member replace` and embedded members."""
+"""Adds and replaces members, for `trioetcd join`, `trioetcd member replace`, `--auto-replace` and embedding."""

@@ -1,1 +1,1 @@
-"""Commands that continuously copy a cluster's state: `backup` and `standby`."""
+"""`trioetcd standby`, and the runtime and monitoring that it shares with `trioetcd backup`."""
