@@ -1,5 +1,33 @@
-from tests.starts.promise import VIOLATIONS
+"""The combinations in which clients may miss a write or see two clusters, as GUARANTEES.md lists them."""
+
+from __future__ import annotations
+
+from tests.starts.cases import FORCED, State
+from tests.starts.promise import VIOLATIONS, Verdict
+
+_STALE = {State.LAGGING, State.ROLLED_BACK, State.STALE_FORCED}
+
+
+def _count(case, states):
+    return sum(one in states for one in case.states)
+
+
+def _starts_empty(case):
+    founder = case.suite.founder
+    return _count(case, {State.EMPTY}) > 1 or (founder is not None and case.states[founder] is State.EMPTY)
+
+
+UNDETECTABLE = {
+    "A majority is empty, or a member that founded its cluster alone is empty": _starts_empty,
+    "A majority is rolled back, or lags behind members that are lost": lambda case: _count(case, _STALE) > 1,
+    "A forced member and its former members run apart": lambda case: _count(case, FORCED) > 0,
+}
+"""Each row of the table in GUARANTEES.md, and the cases that it covers."""
 
 
 def is_listed(case, verdicts):
-    return not verdicts & VIOLATIONS
+    """Return whether GUARANTEES.md allows an outcome. Its promise needs every member to run the current release."""
+    if case.suite.earlier is not None:
+        return Verdict.DISCARD not in verdicts
+    is_harmless = verdicts <= {Verdict.EXPLICIT, Verdict.PROTECTED}
+    return not verdicts & VIOLATIONS and (is_harmless or any(covers(case) for covers in UNDETECTABLE.values()))

@@ -180,7 +180,8 @@ async def test_a_restarting_member_knows_its_peers_before_they_can_connect(autoj
 # -- forced members
 
 
-async def test_former_members_do_not_serve_beside_a_forced_one(autojump_clock):
+@pytest.mark.parametrize("are_forced_too", [False, True])
+async def test_former_members_do_not_serve_beside_a_forced_one(autojump_clock, are_forced_too):
     async with MemoryCluster(3) as cluster:
         survivor, *former = cluster.members
         await write_witness(cluster)
@@ -188,8 +189,11 @@ async def test_former_members_do_not_serve_beside_a_forced_one(autojump_clock):
         configure(survivor, force_new_cluster=True)
         await survivor.start()
         await write(survivor)
+        for member in former:
+            configure(member, force_new_cluster=are_forced_too)
         await start_together(*former)
-        assert all("was started with --force-new-cluster" in str(failure_of(one)) for one in former)
+        reason = "run `trioetcd join`" if are_forced_too else "was started with --force-new-cluster"
+        assert all(reason in str(failure_of(one)) for one in former)
         await survivor.stop()
         await start_together(*former)
         assert not any(one.is_running for one in former)

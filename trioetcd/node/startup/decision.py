@@ -139,7 +139,7 @@ def _decide_with_data(config: MemberConfig, directory: Directory, peers: Sequenc
     own = directory.own
     if directory.is_forced:
         serving = next((peer for peer in peers if stops_force(own, peer)), None)
-        return Action.FORCE if serving is None else _refuse_force(config, serving)
+        return Action.FORCE if serving is None else _refuse_force(config, own, serving)
     if directory.mark is not None and not directory.is_blank:
         return Refusal(explain_stop(config, directory.mark))
     if (other := owner_of_flags(config, own.member_id, own.members)) is not None:
@@ -156,15 +156,20 @@ def _decide_with_data(config: MemberConfig, directory: Directory, peers: Sequenc
     return Action.RESTART
 
 
-def _refuse_force(config: MemberConfig, serving: Statement) -> Refusal:
+def _refuse_force(config: MemberConfig, own: Statement, serving: Statement) -> Refusal:
     """A supervisor would repeat the force until the others lose their quorum for a moment, so the flag is spent."""
+    stop = judge_start(own, serving)
+    mark = stop.reason if stop is not None and stop.is_proven else None
+    otherwise = "Remove the flag to restart as before"
+    if stop is not None:
+        otherwise = "To rejoin, move the data directory aside (and its --wal-dir, if any), and run `trioetcd join`"
+    command = shlex.join(["rm", str(config.layout.force_note)])
     message = (
-        f"--force-new-cluster would create a second cluster, because {serving.label} has a quorum. Remove the flag to "
-        "restart as before. To force this member anyway, stop the other members, run "
-        f"`{shlex.join(['rm', str(config.layout.force_note)])}`, and start it again. To force a copy for a test, "
-        "run that command and give it new --listen-peer-urls and --initial-advertise-peer-urls"
+        f"--force-new-cluster would create a second cluster, because {serving.label} has a quorum. {otherwise}. To "
+        f"force this member anyway, stop the other members, run `{command}`, and start it again. To force a copy for a "
+        "test, run that command and give it new --listen-peer-urls and --initial-advertise-peer-urls"
     )
-    return Refusal(message, spends_force=True)
+    return Refusal(message, mark, spends_force=True)
 
 
 def _decide_without_data(config: MemberConfig, peers: Sequence[Statement], addresses: Addresses) -> Decision:
