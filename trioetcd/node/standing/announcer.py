@@ -98,7 +98,8 @@ class Announcer:
         if machine.applied.term != leadership.term:  # an announcement may be waiting in the log
             return 0
         own = machine.read_claim(leadership.member_id)
-        reported = {peer.id: peer.claim for peer in self._transport.status().peers}
+        peers = self._transport.status().peers
+        reported = {peer.id: peer.claim for peer in peers if not self._standing.refuses(peer.id)}
         claims = [reported.get(one.id) for one in machine.members.members() if one.id != leadership.member_id]
         for claim in claims:
             if claim and claim.origin and own != BLANK and not contradiction(own, machine.lineage.record, claim):

@@ -116,6 +116,9 @@ class Standing:
         own, recorded = self._own_claim(), self._machine.lineage.record.directories.get(peer_id, 0)
         return Report(own, 0 if own == BLANK else self._witnessed.get(peer_id, 0), self._directory_id, recorded)
 
+    def refuses(self, peer_id: int) -> bool:
+        return peer_id in self._foreign
+
     def is_unrecorded_by_a_peer(self, index: int) -> bool:
         """Return whether a peer lacks this member's directory ID, although it has applied the entry at `index`."""
         reports = (report for peer_id, report in self._reports.items() if peer_id not in self._foreign)
