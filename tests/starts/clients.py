@@ -38,10 +38,10 @@ class Sight(NamedTuple):
 
     @property
     def sides(self):
-        """The serving members, grouped by what they return."""
+        """The serving members, grouped by what they return and by their side of the partition."""
         sides = defaultdict(list)
         for place, keys in sorted(self.serving.items()):
-            sides[keys].append(place)
+            sides[keys, self.is_partitioned and place == 2].append(place)
         return list(sides.values())
 
 

@@ -91,8 +91,9 @@ async def test_member_replace(autojump_clock, tmp_path, state):
         if state in ("forced", "restored while apart"):
             cluster.isolate(member)
             await member.start()
-            if state == "forced":  # without a write of its own, it would stop
+            if state == "forced":  # a side without a write of its own would stop
                 await write(member)
+                await write(leader)
             cluster.heal()
             await trio.sleep(10)
             message = logs.of(leader, "refusing a peer")[0]["remedy"]
