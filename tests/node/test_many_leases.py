@@ -22,6 +22,9 @@ ROUTES = ["leader", "follower", "proxy"]
 async def connected(cluster, route):
     leader = await cluster.wait_leader()
     if route == "proxy":
+        if leader is not (first := cluster.members[0]):  # the proxy's member; the limits do not cover a second hop
+            await leader.client.call(m.MoveLeaderRequest(targetID=first.id))
+            await trio.sleep(1)
         async with proxied(cluster, rtt=RTT_SECONDS) as client:
             yield client
     else:
