@@ -78,7 +78,7 @@ async def test_a_write_transaction_that_reads_too_many_keys_is_rejected(
 ) -> None:
     monkeypatch.setattr(checks, "KEYS_READ_MAX", 29)
     by_value = get_op("k", prefix=True, sort_target=m.SortTarget.VALUE, sort_order=m.SortOrder.ASCEND)
-    for compare, ops in (([mod_revision_of("k", prefix=True) > 0], []), ([], [by_value])):
+    for compare, ops in (([mod_revision_of("k", prefix=True) > 1], []), ([], [by_value])):
         with pytest.raises(EtcdError, match="29 keys at most, not 30") as caught:
             await client.txn(compare=compare, success=[put_op("a", "b"), *ops])
         assert caught.value.code == Code.INVALID_ARGUMENT
