@@ -119,7 +119,11 @@ class LevelEngine:
         database, cuts = _recover(path, create=create, write_buffer_bytes=write_buffer_bytes)
         try:
             engine = cls(path=path, database=database, write_buffer_bytes=write_buffer_bytes, cuts=cuts)
-            engine._staged.remove_unused(engine._main)  # recovery has synced the log's contents as a table
+            try:
+                engine._staged.remove_unused(engine._main)  # recovery has synced the log's contents as a table
+            except EngineDamage:
+                # Recovery has modified the files, so opening must not fail now. The next read reports the damage.
+                engine._staged.is_in_use = True
         except BaseException:
             database.close()
             raise
