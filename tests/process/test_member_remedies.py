@@ -66,7 +66,7 @@ def test_joining_a_cluster_that_requires_authentication(tmp_path):
         call(first, "/v3/auth/user/grant", {"user": "root", "role": "root"})
         call(first, "/v3/auth/enable", {})
         assert second.run_until_exit() == 1
-        (flags,) = re.findall(r"; use (--user NAME:PASSWORD)$", second.log_tail(1))
+        (flags,) = re.findall(r"; use (--user NAME:PASSWORD), or ", second.log_tail(1))
         add_flags(second, *flags.replace("NAME:PASSWORD", "root:secret").split())
         with running(second):
             wait_until("the promotion", lambda: "promoted to voter" in second.log_tail(200))

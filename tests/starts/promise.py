@@ -70,7 +70,9 @@ def _can_reach(sight, one, other):
 
 def _may_conflict(case, sight, side, other):
     """Return whether a side is on its own directories, and had accepted a write that member `other` lacks."""
-    is_recorded = _is_explicit(case, side) or all(case.states[place] is not State.EMPTY for place in side)
+    has_records = not {State.EMPTY, *RESTORED}.issuperset(case.states)  # a restore clears them
+    is_new = has_records and any(case.states[place] is State.EMPTY for place in side)
+    is_recorded = _is_explicit(case, side) or not is_new
     return is_recorded and bool(sight.serving[side[0]] - sight.fresh - sight.holding[other])
 
 
