@@ -53,7 +53,7 @@ def test_a_backup_of_an_earlier_release_lists_verifies_restores_and_continues(
             monkeypatch.delenv(name)
         for name, value in environment.items():
             monkeypatch.setenv(name, value)
-        location, write_flags = f"s3://{BUCKET}/{kind}", ["--upload-interval=300ms"]
+        location, write_flags = f"s3://{BUCKET}/{version}-{kind}", ["--upload-interval=300ms"]
     if kind == "encrypted-s3":
         write_flags.append(f"--recipient={new_key(tmp_path / 'key')}")
         read_flags.append(f"--identity={tmp_path / 'key'}")

@@ -54,7 +54,7 @@ def locked_kilobytes(status):
 
 def test_raising_the_limit_on_locked_memory_in_a_shell(guest):
     message = guest.run(f"{SERVE} --memory-mlock", fails=True)
-    (command,) = re.findall(r"`(ulimit .*?)` as root", message)
+    (command,) = set(re.findall(r"`(ulimit .*?)` as root", message))  # it is logged, and printed
     assert "not permitted" in guest.run(f"{AS_USER} sh -c '{command}'", fails=True)
     assert locked_kilobytes(guest.run(serving(f"{command}; {SERVE} --memory-mlock", "cat /proc/$!/status"))) > 20_000
 

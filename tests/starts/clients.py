@@ -29,6 +29,8 @@ class Sight(NamedTuple):
     """The keys that each member returns for a linearizable read."""
     holding: dict[int, frozenset[str]]
     """The keys that each member returns for a serializable read, or has on its disk if it does not respond."""
+    kept: dict[int, frozenset[str]]
+    """The keys that each member serves, or else has on its disk. Without a quorum, it may not have applied them all."""
     reporting: frozenset[int]
     """The members whose status reports a conflict."""
     acknowledged: dict[str, int | None]
@@ -72,10 +74,11 @@ class Clients:
         if writes:
             await self.on_each(write)
         await self.on_each(read)
+        stored = {}
         for place, member in enumerate(self.members):
             assert isinstance(failure_of(member), StartRefused | LogLost | None), f"{member.name}: {member.failure!r}"
-            if place not in holding:
-                holding[place] = keys_on_disk(member, self.acknowledged)
+            stored[place] = frozenset() if place in serving else keys_on_disk(member, self.acknowledged)
+            holding.setdefault(place, stored[place])
         self.sights.append(
             Sight(
                 step=step,
@@ -84,6 +87,7 @@ class Clients:
                 running=frozenset(place for place, member in enumerate(self.members) if not member.is_down),
                 serving=serving,
                 holding=holding,
+                kept={place: serving.get(place, keys) for place, keys in stored.items()},
                 reporting=frozenset(reporting),
                 acknowledged=dict(self.acknowledged),
                 fresh=frozenset(self.acknowledged.keys() - before),

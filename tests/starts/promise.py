@@ -58,7 +58,7 @@ def judge(case, sights):
     verdicts, held = set(), {place: keys_in(state) for place, state in enumerate(case.states)}
     for sight in sights:
         verdicts.update(_splits(case, sight), _losses(case, sight), _outages(case, sight))
-        if any(held[place] - keys for place, keys in sight.holding.items()):
+        if any(held[place] - keys for place, keys in sight.kept.items()):
             verdicts.add(Verdict.DISCARD)
         held |= sight.serving
     return verdicts

@@ -144,7 +144,7 @@ class Scenario:
                 lost = held.intersection(sight.acknowledged) - sight.serving[side[0]]
                 assert not lost, f"{side} serves without {sorted(lost)}"
         for place, keys in self.kept.items():
-            assert sight.holding[place] >= keys, f"member {place} has lost {sorted(keys - sight.holding[place])}"
+            assert sight.kept[place] >= keys, f"member {place} has lost {sorted(keys - sight.kept[place])}"
         self.kept |= sight.serving
         if 2 * len(self.intact) > size and not self.is_taken_over:
             silent = [one.name for one in self.intact if self.cluster.members.index(one) not in sight.serving]
