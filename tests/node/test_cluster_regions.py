@@ -68,6 +68,7 @@ async def replace_leader(cluster, traffic):
     await cluster.remove_member(old, through=other.client)
     new = await cluster.add_member(is_learner=True, through=other.client)
     await cluster.promote_member(new, through=other.client)
+    await cluster.wait_for(lambda: not new.parts.membership.is_learner, "the new member to apply its promotion")
     assert len((await new.client.get("large/", prefix=True)).kvs) == 4
     traffic.members.append(new)
     assert re.search(rb"^etcd_network_snapshot_receive_success\S* [1-9]", new.view.metrics_text(), re.MULTILINE)
