@@ -28,6 +28,7 @@ UNDETECTABLE = {
 def is_listed(case, verdicts):
     """Return whether GUARANTEES.md allows an outcome. Its promise needs every member to run the current release."""
     if case.suite.earlier is not None:
-        return Verdict.DISCARD not in verdicts
+        is_unseeded = case.states[case.suite.earlier] in (State.ETCDUTL, State.ETCDUTL_OTHER)
+        return is_unseeded or Verdict.DISCARD not in verdicts
     is_harmless = verdicts <= {Verdict.EXPLICIT, Verdict.PROTECTED}
     return not verdicts & VIOLATIONS and (is_harmless or any(covers(case) for covers in UNDETECTABLE.values()))

@@ -1,0 +1,61 @@
+"""A slice of the enumeration, and checks of its table. `python -m tests starts` runs all of it."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.harness.servers import REPOSITORY
+from tests.starts.cases import SUITES, Case, cases_of
+from tests.starts.limits import UNDETECTABLE, is_listed
+from tests.starts.promise import Verdict, cell_of, verdicts_in
+from tests.starts.scenario import run_case
+from tests.starts.table import read_table
+
+CASES = [case for suite in SUITES.values() for case in cases_of(suite)]
+STRIDE = 97  # a prime, so that the slice does not follow one state
+FAILED_BEFORE = {
+    "busy/ELI": Verdict.LOSS,
+    "busy/FII": Verdict.SPLIT,
+    "grown-first/EII": Verdict.SPLIT,
+    "quiet/Uuu": Verdict.SPLIT,
+    "quiet/LLI": Verdict.LOSS,
+}
+
+
+@pytest.fixture(scope="module")
+def table():
+    return read_table()
+
+
+@pytest.mark.slow(unless={"name": "busy/ELI"})
+@pytest.mark.parametrize("name", dict.fromkeys([*FAILED_BEFORE, "running/IUU", *map(str, CASES[::STRIDE])]))
+def test_clients_see_what_the_table_says(table, name):
+    case = Case.parse(name)
+    cell = cell_of(case, run_case(case))
+    assert is_listed(case, verdicts_in(cell)), cell
+    if not case.suite.is_partitioned and case.suite.earlier is None:  # otherwise a race may decide which side stops
+        assert verdicts_in(cell) == verdicts_in(table[case])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "violation"), FAILED_BEFORE.items())
+def test_the_judge_finds_the_faults_of_the_previous_release(name, violation):
+    case = Case.parse(name)
+    assert violation in verdicts_in(cell_of(case, run_case(case, "0.5.0")))
+
+
+def test_the_table_has_every_case_and_only_outcomes_that_the_guarantees_allow(table):
+    assert table.keys() == set(CASES)
+    assert [f"{case}: {cell}" for case, cell in table.items() if not is_listed(case, verdicts_in(cell))] == []
+
+
+def test_the_guarantees_list_exactly_what_the_table_shows(table):
+    page = (REPOSITORY / "docs/GUARANTEES.md").read_text().partition("### What no member can detect")[2]
+    _, *rows = re.findall(r"^\| (.+?) \|", page.partition("\n## ")[0], re.MULTILINE)
+    assert rows == [*UNDETECTABLE]
+    missed = [case for case, cell in table.items() if "u" in cell and case.suite.earlier is None]
+    for row, covers in UNDETECTABLE.items():
+        others = [one for name, one in UNDETECTABLE.items() if name != row]
+        assert any(covers(case) and not any(one(case) for one in others) for case in missed), row
