@@ -88,6 +88,21 @@ async def test_the_vote_of_an_empty_member_does_not_elect_a_lagging_one(autojump
         await assert_is_voter(cluster, empty)
 
 
+async def test_an_empty_member_that_was_stopped_does_not_found_a_cluster_with_another(autojump_clock):
+    async with MemoryCluster(3) as cluster:
+        intact, *empty = cluster.members
+        await write_witness(cluster)
+        await kill_all(cluster)
+        for member in empty:
+            member.wipe()
+        await start_together(empty[0])
+        await start_together(intact)
+        await intact.stop()
+        await start_together(*empty)
+        assert "has run before on another data directory" in str(failure_of(empty[0]))
+        assert not await is_serving(empty[1])
+
+
 async def test_an_empty_member_that_started_first_replaces_itself_at_its_next_start(autojump_clock):
     async with MemoryCluster(3, auto_replace=True) as cluster:
         empty, *others = cluster.members

@@ -140,7 +140,8 @@ def _decide_with_data(config: MemberConfig, directory: Directory, peers: Sequenc
     if directory.is_forced:
         serving = next((peer for peer in peers if stops_force(own, peer)), None)
         return Action.FORCE if serving is None else _refuse_force(config, own, serving)
-    if directory.mark is not None and not directory.is_blank:
+    # A blank directory may still join a history that does not know its predecessor, but it may not help to found one.
+    if directory.mark is not None and not (directory.is_blank and any(peer.claim != BLANK for peer in peers)):
         return Refusal(explain_stop(config, directory.mark))
     if (other := owner_of_flags(config, own.member_id, own.members)) is not None:
         name = next(one.name for one in own.members if one.id == own.member_id)
