@@ -104,8 +104,10 @@ def test_different_options_are_reported_before_the_upgrade_and_refused_after_it(
         if is_replaced:
             put(bumped, "later", "1")
             wait_until("equal hashes", lambda: len({state_hash(one) for one in servers}) == 1)
-        else:
-            wait_until("the refusal", lambda: all(logged([one], REFUSED) for one in servers))
+        else:  # it exits if the last earlier member gives both sides a quorum, before that member can refuse it
+            wait_until("the refusal", lambda: bumped.exit_code() or all(logged([one], REFUSED) for one in servers))
+            assert "this member was restored from a snapshot, and the other was not" in bumped.log_path.read_text()
+            assert put(others[0], "later", "1") == 3
     assert not logged(servers, CONFIRMED)
 
 

@@ -18,7 +18,7 @@ from functools import partial
 import structlog
 
 from tests.starts.cases import SUITES, Case, cases_of
-from tests.starts.limits import is_listed
+from tests.starts.limits import is_listed, is_traded
 from tests.starts.promise import VIOLATIONS, Verdict, cell_of, verdicts_in
 from tests.starts.scenario import run_case
 from tests.starts.table import PATH, read_table, write_table
@@ -73,8 +73,8 @@ def compare(pool, suites, every):
             for release, cell in zip(EARLIER, earlier, strict=True):
                 violations[release] += bool(verdicts_in(cell) & VIOLATIONS)
                 if verdicts_in(cell) < verdicts_in(cells[case]):
-                    failures += 1
-                    print(f"FAILED {case}: {cells[case]}, but {cell} in {release}")
+                    failures += (is_failure := not is_traded(case, verdicts_in(cells[case])))
+                    print(f"{'FAILED' if is_failure else 'traded'} {case}: {cells[case]}, but {cell} in {release}")
         print(f"{suite.name}: {len(cases)} cases; violations in earlier releases: {dict(violations)}", flush=True)
     return failures
 

@@ -32,3 +32,14 @@ def is_listed(case, verdicts):
         return is_unseeded or Verdict.DISCARD not in verdicts
     is_harmless = verdicts <= {Verdict.EXPLICIT, Verdict.PROTECTED}
     return not verdicts & VIOLATIONS and (is_harmless or any(covers(case) for covers in UNDETECTABLE.values()))
+
+
+def is_traded(case, verdicts):
+    """Return whether the promise rules out what an earlier release does in a case that happens to end better there.
+
+    Those releases count the vote of an empty, copied or rolled-back directory. That helps beside an intact member, and
+    loses writes beside a lagging one. 0.4.0 also ends a conflict, by stopping former members whatever they have
+    written.
+    """
+    distrusts_a_vote = Verdict.PROTECTED in verdicts or _count(case, {State.EMPTY, State.COPY}) > 0
+    return not verdicts & VIOLATIONS and (distrusts_a_vote or Verdict.CONFLICT in verdicts)
