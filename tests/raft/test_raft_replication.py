@@ -42,6 +42,17 @@ def test_entries_reach_all_members_in_order() -> None:
     assert [member.data() for member in group.members.values()] == [expected] * 3
 
 
+def test_a_follower_does_not_reject_an_append_that_contradicts_its_commit() -> None:
+    """The leader would repeat the same probe after every rejection."""
+    group = TestGroup((1, 2, 3))
+    leader, follower = group.elect(1), group.members[2]
+    leader.node.beat()
+    group.settle()
+    term, committed = leader.core.term + 1, follower.core.log.committed
+    with pytest.raises(ForeignLog, match=f"entry {committed} has term {term}"):
+        follower.node.step(Message(MessageType.APP, to=2, from_=3, term=term, log_term=term, index=committed))
+
+
 def test_append_response_past_the_end_of_the_leader_log_does_not_count_toward_commit() -> None:
     """The follower has another cluster's data, so the leader continues with the others."""
     group = TestGroup((1, 2, 3))
