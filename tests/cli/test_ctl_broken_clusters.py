@@ -104,6 +104,9 @@ def expected_from(theirs: Outcome, state: str, line: str) -> Outcome:
     if state == "no_quorum" and line in (*UNBOUNDED, MIRROR):  # etcdctl waits, or mirrors a member without a leader
         assert theirs.status == (1 if line == MIRROR else None)
         return Outcome(2 if line.startswith("lease") else 1, [], ["Error: UNAVAILABLE"])
+    if (state, line) == ("no_quorum", "downgrade cancel"):
+        # etcd only logs this failure, so etcdctl reports success if the server notices the deadline first.
+        return Outcome(1, [], ["Error: UNAVAILABLE"])
     if (state, line) == ("no_quorum", SAVE):
         return theirs._replace(stderr=["Warning: the member has no leader, so it may lack the latest writes"])
     if (state, line) == ("expired_token", MIRROR):  # etcdctl prints "Error: <nil>"
