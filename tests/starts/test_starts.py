@@ -40,6 +40,18 @@ def test_clients_see_what_the_table_says(table, name):
 
 
 @pytest.mark.slow
+def test_a_force_proceeds_beside_a_leader_of_the_previous_release_that_cannot_commit():
+    case = Case.parse("mixed-first/IUF")
+    assert cell_of(case, run_case(case))[2] == "+"
+
+
+@pytest.mark.slow
+def test_a_force_is_refused_beside_a_leader_of_the_previous_release_that_serves():
+    case = Case.parse("mixed-first/IIF")
+    assert cell_of(case, run_case(case)) == "++x"
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "violation"), FAILED_BEFORE.items())
 def test_the_judge_finds_the_faults_of_the_previous_release(name, violation):
     case = Case.parse(name)

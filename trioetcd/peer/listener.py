@@ -74,6 +74,8 @@ IDLE_SECONDS: Final = 30.0
 CONNECTIONS_MAX: Final = 1024
 """Connection limit, far above a cluster's needs."""
 
+DOWNGRADE_PATH: Final = "/downgrade/enabled"
+
 _JSON_BODY_BYTES_MAX: Final = 64 * 1024
 _TEXT: Final = (b"Content-Type", b"text/plain; charset=utf-8")
 _JSON: Final = (b"Content-Type", b"application/json")
@@ -156,7 +158,7 @@ class PeerListener:
                 PeerRoute("/members", "GET", self._members),
                 PeerRoute("/members/hashkv", "GET", self._hash_kv),
                 PeerRoute(OVERVIEW_PATH, "GET", self._own_overview),
-                PeerRoute("/downgrade/enabled", "GET", self._downgrade_enabled),
+                PeerRoute(DOWNGRADE_PATH, "GET", self._downgrade_enabled),
                 PeerRoute(PROMOTE_PATH, "POST", self._promote, has_rest=True),
                 PeerRoute(KEEP_ALIVE_PATH, "POST", self._lease_route(handle_keep_alive)),
                 PeerRoute(INTERNAL_PATH, "POST", self._lease_route(handle_internal)),

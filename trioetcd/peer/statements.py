@@ -25,7 +25,7 @@ from trioetcd.node.standing.statement import Program, Statement
 from trioetcd.peer.checks import HISTORY_MISMATCH
 from trioetcd.peer.errors import NETWORK_ERRORS, describe
 from trioetcd.peer.headers import BadHeader, PeerIdentity, is_peer_url, read_id, write_headers
-from trioetcd.peer.listener import Exchange, PeerRoute, Reply
+from trioetcd.peer.listener import DOWNGRADE_PATH, Exchange, PeerRoute, Reply
 from trioetcd.peer.members import BadMembers
 from trioetcd.peer.overviews import OVERVIEW_PATH
 from trioetcd.peer.remote import fetch_members
@@ -120,10 +120,17 @@ class StatementFetcher:
         try:
             overview = json_text.loads((await get(self._dialer, url, OVERVIEW_PATH)).body)
             member_id, revision = read_id(overview["id"], "id"), int(overview["revision"])
-            found = replace(found, member_id=member_id, revision=revision, has_quorum=overview["leader"] is not None)
+            has_quorum = overview["leader"] is not None and await self._confirm_quorum(url)
+            found = replace(found, member_id=member_id, revision=revision, has_quorum=has_quorum)
         except (ValueError, LookupError, TypeError, AttributeError) as error:
             self._log.debug("a peer has no overview", url=url, reason=describe(error))
         return replace(found, program=Program.EARLIER, lineage=Record(evicted=await self._ask_if_evicted(url, found)))
+
+    async def _confirm_quorum(self, url: str) -> bool:
+        """A leader may be unable to commit. In every release, this route makes a linearizable read."""
+        with trio.move_on_after(self._step_seconds / 2):
+            return (await get(self._dialer, url, DOWNGRADE_PATH)).status == HTTPStatus.OK
+        return False
 
     async def _ask_if_evicted(self, url: str, peer: Statement) -> tuple[int, ...]:
         """Return this member's ID if 0.5.0 evicted it. Only then does it refuse a request that claims no history."""
