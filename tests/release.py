@@ -2,7 +2,7 @@
 
 Results are saved after each check, so the same command resumes after an interruption. A result counts only for the
 source that it was made with. A failed check is not repeated, because another seed would hide the failure: fix the
-source, or replay it with the command in the summary.
+source, or replay it with the command in the summary. To use more cores, run several commands with different names.
 """
 # ruff: noqa: T201
 
@@ -55,38 +55,45 @@ def source_digest():
     return hashlib.sha256(b"".join(path.read_bytes() for path in files)).hexdigest()[:12]
 
 
+def write_atomically(path, text):
+    path.with_suffix(".new").write_text(text)
+    path.with_suffix(".new").replace(path)
+
+
 def run_checks(folder, names, *, source, keeps_earlier=False, program=(sys.executable, "-m", "tests")):
     """Run the checks that have no result yet, print the summary, and return whether all checks have passed."""
     folder.mkdir(parents=True, exist_ok=True)
-    path = folder / "results.json"
-    state = json.loads(path.read_text()) if path.exists() else {"seed": secrets.randbelow(10**9), "results": {}}
-    everything, results = checks(state["seed"]), state["results"]
+    if not (seed := folder / "seed").exists():
+        write_atomically(seed, str(secrets.randbelow(10**9)))
+    everything = checks(int(seed.read_text()))
 
-    def save():
-        path.with_suffix(".new").write_text(json.dumps(state, indent=1))
-        path.with_suffix(".new").replace(path)
+    def path_of(name, suffix):
+        return folder / f"{name.replace(' ', '-')}{suffix}"
 
-    def is_current(name):
-        return name in results and (results[name]["source"] == source or (keeps_earlier and results[name]["passed"]))
+    def result_of(name, *, keeps_earlier=keeps_earlier):
+        """Return the result of a check if it counts, or else None."""
+        if not path_of(name, ".json").exists():
+            return None
+        result = json.loads(path_of(name, ".json").read_text())
+        return result if result["source"] == source or (keeps_earlier and result["passed"]) else None
 
-    save()
     for name, words in everything.items():
         is_named = name in names or words[0] in names
-        if (is_named or not names) and not (is_current(name) and (not is_named or results[name]["source"] == source)):
-            log = folder / f"{name.replace(' ', '-')}.log"
-            print(f"Running {name}; its output is in {log}", flush=True)
+        if (is_named or not names) and result_of(name, keeps_earlier=keeps_earlier and not is_named) is None:
+            print(f"Running {name}; its output is in {path_of(name, '.log')}", flush=True)
             began = time.monotonic()
-            with log.open("wb") as output:
+            with path_of(name, ".log").open("wb") as output:
                 done = subprocess.run([*program, *words], stdout=output, stderr=output, cwd=REPOSITORY, check=False)
-            results[name] = {"passed": not done.returncode, "seconds": time.monotonic() - began, "source": source}
-            save()
+            result = {"passed": not done.returncode, "seconds": time.monotonic() - began, "source": source}
+            write_atomically(path_of(name, ".json"), json.dumps(result))
+    results = {name: result for name in everything if (result := result_of(name)) is not None}
     for name, words in everything.items():
         outcome = "not run"
-        if is_current(name):
+        if name in results:
             outcome = f"{'passed' if results[name]['passed'] else 'FAILED'} in {results[name]['seconds']:.0f} s"
             outcome += "" if results[name]["source"] == source else " (earlier source)"
         print(f"{name:26}{outcome:36}python -m tests {shlex.join(words)}")
-    passed = sum(is_current(name) and results[name]["passed"] for name in everything)
+    passed = sum(result["passed"] for result in results.values())
     print(f"{passed} of {len(everything)} checks passed on source {source}")
     return passed == len(everything)
 
