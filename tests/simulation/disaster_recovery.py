@@ -118,16 +118,17 @@ class NewDisk:
 def check_first_start(member: ThreadedMember, random: Random) -> None:
     """However often the first start is interrupted, the next one writes the same first entries."""
     disk, logs = NewDisk(member, random), []
+    config = replace(member.config, initial_cluster_state="new")  # the member may have joined
 
     def start() -> None:
-        with recover(member.config, disk.environment) as recovered:
+        with recover(config, disk.environment) as recovered:
             logs.append((recovered.member_id, recovered.hard_state, entries_of(recovered), recovered.initial_peers))
 
     for _ in range(2):
         disk.interrupt(start, 35)
     start()
     _, hard_state, entries, peers = logs[-1]
-    size = len(initial_members(member.config))
+    size = len(initial_members(config))
     assert len(entries) == hard_state.commit == len(peers) + 1 == size, f"wrong first entries: {logs[-1]}"
     assert logs == logs[-1:] * len(logs), f"a repeated first start changed the member: {logs}"
 

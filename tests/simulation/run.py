@@ -143,7 +143,7 @@ class _Simulation:
             await self._alarms.check_altered_records()
 
     def _check_new_disks(self) -> None:
-        first = self._cluster.members[0]  # it founded the cluster
+        first = self._cluster.members[0]
         with self.monitor.paused():
             for _ in range(3):
                 check_first_start(first, self._random)
