@@ -14,8 +14,8 @@
     GET  /downgrade/enabled                 `true` or `false`
     POST /leases{,/internal,/batch}         keep-alives and TTL queries; leader only (see `leases`)
 
-These routes trust anyone who can connect. Raft traffic must pass the rules in `checks`. Rejections include a reason and
-are logged with rate limiting.
+These routes trust anyone who can connect, except for web pages. Raft traffic must pass the rules in `checks`.
+Rejections include a reason and are logged with rate limiting.
 """
 
 from __future__ import annotations
@@ -233,6 +233,8 @@ class PeerListener:
             return Reply(404, reason, (_TEXT, (b"X-Content-Type-Options", b"nosniff")))
         if request.method not in route.method.split(", "):
             return Reply(405, b"Method Not Allowed\n", (_TEXT, (b"Allow", route.method.encode())))
+        if b"origin" in request.headers:  # browsers add it to every POST, and members never send it
+            return self._refused(request, Refusal(403, "web pages may not send requests to a peer URL"), 0)
         try:
             return await route.serve(Exchange(request, connection, guard, rest))
         except BodyTooLarge as error:
