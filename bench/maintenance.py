@@ -126,6 +126,16 @@ def _snapshot(subject: Subject, leader: Server) -> Callable[[], None]:
     return partial(_etcdctl, subject, leader, "snapshot", "save", str(subject.folder / "snapshot.db"))
 
 
+def _snapshot_to_memory(subject: Subject, leader: Server) -> Callable[[], None]:
+    """As for a client on another host, whose final fsync of the file cannot stall the members' disk."""
+
+    def save() -> None:
+        with tempfile.TemporaryDirectory(prefix="bench-maintenance-", dir="/dev/shm") as folder:
+            _etcdctl(subject, leader, "snapshot", "save", f"{folder}/snapshot.db")
+
+    return save
+
+
 def _hash(subject: Subject, leader: Server) -> Callable[[], None]:
     return partial(_etcdctl, subject, leader, "endpoint", "hashkv")
 
@@ -154,7 +164,7 @@ def _catch_up(subject: Subject, leader: Server) -> Callable[[], None]:
     return start
 
 
-STEPS = {"snapshot": _snapshot, "hashkv": _hash, "catch-up": _catch_up}
+STEPS = {"snapshot": _snapshot, "to memory": _snapshot_to_memory, "hashkv": _hash, "catch-up": _catch_up}
 """Each function does the unmeasured setup, and returns the step."""
 
 
