@@ -20,6 +20,7 @@ from pathlib import Path
 
 from tests.fuzz.targets import TARGETS
 from tests.harness.servers import REPOSITORY
+from tests.standby.sequences import STARTS
 from tests.starts.cases import SUITES
 
 SEEDED_SECONDS = {
@@ -27,6 +28,7 @@ SEEDED_SECONDS = {
     **dict.fromkeys(("raft", "state", "wal", "members", "accounts"), 120),
 }
 SIMULATION_BATCHES, BATCH_SEEDS = 10, 100
+MUTANT_PARTS = 8
 
 
 def checks(seed):
@@ -35,7 +37,7 @@ def checks(seed):
     found = {
         **{f"starts {name}": ("starts", "--suite", name) for name in SUITES},
         "starts compared": ("starts", "--compare"),
-        "standby-sequences": ("standby-sequences",),
+        **{f"standby-sequences {name}": ("standby-sequences", "--start", name) for name in STARTS},
         **{
             f"simulation {number}": ("simulation", *batch, "--seconds", 9999, "--keep-going")
             for number, batch in enumerate(batches, 1)
@@ -45,7 +47,10 @@ def checks(seed):
         **{name: (name, "--seed", seed) for name in ("faults", "soak")},
         "leases": ("leases",),
         **{f"fuzz {name}": ("fuzz", name) for name in TARGETS},
-        "mutants": ("mutants", "--seed", seed),
+        **{
+            f"mutants {part}": ("mutants", "--seed", seed, "--part", part, MUTANT_PARTS)
+            for part in range(1, MUTANT_PARTS + 1)
+        },
     }
     return {name: [*map(str, words)] for name, words in found.items()}
 

@@ -165,6 +165,7 @@ def hunt(bug: Bug, root: Path, first_seed: int, seconds: float) -> bool:
 def parse_arguments() -> tuple[argparse.Namespace, list[Bug]]:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.mutants", description=__doc__)
     parser.add_argument("names", nargs="*", help="the bugs to plant (default: all)")
+    parser.add_argument("--part", type=int, nargs=2, default=(1, 1), metavar=("I", "N"), help="only part I of N")
     parser.add_argument("--bugs", metavar="FILE", help="a Python file that defines BUGS, like planted_bugs.py")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="the first seed (default: random)")
     parser.add_argument("--seconds", type=float, default=300, help="CPU time for each bug (default: 300)")
@@ -173,6 +174,7 @@ def parse_arguments() -> tuple[argparse.Namespace, list[Bug]]:
     if unknown := set(arguments.names) - {bug.name for bug in known}:
         parser.error(f"unknown bugs: {', '.join(sorted(unknown))}")
     bugs = [bug for bug in known if not arguments.names or bug.name in arguments.names]
+    bugs = bugs[arguments.part[0] - 1 :: arguments.part[1]]
     for bug in bugs:  # fail now rather than after an hour
         if bug.test not in TESTS:
             parser.error(f"{bug.name}: the test must be one of {', '.join(TESTS)}, not {bug.test!r}")
