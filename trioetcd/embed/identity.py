@@ -30,6 +30,8 @@ def check_identity(config: MemberConfig, recovered: Recovered, *, joins: bool, h
         return
     if joins:
         raise StartRefused(f"{config.data_dir} has founded a cluster, so it cannot join another one. {_REMEDY}")
+    if recovered.has_joined and not recovered.machine.members.knows(recovered.member_id):
+        return  # it has not caught up yet, so it has no membership to compare
     listed = initial_members(config)
     if compute_cluster_id(one.id for one in listed) == recovered.cluster_id:
         return  # the original settings, however the membership has changed since

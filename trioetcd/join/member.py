@@ -12,6 +12,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.client import Client, EtcdError, Tls, connect
+from trioetcd.client.transport.endpoints import split_endpoints
 from trioetcd.config import InitialMember, MemberConfig, StartRefused, Url, parse_url
 from trioetcd.join.membership import RETRY_SECONDS, Added, ChangeRefused, add_learner, promote, remove
 from trioetcd.log import Logger
@@ -79,7 +80,11 @@ class _Status:
 
 async def _add_unless_stopped(cluster: Cluster, config: MemberConfig, stop: trio.Event, log: Logger) -> Added | None:
     added: Added | None = None
-    log.info("requesting to join the cluster", endpoints=list(cluster.endpoints))
+    try:
+        urls, _ = split_endpoints(cluster.endpoints)  # without any password
+    except ValueError as error:
+        raise StartRefused(f"cannot join the cluster: {error}") from error
+    log.info("requesting to join the cluster", endpoints=urls)
     async with trio.open_nursery() as waiting:
         waiting.start_soon(cancel_at, stop, waiting.cancel_scope)
         try:
@@ -90,7 +95,7 @@ async def _add_unless_stopped(cluster: Cluster, config: MemberConfig, stop: trio
         except (EtcdError, ValueError) as error:
             is_denied = str(error) in (ErrorKind.USER_EMPTY.message, ErrorKind.PERMISSION_DENIED.message)
             hint = f"; {cluster.login_hint}" if is_denied else ""
-            where = ",".join(cluster.endpoints)
+            where = ",".join(urls)
             raise StartRefused(f"the cluster at {where} did not accept this member: {error}{hint}") from error
         waiting.cancel_scope.cancel()
     return added
