@@ -25,7 +25,9 @@ def client_tls(
         from trioetcd.client import Tls  # noqa: PLC0415 # keeps --help fast
 
         return Tls(ca=ca or None, cert=cert or None, key=key or None) if ca or cert or not is_clear else None
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    from trioetcd.client.transport.secure import PrivateContext  # noqa: PLC0415 # as above
+
+    context = PrivateContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     if cert:

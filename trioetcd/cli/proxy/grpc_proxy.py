@@ -77,7 +77,7 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
     elif scheme == "https":
         raise ConfigError(f"--listen-addr={options['listen_addr']} requires TLS; {_ENABLE_TLS}")
     metrics_urls = _metrics_urls(options["metrics_addr"], has_tls=tls is not None)
-    members = _member_tls(options, protocol="h2")
+    members = _member_tls(options)
     if options["cert"]:
         _reject_common_name(Path(options["cert"]))
     jitter = random.Random()  # noqa: S311 # only for backoff jitter
@@ -91,7 +91,7 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
     ) as channel:
         upstream = Upstream(
             channel,
-            open_http=client_network(_member_tls(options, protocol="http/1.1"), has_grpc=False),
+            open_http=client_network(_member_tls(options), has_grpc=False),
             namespace=options["namespace"].encode(),
             random=jitter,
         )
@@ -130,11 +130,8 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
             ServiceManager(os.environ, log=log).notify("READY=1")
 
 
-def _member_tls(options: Mapping[str, Any], *, protocol: str) -> Tls | ssl.SSLContext | None:
-    tls = tls_of(options["cacert"], options["cert"], options["key"], skips_verify=options["insecure_skip_tls_verify"])
-    if isinstance(tls, ssl.SSLContext):  # the client uses a context unchanged, and gRPC requires ALPN
-        tls.set_alpn_protocols([protocol])
-    return tls
+def _member_tls(options: Mapping[str, Any]) -> Tls | ssl.SSLContext | None:
+    return tls_of(options["cacert"], options["cert"], options["key"], skips_verify=options["insecure_skip_tls_verify"])
 
 
 def _certificate_monitor(

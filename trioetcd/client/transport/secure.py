@@ -22,17 +22,22 @@ _NO_COMMON_PROTOCOL: Final = "no application protocol"
 """OpenSSL's text for the alert that a server sends when ALPN fails."""
 
 
+class PrivateContext(ssl.SSLContext):
+    """A context that no application shares, so that the client may set its ALPN protocol for each connection."""
+
+
 class SecureConnector:
-    """Secures connected sockets. An `ssl.SSLContext` is used unchanged, including its ALPN protocols."""
+    """Secures connected sockets. An application's `ssl.SSLContext` is used unchanged, including its ALPN protocols."""
 
     def __init__(self, tls: Tls | ssl.SSLContext | None, *, has_grpc: bool) -> None:
         """Raises `ValueError` if a file cannot be used."""
         self._server_name = tls.server_name if isinstance(tls, Tls) else None
         self._has_grpc = has_grpc
+        protocol = "h2" if has_grpc else "http/1.1"
         self._new_session = (
-            partial(StandardSession, tls)
+            partial(_standard_session, tls, protocol)
             if isinstance(tls, ssl.SSLContext)
-            else _session_factory(tls or Tls(), "h2" if has_grpc else "http/1.1")
+            else _session_factory(tls or Tls(), protocol)
         )
 
     async def secure(self, sock: socket.socket, host: str) -> SecureStream:
@@ -46,6 +51,12 @@ class SecureConnector:
         except ConnectionResetError as error:
             error.add_note("if the server does not use TLS, use http://")
             raise
+
+
+def _standard_session(context: ssl.SSLContext, protocol: str, host: str) -> TlsSession:
+    if isinstance(context, PrivateContext):
+        context.set_alpn_protocols([protocol])  # the session copies it
+    return StandardSession(context, host)
 
 
 def _session_factory(tls: Tls, protocol: str) -> Callable[[str], TlsSession]:
