@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
 from trioetcd.cli.replication.switch import run_switch, until_hangup
 
@@ -42,6 +43,6 @@ async def test_a_second_sighup_does_not_interrupt_a_promotion_rollback() -> None
         finally:
             with trio.CancelScope(shield=True):
                 signal.raise_signal(signal.SIGHUP)
-                await trio.sleep(0.01)
+                await wait_all_tasks_blocked()  # Trio would deliver an unread signal again, and kill pytest
                 steps.append("rolled back")
     assert steps == ["rolled back"]
