@@ -10,7 +10,8 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from trioetcd.cli.replication.switch import run_switch, until_hangup
+from trioetcd.cli.replication.switch import Switch, until_hangup
+from trioetcd.log import null_logger
 
 
 async def test_cancellation_kills_the_child_processes_of_the_switch_script(tmp_path: Path) -> None:
@@ -18,7 +19,8 @@ async def test_cancellation_kills_the_child_processes_of_the_switch_script(tmp_p
     async with trio.lowlevel.FdStream(os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK)) as pipe:
         with (tmp_path / "pipe").open("wb"):  # until the child has opened it too
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(run_switch, f"(trap '' TERM; echo started; exec sleep 30) > {tmp_path}/pipe & wait")
+                command = f"(trap '' TERM; echo started; exec sleep 30) > {tmp_path}/pipe & wait"
+                nursery.start_soon(Switch(command, null_logger()).run)
                 await pipe.receive_some()
                 nursery.cancel_scope.cancel()
         with trio.fail_after(20):

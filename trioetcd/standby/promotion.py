@@ -59,6 +59,7 @@ class Promotion:
         source_endpoints: the endpoints of `source`, whose versions are checked.
         allows_unsafe_fence: fence a source even if that turns off its permission checks.
         switch: redirects clients while neither cluster accepts writes. It may stop the source.
+        stop_switch: stops anything that `switch` left running. It is called before a failed attempt lifts its fence.
         pause_seconds_max: the time after fencing at which the attempt is abandoned.
         fenced_hash_seconds_max: the final revision is hashed while writes are paused if the first comparison took no
             longer than this. Otherwise it is hashed after writes resume.
@@ -73,6 +74,7 @@ class Promotion:
         runtime: Runtime,
         allows_unsafe_fence: bool = False,
         switch: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
+        stop_switch: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
         pause_seconds_max: float = 30.0,
         fenced_hash_seconds_max: float = 0.5,
     ) -> None:
@@ -82,6 +84,7 @@ class Promotion:
         self._standby = standby
         self._runtime = runtime
         self._switch = switch
+        self._stop_switch = stop_switch
         self._pause_seconds_max = pause_seconds_max
         self._fenced_hash_seconds_max = fenced_hash_seconds_max
         self._timeout = trio.CancelScope()
@@ -212,6 +215,7 @@ class Promotion:
                 return "the standby was promoted nevertheless, and the source stays fenced"
             except EtcdError:
                 return f"the standby may have been promoted, so the source stays fenced: {_RECOVERY}"
+        await self._stop_switch()
         try:
             is_lifted = await lift_fence(self._source, self._fence_id, is_in_flight=self._is_fence_in_flight)
         except (EtcdError, Diverged) as error:

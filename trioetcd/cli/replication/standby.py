@@ -24,7 +24,7 @@ from trioetcd.cli.input_file import InputFile
 from trioetcd.cli.process import UMASK
 from trioetcd.cli.replication.monitoring import metrics_option, serving_status
 from trioetcd.cli.replication.runtime import PositiveDuration, explained_failures, real_runtime, until_signal
-from trioetcd.cli.replication.switch import run_switch, until_hangup
+from trioetcd.cli.replication.switch import Switch, until_hangup
 from trioetcd.client import Client
 from trioetcd.client.transport.endpoints import parse_endpoints
 from trioetcd.metrics.families import Row
@@ -230,6 +230,7 @@ async def promote(call: Invocation, *, fence_source: bool, force: bool, switch: 
     if options["ignore_fence"]:
         raise bad_arguments("--ignore-fence requires --force")
     runtime, settings = real_runtime(), _source_settings(call, options)
+    script = Switch(switch, runtime.log)
     with explained_failures():
         async with _open_both(call, settings) as (source, copy), until_signal(runtime), until_hangup():
             promoted = await Promotion(
@@ -238,7 +239,8 @@ async def promote(call: Invocation, *, fence_source: bool, force: bool, switch: 
                 standby=copy,
                 runtime=runtime,
                 allows_unsafe_fence=options["allow_unsafe_fence"],
-                switch=partial(run_switch, switch),
+                switch=script.run,
+                stop_switch=script.stop,
                 pause_seconds_max=options["max_pause"],
                 fenced_hash_seconds_max=options["max_hash_pause"],
             ).run()
