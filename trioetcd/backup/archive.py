@@ -35,7 +35,6 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from io import BufferedIOBase
-from pathlib import Path
 from struct import Struct
 from typing import Final, Literal, NamedTuple
 from zlib import crc32
@@ -170,12 +169,6 @@ def generation_name(number: int) -> str:
 
 def history_name(number: int) -> str:
     return f"history-{number:06}"
-
-
-def path_of(file: BufferedIOBase) -> Path:
-    """Return a path for an open file. Temporary files have no name, so that a killed process leaves no data behind."""
-    file.seek(0)
-    return Path(f"/dev/fd/{file.fileno()}")
 
 
 def digest_line(file: BufferedIOBase, name: str) -> bytes:

@@ -27,14 +27,13 @@ from trioetcd.backup.archive import (
     generation_name,
     history_name,
     numbers_in,
-    path_of,
     read_record,
     reading,
 )
 from trioetcd.backup.reader import Patience, Reader
 from trioetcd.backup.stores import Cipher, DecryptionFailed, NoMatchingKey, Store
 from trioetcd.backup.stores.directory import Directory
-from trioetcd.standby.snapshots import read_position
+from trioetcd.standby.snapshots import path_of, read_position
 from trioetcd.storage.changes import Changes, Revision
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 from trioetcd.storage.filesystem import TEMPORARY_SUFFIX

@@ -23,7 +23,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
-from trioetcd.backup.archive import BackupError, Manifest, WrongKey, path_of
+from trioetcd.backup.archive import BackupError, Manifest, WrongKey
 from trioetcd.backup.archive_writer import GenerationWriter
 from trioetcd.backup.clock import SteadyClock
 from trioetcd.backup.continuity import find_witness, furthest, last_history
@@ -45,7 +45,7 @@ from trioetcd.backup.survey import Remains, Survey
 from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
 from trioetcd.standby.replicator import FellBehind
-from trioetcd.standby.snapshots import Position, read_position
+from trioetcd.standby.snapshots import Position, path_of, read_position
 from trioetcd.standby.source import Runtime, Source, WrongCluster, is_permanent
 from trioetcd.storage.changes import Diverged, Revision
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage

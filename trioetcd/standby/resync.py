@@ -30,7 +30,7 @@ from trioetcd.standby.ancestry import (
 from trioetcd.standby.fence import raise_fence
 from trioetcd.standby.roster import read_roster
 from trioetcd.standby.session import Blocked, NotStandby, StandbySession, check_ready, header_of, read_status
-from trioetcd.standby.snapshots import read_history, read_position, read_stream
+from trioetcd.standby.snapshots import path_of, read_history, read_position, read_stream
 from trioetcd.standby.source import Caller, Runtime, Source, call
 from trioetcd.storage.changes import Diverged
 from trioetcd.storage.identity.history import History, Relation, compare, decode_history, encode_history
@@ -55,14 +55,14 @@ class Rejoined(NamedTuple):
 
 async def resync(session: StandbySession, source: Source, runtime: Runtime, consent: Consent) -> None:
     """Install a new snapshot of the source. The caller keeps the session active."""
-    async with source.temporary_snapshot() as path:
-        position = await runtime.run_blocking(partial(read_position, path))
-        history = await runtime.run_blocking(partial(read_history, path))
+    async with source.temporary_snapshot() as file:
+        position = await runtime.run_blocking(partial(read_position, path_of(file)))
+        history = await runtime.run_blocking(partial(read_history, path_of(file)))
         if (await call(session.standby, m.AuthStatusRequest())).enabled and await source.is_unprotected():
             raise Unavailable(Code.UNAVAILABLE, "the source's users cannot be trusted until its CORRUPT alarm is gone")
         await _check_snapshot(session, source, history, position.revision, consent)
         runtime.log.info("sending a snapshot of the source to the standby", revision=position.revision)
-        with closing(read_stream(path)) as stream:
+        with closing(read_stream(path_of(file))) as stream:
             while data := await runtime.run_blocking(partial(_read_chunks, stream)):
                 await session.load(data)
     await session.install(position, source_id=source.cluster_id, history=history)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator
+from io import BufferedIOBase
 from pathlib import Path
 from typing import NamedTuple
 
@@ -38,6 +39,15 @@ class Position(NamedTuple):
         if changes.auth is not None:
             auth_version = max(auth_version, (changes.auth.revision, changes.auth.enabled))
         return Position(revision, checksum, auth_version)
+
+
+def path_of(file: BufferedIOBase) -> Path:
+    """Return a path for an open file. Temporary files have no name, so that a killed process leaves no data behind.
+
+    Call this again for each reader. On macOS, all readers share the file's offset, which this resets.
+    """
+    file.seek(0)
+    return Path(f"/dev/fd/{file.fileno()}")
 
 
 def read_position(path: Path) -> Position:

@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from functools import partial
 from io import BufferedIOBase
-from pathlib import Path
 from random import Random
 from typing import Any, Final, NamedTuple, Protocol
 
@@ -28,7 +27,7 @@ from trioetcd.client import (
 from trioetcd.client.blocks import background
 from trioetcd.client.errors import AuthFailed, Unimplemented
 from trioetcd.log import Logger
-from trioetcd.standby.snapshots import read_auth
+from trioetcd.standby.snapshots import path_of, read_auth
 from trioetcd.storage.changes import Auth, Diverged
 
 CALL_SECONDS: Final = 10.0
@@ -169,17 +168,16 @@ class Source:
 
     async def read_auth(self) -> Auth:
         """Read users and roles from a temporary snapshot, because no other RPC returns password hashes."""
-        async with self.temporary_snapshot() as path:
-            auth: Auth = await self._runtime.run_blocking(partial(read_auth, path))
+        async with self.temporary_snapshot() as file:
+            auth: Auth = await self._runtime.run_blocking(partial(read_auth, path_of(file)))
             return auth
 
     @asynccontextmanager
-    async def temporary_snapshot(self) -> AsyncIterator[Path]:
-        with tempfile.TemporaryDirectory(prefix="trioetcd-snapshot-") as directory:
-            path = Path(directory, "snapshot")
-            with await self._runtime.run_blocking(partial(path.open, "wb")) as file:
-                await self.download(file)
-            yield path
+    async def temporary_snapshot(self) -> AsyncIterator[BufferedIOBase]:
+        """Download a snapshot to a file without a name, so that a killed process leaves no plaintext behind."""
+        with await self._runtime.run_blocking(tempfile.TemporaryFile) as file:
+            await self.download(file)
+            yield file
 
     async def download(self, file: BufferedIOBase) -> None:
         """Write a snapshot to `file`. Its checksum is verified when it is read."""
