@@ -1,6 +1,9 @@
 // Client for the member's JSON API. Paths are relative, so the page works behind a proxy that adds a prefix.
 
 const TOKEN = "trioetcd-token";
+const UNAVAILABLE = 14; // the gRPC status code
+
+let isStandby = false; // according to the latest overview
 
 export class ApiError extends Error {
   constructor(message, status, code) {
@@ -39,13 +42,24 @@ export async function get(path, signal) {
   return (await checked(await fetch(`../${path}`, { headers: headers(), signal, cache: "no-store" }))).json();
 }
 
-/** Call the JSON gateway, for example `call("kv/range", {key})`. */
+/** The standby status of the member that sent an overview. A normal cluster has none. */
+export const standbyOf = (cluster) => cluster.members.find((member) => member.id === cluster.id)?.overview?.standby;
+
+export async function getOverview(signal) {
+  const cluster = await get("ui/overview", signal);
+  isStandby = Boolean(standbyOf(cluster));
+  return cluster;
+}
+
+/** Call the JSON gateway, for example `call("kv/range", {key})`. On a standby, reads are serializable. */
 export async function call(method, request, signal) {
   const body = JSON.stringify(request);
   try {
     return (await checked(await fetch(`../v3/${method}`, { method: "POST", body, headers: headers(), signal }))).json();
   } catch (error) {
-    if (method !== "kv/range" || request.serializable || !error.message.includes("is a standby")) throw error;
+    if (method !== "kv/range" || request.serializable || error.code !== UNAVAILABLE) throw error;
+    if (!isStandby) await getOverview(signal); // a view can start before the first poll has finished
+    if (!isStandby) throw error;
     return call(method, { ...request, serializable: true }, signal);
   }
 }

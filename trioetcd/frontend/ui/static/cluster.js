@@ -1,5 +1,6 @@
 // The cluster: a card for each member, and plots of the last three minutes.
 
+import { standbyOf } from "./api.js";
 import { count, duration, figure, h, plural, setText, size } from "./dom.js";
 import { Plot } from "./plot.js";
 import { change } from "./poll.js";
@@ -177,7 +178,7 @@ function standbyLag(standby) {
 
 /** Return the severity and text of the banner on a standby. The severity is null on a normal cluster. */
 export function standbyNotice(cluster) {
-  const standby = cluster.members.find((member) => member.id === cluster.id)?.overview?.standby;
+  const standby = standbyOf(cluster);
   if (!standby) return [null, ""];
   if (standby.error) return ["bad", `This standby has stopped replicating: ${standby.error}`];
   return ["warn", "This cluster is a standby. It rejects writes and linearizable reads until it is promoted."];

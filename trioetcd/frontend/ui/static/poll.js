@@ -1,6 +1,6 @@
 // Polls the cluster overview, and computes rates and latencies from consecutive samples.
 
-import { get } from "./api.js";
+import { getOverview } from "./api.js";
 
 const INTERVAL_MS = 1000;
 const HIDDEN_INTERVAL_MS = 10_000;
@@ -9,7 +9,7 @@ const HIDDEN_INTERVAL_MS = 10_000;
 export async function poll(onResult, signal) {
   while (!signal.aborted) {
     try {
-      onResult(await get("ui/overview", signal), null);
+      onResult(await getOverview(signal), null);
     } catch (error) {
       if (signal.aborted) return;
       onResult(null, error);
