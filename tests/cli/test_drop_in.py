@@ -43,8 +43,9 @@ def test_the_etcdctl_command_never_starts_a_server(served: list[MemberConfig]) -
     assert served == []
 
 
-def test_etcdutl_restores_to_the_same_default_data_dir_as_etcd(file: Path) -> None:
-    assert run(f"etcdutl snapshot restore {file.name}").exit_code == 0
+@pytest.mark.parametrize("program", ["etcdutl", "etcdctl"])
+def test_a_restore_uses_the_same_default_data_dir_as_etcd(file: Path, program: str) -> None:
+    assert run(f"{program} snapshot restore {file.name}").exit_code == 0
     assert Path("default.etcd/member").is_dir()
     assert "Usage: etcdutl snapshot" in run("etcdutl snapshot -h").output
 

@@ -189,7 +189,8 @@ class Commands(click.Group):
 def product_name() -> str:
     """Return `etcd` if the program was invoked under one of etcd's names, otherwise `trioetcd`."""
     context = click.get_current_context(silent=True)
-    return "etcd" if context is not None and context.find_root().info_name in ("etcd", "etcdutl") else "trioetcd"
+    name = None if context is None else context.find_root().info_name
+    return "etcd" if name in ("etcd", "etcdctl", "etcdutl") else "trioetcd"
 
 
 def is_ctl(name: str) -> bool:
