@@ -1,17 +1,6 @@
 """Decides how a member starts, from its directory, its flags and its peers' statements. These functions are pure.
 
-    directory                 peers                                              result
-    empty, state "existing"   list this member, which has never run              join
-    empty, state "new"        list a replacement at this address                 join
-    empty                     list this member, which has run, or do not list it refuse, or replace (--auto-replace)
-    empty, state "new"        serve another cluster                              refuse
-    empty, state "new"        otherwise                                          found
-    only bootstrap entries    know this member on another directory, or not      as if it were empty
-    data, forced              have a quorum and a related history                refuse
-    data, forced              otherwise                                          force
-    data, marked              any                                                refuse
-    data                      are rivals (`node/standing/rules.py`)              refuse
-    data                      otherwise                                          restart
+The table of decisions and the safety argument are in docs/ARCHITECTURE.md, under "Starting a member".
 
 Peers that do not respond are missing from the input. If they show up later, `node/standing/survey.py` judges them.
 """
