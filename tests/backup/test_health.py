@@ -13,7 +13,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.backup.backups import Backups
-from tests.backup.damage import damage
+from tests.backup.damage import damage, damaged
 from tests.backup.mistakes import hidden_identity
 from tests.standby.rig import Pair, machine_of
 from trioetcd.storage.filesystem import DirectoryInUse
@@ -103,6 +103,30 @@ async def test_a_backup_is_unhealthy_until_the_new_snapshot_is_saved(
         assert (archive.status().revision, archive.status().lag_seconds) == (0, float("inf"))
         await archive.pair.source.members[0].start()
         await assert_repaired(archive, 30)
+
+
+async def test_a_generation_that_dropped_changes_stays_damaged_when_its_files_return(
+    autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    refused = ("generation-",)
+
+    def refuse(method: str, name: str) -> None:
+        if method not in ("list", "read") and name.startswith(refused):
+            raise OSError(errno.EIO, "InternalError", name)
+
+    store = archive.use_objects(monkeypatch)
+    async with archive.recording(upload_seconds=10):
+        await trio.sleep(1)
+        with damaged(store, f"{FIRST}/snapshot.db", "missing"):
+            store.before = refuse
+            await wait_problem(archive, f"{FIRST}/snapshot.db is missing")
+            await archive.write(3)
+            await trio.sleep(20)
+        refused = ("generation-000002",)
+        await trio.sleep(61)
+        assert (archive.status().revision, archive.status().lag_seconds) == (0, float("inf"))
+        refused = ()
+        await assert_repaired(archive)
 
 
 async def test_a_destination_that_cannot_be_checked_is_unhealthy_but_costs_no_snapshot(

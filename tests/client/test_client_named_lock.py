@@ -45,6 +45,16 @@ async def test_a_lock_object_can_be_entered_again_but_is_not_reentrant(flavor, e
         assert (lock.lost, await lock.locked()) == (True, False)
 
 
+async def test_a_cancelled_release_returns_after_the_lock_is_free(autojump_clock):
+    async with MemoryCluster(1, disk_seconds=0.05) as cluster:
+        lock = cluster.client.lock("name")
+        assert await lock.acquire()
+        with trio.move_on_after(0) as scope:
+            await lock.release()
+        assert scope.cancelled_caught
+        assert not await lock.locked()
+
+
 @for_each_client
 async def test_acquire_and_release_work_as_in_threading(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:

@@ -132,6 +132,14 @@ async def test_a_lease_request_with_the_wrong_cluster_id_or_recipient_is_rejecte
     assert (await post(cluster, "/leases", request, [(b"X-Raft-To", b"xyz")])).status == 400
 
 
+async def test_a_member_with_another_history_cannot_renew_leases(pair, autojump_clock, monkeypatch):
+    forwarder, two = pair
+    monkeypatch.setattr(two.handler, "judge_history", lambda *_: "another data directory")
+    with pytest.raises(ForwardFailed):
+        await forwarder.keep_alive(2, [7])
+    assert not two.handler.asked_together
+
+
 async def test_forwarded_keep_alives_reuse_one_connection_until_the_idle_timeout(
     pair, cluster, autojump_clock, monkeypatch
 ):

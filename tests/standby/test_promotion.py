@@ -129,6 +129,18 @@ async def test_exactly_one_cluster_is_writable_after_a_promotion_races_with_unfe
     assert await writable(pair) == [winner]
 
 
+async def test_unfence_stops_a_promotion_that_has_checked_its_fence_for_the_last_time(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
+    async def unfence_then_open(request: StandbyRequest) -> object:
+        assert await unfence(**pair.arguments) == 1
+        return await pair.standby_client.call(request)
+
+    with pytest.raises(PromotionFailed):
+        await pair.promote(standby=Intercepted(pair.standby_client, Action.OPEN, unfence_then_open))
+    assert await writable(pair) == ["source"]
+
+
 async def test_a_fence_set_by_another_standby_fails_the_promotion_and_stays_in_place(
     autojump_clock: MockClock, pair: Pair
 ) -> None:

@@ -228,6 +228,26 @@ async def test_two_interrupted_replacements_survive_restarts_and_each_other(auto
             await cluster.start_all()
 
 
+async def test_a_lost_successor_is_replaced_even_if_the_first_peer_to_respond_does_not_know_it(autojump_clock):
+    """The successor has no name yet, but it may have acknowledged entries."""
+    async with healing_cluster(5) as cluster, trio.open_nursery() as nursery:
+        leader = cluster.leader()
+        member, lagging, *others = cluster.others(leader)
+        for one in (leader, *others):
+            cluster.network.partition(lagging.name, one.name)
+            cluster.network.block_dials(member.name, one.name)
+        await interrupt_after_removal(cluster, member, leader)
+        await trio.sleep(10)
+        added = await peer_client(cluster, peer_url(member)).call(peer_url(leader), m.MemberAddRequest())
+        nursery.start_soon(member.start)
+        await trio.sleep(10)
+        cluster.heal()
+        for one in (leader, *others):
+            cluster.network.block_dials(member.name, one.name, is_blocked=False)
+        await wait_healed(cluster)
+        assert member.id != added.member.ID
+
+
 async def test_a_learner_is_replaced_by_a_learner(autojump_clock):
     async with healing_cluster() as cluster:
         learner = await cluster.add_member(is_learner=True)
@@ -417,13 +437,27 @@ async def test_a_refused_join_does_not_remove_the_former_self(autojump_clock):
         assert listed(leader) == before
 
 
-async def test_a_process_that_cannot_listen_removes_nobody(autojump_clock):
+@pytest.mark.parametrize("when", ["before the start", "while it asks its peers"])
+async def test_a_process_that_cannot_listen_removes_nobody(autojump_clock, monkeypatch, when):
     async with healing_cluster() as cluster:
         leader, member = cluster.leader(), follower(cluster)
         before = listed(leader)
         await lose_disk(member)
-        cluster.network.listen("another program", peer_url(member))
-        with pytest.raises(OSError, match="already in use"):
+        dial = cluster.network.dial
+
+        def occupy():
+            cluster.network.listen("another program", peer_url(member))
+            monkeypatch.setattr(cluster.network, "dial", dial)
+
+        async def occupy_and_dial(name, url):
+            if name == member.name and cluster.network.dial is occupy_and_dial:
+                occupy()
+            return await dial(name, url)
+
+        monkeypatch.setattr(cluster.network, "dial", occupy_and_dial)
+        if when == "before the start":
+            occupy()
+        with pytest.RaisesGroup(pytest.RaisesExc(OSError, match="already in use"), allow_unwrapped=True):
             await member.start()
         assert listed(leader) == before
 

@@ -26,7 +26,10 @@ from tests.harness.mistakes import (
 from tests.node.remedies import assert_is_voter, error_of, join, replace_as_advised, write_witness
 from tests.node.startup.observing import Logs, follower_of, is_serving, write
 from trioetcd.config import InitialMember
+from trioetcd.node.standing.reports import OWN_MISPLACED, PEER_MISPLACED
 from trioetcd.peer.duplicates import OwnAddress
+from trioetcd.peer.statements import StatementFetcher
+from trioetcd.storage.identity.claims import BLANK, Report
 from trioetcd.testing.cluster import MemoryCluster
 
 ID_FILE, MARK_FILE = Path("/data/member/id"), Path("/data/member/stopped")
@@ -154,6 +157,28 @@ async def test_a_directory_that_lost_only_its_id_file_keeps_its_identity(autojum
         assert member.filesystem.content(ID_FILE) == before
 
 
+async def test_reports_from_a_wrong_directory_do_not_cut_off_the_real_member(autojump_clock):
+    async with MemoryCluster(3) as cluster:
+        await write_witness(cluster)
+        leader = cluster.leader()
+        for _ in range(30):
+            for member in cluster.others(leader):
+                assert leader.parts.standing.judge(member.id, Report(BLANK, directory_id=1)) == PEER_MISPLACED
+            leader.parts.standing.judge(1, Report(BLANK))  # any other report makes it review those that it has kept
+            with trio.fail_after(0.05):
+                await write(leader, 1)
+            await trio.sleep(0.1)
+
+
+async def test_a_member_refuses_a_peer_that_has_recorded_another_directory_for_it(autojump_clock):
+    async with MemoryCluster(3) as cluster:
+        member, peer, _ = cluster.members
+        await write_witness(cluster)
+        report = peer.parts.standing.report_for(member.id)
+        assert member.parts.standing.judge(peer.id, report) is None
+        assert member.parts.standing.judge(peer.id, report._replace(recorded=1)) == OWN_MISPLACED
+
+
 async def test_members_upgrade_and_roll_back_one_by_one_and_then_know_every_directory(autojump_clock):
     releases = dict.fromkeys(("m0", "m1", "m2"), "0.5.0")
     with running_releases(releases):
@@ -249,6 +274,87 @@ async def test_the_side_without_a_write_of_its_own_yields_when_they_meet(autojum
             await trio.sleep(20)
             assert not await conflicts_of(former)
             assert conflict_metric(former) == b"0"
+
+
+async def test_a_side_that_accepts_its_first_write_while_it_questions_the_other_does_not_yield(
+    autojump_clock, monkeypatch
+):
+    fetch, is_questioned, is_written = StatementFetcher.fetch, trio.Event(), trio.Event()
+
+    async def fetch_slowly(self, url, own=None):
+        other = await fetch(self, url, own)
+        if own is not None and other is not None:
+            is_questioned.set()
+            await is_written.wait()
+        return other
+
+    async with MemoryCluster(3) as cluster:
+        forced, former = await follower_of(cluster)
+        await write_witness(cluster)
+        await forced.stop()
+        cluster.isolate(forced)
+        configure(forced, force_new_cluster=True)
+        await forced.start()
+        await write(forced)
+        for member in cluster.members:
+            member.may_fail = True
+        monkeypatch.setattr(StatementFetcher, "fetch", fetch_slowly)
+        cluster.heal()
+        with trio.fail_after(30):
+            await is_questioned.wait()
+        await former.client.put("acknowledged", "during the exchange")
+        await trio.sleep(0.1)
+        is_written.set()
+        await trio.sleep(5)
+        assert [failure_of(one) for one in cluster.members] == [None] * 3
+        assert await conflicts_of(former)
+
+
+async def test_a_quorum_of_empty_members_does_not_prevent_forcing_the_member_with_the_data(autojump_clock):
+    async with MemoryCluster(3) as cluster:
+        intact, *empty = cluster.members
+        await write_witness(cluster)
+        await kill_all(cluster)
+        for member in empty:
+            member.wipe()
+        await start_together(*empty, settle_seconds=5)
+        assert await count_keys(empty[0]) == 0
+        configure(intact, force_new_cluster=True)
+        await start_together(intact)
+        assert [await is_serving(one) for one in cluster.members] == [True, False, False]
+        assert await count_keys(intact) == 1
+
+
+async def test_a_member_that_is_forced_with_another_directory_id_can_be_joined(autojump_clock):
+    async with MemoryCluster(3) as cluster:
+        survivor = cluster.members[0]
+        await write_witness(cluster)
+        await kill_all(cluster)
+        survivor.filesystem.overwrite(ID_FILE, 0, b"0123456789abcdef")
+        configure(survivor, force_new_cluster=True)
+        await survivor.start()
+        cluster.members = (survivor,)
+        added = await cluster.add_member(through=survivor.client)
+        await trio.sleep(10)
+        await assert_is_voter(cluster, added)
+
+
+async def test_a_forced_member_ignores_a_restored_copy_that_got_the_address_of_a_former_one(autojump_clock, tmp_path):
+    async with MemoryCluster(3) as cluster:
+        survivor, restored, _ = cluster.members
+        await write_witness(cluster)
+        snapshot = await save_snapshot(survivor, tmp_path)
+        await kill_all(cluster)
+        configure(survivor, force_new_cluster=True)
+        configure(restored, initial_cluster=listing(restored))
+        restore_member(restored, snapshot)
+        await restored.start()
+        await write(restored)
+        cluster.isolate(survivor)
+        await try_start(survivor)
+        cluster.heal()
+        await trio.sleep(15)
+        assert [await is_serving(one) for one in (survivor, restored)] == [True, True]
 
 
 @pytest.mark.parametrize("remedy", ["restart as before", "force this member anyway", "force a copy for a test"])

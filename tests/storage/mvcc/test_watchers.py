@@ -513,3 +513,20 @@ def test_progress_notifications_and_cancellations_of_compacted_watchers_are_batc
         drain(stream)
     world.compact(4)
     assert told_in_each_step(world.hub.catch_up_slices(), streams) == [512, 512, 276]
+
+
+def test_a_watcher_that_never_catches_up_with_the_writes_gives_up_the_first_place_in_line() -> None:
+    world, replay_changes = World(), 5
+    for _ in range(200):
+        world.do(put(b"busy"))
+    first, second = world.stream(), world.stream()
+    first.create(watch(key=b"busy", start_revision=180))
+    second.create(watch(key=b"busy", start_revision=100))
+    for _ in range(30):
+        for _ in range(replay_changes):
+            world.do(put(b"busy"))
+        for revision in (2, world.machine.store.revision):  # these take the replays at both ends
+            world.stream().create(watch(key=b"quiet", start_revision=revision))
+        run_to_completion(world.hub.catch_up_slices(replay_changes))
+    assert drain(first)[-1].events
+    assert drain(second)[-1].events

@@ -1,0 +1,44 @@
+"""Decisions about statements that are true only for a moment, which a simulated cluster rarely shows."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from trioetcd.config import InitialMember, MemberConfig, parse_url
+from trioetcd.node.standing.rules import Stop, judge
+from trioetcd.node.standing.statement import Statement
+from trioetcd.node.startup.decision import Refusal, decide
+from trioetcd.node.startup.joining import Joining
+from trioetcd.storage.identity.claims import Claim
+from trioetcd.storage.identity.lineage import Record
+from trioetcd.storage.members import Member
+
+FIRST = Member(1, "first", ("http://first:2380",), ("http://first:2379",))
+SECOND = Member(2, "", ("http://second:2380",))
+
+
+def statement_of(member, *, origin, **fields):
+    claim = Claim(origin=origin, term=2, applied=10)
+    return Statement(member_id=member.id, cluster_id=7, peer_urls=member.peer_urls, claim=claim, revision=1, **fields)
+
+
+def test_an_evicted_member_does_not_yield_while_its_log_may_hold_writes_of_its_own():
+    forced = statement_of(FIRST, origin=2, members=(FIRST,), lineage=Record(evicted=(SECOND.id,)), has_quorum=True)
+    evicted = statement_of(SECOND, origin=1, members=(FIRST, SECOND))
+    assert judge(evicted, forced) is None
+    assert isinstance(judge(replace(evicted, is_replayed=True), forced), Stop)
+
+
+def test_an_empty_member_does_not_join_under_an_id_that_has_run_but_never_published_its_name():
+    first, second = ((parse_url(one.peer_urls[0]),) for one in (FIRST, SECOND))
+    config = MemberConfig(
+        name="second",
+        initial_cluster=(InitialMember("first", first), InitialMember("second", second)),
+        initial_advertise_peer_urls=second,
+        initial_cluster_state="existing",
+    )
+    lagging = statement_of(FIRST, origin=1, members=(FIRST, SECOND))
+    assert isinstance(decide(config, None, [lagging], {}), Joining)
+    refusal = decide(config, None, [lagging, replace(lagging, lineage=Record(directories={SECOND.id: 5}))], {})
+    assert isinstance(refusal, Refusal)
+    assert "has run before" in refusal.message
