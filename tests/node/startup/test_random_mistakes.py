@@ -4,7 +4,8 @@ Unlike `tests/starts`, it has up to five members, several rounds of mistakes, sn
 is *intact* until a mistake is made on it. After every round, clients check the promise in GUARANTEES.md:
 
 1. Two histories serve only if each has a write of its own, and both report the conflict.
-2. A history lacks a write that a running member has only after a restore or a force, or as a reported conflict.
+2. A history lacks a write that a running member has only after a restore or a force, or as a reported conflict. A
+   restored member counts only once it has served: until then it proves no more than its snapshot file.
 3. A member keeps every key that it has served, until the next mistake is made on it.
 4. An intact majority serves, unless a forced member has taken over.
 
@@ -44,6 +45,7 @@ class Scenario:
         self.clients = Clients(list(cluster.members))
         self.kept = {}
         self.deliberate = set()  # the members that were restored or forced, or have served with one that was
+        self.restored = set()  # and have not served since
         self.is_taken_over = False
         for member in cluster.members:
             member.may_fail = True  # an intact member stops for a forced side
@@ -85,6 +87,8 @@ class Scenario:
         for member in victims:
             mistake = shared or random.choice(MISTAKES)
             member.config = replace(member.config, force_new_cluster=False)
+            if mistake != "force":
+                self.restored.discard(members.index(member))
             getattr(self, mistake)(member)
             self.kept.pop(members.index(member), None)
             if mistake in ("force", "force_stale", "restore"):
@@ -125,6 +129,7 @@ class Scenario:
 
     def restore(self, member):
         restore_member(member, self.random.choice(self.snapshots), bump=self.random.choice([0, 0, 1000]))
+        self.restored.add(self.cluster.members.index(member))
 
     # -- the promise
 
@@ -132,6 +137,7 @@ class Scenario:
         sight, size = await self.clients.look("round"), len(self.cluster.members)
         # A copy of a single-member cluster at a new address is a cluster of its own, and clients do not use it.
         sides = [side for side in sight.sides if side[0] < size]
+        self.restored -= sight.serving.keys()
         for side, other in permutations(sides, 2):
             assert sight.serving[side[0]] - sight.fresh - sight.serving[other[0]], f"{side} serves beside {other}"
             assert sight.reporting.intersection(side), f"{side} does not report its conflict with {other}"
@@ -140,7 +146,7 @@ class Scenario:
                 self.deliberate.update(side)
                 self.is_taken_over |= len(side) == 1
             elif not sight.reporting.intersection(side):
-                held = set().union(*(sight.holding[place] for place in sight.running if place < size))
+                held = set().union(*(sight.holding[place] for place in sight.running - self.restored if place < size))
                 lost = held.intersection(sight.acknowledged) - sight.serving[side[0]]
                 assert not lost, f"{side} serves without {sorted(lost)}"
         for place, keys in self.kept.items():
