@@ -201,6 +201,20 @@ def test_a_compacted_start_revision_cancels_the_watch_with_the_compact_revision(
     assert stream.watcher_count == 1
 
 
+@pytest.mark.parametrize(("revision", "waits"), [(3, False), (4, True)])
+def test_a_compaction_waits_only_for_watchers_that_need_its_history(
+    monkeypatch: pytest.MonkeyPatch, revision: int, waits: bool
+) -> None:
+    monkeypatch.setattr("trioetcd.storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX", 0)
+    world = World()
+    world.do(put(b"a"))
+    world.do(put(b"a"))
+    world.stream().create(m.WatchCreateRequest(key=b"a"))
+    world.do(put(b"a"))  # revision 4, which the watcher has yet to read from the store
+    world.do(m.CompactionRequest(revision=revision))
+    assert world.machine.store.compaction.run_slice() == waits
+
+
 def test_the_id_of_a_compacted_watch_stays_in_use_until_the_client_cancels_the_watch() -> None:
     world = World()
     for _ in range(4):
