@@ -36,7 +36,7 @@ def checks(seed):
     batches = (("--seed", seed + number * BATCH_SEEDS, "--count", BATCH_SEEDS) for number in range(SIMULATION_BATCHES))
     found = {
         **{f"starts {name}": ("starts", "--suite", name) for name in SUITES},
-        "starts compared": ("starts", "--compare"),
+        **{f"compared {name}": ("starts", "--compare", "--suite", name) for name in SUITES},
         **{f"standby-sequences {name}": ("standby-sequences", "--start", name) for name in STARTS},
         **{
             f"simulation {number}": ("simulation", *batch, "--seconds", 9999, "--keep-going")

@@ -57,6 +57,7 @@ class Clients:
         self.is_partitioned = False
         self.acknowledged = dict.fromkeys(written)
         self.numbers = count()
+        self.allows_crashes = False
 
     async def look(self, step, *, writes=True):
         before, serving, holding, reporting = set(self.acknowledged), {}, {}, set()
@@ -76,7 +77,8 @@ class Clients:
         await self.on_each(read)
         stored = {}
         for place, member in enumerate(self.members):
-            assert isinstance(failure_of(member), StartRefused | LogLost | None), f"{member.name}: {member.failure!r}"
+            is_orderly = isinstance(failure_of(member), StartRefused | LogLost | None)
+            assert is_orderly or self.allows_crashes, f"{member.name}: {member.failure!r}"
             stored[place] = frozenset() if place in serving else keys_on_disk(member, self.acknowledged)
             holding.setdefault(place, stored[place])
         self.sights.append(

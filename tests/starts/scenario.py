@@ -103,6 +103,7 @@ def run_case(case, release=None, log=None):
         cluster = MemoryCluster(3, seed=1, start=False, wal_segment_bytes=SEGMENT_BYTES, log=log)
         async with cluster, trio.open_nursery() as nursery:
             scenario = Scenario(case, cluster, nursery)
+            scenario.allows_crashes = release is not None  # clients see a stopped member, which is all that is compared
             await scenario.run(past, releases)
             nursery.cancel_scope.cancel()
         return scenario.sights
