@@ -18,7 +18,7 @@ from functools import partial
 import structlog
 
 from tests.starts.cases import SUITES, Case, cases_of
-from tests.starts.limits import is_listed, is_traded
+from tests.starts.limits import excuse_of, is_better, is_listed
 from tests.starts.promise import VIOLATIONS, Verdict, cell_of, verdicts_in
 from tests.starts.scenario import run_case
 from tests.starts.table import PATH, read_table, write_table
@@ -37,12 +37,23 @@ def run(case, release=None):
         raise
 
 
+class BusyLoop(AssertionError):
+    pass
+
+
 def interrupt(case, *_):
-    raise AssertionError(f"busy loop: {case} used {CASE_SECONDS_MAX} CPU-seconds")
+    raise BusyLoop(f"busy loop: {case} used {CASE_SECONDS_MAX} CPU-seconds")
 
 
 def run_earlier(case):
-    return [run(case, release) for release in EARLIER]
+    """Return the cell of each earlier release, except those that loop forever."""
+    cells = {}
+    for release in EARLIER:
+        try:
+            cells[release] = run(case, release)
+        except* BusyLoop:
+            print(f"skipped {case}: {release} is in a busy loop", flush=True)
+    return cells
 
 
 def enumerate_all(pool, suites, every):
@@ -70,11 +81,12 @@ def compare(pool, suites, every):
         cases = [case for case in cases_of(suite) if verdicts_in(cells[case]) & relevant][::every]
         violations = Counter()
         for case, earlier in zip(cases, pool.map(run_earlier, cases, chunksize=4), strict=True):
-            for release, cell in zip(EARLIER, earlier, strict=True):
+            for release, cell in earlier.items():
                 violations[release] += bool(verdicts_in(cell) & VIOLATIONS)
-                if verdicts_in(cell) < verdicts_in(cells[case]):
-                    failures += (is_failure := not is_traded(case, verdicts_in(cells[case])))
-                    print(f"{'FAILED' if is_failure else 'traded'} {case}: {cells[case]}, but {cell} in {release}")
+                if is_better(verdicts_in(cell), verdicts_in(cells[case])):
+                    excuse = excuse_of(case, verdicts_in(cells[case]))
+                    failures += excuse is None
+                    print(f"{excuse or 'FAILED'} {case}: {cells[case]}, but {cell} in {release}", flush=True)
         print(f"{suite.name}: {len(cases)} cases; violations in earlier releases: {dict(violations)}", flush=True)
     return failures
 

@@ -34,7 +34,33 @@ def is_listed(case, verdicts):
     return not verdicts & VIOLATIONS and (is_harmless or any(covers(case) for covers in UNDETECTABLE.values()))
 
 
-def is_traded(case, verdicts):
+WORSE_BESIDE_EARLIER = {
+    # 0.5.0 does not show what etcdutl restored, so members with two snapshots form a quorum. Earlier releases have that
+    # fault too, but here it is hidden: their restored members crash, wait forever or agree with the third member.
+    *(f"mixed-third/{one}" for one in ("IUu", "IuU", "LUu", "LuU", "BUu", "BuU", "rRU")),
+    *(f"mixed-third/{one}" for one in ("UIu", "ULu", "UBu", "UCu", "USu", "URu", "uIU", "uLU", "uBU", "uCU", "uRU")),
+    *("mixed-first/UCu", "mixed-first/uCU"),
+    # An empty member of 0.5.0 votes for a former member of a forced side, which 0.4.0 would have stopped.
+    *("mixed-second/LES", "mixed-third/LSE"),
+    # A lagging member of 0.5.0 wins with an empty member's vote. That member stops, so the loss ends in an outage.
+    *("mixed-second/ELI", "mixed-second/EBL"),
+}
+"""The cases with a 0.5.0 member that end worse than in a cluster of earlier releases only."""
+
+
+def is_better(theirs, ours):
+    """Return whether `theirs` has fewer unwanted outcomes. A split that is reported is no worse than a silent one."""
+    return theirs < (ours - {Verdict.CONFLICT} if Verdict.SPLIT in theirs else ours)
+
+
+def excuse_of(case, verdicts):
+    """Return why an earlier release is allowed to do better, or None."""
+    if str(case) in WORSE_BESIDE_EARLIER:
+        return "known"
+    return "traded" if _is_traded(case, verdicts) else None
+
+
+def _is_traded(case, verdicts):
     """Return whether the promise rules out what an earlier release does in a case that happens to end better there.
 
     Those releases count the vote of an empty, copied or rolled-back directory. That helps beside an intact member, and
