@@ -13,6 +13,7 @@ from tests.client.flavors import for_each_client
 from tests.harness.servers import free_ports
 from trioetcd.api import messages as m
 from trioetcd.client import AuthFailed, Unavailable, blocking
+from trioetcd.client.transport.endpoints import parse_endpoints, split_endpoints
 from trioetcd.testing.server import MemoryServer
 
 SECRET = "s3c,r:e/t@?#%41 é"
@@ -91,6 +92,19 @@ def test_a_password_in_a_url_is_neither_logged_nor_raised(form, caplog):
     with pytest.raises((ValueError, Unavailable)) as raised, blocking.connect(endpoints, retry_seconds=0) as client:
         client.get("k")
     assert "hunter2" not in caplog.text + "".join(traceback.format_exception(raised.value))
+
+
+@pytest.mark.parametrize("start", ["hunter2", "4711", ""])
+@pytest.mark.parametrize("scheme", ["http://", ""])
+def test_the_start_of_a_password_with_a_comma_is_not_taken_for_an_endpoint(scheme, start):
+    text = f"{scheme}root:{start},a:b@127.0.0.1:1"
+    pieces = text.split(",")  # as commands do
+    for parse, given in ((split_endpoints, text), (split_endpoints, pieces), (parse_endpoints, pieces)):
+        with pytest.raises(ValueError, match="write a comma in the password as %2C") as raised:
+            parse(given)
+        assert "root:" not in str(raised.value)
+    escaped = text.replace(",", "%2C")
+    assert split_endpoints(escaped) == ([f"{scheme}127.0.0.1:1"], ("root", f"{start},a:b"))
 
 
 @pytest.mark.parametrize("variables", [{"USER": f"ann:{SECRET}"}, {"USER": "ann", "PASSWORD": SECRET, "CERT": ""}])

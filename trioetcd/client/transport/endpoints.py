@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
@@ -45,6 +46,10 @@ OpenStream = Callable[[Endpoint], Awaitable[trio.abc.Stream]]
 _PORT: Final = 2379
 _SCHEMES_OF_PATHS: Final = {"unix": False, "unixs": True}  # whether the scheme uses TLS
 _KEEPALIVE: Final = (("TCP_KEEPIDLE", 10), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3))
+_BAD_CREDENTIALS: Final = (
+    "expected endpoints such as http://USER:PASSWORD@HOST:PORT, all with the same user and password or with "
+    "none; write a comma in the password as %2C"
+)
 
 
 def split_credentials(text: str) -> tuple[str, str | None]:
@@ -71,11 +76,16 @@ def split_endpoints(given: str | Sequence[str]) -> tuple[list[str], tuple[str, s
         return urls, None
     user, colon, password = min(found).partition(":")
     if len(found) > 1 or not (user and colon) or (isinstance(given, str) and not all(map(_is_endpoint, urls))):
-        raise ValueError(
-            "expected endpoints such as http://USER:PASSWORD@HOST:PORT, all with the same user and password or with "
-            "none; write a comma in the password as %2C"
-        )
+        raise ValueError(_BAD_CREDENTIALS)
+    _refuse_cut_password(texts)
     return urls, (unquote(user), unquote(password))
+
+
+def _refuse_cut_password(texts: Sequence[str]) -> None:
+    """Refuse a list that may result from splitting `USER:PASS,WORD@HOST`. Its first piece can pass for HOST:PORT."""
+    for before, text in pairwise(texts):
+        if "@" not in before and "@" in text and "://" not in text.rpartition("@")[0]:
+            raise ValueError(_BAD_CREDENTIALS)
 
 
 def _is_endpoint(text: str) -> bool:
@@ -109,6 +119,7 @@ def parse_endpoints(texts: Sequence[str], *, scheme: str = "http") -> tuple[Endp
     """Parse a non-empty list of endpoints."""
     if isinstance(texts, str) or not texts:
         raise ValueError("expected a list of one or more endpoints, such as ['http://127.0.0.1:2379']")
+    _refuse_cut_password(texts)
     return tuple(parse_endpoint(text, scheme=scheme) for text in texts)
 
 
