@@ -38,6 +38,20 @@ def test_an_auth_token_can_be_used_instead_of_a_password(server: MemoryServer) -
     assert run(at, "put", "k", "v", f"--auth-jwt-token={token}").stdout == "OK\n"
 
 
+@pytest.mark.parametrize("line", ["endpoint health", "endpoint status", "endpoint hashkv", "defrag"])
+def test_a_password_in_an_endpoint_logs_in_and_is_not_printed(line: str) -> None:
+    with MemoryServer(auth=True) as server:
+        user, password = server.credentials
+        place = f"127.0.0.1:{server.port}"
+        result = run(*line.split(), f"--endpoints=http://{user}:{password}@{place}")
+        assert result.exit_code == 0, result.output
+        assert f"http://{place}" in result.output
+        assert f"{password}@" not in result.output
+        at = f"--endpoints=http://{user}:wrong@{place}"
+        assert run("put", "k", "v", at).exit_code != 0
+        assert run("put", "k", "v", at, f"--user={user}:{password}").stdout == "OK\n"
+
+
 def test_endpoints_are_found_by_srv_records(server: MemoryServer, monkeypatch: pytest.MonkeyPatch) -> None:
     async def discover(discovery: object, **_: object) -> list[Record]:
         assert (discovery.domain, discovery.service_suffix) == ("example.test.", "dev")  # the dot disables searching

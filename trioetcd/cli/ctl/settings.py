@@ -139,14 +139,15 @@ def take_settings(arguments: dict[str, Any]) -> Settings:
     given = {name.removeprefix(_PREFIX): arguments.pop(name) for name in [*arguments] if name.startswith(_PREFIX)}
     context = click.get_current_context()
     defaults = {name for name in given if context.get_parameter_source(_PREFIX + name) is ParameterSource.DEFAULT}
+    endpoints, in_urls = _endpoints(given["endpoints"])
     return Settings(
-        endpoints=_endpoints(given["endpoints"]),
+        endpoints=endpoints,
         command_seconds=None if "command_timeout" in defaults else given["command_timeout"],
         dial_seconds=given["dial_timeout"],
         write_out=given["write_out"],
         is_write_out_default="write_out" in defaults,
         is_hex=given["hex"],
-        credentials=credentials_of(given["user"], given["password"]),
+        credentials=credentials_of(given["user"], given["password"]) or in_urls,
         tls=tls_of(
             given["cacert"],
             given["cert"],
@@ -160,11 +161,14 @@ def take_settings(arguments: dict[str, Any]) -> Settings:
     )
 
 
-def _endpoints(text: str) -> tuple[str, ...]:
-    endpoints = tuple(part.strip() for part in text.split(",") if part.strip())
+def _endpoints(text: str) -> tuple[tuple[str, ...], tuple[str, str] | None]:
+    """Return the endpoints apart from any `USER:PASSWORD@` in them, because commands print endpoints."""
+    from trioetcd.client.transport.endpoints import split_endpoints  # noqa: PLC0415 # keeps startup fast
+
+    endpoints, credentials = split_endpoints(text)
     if not endpoints:
         raise Refusal("no available endpoints: --endpoints is empty", Exit.BAD_CONNECTION)
-    return endpoints
+    return tuple(endpoints), credentials
 
 
 def prompt_password(prompt: str) -> str:
