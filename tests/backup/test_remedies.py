@@ -62,6 +62,18 @@ async def test_an_encrypted_backup_is_restored_with_the_file_of_its_private_key(
     assert is_current(archive)
 
 
+async def test_the_content_of_a_key_file_is_not_printed_if_it_is_passed_as_its_name(
+    autojump_clock: MockClock, archive: Backups
+) -> None:
+    """As in `--identity "$(cat backup.key)"`. `age-keygen` writes comments before the key."""
+    archive.use_encryption()
+    key = archive.key.read_text().split()[-1]
+    archive.read_flags = [f"--identity=# created: 2027-01-31T23:59:00Z\n{key}"]
+    output = archive.restore(code=1)
+    assert key not in output
+    assert "takes a file, not the key itself" in output
+
+
 async def test_a_backup_whose_key_was_rotated_is_verified_with_both_keys(
     autojump_clock: MockClock, archive: Backups
 ) -> None:

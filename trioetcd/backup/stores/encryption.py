@@ -27,7 +27,7 @@ def decrypt_with(files: Sequence[Path]) -> Cipher:
     """Read private keys in the format of `age-keygen`. Raises `OSError` or `ValueError`."""
     identities = []
     for path in files:
-        if path.name.startswith("AGE-SECRET-KEY-"):  # the error for a missing file would print it
+        if "AGE-SECRET-KEY-" in path.name:  # the error for a missing file would print it
             raise ValueError("this option takes a file, not the key itself")
         lines = (line.strip() for line in _text_of(path.read_bytes()).splitlines())
         keys = [line for line in lines if line and not line.startswith("#")]
