@@ -67,6 +67,17 @@ async def test_missing_keys_are_created_changed_ones_are_overwritten_on_request_
     assert (await client.lease_time_to_live(ended)).grantedTTL == 100
 
 
+async def test_a_key_whose_lease_is_missing_is_restored_without_one(autojump_clock: MockClock, pair: Pair) -> None:
+    """etcd keeps a key whose lease record was lost, so its snapshots can contain one."""
+    client = pair.source_client
+    leases = machine_of(pair.standby).leases  # which has none
+    await client.put("p/orphan", "v", lease=(await client.lease_grant(100)).ID)
+    saved = SavedKeys(Mock(store=machine_of(pair.source).store, leases=leases), b"p/", BytesIO())
+    await client.delete("p/orphan")
+    await restore_prefix(pair, saved, overwrites=False)
+    assert (await contents(pair))[b"p/orphan"] == (b"v", 0)
+
+
 async def test_a_key_that_is_written_after_the_plan_is_skipped(autojump_clock: MockClock, pair: Pair) -> None:
     client, reports = pair.source_client, {}
     for key in "abc":

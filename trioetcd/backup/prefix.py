@@ -48,8 +48,9 @@ class SavedKeys:
         request = m.RangeRequest(key=prefix or b"\0", range_end=prefix_end(prefix), limit=_PAGE_KEYS)
         while pairs := [*machine.store.range(request).kvs]:
             for pair in pairs:
-                ttl_seconds = machine.leases.all[pair.lease].ttl_seconds if pair.lease else 0
-                data = msgspec.msgpack.encode(SavedKey(pair.key, pair.value, pair.lease, ttl_seconds))
+                lease = machine.leases.find(pair.lease)  # etcd keeps a key whose lease record was lost
+                lease_id, ttl_seconds = (0, 0) if lease is None else (pair.lease, lease.ttl_seconds)
+                data = msgspec.msgpack.encode(SavedKey(pair.key, pair.value, lease_id, ttl_seconds))
                 file.write(_LENGTH.pack(len(data)) + data)
             self.count += len(pairs)
             request.key = pairs[-1].key + b"\0"
