@@ -14,6 +14,7 @@ from tests.standby.rig import (
     Pair,
     copy_disks,
     machine_of,
+    open_pair,
     save_snapshot,
     start_again,
     start_from,
@@ -23,11 +24,14 @@ from tests.standby.rig import (
     write_and_compact,
 )
 from tests.standby.steps import has_keys, take_locks, write_keys
+from trioetcd.api import messages as m
 from trioetcd.api.standby import Action
+from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.standby.promotion import PromotionFailed
 from trioetcd.standby.session import read_status
 from trioetcd.standby.snapshots import make_standby
 from trioetcd.storage.changes import Diverged
+from trioetcd.storage.internal_ops import MemberAttributes
 
 
 @pytest.mark.parametrize("has_identity", [True, False])
@@ -89,6 +93,29 @@ async def test_a_wiped_source_that_was_compacted_at_the_standbys_revision_is_not
             await pair.follow()
     after = await read_status(pair.standby_client)
     assert (after.header.revision, after.synced_ms) == (27, before.synced_ms)
+
+
+async def test_writes_that_precede_a_new_leaders_branch_leave_the_standby_with_proof(
+    autojump_clock: MockClock, tmp_path, monkeypatch
+) -> None:
+    submit = Proposals.submit
+
+    async def announce_late(proposals, request, **options):
+        if isinstance(request.op, MemberAttributes):
+            await trio.sleep(0.3)
+        return await submit(proposals, request, **options)
+
+    async with open_pair(tmp_path, 3, standby_size=1) as pair:
+        async with pair.following():
+            await pair.wait_equal()
+            monkeypatch.setattr(Proposals, "submit", announce_late)
+            leader = await pair.source.wait_leader()
+            await leader.client.call(m.MoveLeaderRequest(targetID=pair.source.others(leader)[0].id))
+            await pair.source_client.put("copied", "v")
+        await pair.source_client.delete("", prefix=True)  # leaves no key as evidence
+        await write_and_compact(pair.source_client)
+        async with pair.following():
+            pass
 
 
 @pytest.mark.parametrize("event", ["elections", "restore", "restore with a bump"])
