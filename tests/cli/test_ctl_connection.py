@@ -52,6 +52,34 @@ def test_a_password_in_an_endpoint_logs_in_and_is_not_printed(line: str) -> None
         assert run("put", "k", "v", at, f"--user={user}:{password}").stdout == "OK\n"
 
 
+@pytest.mark.parametrize(
+    "line",
+    [
+        "standby follow --source-endpoints=http://root:hunter2,rest@127.0.0.1:1",
+        "gateway start --listen-addr=127.0.0.1:0 --endpoints=http://root:hunter2,rest@127.0.0.1:1",
+        "gateway start --listen-addr=127.0.0.1:0 --endpoints=http://root:hunter2@127.0.0.1",
+        "grpc-proxy start --listen-addr=127.0.0.1:0 --endpoints=http://root:hunter2,rest@127.0.0.1:1",
+    ],
+)
+def test_a_rejected_endpoint_does_not_show_its_password(server: MemoryServer, line: str) -> None:
+    result = run(*line.split(), *[f"--endpoints=127.0.0.1:{server.port}"] * line.startswith("standby"))
+    assert result.exit_code != 0
+    assert "PASSWORD@" in result.output
+    assert "hunter2" not in result.output
+
+
+def test_a_password_in_a_source_endpoint_logs_in_to_the_source(server: MemoryServer) -> None:
+    with MemoryServer(auth=True) as source:
+        user, password = source.credentials
+        line = ["standby", "rejoin", f"--endpoints=127.0.0.1:{server.port}"]
+        errors = [
+            run(*line, f"--source-endpoints=http://{user}:{given}@127.0.0.1:{source.port}").stderr
+            for given in ("wrong", password)
+        ]
+    assert "authentication failed" in errors[0]
+    assert "authentication failed" not in errors[1]
+
+
 def test_endpoints_are_found_by_srv_records(server: MemoryServer, monkeypatch: pytest.MonkeyPatch) -> None:
     async def discover(discovery: object, **_: object) -> list[Record]:
         assert (discovery.domain, discovery.service_suffix) == ("example.test.", "dev")  # the dot disables searching

@@ -183,6 +183,18 @@ def test_the_suggested_command_uses_the_certificates_and_the_user_of_the_discove
             assert discovered(one) == ["m1"]
 
 
+def test_a_password_in_a_discovery_endpoint_logs_in_and_is_not_printed() -> None:
+    with MemoryServer(auth=True) as registry:
+        user, password = registry.credentials
+        config = member_of(registry, "t")
+        url = f"http://{user}:{password}@127.0.0.1:{registry.port}"
+        config = replace(config, discovery=config.discovery._replace(endpoints=(url,)))
+        set_size(config, 1, password=f"{password}\n")
+        assert discovered(config) == ["m1"]
+        cut = config.discovery._replace(endpoints=("http://root:hunter2", "rest@127.0.0.1:1"))
+        assert "hunter2" not in refusal(replace(config, discovery=cut))
+
+
 def test_members_with_the_same_name_are_renamed_and_use_a_new_token(registry: MemoryServer) -> None:
     async def meet(token: str, names: list[str]) -> list[int]:
         async def register(name: str, port: int) -> None:

@@ -17,6 +17,7 @@ import trio
 
 from trioetcd.cli.client_tls import client_tls
 from trioetcd.client import Client, EtcdError, EventType, Tls, connect
+from trioetcd.client.transport.endpoints import split_endpoints
 from trioetcd.config import ConfigError, InitialMember, MemberConfig, StartRefused, parse_initial_cluster
 from trioetcd.config.discovery import KeyDiscovery
 from trioetcd.log import Logger
@@ -31,6 +32,11 @@ Keys = Mapping[bytes, tuple[int, bytes]]
 
 async def join_registry(config: MemberConfig, discovery: KeyDiscovery, *, log: Logger) -> tuple[InitialMember, ...]:
     """Register this member and wait for the others. Raises `StartRefused` on a permanent error."""
+    try:
+        urls, in_urls = split_endpoints(discovery.endpoints)  # so that errors and logs show no password
+    except ValueError as error:
+        raise StartRefused(f"--discovery-endpoints: {error}") from error
+    discovery = discovery._replace(endpoints=tuple(urls), credentials=discovery.credentials or in_urls)
     seconds = 1.0
     while True:
         try:

@@ -49,6 +49,8 @@ def run_gateway(options: GatewayOptions) -> int:
 
 async def _run(options: GatewayOptions, *, log: Logger) -> None:
     listen = _address(options.listen_addr, "--listen-addr")
+    if "@" in options.endpoints:  # errors and logs would show the password
+        raise ConfigError("--endpoints cannot contain USER:PASSWORD@, because each client of a gateway logs in itself")
     if options.discovery_srv:
         endpoints = await _discovered(options, log=log)
     else:

@@ -26,7 +26,7 @@ from trioetcd.cli.replication.monitoring import metrics_option, serving_status
 from trioetcd.cli.replication.runtime import PositiveDuration, explained_failures, real_runtime, until_signal
 from trioetcd.cli.replication.switch import Switch, until_hangup
 from trioetcd.client import Client
-from trioetcd.client.transport.endpoints import parse_endpoints
+from trioetcd.client.transport.endpoints import parse_endpoints, split_endpoints
 from trioetcd.metrics.families import Row
 from trioetcd.standby import fence, resync
 from trioetcd.standby.forced_promotion import force_promotion
@@ -72,13 +72,14 @@ def _source_settings(call: Invocation, options: dict[str, Any]) -> Settings:
     settings = call.settings
     if not endpoints:
         raise bad_arguments("--source-endpoints is required")
-    if user:
-        settings = replace(settings, credentials=credentials_of(user, "", prompt="Source password"), token="")
+    urls, in_urls = split_endpoints(endpoints.replace(",", " ").split())
+    if credentials := credentials_of(user, "", prompt="Source password") or in_urls:
+        settings = replace(settings, credentials=credentials, token="")
     if ca or cert or key:
         given = click.get_current_context().params
         identity = (cert, key) if cert or key else (given["global_cert"], given["global_key"])
         settings = replace(settings, tls=tls_of(ca or given["global_cacert"], *identity))
-    parsed = parse_endpoints(endpoints.replace(",", " ").split(), scheme="http" if settings.tls is None else "https")
+    parsed = parse_endpoints(urls, scheme="http" if settings.tls is None else "https")
     return replace(settings, endpoints=tuple(one.url for one in parsed))
 
 
