@@ -1,7 +1,10 @@
-"""Running `member replace` again after an interruption."""
+"""Running `member replace` again after an interruption, and how it finds out whether the old member runs."""
 
 from __future__ import annotations
 
+import socket
+import ssl
+from contextlib import suppress
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -9,10 +12,16 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
+from tests.harness.certificates import Certificates
 from tests.harness.mistakes import at_address
 from tests.node.remedies import assert_is_voter, peer_url, run_replace, write_witness
+from trioetcd.api import messages as m
+from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.cli.ctl import replace_member
 from trioetcd.cli.ctl.exits import Refusal
+from trioetcd.cli.ctl.settings import Settings
+from trioetcd.client import Client, ProtocolError, Tls
+from trioetcd.client.errors import error_of
 from trioetcd.config import InitialMember, parse_url
 from trioetcd.testing.cluster import MemoryCluster
 
@@ -80,3 +89,80 @@ async def test_member_replace_can_be_rerun_after_the_new_member_has_taken_the_ol
         assert leader.parts.machine.members.is_removed(old_id)
         await trio.sleep(5)
         await assert_is_voter(cluster, new)
+
+
+class Removed(Exception):
+    """The command has requested the removal of the old member."""
+
+
+async def replace_in_place(client_urls: list[str], *, tls: Tls | None = None, credentials=None) -> None:
+    """Replace a member at its own peer URL, which discards its data and is allowed only if it is down."""
+    old = m.Member(ID=1, name="old", peerURLs=["http://127.0.0.1:1"], clientURLs=client_urls)
+
+    async def call(request: object) -> m.MemberListResponse:
+        if isinstance(request, m.MemberRemoveRequest):
+            raise Removed
+        return m.MemberListResponse(members=[old, m.Member(ID=2, name="other")])
+
+    settings = Settings(
+        endpoints=(),
+        command_seconds=None,
+        dial_seconds=2,
+        write_out="simple",
+        is_hex=False,
+        credentials=credentials,
+        tls=tls,
+    )
+    invocation = SimpleNamespace(client=SimpleNamespace(call=call), settings=settings)
+    await replace_member.replace(invocation, old.name, list(old.peerURLs))
+
+
+@pytest.mark.parametrize("credentials", [None, ("root", "password")])
+@pytest.mark.parametrize("rejected", ["the member's certificate", "the client's certificate"])
+@pytest.mark.parametrize("has_closed_url", [False, True])
+async def test_a_member_with_a_tls_failure_is_not_down(
+    nursery, tmp_path, capsys, rejected, credentials, has_closed_url
+):
+    certificates = Certificates(tmp_path)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=certificates.ca)
+    context.load_cert_chain(certificates.member_certificate, certificates.member_key)
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.set_alpn_protocols(["h2"])
+
+    def shake_hands(sock) -> None:
+        with sock.dup() as kept, suppress(OSError):
+            with suppress(ssl.SSLError):
+                context.wrap_socket(sock, server_side=True).close()
+            while kept.recv(4096):  # closing with unread data would replace the alert with a reset
+                pass
+
+    async def serve(stream: trio.SocketStream) -> None:
+        sock = socket.socket(fileno=stream.socket.detach())
+        sock.settimeout(5)
+        await trio.to_thread.run_sync(shake_hands, sock)
+
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    await nursery.start(trio.serve_listeners, serve, [listener])
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        sockets = [closed, listener.socket] if has_closed_url else [listener.socket]
+        urls = [f"https://127.0.0.1:{one.getsockname()[1]}" for one in sockets]
+        tls = Tls() if rejected == "the member's certificate" else Tls(ca=certificates.ca)
+        with pytest.raises(Refusal, match="is still running"):
+            await replace_in_place(urls, tls=tls, credentials=credentials)
+    assert "certificate" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("error", "outcome"),
+    [
+        (error_of(*ErrorKind.AUTH_FAILED.value), Refusal),
+        (error_of(*ErrorKind.PERMISSION_DENIED.value), Refusal),
+        (error_of(Code.UNAVAILABLE, "connection refused"), Removed),
+        (ProtocolError(Code.UNKNOWN, "a proxy returned HTTP 502"), Removed),
+    ],
+)
+async def test_a_member_that_rejects_the_user_is_not_down(autojump_clock, monkeypatch, error, outcome):
+    monkeypatch.setattr(Client, "status", AsyncMock(side_effect=error))
+    with pytest.raises(outcome):
+        await replace_in_place(["http://127.0.0.1:1"])

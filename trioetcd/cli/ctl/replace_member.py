@@ -15,9 +15,10 @@ from trioetcd.api import messages as m
 from trioetcd.cli.ctl.command import Invocation, open_client
 from trioetcd.cli.ctl.exits import Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_text
-from trioetcd.client import EtcdError
+from trioetcd.client import EtcdError, PermissionDenied, Unauthenticated
 from trioetcd.join.membership import Added, ChangeRefused
 from trioetcd.join.replace import UnknownMember, replace_member
+from trioetcd.net.tls.reasons import TlsFailure
 
 RESPONSE_SECONDS: Final = 3.0
 """The timeout after which the old member is considered down."""
@@ -83,13 +84,30 @@ def _how_to_start(added: Added) -> str:
 
 
 async def _is_reachable(call: Invocation, member: m.Member) -> bool:
-    if not member.clientURLs:
-        return False
-    with trio.move_on_after(RESPONSE_SECONDS):
+    """Each URL gets its own client, so that the retries at a closed one do not hide a rejection at another."""
+    is_reachable = False
+
+    async def probe(url: str) -> None:
+        nonlocal is_reachable
         try:
-            async with open_client(call.settings, member.clientURLs) as client:
+            async with open_client(call.settings, [url]) as client:
                 await client.status()
-        except EtcdError:
-            return False
-        return True
-    return False
+        except EtcdError as error:
+            if not _is_rejection(error):
+                return
+            click.echo(escape_text(f"{member.name} counts as running, because {url} responds: {error.message}"))
+        is_reachable = True
+        nursery.cancel_scope.cancel()
+
+    with trio.move_on_after(RESPONSE_SECONDS):
+        async with trio.open_nursery() as nursery:
+            for url in member.clientURLs:
+                nursery.start_soon(probe, url)
+    return is_reachable
+
+
+def _is_rejection(error: BaseException | None) -> bool:
+    """Return whether a running server caused the error. Other errors may come from a proxy whose member is down."""
+    while error is not None and not isinstance(error, TlsFailure | Unauthenticated | PermissionDenied):
+        error = error.__cause__
+    return error is not None
