@@ -20,7 +20,7 @@ The empty directory never votes or acknowledges under an ID that has done so bef
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from http import HTTPStatus
 from typing import Any
 
@@ -35,7 +35,10 @@ from trioetcd.join.replace import is_at, remove_if_down
 from trioetcd.log import Logger, Throttle, null_logger
 from trioetcd.node.environment import Environment
 from trioetcd.node.service.cluster import ClusterService
+from trioetcd.node.startup.bootstrap import make_engine
+from trioetcd.node.startup.directory import unusable_directory
 from trioetcd.node.startup.joining import Joining
+from trioetcd.node.startup.ownership import check_owner
 from trioetcd.node.startup.preflight import listening
 from trioetcd.parking import cancel_at
 from trioetcd.peer.errors import PeerFailure, PeerRefused
@@ -43,9 +46,12 @@ from trioetcd.peer.remote import fetch_cluster
 from trioetcd.peer.replacement import ReplacementClient
 from trioetcd.peer.status import REPEAT_SECONDS
 from trioetcd.peer.timeouts import PeerTimeouts
+from trioetcd.storage.engine import EngineDamage
+from trioetcd.storage.filesystem import DirectoryInUse, DiskFailure
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import Member
 from trioetcd.storage.vacancies import is_replacement, replaces_voter
+from trioetcd.storage.wal import WalDamage, WriteAheadLog
 
 
 async def replace_former_self(
@@ -81,6 +87,7 @@ async def _replace(
 ) -> Joining:
     async with listening(environment.peer_network or environment.network, config.listen_peer_urls):
         pass  # a process that cannot take the former member's place must not remove it
+    _require_usable_directory(config, environment)
     urls = [str(url) for url in config.initial_advertise_peer_urls]
     report = _reporter(environment.log)
     peers = _Peers(config, environment, cluster_id, members, report)
@@ -103,6 +110,23 @@ async def _replace(
         ) from error
     environment.log.warning("this member was replaced; rejoining the cluster", member_id=f"{added.member.ID:x}")
     return _joining(cluster_id, added)
+
+
+def _require_usable_directory(config: MemberConfig, environment: Environment) -> None:
+    """Raise `StartRefused` if the learner could not be created, as when only the WAL is missing. Creates no data."""
+    filesystem = environment.filesystem
+    try:
+        if WriteAheadLog.exists(filesystem, config.wal_directory):
+            return  # it has only bootstrap entries, and is already checked and locked
+        check_owner(filesystem, config.data_dir, null_logger())
+        filesystem.make_directory(config.data_dir)
+        with filesystem.lock(config.data_dir), ExitStack() as stack:
+            if filesystem.exists(config.layout.database):
+                make_engine(config, environment, stack)
+    except OSError as error:
+        raise unusable_directory(config, error) from error
+    except (DirectoryInUse, DiskFailure, EngineDamage, WalDamage) as error:
+        raise StartRefused(str(error)) from error
 
 
 def _joining(cluster_id: int, added: Added) -> Joining:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import errno
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import count
+from pathlib import Path
 
 import pytest
 import trio
 
-from tests.harness.mistakes import at_address, failure_of, try_start
+from tests.harness.mistakes import at_address, copy_disk, failure_of, set_disk, try_start
 from tests.node.remedies import (
     WITNESS,
     assert_is_voter,
@@ -460,6 +462,42 @@ async def test_a_process_that_cannot_listen_removes_nobody(autojump_clock, monke
         with pytest.RaisesGroup(pytest.RaisesExc(OSError, match="already in use"), allow_unwrapped=True):
             await member.start()
         assert listed(leader) == before
+
+
+@pytest.mark.parametrize(
+    ("mistake", "message"),
+    [
+        ("the WAL volume is not mounted", "use the original --wal-dir"),
+        ("another program's directory", "is the data directory of PostgreSQL"),
+        ("a read-only directory", "cannot be used to store data"),
+    ],
+)
+async def test_a_process_that_cannot_use_its_directory_removes_nobody(autojump_clock, mistake, message):
+    def refuse_writes(_operation):
+        raise OSError(errno.EROFS, "Read-only file system")
+
+    async with healing_cluster() as cluster:
+        leader, member = cluster.leader(), follower(cluster)
+        before, config = listed(leader), member.config
+        await member.stop()
+        disk = copy_disk(member)
+        if mistake == "the WAL volume is not mounted":
+            member.config = replace(config, wal_dir=Path("/unmounted"))
+        elif mistake == "another program's directory":
+            member.wipe()
+            member.filesystem.make_directory(config.data_dir)
+            member.filesystem.create(config.data_dir / "PG_VERSION").close()
+        else:
+            member.wipe()
+            member.before_operation = refuse_writes
+
+        assert message in await error_of(member)
+
+        assert listed(leader) == before
+        member.config, member.before_operation = config, None
+        set_disk(member, disk)
+        await member.start()
+        await assert_is_voter(cluster, member)
 
 
 @pytest.mark.parametrize(("size", "down"), [(2, 0), (3, 1), (5, 2)])
