@@ -124,3 +124,25 @@ def test_a_released_lock_no_longer_keeps_its_client(etcd):
     with pytest.warns(ResourceWarning, match="was not closed"):  # noqa: PT031 # either statement may free it
         del client, lock
         gc.collect()
+
+
+def test_closing_an_asyncio_client_puts_back_the_item_of_a_cancelled_get(etcd):
+    def wait_removed():
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while other.get("jobs/", prefix=True).count:
+            assert time.monotonic() < deadline
+
+    async def main():
+        async with aio.connect(etcd.endpoints) as client:
+            task = asyncio.create_task(client.queue("jobs").get())
+            await asyncio.sleep(0)
+            wait_removed()  # blocks the loop, so the task does not see its item
+            asyncio.get_running_loop().call_soon(time.sleep, CLEANUP_SECONDS)  # closing starts before the task resumes
+            task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+
+    with etcd.connect() as other:
+        other.queue("jobs").put("item")
+        asyncio.run(main())
+        assert [pair.value for pair in other.get("jobs/", prefix=True).kvs] == [b"item"]

@@ -293,8 +293,12 @@ class QueueBase(Facade[Runner, core.Queue[V]]):
         The item is lost if this process dies before handling it; use `work` to avoid that. A cancelled call puts the
         item back. An item that does not decode is removed, and raised in an InvalidValue.
         """
-        inner = self._inner
-        return inner.decode(await self.runner.run(inner.take, inner.put_back))
+        inner, settled = self._inner, trio.Event()
+        try:
+            return inner.decode(await self.runner.run(partial(inner.take, settled), inner.put_back))
+        finally:
+            with suppress(RuntimeError):  # the Trio thread has exited, so nothing waits for the event
+                self.runner.thread.run_soon(settled.set)
 
 
 class Loss(LossFacade[Runner]):

@@ -141,9 +141,12 @@ class Queue(Generic[V]):
         """
         return self.decode(await self.take())
 
-    async def take(self) -> m.KeyValue:
-        """Like `get`, for a caller in another thread, which then calls either `decode` or `put_back`."""
-        _, taken = await self._with_claim_prefixes(partial(self._take, self._remove))
+    async def take(self, settled: trio.Event | None = None) -> m.KeyValue:
+        """Like `get`, for a caller in another thread, which then calls either `decode` or `put_back`.
+
+        Once an item is removed, closing the client waits briefly for `settled`, so that `put_back` still works.
+        """
+        _, taken = await self._with_claim_prefixes(partial(self._take, partial(self._remove, settled)))
         return _pair(taken, 0)
 
     def decode(self, item: m.KeyValue) -> V:
@@ -276,10 +279,16 @@ class Queue(Generic[V]):
             listing = await backlog.read(position + 1)
         return listing.items[position % len(listing.items)], window
 
-    async def _remove(self, keys: _Keys, is_free: list[m.Compare]) -> m.TxnResponse:
+    async def _remove(self, settled: trio.Event | None, keys: _Keys, is_free: list[m.Compare]) -> m.TxnResponse:
         read = get_op(keys.item)
         writes = [delete_op(keys.item), delete_op(keys.counter)]
-        remove = partial(self._calls.txn, compare=is_free, success=[read, *writes], failure=[read])
+
+        async def remove() -> m.TxnResponse:
+            response = await self._calls.txn(compare=is_free, success=[read, *writes], failure=[read])
+            if response.succeeded and settled is not None:
+                self._channel.tasks.start_cleanup(settled.wait)
+            return response
+
         return await self._returns.remove(self._full_prefix, self._channel.tasks, remove, self._calls.put_if_absent)
 
     async def _mark(self, lease: Lease, keys: _Keys, is_free: list[m.Compare], *, counts: bool) -> m.TxnResponse:
