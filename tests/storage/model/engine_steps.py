@@ -17,7 +17,7 @@ from trioetcd.storage.engine import (
     leveldb,
 )
 from trioetcd.storage.engine.buffered import BufferedEngine
-from trioetcd.storage.engine.closed_copy import open_copy
+from trioetcd.storage.engine.closed_copy import CopyFailed, open_copy
 from trioetcd.storage.engine.leveldb_check import manifest_of
 from trioetcd.storage.engine.leveldb_format import BATCH_HEADER, read_payloads
 from trioetcd.storage.engine.leveldb_log import append_deletions
@@ -156,8 +156,12 @@ class EngineSteps(Scenario):
         self.expect_released(self.held_files() + self.open_files())
         if self.random.random() < 0.3:
             files = files_of(self.directory / "db")
-            with open_copy(self.directory / "db") as copy:
-                expect_same("a copy of a closed engine", copy.range(b"", None), sorted(self.contents.items()))
+            try:
+                with open_copy(self.directory / "db") as copy:
+                    expect_same("a copy of a closed engine", copy.range(b"", None), sorted(self.contents.items()))
+            except CopyFailed:
+                if not self.has_failed:  # an injected fault may hit the temporary files
+                    raise
             assert files_of(self.directory / "db") == files, "opening a copy modified the original"
             self.expect_only_the_active_engine()
         if is_aging and not self.has_failed:
