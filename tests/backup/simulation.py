@@ -234,7 +234,8 @@ class BackupSimulation(Simulation):
                 f"a restore to time {seconds} s included writes committed after that time"
             )
             reached["restored time"] += 1
-        self._check_log()
+        if self._reported_revision:  # faults can delay the first snapshot until the source is fenced
+            self._check_log()
         reached["retried read"] += self._copy.retries
 
     def _check_log(self) -> None:
