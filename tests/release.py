@@ -25,7 +25,7 @@ from tests.starts.cases import SUITES
 
 SEEDED_SECONDS = {
     **dict.fromkeys(("standby", "backup", "member-mistakes", "standby-mistakes", "backup-mistakes", "engine"), 600),
-    **dict.fromkeys(("raft", "state", "wal", "members", "accounts"), 120),
+    **dict.fromkeys(("state", "wal", "members", "accounts"), 120),
 }
 SIMULATION_BATCHES, BATCH_SEEDS = 10, 100
 MUTANT_PARTS = 8
@@ -44,6 +44,7 @@ def checks(seed):
         },
         "coverage": ("coverage", "--seed", seed, "--count", 100, "--seconds", 9999),
         **{name: (name, "--seed", seed, "--seconds", seconds) for name, seconds in SEEDED_SECONDS.items()},
+        "raft": ("raft", "--start", seed, "--seeds", 3000, "--jobs", 1),
         **{name: (name, "--seed", seed) for name in ("faults", "soak")},
         "leases": ("leases",),
         **{f"fuzz {name}": ("fuzz", name) for name in TARGETS},

@@ -2,14 +2,28 @@
 
 from __future__ import annotations
 
+import re
+import subprocess
+import sys
+
 import pytest
 
 from tests import release
 from tests.__main__ import RUNNERS
+from tests.harness.servers import REPOSITORY
 
 
 def test_every_long_run_is_part_of_a_release():
     assert {words[0] for words in release.checks(0).values()} == RUNNERS.keys() - {"release"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("runner", sorted({words[0] for words in release.checks(0).values() if "--" in str(words)}))
+def test_each_run_has_the_options_that_a_release_passes(runner):
+    passed = {word for words in release.checks(0).values() if words[0] == runner for word in words if word[:2] == "--"}
+    command = [sys.executable, "-m", "tests", runner, "--help"]
+    usage = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=True).stdout
+    assert passed <= set(re.findall(r"--[a-z-]+", usage))
 
 
 @pytest.fixture
