@@ -229,7 +229,12 @@ class BackupSimulation(Simulation):
                 point, *_ = choose(archive, Target(time_ms=1000 * (int(START_OF_TIME) + seconds)))
             except BackupError:  # in a gap, or outside the retention period
                 continue
-            revision = self._check_point(point)
+            try:
+                revision = self._check_point(point)
+            except BackupError as error:
+                if archive.has_expired(point.generation.number, error):  # its deletion was interrupted
+                    continue
+                raise
             assert self._model.committed_at[revision] <= seconds, (
                 f"a restore to time {seconds} s included writes committed after that time"
             )
