@@ -55,7 +55,10 @@ AREAS = {
     r"raft/": {"raft": 0.5, "consensus": 0.8},
     r"storage/(wal/|snapshots)": {"wal": 0.15, "consensus": 0.7},
     r"storage/auth/": {"accounts": 0.05, "permissions": 0.2, "auth": 0.9},
-    r"storage/members|node/(reconfig/|membership|service/cluster|startup/force)": {"members": 0.08, "membership": 0.8},
+    r"storage/members|node/(reconfig/|membership|service/cluster|startup/(force|log_end))": {
+        "members": 0.08,
+        "membership": 0.8,
+    },
     r"storage/(filesystem|syscalls|write_back)": {"logs": 0.3, "storage": 0.6, "wal": 0.7},
     r"node/space/defragment": {"machine": 0.5, "maintenance": 0.9},
     r"storage/(alarms|growth)": {"state": 0.1, "maintenance": 0.8},
