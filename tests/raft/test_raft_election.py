@@ -151,19 +151,14 @@ def test_stale_pre_vote_gets_a_response_with_the_current_term() -> None:
     assert (answer.type, answer.term, answer.reject) == (MessageType.PRE_VOTE_RESP, 4, True)
 
 
-@pytest.mark.parametrize("setting", ["check_quorum", "pre_vote"])
-def test_stale_leader_is_notified_of_the_current_term(setting: str) -> None:
-    member = TestMember(1, THREE, **{setting: True})
+@pytest.mark.parametrize("settings", [{"check_quorum": True}, {"pre_vote": True}, {}])
+def test_stale_leader_is_notified_of_the_current_term(settings: dict[str, bool]) -> None:
+    """Without either setting, a voter would also spread the term by campaigning, but a learner never campaigns."""
+    member = TestMember(1, THREE, **settings)
     member.step(vote(frm=2, term=4))
     (answer,) = member.step(Message(MessageType.HEARTBEAT, to=1, from_=3, term=2))
     assert (answer.type, answer.term) == (MessageType.APP_RESP, 4)
     assert not member.step(Message(MessageType.HEARTBEAT_RESP, to=1, from_=3, term=2))
-
-
-def test_stale_leader_is_ignored_when_pre_vote_and_check_quorum_are_disabled() -> None:
-    member = TestMember(1, THREE)
-    member.step(vote(frm=2, term=4))
-    assert not member.step(Message(MessageType.HEARTBEAT, to=1, from_=3, term=2))
 
 
 def test_leader_lease_blocks_votes_until_the_election_timeout() -> None:

@@ -135,9 +135,9 @@ def _enter_later_term(core: Core, message: Message) -> bool:
 def _handle_earlier_term(core: Core, message: Message) -> None:
     """Ignore a message from an earlier term, except where that could prevent progress."""
     kind = message.type
-    if kind in _NUDGED and (core.config.check_quorum or core.config.pre_vote):
-        # This member's term increased during a partition. The leader lease and pre-vote keep its vote requests from
-        # spreading that term, so it must send the term to the leader or it could never rejoin.
+    if kind in _NUDGED:
+        # This member's term increased during a partition. A learner sends no vote requests, and the leader lease and
+        # pre-vote keep a voter's from spreading that term, so it must send the term to the leader to rejoin.
         core.send(Message(MessageType.APP_RESP, to=message.from_))
     elif kind == MessageType.PRE_VOTE:
         # Otherwise, members that campaigned before pre-vote was enabled could deadlock with a higher term and a shorter
