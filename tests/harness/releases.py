@@ -17,6 +17,7 @@ RELEASES = {
     "0.3.0": "b3427592c13c8cdaa39c9e30a7c9617e22e08444",
     "0.4.0": "f186ef1c179706d737f1ebdb9f57ac3c651d546a",
     "0.5.0": "4e6c728632cd1d49b03f7a061e6785d6b8d56398",
+    "0.6.0": "69dd1655118af309d22299e73e0e26a7874f588d",
 }
 
 _MAIN = "import runpy, sys; sys.path.insert(0, {tree!r}); runpy.run_module('trioetcd', run_name='__main__')"
