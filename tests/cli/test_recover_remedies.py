@@ -14,13 +14,12 @@ from unittest.mock import patch
 
 import pytest
 import trio
-from click.testing import CliRunner
 
+from tests.cli.recovering import run, start_forced
 from tests.harness.mistakes import save_snapshot
 from tests.node.maintenance.real_disks import Lines, cluster_on, only_failure
 from tests.node.remedies import WITNESS, assert_is_voter, error_of, join, peer_url, replace_as_advised, write_witness
 from tests.standby.rig import machine_of, open_pair, write_and_compact
-from trioetcd.cli import main
 from trioetcd.client.blocks import background
 from trioetcd.config import StartRefused
 from trioetcd.config.build import member_config
@@ -33,27 +32,9 @@ from trioetcd.storage.engine.transfer import EngineReceiver, write_engine
 from trioetcd.storage.schema import POSITION
 
 
-def run(*args):
-    return CliRunner().invoke(main, [*map(str, args)]).output
-
-
 def run_shell_commands(advice):
     for command in re.findall(r"^  ((?:cp|rm|ln) .*)$", advice, re.MULTILINE):
         subprocess.run(command, shell=True, check=True)
-
-
-async def start_forced(cluster, advice):
-    """Start the member that the advice names, with the flags that it gives."""
-    ((directory, flag),) = (
-        shlex.split(line, comments=True)[3:5] for line in advice.splitlines() if "trioetcd serve" in line
-    )
-    (member,) = (
-        one for one in cluster.members if one.config.data_dir.exists() and one.config.data_dir.samefile(directory)
-    )
-    member.config = replace(member.config, force_new_cluster=flag == "--force-new-cluster")
-    await member.start()
-    await assert_is_voter(cluster, member)
-    return member
 
 
 @pytest.mark.parametrize("size", [2, 3])

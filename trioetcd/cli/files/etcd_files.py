@@ -21,7 +21,7 @@ from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.config import LogConfig
 from trioetcd.log import make_logger, open_sink
 from trioetcd.migration.importing import import_source
-from trioetcd.node.startup.inspection import require_one_history
+from trioetcd.node.startup.inspection import most_up_to_date, require_one_history
 from trioetcd.node.startup.ownership import OWN_NAME, owner_of
 from trioetcd.node.startup.restore import require_empty
 from trioetcd.storage.etcd_files.bolt_writer import META_BYTES, BoltWriter
@@ -145,7 +145,7 @@ def _most_up_to_date(directories: Sequence[Path]) -> Path:
         with member.held(), suggesting_salvage(member):
             survivors.append(member.read_survivor(member.read_log()))
     require_one_history(survivors)
-    return max(survivors, key=lambda one: one.rank).data_dir
+    return most_up_to_date(survivors).data_dir
 
 
 def write_snapshot(pairs: Iterable[tuple[bytes, bytes]], file: BufferedIOBase) -> None:

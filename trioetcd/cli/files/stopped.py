@@ -17,7 +17,7 @@ from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.config import LogConfig, StartRefused
 from trioetcd.config.layout import Layout
 from trioetcd.log import make_logger, open_sink
-from trioetcd.node.startup.inspection import StoppedMember, Survivor, require_one_history
+from trioetcd.node.startup.inspection import StoppedMember, Survivor, most_up_to_date, require_one_history
 from trioetcd.raft import decode_conf_change
 from trioetcd.raft.types import Entry, EntryType
 from trioetcd.storage.engine.closed_copy import CopyFailed
@@ -118,18 +118,28 @@ def _advice(candidates: Sequence[Survivor]) -> Iterator[str]:
             "none of these members belongs to the cluster according to its own log, so none can be started: save the "
             "data with `trioetcd utl export DIRECTORY FILE`, and restore that snapshot"
         )
-    best = max(remaining, key=lambda one: one.rank)
+    best = most_up_to_date(remaining)
     voters = {one.id: one for one in best.own.members if not one.is_learner}
-    surviving = voters.keys() & {one.log.member_id for one in remaining if one.mark is None}
+    startable = {one.log.member_id: one for one in remaining if one.mark is None and one.log.member_id in voters}
+    complete = [member_id for member_id, one in startable.items() if one.has_entry(*best.committed)]
+    behind = [member_id for member_id in startable if member_id not in complete]
+    quorum, survive = len(voters) // 2 + 1, f"{len(startable)} of {len(voters)} voters survive"
     yield ""
     yield f"The voters of the cluster: {', '.join(f'{one.name} ({one.id:x})' for one in voters.values())}."
-    if 2 * len(surviving) > len(voters):
-        yield f"{len(surviving)} of {len(voters)} voters survive, a majority. Start them normally: nothing is lost."
+    if len(startable) >= quorum > len(behind) and complete:
+        yield f"{survive}, a majority. Start them normally: nothing is lost."
         return
+    if len(behind) >= quorum and complete:  # in a bare majority, every election needs the vote of a complete member
+        first = " and ".join(voters[member_id].name for member_id in [*complete, *behind][:quorum])
+        yield (
+            f"{survive}, but a majority lacks committed entries, as when volumes were restored from snapshots of "
+            f"different moments. Start only {first} first, and the others once the cluster serves."
+        )
+        return
+    problem = "which is not a majority" if len(startable) < quorum else "but they lack committed entries"
     yield (
-        f"{len(surviving)} of {len(voters)} voters survive, which is not a majority. The most up-to-date log is in "
-        f"{best.data_dir}. It contains all acknowledged writes up to entry {best.log.contents.hard_state.commit}. "
-        "Later writes are lost if they reached only the other members."
+        f"{survive}, {problem}. The most up-to-date log is in {best.data_dir}. It contains all acknowledged writes up "
+        f"to entry {best.committed[0]}. Later writes are lost if they reached only the other members."
     )
     directory = shlex.quote(str(best.data_dir))
     yield "Restart the other members if you can. Otherwise back up this one and start it as a single-member cluster:"

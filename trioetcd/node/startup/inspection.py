@@ -67,11 +67,31 @@ class Survivor(NamedTuple):
     own: Statement
     revision: int
     mark: str | None
+    committed: tuple[int, int]
+    """The index and term of the last entry that this member knows to be committed."""
 
     @property
-    def rank(self) -> tuple[bool, int, int]:
-        """The highest is the most up to date. A rolled-back member may have reached a later term, but is marked."""
-        return self.mark is None, self.log.last_term, self.log.last_index
+    def last(self) -> tuple[int, int]:
+        return self.log.last_index, self.log.last_term
+
+    def has_entry(self, index: int, term: int) -> bool:
+        """Members of one history agree on their committed entries, so only later ones need comparing."""
+        entries = self.log.contents.entries
+        return index <= self.committed[0] or any((one.index, one.term) == (index, term) for one in entries)
+
+
+def most_up_to_date(survivors: Sequence[Survivor]) -> Survivor:
+    """Choose the member from which the fewest acknowledged writes can be missing. They must have one history.
+
+    It has every entry that is known to be committed, and no other log extends its own. A mark matters only between
+    logs whose ends contradict each other: a rolled-back member may have reached a later term without a right to it.
+    """
+    committed = max(one.committed for one in survivors)
+    complete = [one for one in survivors if one.has_entry(*committed)]
+    longest = [
+        one for one in complete if not any(other.last > one.last and other.has_entry(*one.last) for other in complete)
+    ]
+    return max(longest, key=lambda one: (one.mark is None, one.log.last_term, one.log.last_index))
 
 
 def require_one_history(survivors: Sequence[Survivor]) -> None:
@@ -130,7 +150,8 @@ class StoppedMember:
         with self.open_state(log) as machine:
             end, revision = read_log_end(log.contents, machine), machine.store.revision
         own = end.statement(member_id=log.member_id, cluster_id=log.cluster_id, directory_id=directory_id)
-        return Survivor(self.data_dir, log, own, revision, read_mark(self._filesystem, self.data_dir, log.last_index))
+        mark = read_mark(self._filesystem, self.data_dir, log.last_index)
+        return Survivor(self.data_dir, log, own, revision, mark, committed=(end.commit, end.term))
 
     @contextmanager
     def open_state(self, log: StoppedLog | None = None) -> Iterator[StateMachine]:

@@ -1,0 +1,29 @@
+"""Runs the offline commands, and follows the advice of `recover`."""
+
+from __future__ import annotations
+
+import shlex
+from dataclasses import replace
+
+from click.testing import CliRunner
+
+from tests.node.remedies import assert_is_voter
+from trioetcd.cli import main
+
+
+def run(*args):
+    return CliRunner().invoke(main, [*map(str, args)]).output
+
+
+async def start_forced(cluster, advice):
+    """Start the member that the advice names, with the flags that it gives."""
+    ((directory, flag),) = (
+        shlex.split(line, comments=True)[3:5] for line in advice.splitlines() if "trioetcd serve" in line
+    )
+    (member,) = (
+        one for one in cluster.members if one.config.data_dir.exists() and one.config.data_dir.samefile(directory)
+    )
+    member.config = replace(member.config, force_new_cluster=flag == "--force-new-cluster")
+    await member.start()
+    await assert_is_voter(cluster, member)
+    return member
