@@ -60,3 +60,17 @@ def test_du_prints_json() -> None:
         "keys": 3,
         "prefixes": [{"prefix": "a/", "bytes": 16, "keys": 2}, {"prefix_base64": "/w==", "bytes": 6, "keys": 1}],
     }
+
+
+def test_du_reports_the_history_that_it_does_not_list() -> None:
+    with MemoryServer() as server, server.connect() as client:
+        du = ["du", f"--endpoints={server.endpoints[0]}"]
+        client.put("logs/1", bytes(200_000))
+        assert CliRunner().invoke(main, du).stderr == ""
+        for _ in range(11):
+            revision = client.put("churn/1", bytes(100_000)).header.revision
+        note = CliRunner().invoke(main, du).stderr
+        assert "about 1,000,430 bytes more" in note
+        assert f"`trioetcd compaction {revision}`" in note
+        assert CliRunner().invoke(main, ["compaction", "--physical", str(revision), du[1]]).exit_code == 0
+        assert CliRunner().invoke(main, du).stderr == ""

@@ -11,6 +11,7 @@ import os
 import resource
 import signal
 import socket
+import time
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
@@ -22,7 +23,7 @@ import trio
 from tests.client.flavors import FLAVORS
 from tests.embed.flavors import EMBED
 from trioetcd.api import messages as m
-from trioetcd.client import EtcdError, connect
+from trioetcd.client import Compacted, EtcdError, connect
 from trioetcd.client.transport.channel import Channel
 from trioetcd.embed import ConfigError, MemberRemoved, StartRefused, blocking, embed
 from trioetcd.garbage import THRESHOLDS
@@ -171,3 +172,22 @@ def test_invalid_settings_are_rejected_before_any_file_is_created(
     with pytest.raises(error, match=message), blocking.embed(tmp_path / "data", **settings):
         pass
     assert [*tmp_path.iterdir()] == []
+
+
+def test_a_program_that_exits_immediately_still_compacts(tmp_path: Path) -> None:
+    def run_once(wall_seconds: float) -> int:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(time, "time", lambda: wall_seconds)
+            with blocking.embed(tmp_path, auto_compaction_retention="1h") as client:
+                client.put("k", "v")
+                return oldest_readable(client)
+
+    def oldest_readable(client: Any) -> int:
+        for revision in range(2, 10):
+            with suppress(Compacted):
+                client.get("k", revision=revision)
+                return revision
+        raise AssertionError("no revision is readable")
+
+    # A run's writes are dated by the next start, and expire by the one after that.
+    assert [run_once(time.time() + day * 86_400) for day in range(5)] == [2, 2, 2, 3, 4]

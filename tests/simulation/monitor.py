@@ -25,6 +25,7 @@ from trioetcd.config.auto_compaction import RevisionCompaction
 from trioetcd.node.auth.simple import KeptTokens
 from trioetcd.node.background.auto_compaction import AutoCompactor
 from trioetcd.node.background.lease_expiry import LeaseExpiry
+from trioetcd.node.background.revision_times import RevisionTimes
 from trioetcd.node.consensus.applier import Applier
 from trioetcd.node.consensus.driver import RaftDriver
 from trioetcd.node.consensus.proposals import Proposals
@@ -110,6 +111,8 @@ class Monitor:
         self._digests: dict[int, object] = {}  # by index
         self._read_floors: dict[Waiter, int] = {}  # the commit index when each waiting read began
         self._is_paused = False
+        self._clock_offset_min = math.inf
+        self._clock_gain_seconds = 0.0
         self._quota_monitors: dict[Proposals, QuotaMonitor] = {}
         self._violations: list[AssertionError] = []
         self._logs: defaultdict[int, DurableLog] = defaultdict(DurableLog)  # by member ID
@@ -166,6 +169,8 @@ class Monitor:
                 (Proposals, "note_snapshot", self._on_outcomes_hidden),
                 (QuotaMonitor, "__init__", self._on_quota_monitor),
                 (AutoCompactor, "_compact", self._on_auto_compaction),
+                (RevisionTimes, "__init__", self._on_revision_times_loaded),
+                (RevisionTimes, "sample", self._on_revision_sampled),
                 (Promotion, "_require_ready", self._on_promotion),
                 (KvService, "begin_put", self._on_put),
                 (Lessor, "renew", self._on_renewed),
@@ -251,9 +256,16 @@ class Monitor:
             assert kept >= compactor._policy.revisions, f"auto-compaction kept only {kept} revisions"
             return
         age = trio.current_time() - self._model.committed_at[revision]
-        assert age >= compactor._policy.period_seconds - 1e-6, (
+        assert not revision or age + self._clock_gain_seconds >= compactor._policy.period_seconds - 1e-6, (
             f"auto-compaction ran too early: revision {revision} was only {age} s old"
         )
+
+    def _on_revision_sampled(self, _: object, times: RevisionTimes) -> None:
+        self._clock_offset_min = min(self._clock_offset_min, times._wall_seconds() - trio.current_time())
+
+    def _on_revision_times_loaded(self, _: object, times: RevisionTimes, *__: object, **___: object) -> None:
+        """A wall clock that is ahead of the one that saved the samples makes them look older, as documented."""
+        self._clock_gain_seconds += max(0, times._wall_seconds() - trio.current_time() - self._clock_offset_min)
 
     def _on_put(self, *_: object, has_waited: bool = False) -> None:
         self.note("put served by a task" if has_waited else "put served inline")

@@ -30,6 +30,7 @@ from trioetcd.node.monitoring.metrics import MemberMetricsSource
 from trioetcd.node.monitoring.observers import Observers
 from trioetcd.node.monitoring.overview import ClusterOverview, MemberOverview
 from trioetcd.node.peer_handler import PeerHandler
+from trioetcd.node.space.quota_compaction import QuotaCompactor
 from trioetcd.node.space.quota_monitor import QuotaMonitor
 from trioetcd.node.standing.announcer import Announcer, draw_id
 from trioetcd.node.standing.seed_check import SeedCheck
@@ -283,9 +284,21 @@ class Assembly:
                 ).run
             )
         if config.auto_compaction is not None:
-            what = config.auto_compaction
             runs.append(
-                AutoCompactor(what=what, machine=machine, leadership=leadership, proposals=proposals, log=log).run
+                AutoCompactor(
+                    what=config.auto_compaction,
+                    machine=machine,
+                    leadership=leadership,
+                    proposals=proposals,
+                    wall_seconds=environment.wall_seconds,
+                    log=log,
+                ).run
+            )
+        if config.compact_when_full:
+            runs.append(
+                QuotaCompactor(
+                    machine=machine, quota=components.quota, leadership=leadership, proposals=proposals, log=log
+                ).run
             )
         if machine.lineage.record.seed:
             runs.append(

@@ -79,6 +79,7 @@ def member_config(
             quota_backend_bytes=integer(text("quota-backend-bytes")),
             memory_budget_bytes=integer(text("memory-budget-bytes")),
             quota_alarm_auto_disarm=boolean(text("quota-alarm-auto-disarm")),
+            compact_when_full=boolean(text("compact-when-full")),
             max_concurrent_streams=integer(text("max-concurrent-streams")),
             grpc_keepalive_min_seconds=duration_seconds(text("grpc-keepalive-min-time")),
             grpc_keepalive_interval_seconds=duration_seconds(text("grpc-keepalive-interval")),

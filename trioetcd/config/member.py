@@ -111,6 +111,7 @@ class MemberConfig:
     memory_budget_bytes: int = 64 << 20
     """Divided into `cache_bytes` and `raft_log_bytes`."""
     quota_alarm_auto_disarm: bool = True
+    compact_when_full: bool = False
     auto_compaction: AutoCompaction | None = None
     """The history retention policy; None disables automatic compaction."""
     max_concurrent_streams: int = CONCURRENT_STREAMS_MAX

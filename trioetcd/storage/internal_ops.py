@@ -67,7 +67,7 @@ class AlarmRaised:
 
 @message("trioetcd.storage.HistoryExpired")
 class HistoryExpired:
-    """Compacts the history before `revision`. Proposed by the leader for `--auto-compaction-mode`."""
+    """Compacts the history before `revision`. Proposed by the leader for auto compaction or `--compact-when-full`."""
 
     revision: int = int64(1)
 

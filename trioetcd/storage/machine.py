@@ -52,7 +52,7 @@ from trioetcd.storage.mvcc.txn import apply_delete_range, apply_put, apply_txn
 from trioetcd.storage.mvcc.versions import end_of
 from trioetcd.storage.mvcc.watch_hub import WatchHub
 from trioetcd.storage.requests import Proposal, RaftRequest
-from trioetcd.storage.schema import FORMER_POSITION, META_QUOTA_CREDIT, POSITION
+from trioetcd.storage.schema import FORMER_POSITION, META_QUOTA_CREDIT, META_REVISION_TIMES, POSITION
 from trioetcd.storage.standby import READ_ONLY, Standby
 from trioetcd.storage.state_registry import COMPONENTS, ComponentContext
 from trioetcd.storage.v2.request import V2Request
@@ -490,6 +490,7 @@ class StateMachine:
         self.members.replace(members)
         self.downgrade.end()
         self._writes.put(META_QUOTA_CREDIT, msgpack.packb(0))  # a restore is not an upgrade
+        self._writes.delete(META_REVISION_TIMES)  # an old snapshot may be restored to read its history
         conf_state = ConfState(tuple(sorted(one.id for one in members)))
         self.applied = AppliedPosition(max(self.applied.index, len(members) + 1), self.applied.term, conf_state)
         self._conf_state_bytes = msgpack.packb(self.applied.conf_state)

@@ -14,7 +14,7 @@ from trioetcd.config import LogConfig
 from trioetcd.log import make_logger, open_sink
 from trioetcd.node.space.quota_monitor import INTERVAL_SECONDS
 from trioetcd.slicing import run_to_completion
-from trioetcd.storage.mvcc.usage import Usage, estimate_usage, prefix_of
+from trioetcd.storage.mvcc.usage import Usage, estimate_usage, measure_history, prefix_of
 from trioetcd.testing.cluster import MemoryCluster
 
 QUOTA = 400_000
@@ -112,10 +112,11 @@ async def test_sampling_estimates_the_relative_sizes_of_key_prefixes_within_5_pe
             ]
             await cluster.client.call(m.TxnRequest(success=puts))
         store = cluster.members[0].parts.machine.store
-        a, b = run_to_completion(estimate_usage(store, 5))
+        history = run_to_completion(measure_history(store))
+        a, b = run_to_completion(estimate_usage(store, history, 5))
         assert (a.prefix, b.prefix) == (b"a/x/", b"b/x/")
         assert a.size_bytes == pytest.approx(3 * b.size_bytes, rel=0.05)
-        assert run_to_completion(estimate_usage(store, 1)) == [Usage(b"a/x/", a.size_bytes)]
+        assert run_to_completion(estimate_usage(store, history, 1)) == [Usage(b"a/x/", a.size_bytes, 0)]
 
 
 @pytest.mark.parametrize(

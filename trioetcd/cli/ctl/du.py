@@ -13,8 +13,11 @@ import click
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.output.terminal import escape_line
+from trioetcd.client import EtcdError
 
 _SEPARATOR: Final = b"/"
+_HISTORY_BYTES_MIN: Final = 64 << 10  # above the size of an empty store
+_KEY_OVERHEAD_BYTES: Final = 36  # the revisions, version and lease that are stored with each value
 
 
 def up_to_slash(key: bytes, start: int) -> bytes:
@@ -29,7 +32,8 @@ def up_to_slash(key: bytes, start: int) -> bytes:
 async def usage(call: Invocation, prefix: str) -> None:
     """Print the bytes and keys in each folder under PREFIX, largest first. Supports -w json.
 
-    Only current keys and values are counted, not their history.
+    Only current keys and values are listed. Without PREFIX, a note on stderr gives the size of the history, if it is a
+    large part of the store.
     """
     start = os.fsencode(prefix)
     sizes: Counter[bytes] = Counter()
@@ -38,6 +42,28 @@ async def usage(call: Invocation, prefix: str) -> None:
         group = up_to_slash(pair.key, len(start))
         sizes[group] += len(pair.key) + len(pair.value)
         counts[group] += 1
+    _print(call, sizes, counts)
+    if not start:
+        await _note_history(call, sizes.total() + _KEY_OVERHEAD_BYTES * counts.total())
+
+
+async def _note_history(call: Invocation, live_bytes: int) -> None:
+    """Keep an operator from deleting live keys when it is history that fills the quota."""
+    try:
+        status = await call.client.status()
+    except EtcdError as error:  # this user may be allowed to read all keys, but not the status
+        click.echo(f"History is not listed, and its size is unknown: {escape_line(str(error))}", err=True)
+        return
+    history_bytes = status.dbSizeInUse - live_bytes
+    if status.header is not None and history_bytes > max(_HISTORY_BYTES_MIN, live_bytes // 10):
+        click.echo(
+            f"The quota counts about {history_bytes:,} bytes more, mostly old versions and deleted keys. "
+            f"`trioetcd compaction {status.header.revision}` frees that history and deletes no current key.",
+            err=True,
+        )
+
+
+def _print(call: Invocation, sizes: Counter[bytes], counts: Counter[bytes]) -> None:
     if call.settings.write_out == "json":
         groups = [{**_prefix_field(group), "bytes": size, "keys": counts[group]} for group, size in sizes.most_common()]
         click.echo(json.dumps({"bytes": sizes.total(), "keys": counts.total(), "prefixes": groups}))

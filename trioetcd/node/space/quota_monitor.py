@@ -19,7 +19,7 @@ from trioetcd.node.space.quota import Quota
 from trioetcd.slicing.scheduling import run_slices
 from trioetcd.storage.internal_ops import AlarmEnded
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.mvcc.usage import estimate_usage
+from trioetcd.storage.mvcc.usage import Usage, estimate_usage, measure_history
 from trioetcd.storage.requests import RaftRequest
 
 INTERVAL_SECONDS: Final = 5.0
@@ -72,12 +72,16 @@ class QuotaMonitor:
     async def _warn(self, percent: int) -> None:
         reached = max((one for one in WARNING_PERCENTS if one <= percent), default=0)
         if reached > self._warned_percent:
-            largest = await run_slices(estimate_usage(self._machine.store, _LARGEST))
+            store = self._machine.store
+            history = await run_slices(measure_history(store))
+            largest = await run_slices(estimate_usage(store, history, _LARGEST))
             self._log.warning(
                 f"the database has reached {reached}% of its quota",
                 size_bytes=self._machine.used_bytes,
+                history_bytes=history.size_bytes,
                 quota_size_bytes=self._quota.limit_bytes,
-                largest=[f"{one.prefix.decode(errors='backslashreplace')}* {one.size_bytes}" for one in largest],
+                largest=[_describe(one) for one in largest],
+                hint="a compaction frees history; deleted keys use space until they are compacted too",
             )
         self._warned_percent = reached
 
@@ -96,3 +100,7 @@ class QuotaMonitor:
             member_id=f"{request.member_id:x}",
             percent_of_quota=percent,
         )
+
+
+def _describe(usage: Usage) -> str:
+    return f"{usage.prefix.decode(errors='backslashreplace')}* {usage.size_bytes} ({usage.history_bytes} history)"

@@ -91,10 +91,13 @@ class KeyIndex:
         rev = self._newest[crc32(key) % SHARDS].get(key, NO_REVISION)
         return NO_REVISION if rev & TOMBSTONE else rev
 
-    def versions_of(self, key: bytes) -> int:
-        """Count the revisions of a key, deletions included."""
+    def revisions_of(self, key: bytes, start: int, count_max: int) -> list[int]:
+        """Return the first revisions of a key from position `start` on, deletions included."""
         shard = crc32(key) % SHARDS
-        return (key in self._newest[shard]) + len(self._earlier[shard].get(key, ()))
+        earlier, newest = self._earlier[shard].get(key, []), self._newest[shard].get(key, NO_REVISION)
+        first = bisect_left(earlier, start)
+        revs = earlier[first : first + count_max]
+        return [*revs, newest] if newest and newest >= start and len(revs) < count_max else revs
 
     def sample(self, count: int) -> tuple[list[bytes], int]:
         """Return about `count` evenly spaced live keys, and the number of keys that each represents."""
@@ -186,6 +189,10 @@ class KeyIndex:
         while dead := self._dead.between(start, None, SortedKeys.PART_KEYS):
             yield from dead
             start = dead[-1] + b"\0"
+        yield from self.with_history()
+
+    def with_history(self) -> Iterator[bytes]:
+        """Yield each key that has more than one revision, once. The index may change during iteration."""
         for earlier in self._earlier:
             yield from list(earlier)
 

@@ -1,36 +1,99 @@
-"""Estimates which key prefixes use the most space, by sampling keys."""
+"""Measures what uses the quota: history by age and by key prefix, and live data by key prefix.
+
+Everything is computed from the in-memory index, in slices. Writes and compactions between slices only make the result
+slightly out of date.
+"""
 
 from __future__ import annotations
 
 from collections import Counter
+from itertools import accumulate, pairwise
 from typing import Final, NamedTuple
 
 from trioetcd.slicing import Slices
+from trioetcd.storage.mvcc.records import HEAD_BYTES
+from trioetcd.storage.mvcc.revision import TOMBSTONE, main_of
 from trioetcd.storage.mvcc.versions import Versions
 
 _SAMPLE_KEYS: Final = 10_000
-_KEYS_PER_SLICE: Final = 100
+_RECORDS_PER_SLICE: Final = 500
 _PARTS: Final = 2
+_BINS_MAX: Final = 4096
+_PREFIXES_MAX: Final = 4096
 
 
 class Usage(NamedTuple):
-    """The estimated size of all versions of the keys under a prefix."""
+    """The estimated size of all versions of the keys under a prefix, and how much of that is history."""
 
     prefix: bytes
     size_bytes: int
+    history_bytes: int
 
 
-def estimate_usage(store: Versions, largest: int) -> Slices[list[Usage]]:
-    """Return the `largest` prefixes by estimated size, including history."""
-    sizes: Counter[bytes] = Counter()
+class HistoryUsage:
+    """The records that a compaction at revision `last` or earlier would free."""
+
+    def __init__(self, first: int, last: int) -> None:
+        self._first, self._last = first, last
+        self._bin_revisions = (last - first) // _BINS_MAX + 1
+        self._bins = [0] * _BINS_MAX  # bytes, by the first revision at which a compaction frees them
+        self.size_bytes = 0
+        self.by_prefix: Counter[bytes] = Counter()
+        """Small prefixes may be missing or undercounted."""
+
+    def add(self, key: bytes, records: list[tuple[int, int]]) -> None:
+        """Count records of `key`, each given as the revision that frees it and its size."""
+        total_bytes = 0
+        for revision, size_bytes in records:
+            if revision <= self._last:
+                self._bins[max(0, revision - self._first) // self._bin_revisions] += size_bytes
+                total_bytes += size_bytes
+        self.size_bytes += total_bytes
+        self.by_prefix[prefix_of(key)] += total_bytes
+        if len(self.by_prefix) > _PREFIXES_MAX:
+            self.by_prefix = Counter(dict(self.by_prefix.most_common(_PREFIXES_MAX // 2)))
+
+    def find_revision(self, wanted_bytes: int) -> tuple[int, int]:
+        """Return about the lowest revision at which a compaction frees `wanted_bytes`, and the bytes that it frees."""
+        for count, freed_bytes in enumerate(accumulate(self._bins), 1):
+            if freed_bytes >= wanted_bytes:
+                return min(self._first + count * self._bin_revisions - 1, self._last), freed_bytes
+        return self._last, self.size_bytes
+
+
+def measure_history(store: Versions, *, records_per_slice: int = _RECORDS_PER_SLICE) -> Slices[HistoryUsage]:
+    """Add up all superseded versions and deleted keys. Sampling could miss the one busy key that has them all."""
+    history = HistoryUsage(min(max(store.compact_revision, 0) + 1, store.revision), store.revision)
+    visited = 0
+    for key in store.index.with_history():
+        start: int | None = 0
+        while start is not None:
+            # One more revision than is counted, because a value is freed at the revision that follows it.
+            revs = store.index.revisions_of(key, start, records_per_slice + 1)
+            start = revs[-1] if len(revs) > records_per_slice else None
+            records = [(main_of(after), store.sizes.get(rev)) for rev, after in pairwise(revs) if not rev & TOMBSTONE]
+            records += [
+                (main_of(rev) + 1, HEAD_BYTES + len(key)) for rev in revs[:records_per_slice] if rev & TOMBSTONE
+            ]
+            history.add(key, records)
+            visited += len(revs) + 1
+            if visited >= records_per_slice:
+                visited = 0
+                yield
+    return history
+
+
+def estimate_usage(store: Versions, history: HistoryUsage, largest: int) -> Slices[list[Usage]]:
+    """Return the `largest` prefixes, counting their history and an estimate of their live data from a sample."""
+    sizes = history.by_prefix.copy()
     sample, each = store.index.sample(_SAMPLE_KEYS)
-    for start in range(0, len(sample), _KEYS_PER_SLICE):
-        for key in sample[start : start + _KEYS_PER_SLICE]:
+    for start in range(0, len(sample), _RECORDS_PER_SLICE):
+        for key in sample[start : start + _RECORDS_PER_SLICE]:
             rev = store.index.newest(key)
             if rev:  # the key may have been deleted between slices
-                sizes[prefix_of(key)] += each * store.index.versions_of(key) * len(store.record(rev))
+                sizes[prefix_of(key)] += each * store.sizes.get(rev)
         yield
-    return [Usage(prefix, size_bytes) for prefix, size_bytes in sizes.most_common(largest)]
+    return [Usage(prefix, size_bytes, history.by_prefix[prefix]) for prefix, size_bytes in sizes.most_common(largest)]
 
 
 def prefix_of(key: bytes) -> bytes:
