@@ -19,6 +19,7 @@ ENV PATH=/opt/trioetcd/bin:/usr/local/bin:/usr/bin:/bin
 ENV ETCD_DATA_DIR=/var/lib/trioetcd
 ENV ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379
 ENV ETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379
+ENV ETCD_COMPACT_WHEN_FULL=true
 USER 65532
 VOLUME /var/lib/trioetcd
 EXPOSE 2379 2380

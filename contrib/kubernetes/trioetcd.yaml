@@ -82,6 +82,7 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - {name: ETCD_COMPACT_WHEN_FULL, value: "true"}  # a variable, because earlier releases reject the flag
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
