@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.servers import lone_member, running
+from tests.harness.calls import wait_for
+from tests.harness.servers import free_ports, lone_member, running
 from tests.harness.wire import Connection
 
 pytestmark = pytest.mark.process
@@ -73,3 +74,14 @@ def test_a_request_limit_above_the_maximum_refuses_the_request_and_not_the_start
         assert (status, b"request is too large" in body) == (400, True)
         assert put(29_999_000)[0] == 200
     assert "--max-request-bytes=104857600 is above the maximum" in server.log_path.read_text()
+
+
+def test_a_member_that_waits_for_discovery_stops_at_the_first_signal(tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    flags = ["--initial-cluster=", f"--discovery-endpoints=127.0.0.1:{port}", "--discovery-token=t"]
+    server = lone_member("trioetcd", tmp_path, extra=[*flags, "--discovery-request-timeout=10ms"])
+    server.spawn()
+    try:
+        wait_for(lambda: "discovery failed" in server.log_tail() or None, "the first attempt", seconds_max=60)
+    finally:
+        assert server.stop() == 0

@@ -76,6 +76,7 @@ _BOOLEANS: Final = "tag:yaml.org,2002:bool"
 _NUMBERS: Final = (Kind.INTEGER, Kind.DURATION)
 _OCTAL: Final = re.compile(r"[+-]?0[oO]?[0-7]{1,99}")
 _INTEGER: Final = re.compile(r"[+-]?(0[xX][0-9a-fA-F]{1,99}|0[bB][01]{1,99}|0|[1-9][0-9]{0,99})")
+_QUOTED_NAME: Final = re.compile(r"(alias|anchor|handle) '.*'")
 _FLOAT: Final = re.compile(r"[+-]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][+-]?[0-9]+)?")
 
 
@@ -85,8 +86,7 @@ def read_config_file(content: bytes, *, path: str, warnings: list[str]) -> Itera
     try:
         document = yaml.compose(text, Loader=yaml.SafeLoader)
     except (yaml.YAMLError, RecursionError) as error:
-        reason = " ".join(str(error).split())
-        raise ConfigError(f"--config-file={path} cannot be read as YAML: {reason}") from error
+        raise ConfigError(f"--config-file={path} cannot be read as YAML: {_syntax_error(error)}") from None
     if document is None or document.tag == _NULL or document.value == []:
         raise ConfigError(f"--config-file={path} is empty; expected `flag: value` lines, or omit --config-file")
     for key, node in _entries(document, "", path, warnings):
@@ -98,6 +98,17 @@ def read_config_file(content: bytes, *, path: str, warnings: list[str]) -> Itera
             warnings.append(f"{origin} is not a setting and has no effect{hint}")
         elif value := _text(flag, node, origin, warnings):
             yield flag, value, origin
+
+
+def _syntax_error(error: Exception) -> str:
+    """Describe an error without PyYAML's excerpts from the file, which may contain a password."""
+    if not isinstance(error, yaml.MarkedYAMLError):
+        return " ".join(str(error).split())
+    return "; ".join(
+        _QUOTED_NAME.sub(r"\1", text) + (f" in line {mark.line + 1}, column {mark.column + 1}" if mark else "")
+        for text, mark in ((error.context, error.context_mark), (error.problem, error.problem_mark))
+        if text
+    )
 
 
 def _decoded(content: bytes, path: str) -> str:

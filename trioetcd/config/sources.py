@@ -15,8 +15,9 @@ from typing import Final, NamedTuple
 
 from trioetcd.config.errors import ConfigError, Problems
 from trioetcd.config.feature_gates import flags_of_gates
-from trioetcd.config.flag import Flag, Kind, Support
+from trioetcd.config.flag import Flag, Support
 from trioetcd.config.flags import BY_NAME, FLAGS
+from trioetcd.config.passwords import hide_in_value
 from trioetcd.config.unserved import REFUSED_EVERYWHERE
 from trioetcd.config.values import as_typed, check, duration_seconds, integer, is_default
 
@@ -64,11 +65,7 @@ class Settings:
 
     def given(self) -> dict[str, str]:
         """Return the explicitly set values by flag name, with secrets redacted."""
-        return {
-            name: "(secret)" if FLAGS[name].kind is Kind.SECRET else setting.text
-            for name, setting in self.values.items()
-            if setting.is_given
-        }
+        return {name: hide_in_value(FLAGS[name], one.text) for name, one in self.values.items() if one.is_given}
 
 
 def gather(
@@ -178,12 +175,13 @@ def _settled(settings: Iterable[tuple[Flag, Setting]], warnings: list[str]) -> d
     for flag, setting in settings:
         before = values[flag.name]
         if before.is_given and before.text != setting.text:
-            what = [
-                f"{one.origin}" if flag.kind is Kind.SECRET else f"{one.origin}={one.text}" for one in (setting, before)
-            ]
-            warnings.append(f"{what[0]} overrides {what[1]}")
+            warnings.append(f"{_shown(flag, setting)} overrides {_shown(flag, before)}")
         values[flag.name] = setting
     return values
+
+
+def _shown(flag: Flag, setting: Setting) -> str:
+    return f"{setting.origin}={hide_in_value(flag, setting.text)}"
 
 
 def _clamp_progress_interval(values: dict[str, Setting], warnings: list[str]) -> None:
@@ -213,7 +211,7 @@ def _support(name: str, setting: Setting) -> Support:
 
 def _refused(values: Mapping[str, Setting]) -> Iterable[str]:
     return [
-        f"{setting.origin}{f'={setting.text}' if setting.text else ''} is not supported; remove it. {FLAGS[name].help}"
+        f"{_shown(FLAGS[name], setting).removesuffix('=')} is not supported; remove it. {FLAGS[name].help}"
         for name, setting in values.items()
         if _support(name, setting) is Support.REFUSED and not is_default(FLAGS[name], setting.text)
     ]
@@ -221,7 +219,7 @@ def _refused(values: Mapping[str, Setting]) -> Iterable[str]:
 
 def _ignored(values: Mapping[str, Setting]) -> Iterable[str]:
     return [
-        f"{setting.origin}={setting.text} has no effect. {FLAGS[name].help}"
+        f"{_shown(FLAGS[name], setting)} has no effect. {FLAGS[name].help}"
         for name, setting in values.items()
         if _support(name, setting) is Support.IGNORED and not is_default(FLAGS[name], setting.text)
     ]

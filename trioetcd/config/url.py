@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from trioetcd.config.errors import ConfigError
+from trioetcd.config.passwords import hide_in_urls
 
 SCHEMES: Final = frozenset({"http", "https", "unix", "unixs"})
 SCHEMES_OF_PATHS: Final = frozenset({"unix", "unixs"})
@@ -86,11 +87,12 @@ def parse_url(text: str) -> Url:
     stripped = text.strip()
     scheme, separator, rest = stripped.partition("://")
     scheme = scheme.lower()
+    shown = hide_in_urls(stripped)
     if not separator or scheme not in SCHEMES:
-        raise ConfigError(f"URL {stripped!r} has a missing or unknown scheme; expected http://HOST:PORT")
+        raise ConfigError(f"URL {shown!r} has a missing or unknown scheme; expected http://HOST:PORT")
     if scheme in SCHEMES_OF_PATHS:
-        return Url(scheme, _socket_path(stripped, rest), 0)
-    return Url(scheme, *_host_and_port(stripped, rest.removesuffix("/")))
+        return Url(scheme, _socket_path(shown, rest), 0)
+    return Url(scheme, *_host_and_port(shown, rest.removesuffix("/")))
 
 
 def parse_urls(text: str) -> tuple[Url, ...]:

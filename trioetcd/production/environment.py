@@ -15,6 +15,7 @@ from typing import Final
 import trio
 
 from trioetcd.config import MemberConfig
+from trioetcd.config.passwords import hide_in_arguments
 from trioetcd.log import Logger
 from trioetcd.node.environment import Environment
 from trioetcd.production.certificates import member_tls
@@ -71,6 +72,6 @@ def production_environment(config: MemberConfig, *, log: Logger) -> Environment:
         certificate_expiries=tls.expiries,
         is_processor_scarce=is_processor_scarce,
         sample_stacks=Profiler().sample,
-        command_line=tuple(sys.argv),
+        command_line=hide_in_arguments(sys.argv),
         contains_defects=True,
     )

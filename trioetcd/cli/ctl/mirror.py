@@ -77,7 +77,7 @@ async def make_mirror(call: Invocation, destination: str, **options: Any) -> Non
         options["dest_key"],
         is_clear=options["dest_insecure_transport"],
     )
-    async with open_client(replace(call.settings, credentials=credentials, tls=tls), [destination]) as client:
+    async with open_client(replace(call.settings, credentials=credentials, token="", tls=tls), [destination]) as client:
         copy = Copy(call.client, Target(client, options["max_txn_ops"]), prefix, replacement)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(copy.report)

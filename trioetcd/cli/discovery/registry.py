@@ -132,8 +132,7 @@ def _members(keys: Keys, size: int, discovery: KeyDiscovery) -> tuple[InitialMem
 
 
 def _tls(discovery: KeyDiscovery) -> Tls | ssl.SSLContext | None:
-    if not any(one.startswith("https://") for one in discovery.endpoints):
-        return None
+    """As in etcd, any TLS flag also makes https the default for endpoints without a scheme."""
     files = (discovery.authorities, discovery.certificate, discovery.key)
     try:
         return client_tls(*("" if path is None else str(path) for path in files), skips_verify=not discovery.verifies)

@@ -11,8 +11,9 @@ import click
 
 from trioetcd.config import ConfigError
 from trioetcd.config.build import member_config
-from trioetcd.config.flag import Flag, Kind
+from trioetcd.config.flag import Flag
 from trioetcd.config.flags import SECTIONS
+from trioetcd.config.passwords import hide_in_value
 from trioetcd.config.sources import Settings, look_up
 from trioetcd.production.first_start import has_log
 
@@ -44,7 +45,7 @@ def _lines(rows: tuple[Flag, ...], settings: Settings) -> Iterator[str]:
         if flag.name == "config-file":  # not allowed inside a configuration file
             continue
         text, origin = settings.values[flag.name]
-        if flag.kind is Kind.SECRET and text:
+        if hide_in_value(flag, text) != text:
             yield f"# {flag.names[-1]} is secret  # {origin}"
             continue
         if flag.name == "data-dir" and not text:

@@ -35,6 +35,7 @@ from trioetcd.node.background.file_descriptors import (
     descriptor_limit,
     raise_descriptor_limit,
 )
+from trioetcd.parking import cancel_at
 from trioetcd.production.clock import PlainClock
 from trioetcd.production.first_start import has_log
 
@@ -162,7 +163,12 @@ async def run_production_member(
     if config.discovery is not None and not has_log(config.wal_directory):
         from trioetcd.cli.discovery.first_start import discover  # noqa: PLC0415 # rarely needed
 
-        config = await discover(config, log=log)
+        async with trio.open_nursery() as discovery:
+            discovery.start_soon(cancel_at, stop, discovery.cancel_scope)
+            config = await discover(config, log=log)
+            discovery.cancel_scope.cancel()
+        if stop.is_set():
+            return
     if config.memory_mlock:
         from trioetcd.cli.process.memory_lock import lock_memory  # noqa: PLC0415 # rarely needed
 

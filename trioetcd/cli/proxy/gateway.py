@@ -14,6 +14,7 @@ import trio
 
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
+from trioetcd.cli.proxy.members import listed_endpoints
 from trioetcd.config import ConfigError, LogConfig, StartRefused, Url
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import NamedFile
@@ -49,12 +50,10 @@ def run_gateway(options: GatewayOptions) -> int:
 
 async def _run(options: GatewayOptions, *, log: Logger) -> None:
     listen = _address(options.listen_addr, "--listen-addr")
-    if "@" in options.endpoints:  # errors and logs would show the password
-        raise ConfigError("--endpoints cannot contain USER:PASSWORD@, because each client of a gateway logs in itself")
     if options.discovery_srv:
         endpoints = await _discovered(options, log=log)
     else:
-        endpoints = [_address(one.strip(), "--endpoints") for one in options.endpoints.split(",") if one.strip()]
+        endpoints = [_address(one, "--endpoints") for one in listed_endpoints(options.endpoints)]
     if not endpoints:
         raise ConfigError("--endpoints is empty; expected HOST:PORT,...")
     gateway = Gateway(

@@ -18,6 +18,7 @@ import trio
 from trioetcd.cli.ctl.settings import tls_of
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
+from trioetcd.cli.proxy.members import listed_endpoints
 from trioetcd.client import Tls
 from trioetcd.client.client import open_channel
 from trioetcd.client.transport.endpoints import network as client_network
@@ -163,7 +164,7 @@ def _metrics_urls(text: str, *, has_tls: bool) -> Sequence[Url]:
 
 async def _endpoints(options: Mapping[str, Any], log: Logger) -> Sequence[str]:
     if not options["discovery_srv"]:
-        return [one.strip() for one in options["endpoints"].split(",") if one.strip()]
+        return listed_endpoints(options["endpoints"])
     from trioetcd.cli.discovery.endpoints import discover_endpoints  # noqa: PLC0415 # rarely needed
 
     records = await discover_endpoints(

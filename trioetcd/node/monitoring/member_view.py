@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 
 from trioetcd.api import messages as m
 from trioetcd.api.services import Rpc
+from trioetcd.config.passwords import hide_in_arguments
 from trioetcd.config.version import SERVER_VERSION, VersionInfo
 from trioetcd.metrics import UNKNOWN_VERSION, Metrics, RpcCalls
 from trioetcd.node.background.file_descriptors import descriptor_limit
@@ -68,7 +69,7 @@ class MemberView:
         """Return etcd's `/debug/vars` values, except for the Go-specific `memstats`."""
         status = self.parts.raw_node.status()
         return {
-            "cmdline": sys.orig_argv,
+            "cmdline": hide_in_arguments(sys.orig_argv),
             "file_descriptor_limit": descriptor_limit(),
             "raft.status": {
                 "id": f"{status.id:x}",
