@@ -37,7 +37,7 @@ def test_the_image_runs_a_member_that_passes_its_health_check(tmp_path: Path) ->
     client_port, peer_port = free_ports(2)
     places = {"/var/lib/trioetcd": str(tmp_path / "data"), ":2379": f":{client_port}", "0.0.0.0": "127.0.0.1"}
     variables = dict(placed(line, places).split("=", 1) for line in image["ENV"] if line.startswith("ETCD_"))
-    assert len(variables) == 3
+    assert len(variables) == 4
     server = Server(
         kind="trioetcd",
         command=[
@@ -74,7 +74,7 @@ def test_user_environment_variables_override_the_packaged_defaults(file: str, pr
     assert defaults
     for variable in defaults:
         name = variable.partition("_")[2]
-        value = "https://127.0.0.1:1" if name.endswith("URLS") else "/data"
+        value = "https://127.0.0.1:1" if name.endswith("URLS") else "false" if name == "COMPACT_WHEN_FULL" else "/data"
         assert gather({}, {**defaults, prefix + name: value}).text(name.lower().replace("_", "-")) == value
 
 
