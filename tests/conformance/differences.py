@@ -54,6 +54,10 @@ ON_PURPOSE: dict[str, str] = {
         "With auth enabled, these calls require a user with permission. etcd 3.5.1 does not check the caller; 3.5.28 "
         "and later do (CVE-2026-33413, CVE-2023-32082).",
     ),
+    **dict.fromkeys(
+        ("chunked, bare line feeds", "chunked, no size"),
+        "The line is rejected, with the error of etcd 3.5.36. etcd 3.5.1 accepts it (CVE-2025-22871).",
+    ),
     "an anonymous nested transaction": (
         "Permissions are checked in nested transactions. etcd 3.5.1 skips the check; 3.5.28 and later perform it "
         "(CVE-2026-33343)."

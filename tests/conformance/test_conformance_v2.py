@@ -38,7 +38,6 @@ KEYS = {
         PUT /p?value=query
         PUT /p?value=query value=form
         GET /p
-        PUT /p value=1;ttl=100
         PUT /p value=a+b%20c&value=d
         PUT /p value=%zz
         PUT /p value=%z

@@ -86,6 +86,25 @@ async def test_cors_headers_are_sent_only_to_allowed_origins(autojump_clock: Moc
                 assert b"access-control-allow-origin" not in other.headers
 
 
+@pytest.mark.parametrize("flag", ["https://pages", "https://pages,*", "https://Pages:443"])
+@pytest.mark.parametrize("has_gateway", [True, False])
+async def test_only_an_origin_that_is_listed_by_name_may_send_credentials(
+    autojump_clock: MockClock, flag: str, has_gateway: bool
+) -> None:
+    origins = member_config(gather({"cors": flag}, {})).cors_origins
+    async with MemoryCluster(1, cors_origins=origins, enable_v2=True, enable_grpc_gateway=has_gateway) as cluster:
+        requests = [("OPTIONS", "/v2/keys/a"), ("GET", "/v2/keys"), ("GET", "/version")]
+        for method, path in [*requests, *[("POST", "/v3/maintenance/status")] * 2 * has_gateway]:
+            listed = await ask(cluster, method, path, host="etcd", Origin="https://pages")
+            assert listed.status == 200
+            assert listed.headers[b"access-control-allow-origin"] == b"https://pages"
+            assert listed.headers[b"access-control-allow-credentials"] == b"true"
+            for origin in ("https://other", "*"):
+                other = await ask(cluster, method, path, host="etcd", Origin=origin)
+                assert other.headers.get(b"access-control-allow-origin") == (b"*" if "*" in flag else None)
+                assert b"access-control-allow-credentials" not in other.headers
+
+
 @pytest.mark.parametrize(
     ("method", "path", "status"),
     [

@@ -199,3 +199,17 @@ async def test_other_origins_cannot_use_the_certificate(certs: Path, other_port:
             await page.wait("document.body.textContent.includes('etcdserver')")
             assert await page.value(requests) == "open"
             assert '"kvs"' in post(server, "kv/range", {"key": b64("x")})[1]
+
+
+async def test_a_listed_origin_can_read_responses_with_the_certificate(
+    certs: Path, other_port: int, tmp_path: Path
+) -> None:
+    """Firefox presents a certificate to another origin only with `credentials: "include"`."""
+    executable = chromium()
+    with member(certs, tmp_path, f"--cors=http://localhost:{other_port}") as server:
+        async with browsing(executable, tmp_path / "profile", identity(certs, "root")) as page:
+            await page.open(f"http://localhost:{other_port}/")
+            await page.wait("document.title === 'other'")
+            put = """{method: "POST", body: '{"key": "eA=="}', credentials: "include"}"""
+            reply = f"fetch('{server.client_url}/v3/kv/put', {put}).then((response) => response.text(), String)"
+            assert '"revision"' in await page.value(reply)

@@ -41,7 +41,7 @@ class BrowserGuard:
 
     def __init__(self, table: Table, policy: BrowserPolicy) -> None:
         self._table = table
-        self._origins = frozenset(origin.encode() for origin in policy.origins if origin != "*")
+        self._origins = Cors(policy.origins).named
         self._identifies_users = policy.identifies_users
         self._refusal = Fixed(Cors(()), 403, TEXT, _REFUSAL.encode())
 

@@ -54,7 +54,7 @@ class Fixed:
 
 
 class Routes:
-    """Routes requests by path. Without the gateway, CORS preflight requests are not handled.
+    """Routes requests by path. CORS preflight requests are handled if `cors` allows any origin.
 
     As in Go's ServeMux, a path with a trailing slash matches its entire subtree. The longest match wins, and a request
     that omits the slash is redirected.
@@ -63,7 +63,7 @@ class Routes:
     def __init__(self, rows: Mapping[str, Route], *, cors: Cors, has_gateway: bool = True) -> None:
         self._rows = dict(rows)
         self._cors = cors
-        self._preflight = Fixed(cors, 200, (), b"") if has_gateway else None
+        self._preflight = Fixed(cors, 200, (), b"") if cors.allows_all or cors.named else None
         self._not_found = Fixed(cors, 404, TEXT, b"404 page not found\n")
         self._not_found_in_gateway = Fixed(cors, 404, TEXT, b"Not Found\n") if has_gateway else self._not_found
         self._no_websocket = WebSocketHandler(serve_not_found, cors=cors, message_bytes_max=_IGNORED_BYTES_MAX)

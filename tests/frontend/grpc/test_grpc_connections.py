@@ -80,6 +80,28 @@ async def test_a_client_that_pings_too_often_is_disconnected(autojump_clock: obj
         assert client.goaways[0][1:] == (11, b"too_many_pings")
 
 
+@pytest.mark.parametrize("has_call", [False, True], ids=["idle", "watching"])
+@pytest.mark.parametrize(
+    ("gaps", "is_served"),
+    [([5], True), ([4.9, 4.9, 4.9, 5.3], True), ([0, 0, 15], True), ([4], False), ([0, 0, 5], False)],
+    ids=["exact", "jitter", "delayed on the way", "too fast", "bursts"],
+)
+async def test_a_client_may_ping_once_per_interval_on_average(
+    autojump_clock: object, has_call: bool, gaps: list[float], is_served: bool
+) -> None:
+    async with serving(FakeMember(), keepalive=Keepalive(min_seconds=5)) as server:
+        client = await server.client()
+        await client.call(PUT, m.PutRequest(key=b"k"))
+        if has_call:
+            await client.start(WATCHES, m.WatchRequest(create_request=m.WatchCreateRequest()))
+        for gap in gaps * 30:
+            if not client.closed:
+                client.h2.ping(bytes(8))
+                await client.flush()
+                await trio.sleep(gap)
+        assert [reason for _, _, reason in client.goaways] == ([] if is_served else [b"too_many_pings"])
+
+
 async def test_a_client_that_does_not_acknowledge_keepalive_pings_is_disconnected(autojump_clock: object) -> None:
     keepalive = Keepalive(interval_seconds=60, timeout_seconds=10)
     async with serving(FakeMember(), keepalive=keepalive) as server:
@@ -193,6 +215,24 @@ async def test_requests_fail_with_resource_exhausted_when_a_client_leaves_too_ma
         await client.flush()
         await client.until(lambda: all(client.answers[call].has_ended for call in calls))
         assert (await client.call(PUT, m.PutRequest(key=b"k"))).status == (0, "")
+
+
+async def test_postponed_requests_are_limited_even_if_their_bodies_arrive_later(autojump_clock, monkeypatch) -> None:
+    monkeypatch.setattr("trioetcd.frontend.grpc.backpressure.UNREAD_BYTES_MAX", 50_000)
+    monkeypatch.setattr("trioetcd.frontend.grpc.backpressure._POSTPONED_BYTES_MAX", 200_000)
+    async with serving(FakeMember()) as server:
+        client = await server.client(takes_data=False)
+        for _ in range(30):
+            await client.start(RANGE, m.RangeRequest(key=b"k"), end=True)
+            await trio.sleep(0.01)
+        calls = [await client.start(PUT) for _ in range(30)]
+        await trio.sleep(0.01)
+        for call in calls:
+            await client.send(call, m.PutRequest(key=b"k", value=bytes(16_000)), end=True)
+        await trio.sleep(0.01)
+        statuses = [client.answers[call].status for call in calls if client.answers[call].has_ended]
+        assert 15 < len(statuses) < 25
+        assert set(statuses) == {(8, "too many requests with unread responses")}
 
 
 class StoredKvs:

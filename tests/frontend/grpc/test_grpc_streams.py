@@ -9,14 +9,17 @@ import pytest
 import trio
 
 from tests.frontend.fakes import HEADER, FakeMember, put_event
-from tests.frontend.grpc.rig import serving
+from tests.frontend.grpc.rig import GrpcClient, framed, serving
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.frontend.grpc.framing import MessageReader
 from trioetcd.frontend.grpc.health import CHECK, WATCH, HealthCheckRequest, HealthCheckResponse, ServingStatus
 from trioetcd.frontend.grpc.status import trailers, trailers_only
+from trioetcd.net.http2 import ErrorCode
+from trioetcd.net.http2.connection import STREAM_WINDOW
 from trioetcd.storage.mvcc.watch_delivery import WatchDelivery
 
+PUT = "/etcdserverpb.KV/Put"
 WATCHES = "/etcdserverpb.Watch/Watch"
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
@@ -88,6 +91,52 @@ async def test_flow_control_pauses_a_watcher_that_does_not_read(tcp: bool) -> No
         await client.flush()
         await client.until(lambda: client.answers[other].has_ended)
         assert len(answer.data) == 65_535
+
+
+async def fill_window(client: GrpcClient, watch: int, data: bytes) -> int:
+    """Send `data` repeatedly, until the server grants no more credit or resets the stream. Return the bytes sent."""
+    sent = 0
+    while client.answers[watch].reset is None and client.h2.local_flow_control_window(watch) >= len(data):
+        assert sent < 1 << 20, "the server buffers requests without limit"
+        client.h2.send_data(watch, data)
+        sent += len(data)
+        await client.flush()
+        await client.call(CHECK, HealthCheckRequest())  # any credit arrives before the response
+    return sent
+
+
+async def start_unread_watch(member: FakeMember, client: GrpcClient) -> int:
+    """Start a watch whose queue of responses is full, so that the server does not consume its requests."""
+    watch = await client.start(WATCHES, creation(b"a"))
+    await client.until(lambda: client.answers[watch].data)
+    member.services.watch.sessions[-1].accepts_more = False
+    await client.send(watch, creation(b"a"))
+    return watch
+
+
+@pytest.mark.parametrize(
+    "data", [framed(creation(bytes(16_000))), b"\0" + b"\xff" * 16_000], ids=["requests", "an oversized request"]
+)
+async def test_streams_whose_requests_are_not_consumed_do_not_block_their_connection(tcp: bool, data: bytes) -> None:
+    member = FakeMember()
+    async with serving(member, tcp=tcp) as server:
+        client = await server.client()
+        for _ in range(6):
+            watch = await start_unread_watch(member, client)
+            assert STREAM_WINDOW - 2 * len(data) < await fill_window(client, watch, data) <= STREAM_WINDOW
+        assert (await client.call(PUT, m.PutRequest(key=b"k", value=bytes(16_000)))).status == (0, "")
+
+
+async def test_a_stream_is_reset_when_its_connection_holds_too_much_request_data(monkeypatch) -> None:
+    monkeypatch.setattr("trioetcd.net.http2.connection.HELD_BYTES_MAX", STREAM_WINDOW * 5 // 2)
+    member = FakeMember()
+    async with serving(member) as server:
+        client = await server.client()
+        for _ in range(4):
+            await fill_window(client, await start_unread_watch(member, client), framed(creation(bytes(16_000))))
+        resets = [answer.reset for answer in client.answers.values() if not answer.has_ended]
+        assert resets == [None, None, ErrorCode.ENHANCE_YOUR_CALM, ErrorCode.ENHANCE_YOUR_CALM]
+        assert (await client.call(PUT, m.PutRequest(key=b"k"))).status == (0, "")
 
 
 async def test_a_lease_keep_alive_stream_responds_to_every_request_and_ends_on_half_close() -> None:

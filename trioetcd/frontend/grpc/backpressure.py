@@ -13,6 +13,7 @@ import trio
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.frontend.grpc.call_tasks import CallTasks
 from trioetcd.frontend.grpc.output import Output
+from trioetcd.frontend.grpc.status import trailers_only
 from trioetcd.net.http2 import ServerConnection, Stream, StreamOwner
 
 UNREAD_BYTES_MAX: Final = 256 << 20
@@ -76,11 +77,18 @@ class Backpressure:
             await self._output.wait_sent()
 
     def postpone_request(self, stream: Stream, begin: Callable[[Stream], None]) -> None:
-        """Call `begin` once there is capacity. Raises `ApiError` if too many requests are postponed."""
-        if self.postponed_bytes > _POSTPONED_BYTES_MAX:
-            raise ApiError(Code.RESOURCE_EXHAUSTED, "too many requests with unread responses")
-        stream.owner = postponed = _Postponed(self, stream, begin)
-        self.postponed.append(postponed.begin)
+        """Call `begin` once there is capacity, or refuse the request if too many are postponed."""
+        if not self.refuses(stream):
+            stream.owner = postponed = _Postponed(self, stream, begin)
+            self.postponed.append(postponed.begin)
+
+    def refuses(self, stream: Stream) -> bool:
+        """If the postponed requests may not grow, refuse this one and return True. The caller flushes."""
+        if self.postponed_bytes <= _POSTPONED_BYTES_MAX:
+            return False
+        error = ApiError(Code.RESOURCE_EXHAUSTED, "too many requests with unread responses")
+        self._connection.refuse(stream, trailers_only(error))
+        return True
 
     def postpones_response(self, respond: Callable[[], None]) -> bool:
         """If too much output is queued, schedule `respond` for later and return True."""
@@ -127,8 +135,12 @@ class _Postponed(StreamOwner):
         self._bytes = size
 
     def data_received(self, data: bytes, *, ended: bool) -> None:  # noqa: ARG002 # `Stream.ended` records it
-        self._stream.body += data
-        self._hold(self._bytes + len(data))
+        if self._backpressure.refuses(self._stream):
+            self._stream.owner = None
+            self.abandon()
+        else:
+            self._stream.body += data
+            self._hold(self._bytes + len(data))
 
     def abandon(self) -> None:
         """Release the body. The entry stays queued until `begin` discards it."""

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-_STRIKES_MAX: Final = 2
+_BURST: Final = 4
 _GO_MIN_SECONDS: Final = 300.0
-_IDLE_SECONDS_MIN: Final = 7200.0
-"""The minimum ping interval for a client with no active calls."""
 
 
 class Keepalive(NamedTuple):
@@ -27,21 +25,20 @@ class Keepalive(NamedTuple):
 
 
 class PingGuard:
-    """Counts the premature pings received since the server last sent headers or data."""
+    """Limits the average rate of the pings received since the server last sent headers or data.
+
+    The network can delay one ping more than the next, so a single short interval proves nothing. Unlike grpc-go, this
+    also admits pings while no call is open. etcd admits them on a TLS port, and jetcd sends them by default.
+    """
 
     def __init__(self, keepalive: Keepalive) -> None:
         self._min_seconds = keepalive.min_seconds
-        self._last = float("-inf")
-        self._strikes = 0
+        self._due = float("-inf")  # when a client that pings at the limit would send its next ping
 
-    def allows(self, now: float, number: int, *, has_calls: bool) -> bool:
+    def allows(self, now: float, number: int) -> bool:
         """Record a ping, and return False if there were too many. `number` counts pings since the last response."""
-        if number == 1:
-            self._strikes = 0
-        if now - self._last < (self._min_seconds if has_calls else _IDLE_SECONDS_MIN):
-            self._strikes += 1
-        self._last = now
-        return self._strikes <= _STRIKES_MAX
+        self._due = (now if number == 1 else max(self._due, now)) + self._min_seconds
+        return self._due - now <= _BURST * self._min_seconds
 
 
 class SilenceWatch:

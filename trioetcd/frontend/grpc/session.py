@@ -329,7 +329,7 @@ class GrpcSession(Session, InlineReceiver):
                 if event.is_closed:  # reset by a later frame of the same read
                     continue
                 if (connection.unsent_bytes or connection.outgoing_bytes) and not backpressure.has_capacity:
-                    self._postpone(event)
+                    backpressure.postpone_request(event, self._begin)
                 else:
                     self._begin(event)
             else:
@@ -341,12 +341,6 @@ class GrpcSession(Session, InlineReceiver):
             self.flush()
         has_backlog = self.tasks.count - len(connection.streams) > _CANCELED_TASKS_MAX
         return self._output.is_blocked or connection.fault is not None or has_backlog
-
-    def _postpone(self, stream: Stream) -> None:
-        try:
-            self.backpressure.postpone_request(stream, self._begin)
-        except ApiError as error:
-            self.refuse(stream, error)
 
     def _begin(self, stream: Stream) -> None:
         """Dispatch a request to its method."""
@@ -373,7 +367,7 @@ class GrpcSession(Session, InlineReceiver):
             if event.stream.owner is not None:
                 event.stream.owner.drained()
         elif isinstance(event, Pinged):
-            if not self._pings.allows(trio.current_time(), event.number, has_calls=bool(self.connection.streams)):
+            if not self._pings.allows(trio.current_time(), event.number):
                 self.connection.fail(ErrorCode.ENHANCE_YOUR_CALM, "too_many_pings")
         elif isinstance(event, PingAcked) and event.payload != _PING:
             self._advance(Trigger.GOAWAY_ACKED)

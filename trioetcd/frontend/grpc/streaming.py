@@ -133,8 +133,6 @@ class GrpcWire(TaskCall, Wire):
         except ApiError as error:
             self._error = error
         self._has_ended = ended
-        if not self._messages and not ended:
-            self._session.connection.take(self._stream)
         self._received.set()
 
     def abandon(self) -> None:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
+from binascii import a2b_qp
 from typing import Final
-from urllib.parse import unquote_to_bytes
 
 from trioetcd.api.go_compat.text import quote
 from trioetcd.go_values import BOOLEANS
@@ -12,7 +13,8 @@ from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 
 FORM_TYPE: Final = b"application/x-www-form-urlencoded"
 
-_HEXADECIMAL: Final = frozenset(b"0123456789abcdefABCDEF")
+_BAD_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
+_PARAMETERS_MAX: Final = 10_000  # as in Go
 _UINT64_MAX: Final = 2**64 - 1
 _DIGITS_MAX: Final = 1_000  # allows leading zeros while staying below Python's integer digit limit
 
@@ -29,7 +31,11 @@ class Parameters:
     def __init__(self, query: str, body: bytes) -> None:
         self._values: dict[bytes, bytes] = {}
         for text in (body, query.encode("latin-1")):
-            for pair in text.replace(b";", b"&").split(b"&"):
+            if text.count(b"&") >= _PARAMETERS_MAX:
+                raise V2Error(V2ErrorKind.INVALID_FORM, b"number of URL query parameters exceeded limit")
+            if b";" in text:  # Go took it for a separator until 1.17, which silently truncated values
+                raise V2Error(V2ErrorKind.INVALID_FORM, b"invalid semicolon separator in query")
+            for pair in text.split(b"&"):
                 if pair:
                     name, _, value = pair.partition(b"=")
                     self._values.setdefault(_unescape(name), _unescape(value))
@@ -58,10 +64,8 @@ class Parameters:
 
 
 def _unescape(text: bytes) -> bytes:
-    start = text.find(b"%")
-    while start >= 0:
-        if len(text) < start + 3 or not set(text[start + 1 : start + 3]) <= _HEXADECIMAL:
-            escape = quote(text[start : start + 3]).encode("utf-8", "replace")
-            raise V2Error(V2ErrorKind.INVALID_FORM, b"invalid URL escape " + escape)
-        start = text.find(b"%", start + 3)
-    return unquote_to_bytes(text.replace(b"+", b" "))
+    if bad := _BAD_ESCAPE.search(text):
+        escape = quote(text[bad.start() : bad.start() + 3]).encode("utf-8", "replace")
+        raise V2Error(V2ErrorKind.INVALID_FORM, b"invalid URL escape " + escape)
+    # Quoted-printable has the same escapes after "=". `unquote_to_bytes` would block for seconds on a large form.
+    return a2b_qp(text.replace(b"=", b"=3D").translate(bytes.maketrans(b"%+", b"= ")))

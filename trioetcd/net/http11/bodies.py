@@ -10,9 +10,10 @@ from typing import Final, Protocol
 
 from trioetcd.net.http11.messages import BadBody, Request
 
-_HEX: Final = re.compile(rb"[0-9a-fA-F]*")
+_HEX: Final = re.compile(rb"[0-9a-fA-F]+")
 _LINE_BYTES_MAX: Final = 4096  # limits a chunk header, and all trailers combined
 _SIZE_DIGITS_MAX: Final = 16
+_OVERHEAD_BYTES_MAX: Final = 16 << 10
 
 
 class BodyReader(Protocol):
@@ -41,10 +42,20 @@ class ChunkedBody:
         self._request = request
         self._left = 0  # bytes remaining in the current chunk
         self._in_chunk = False
+        self._trailer_bytes: int | None = None  # set after the last chunk
+        self._overhead_bytes = 0  # framing beyond what the data so far justifies
 
     def read(self, buffer: bytearray) -> None:
-        while self._read_chunk(buffer) if self._in_chunk else self._read_size(buffer):
-            continue
+        while not self._request.complete:
+            if self._in_chunk:
+                if not self._read_chunk(buffer):
+                    return
+            elif (line := _take_line(buffer)) is None:
+                return
+            elif self._trailer_bytes is None:
+                self._read_size(line)
+            else:
+                self._skip_trailer(line, self._trailer_bytes)
 
     def _read_chunk(self, buffer: bytearray) -> bool:
         if self._left:
@@ -57,39 +68,50 @@ class ChunkedBody:
         self._in_chunk = False
         return True
 
-    def _read_size(self, buffer: bytearray) -> bool:
-        end = buffer.find(b"\n", 0, _LINE_BYTES_MAX)
-        if end < 0:
-            if len(buffer) >= _LINE_BYTES_MAX:
-                raise BadBody("header line too long")
-            return False
-        size = bytes(buffer[:end]).rstrip(b" \t\r\n").partition(b";")[0].rstrip(b" \t\r\n")
+    def _read_size(self, line: bytes) -> None:
+        size = line.rstrip(b" \t").partition(b";")[0]
+        if not size:
+            raise BadBody("empty hex number for chunk length")
         if not _HEX.fullmatch(size):
             raise BadBody("invalid byte in chunk length")
         if len(size) > _SIZE_DIGITS_MAX:
             raise BadBody("http chunk length too large")
-        self._left = int(size or b"0", 16)
-        if not self._left:
-            self._skip_trailers(buffer, end + 1)
-            return False
-        del buffer[: end + 1]
-        self._in_chunk = True
-        return True
+        self._left = int(size, 16)
+        self._overhead_bytes = max(0, self._overhead_bytes + len(line) - _SIZE_DIGITS_MAX - 2 * self._left)
+        if self._overhead_bytes > _OVERHEAD_BYTES_MAX:
+            raise BadBody("chunked encoding contains too much non-data")
+        if self._left:
+            self._in_chunk = True
+        else:
+            self._trailer_bytes = 0
 
-    def _skip_trailers(self, buffer: bytearray, start: int) -> None:
-        """Discard the trailers that begin at offset `start`."""
-        end = start
-        if buffer[start : start + 2] != b"\r\n":
-            end = buffer.find(b"\r\n\r\n", start) + 2
-            if end < 2:
-                if len(buffer) - start >= _LINE_BYTES_MAX:
-                    raise BadBody("http: suspiciously long trailer after chunked body")
-                return
-            for line in bytes(buffer[start : end - 2]).split(b"\r\n"):
-                if b":" not in line:
-                    raise BadBody(f'malformed MIME header: missing colon: "{line.decode("latin-1")}"')
-        del buffer[: end + 2]
-        self._request.complete = True
+    def _skip_trailer(self, line: bytes, earlier_bytes: int) -> None:
+        self._trailer_bytes = earlier_bytes + len(line) + 2
+        if self._trailer_bytes > _LINE_BYTES_MAX:
+            raise BadBody("http: suspiciously long trailer after chunked body")
+        if line and b":" not in line:
+            raise BadBody(f'malformed MIME header: missing colon: "{line.decode("latin-1")}"')
+        self._request.complete = not line
+
+
+def _take_line(buffer: bytearray) -> bytes | None:
+    """Remove and return a line without its CRLF, or return None if it is incomplete.
+
+    A proxy in front of the member might take a bare CR or LF for the end of a line, or might not. It would then
+    disagree with the member about where the next request starts (CVE-2025-22871).
+    """
+    end = buffer.find(b"\n", 0, _LINE_BYTES_MAX)
+    if end < 0:
+        if len(buffer) >= _LINE_BYTES_MAX:
+            raise BadBody("header line too long")
+        return None
+    line, carriage_return, rest = bytes(buffer[:end]).partition(b"\r")
+    if not carriage_return:
+        raise BadBody("chunked line ends with bare LF")
+    if rest:
+        raise BadBody("invalid CR in chunked line")
+    del buffer[: end + 1]
+    return line
 
 
 def _move(buffer: bytearray, size_max: int, request: Request) -> int:

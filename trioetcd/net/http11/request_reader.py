@@ -150,6 +150,8 @@ class RequestReader:
 
     def _read_body(self, request: Request) -> None:
         assert self._body is not None
+        if self.error is not None:  # what follows an invalid line must never be taken for part of the body
+            return
         try:
             self._body.read(self._buffer)
         except HttpError as error:

@@ -3,8 +3,9 @@
 `receive` parses incoming data and returns events. It queues outgoing frames, as do the methods in `responses.py`. Most
 requests arrive as one HEADERS and one DATA frame, and produce a single event.
 
-Flow-control credit for a request's last frame is returned immediately; credit for earlier frames is returned by `take`.
-The stream and connection windows therefore bound the amount of unconsumed data.
+A stream's flow-control credit is returned by `take`, so its window bounds its unconsumed data. The connection's credit
+is returned as data arrives, because streams that are not being read would otherwise use it up and block all the others.
+`HELD_BYTES_MAX` bounds their sum instead.
 
 Protocol violations do not raise. They set `fault` and queue a GOAWAY frame, after which the caller must flush and close
 the connection. This module limits header size, concurrent streams and overhead frames (`floods.py`). The caller must
@@ -27,6 +28,8 @@ from trioetcd.net.http2.streams import DataReceived, Event, PingAcked, Pinged, S
 STREAM_WINDOW: Final = 256 << 10
 CONNECTION_WINDOW: Final = 1 << 20
 _CREDIT_FROM: Final = CONNECTION_WINDOW // 2
+HELD_BYTES_MAX: Final = 256 << 20
+"""The limit on one connection's unconsumed data: 1,024 full stream windows. A stream that exceeds it is reset."""
 
 # These aliases avoid attribute lookups for each frame.
 _HEAD_BYTES: Final = f.HEAD_BYTES
@@ -52,9 +55,8 @@ class ServerConnection(Responses):
         self._batch = 0
         self._received_frames = 0  # HEADERS and DATA only
         self._last_id = 0
-        # The client has used `held + uncredited` bytes of our receive window.
-        self._held = 0
-        self._uncredited = 0
+        self._held = 0  # the sum of `Stream.held`
+        self._uncredited = 0  # received since the connection's last WINDOW_UPDATE
         announced = {
             Setting.HEADER_TABLE_SIZE: 0,
             Setting.INITIAL_WINDOW_SIZE: STREAM_WINDOW,
@@ -87,23 +89,15 @@ class ServerConnection(Responses):
     def take(self, stream: Stream, *, pause: bool = False) -> None:
         """Return the flow-control credit for the data received on a stream.
 
-        With `pause`, only the connection is credited, so the stream stalls until `take` is called without it.
+        With `pause`, the data counts as consumed, but the stream stalls until `take` is called without it.
         """
         size, stream.held = stream.held, 0
         self._held -= size
-        self._credit(size)
         if not stream.ended and not stream.is_closed:
             stream.uncredited += size
             if stream.uncredited >= STREAM_WINDOW // 2 and not pause:
                 self.output.append(f.window_update(stream.id, stream.uncredited))
                 stream.uncredited = 0
-
-    def _credit(self, size: int) -> None:
-        """Return credit to the connection's window, sending WINDOW_UPDATE once half of the window is used."""
-        self._uncredited = uncredited = self._uncredited + size
-        if uncredited >= _CREDIT_FROM:
-            self.output.append(f.window_update(0, uncredited))
-            self._uncredited = 0
 
     def receive(self, data: bytes) -> list[Event]:
         """Parse `data` and return the resulting events. Input after a connection error is ignored."""
@@ -224,14 +218,15 @@ class ServerConnection(Responses):
 
     def _read_data(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         size = len(payload)
-        if self._held + self._uncredited + size > CONNECTION_WINDOW:
-            raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "connection flow-control window exceeded")
+        self._uncredited += size
+        if self._uncredited >= _CREDIT_FROM:
+            self.output.append(f.window_update(0, self._uncredited))
+            self._uncredited = 0
         data = f.without_padding(flags & f.PADDED, payload) if flags & f.PADDED else payload
         if data:
             self._received_frames += 1
         stream = self.streams.get(stream_id)
         if stream is None or stream.ended:
-            self._credit(size)
             if stream is not None:
                 self._fail_stream(stream, StreamFault(ErrorCode.STREAM_CLOSED, "DATA after END_STREAM"), events)
             elif stream_id > self._last_id or not stream_id & 1:
@@ -240,16 +235,17 @@ class ServerConnection(Responses):
                 self._reset_for(stream_id, StreamFault(ErrorCode.STREAM_CLOSED, "DATA for a closed stream"))
             return
         if stream.held + stream.uncredited + size > STREAM_WINDOW:
-            self._credit(size)
             self._fail_stream(stream, StreamFault(ErrorCode.FLOW_CONTROL_ERROR, "stream window exceeded"), events)
             return
         stream.received += len(data)
         if flags & f.END_STREAM:
-            self._credit(size)
             self._end_request(stream, data, events)
             return
         if not data:
             self._count_overhead()
+        if self._held + size > HELD_BYTES_MAX:
+            self._fail_stream(stream, StreamFault(ErrorCode.ENHANCE_YOUR_CALM, "too much unconsumed data"), events)
+            return
         stream.held += size
         self._held += size
         if stream.batch == self._batch:

@@ -66,7 +66,7 @@ class Responses:
             stream.ended
             and not stream.is_closed
             and stream.credit >= 0
-            and not stream.held  # otherwise `end` must return the request's flow-control credit
+            and not stream.held  # otherwise `end` must release the request's unconsumed data
             and (response := self._encode_complete(stream.id.to_bytes(4), head, data, trailers)) is not None
         ):
             self.output.append(response)
