@@ -203,3 +203,20 @@ def test_a_long_packed_field_is_decoded_incrementally() -> None:
 def test_a_field_that_overruns_its_enclosing_message_is_rejected(encoded: str) -> None:
     with pytest.raises(proto_codec.ProtoError, match="PutRequest: a field is truncated"):
         proto_codec.decode(m.RequestOp, bytes.fromhex(encoded))
+
+
+@pytest.mark.parametrize(
+    ("cls", "field", "low", "high"),
+    [
+        (m.RangeRequest, "revision", -(2**63), 2**63 - 1),
+        (m.RangeRequest, "sort_order", -(2**31), 2**31 - 1),
+        (m.MemberRemoveRequest, "ID", 0, 2**64 - 1),
+        (m.HashResponse, "hash", 0, 2**32 - 1),
+    ],
+)
+def test_an_integer_is_encoded_exactly_or_refused(cls: type, field: str, low: int, high: int) -> None:
+    for number in (low, high):
+        assert getattr(proto_codec.decode(cls, proto_codec.encode(cls(**{field: number}))), field) == number
+    for number in (low - 1, high + 1, 2**64 + 2):
+        with pytest.raises(ValueError, match=f"{field} must be an integer from {low} to {high}, not {number}"):
+            proto_codec.encode(cls(**{field: number}))

@@ -20,6 +20,7 @@ from trioetcd.frontend.grpc.status import HEAD
 from trioetcd.net.http2 import ErrorCode, ServerConnection, encode_block
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
+from trioetcd.testing.virtual import VirtualEtcd
 
 
 @pytest.fixture(autouse=True)
@@ -261,3 +262,22 @@ async def test_messages_larger_than_the_flow_control_window_are_delivered(autoju
         assert [pair.value for pair in found.kvs] == [value] * 4
         with pytest.raises(etcd.RequestTooLarge):
             await client.put("k", value * 4)
+
+
+@pytest.mark.parametrize("size", [200_000, 1_000_000])
+async def test_a_large_write_succeeds_on_a_slow_link(autojump_clock: MockClock, size: int) -> None:
+    async with VirtualEtcd(1).running() as cluster, cluster.connect() as client:
+        cluster.cluster.network.limit_bandwidth("client", "m0", 8_000)
+        await client.put("k", bytes(size))
+        assert trio.current_time() > size / 8_000
+        await cluster.pause(0)
+        with trio.fail_after(15), pytest.raises(etcd.Unavailable, match="did not respond for 10 s"):
+            await client.put("k", "small")
+
+
+async def test_a_large_write_to_a_frozen_member_still_fails(autojump_clock: MockClock) -> None:
+    async with VirtualEtcd(1).running() as cluster, cluster.connect() as client:
+        await client.get("k")
+        await cluster.pause(0)
+        with trio.fail_after(81), pytest.raises(etcd.Unavailable, match="did not respond for 75 s"):
+            await client.put("k", bytes(1_000_000))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from typing import NoReturn
 
 import pytest
 from trio.testing import MockClock
@@ -124,3 +125,46 @@ def test_using_the_trio_client_under_asyncio_raises_an_error_that_suggests_the_a
 
     with pytest.raises(RuntimeError, match=r"trioetcd\.client\.aio is for asyncio"):
         asyncio.run(main())
+
+
+@pytest.mark.parametrize("endpoint", ["http://host:2379?timeout=2", "host/?password=hunter2", "host#hunter2", "host:0"])
+async def test_no_part_of_an_endpoint_is_ignored(endpoint: str) -> None:
+    with pytest.raises(ValueError, match=r"is not an endpoint: .*expected http://HOST:PORT") as raised:
+        async with etcd.connect(endpoint):
+            pass
+    assert "hunter2" not in str(raised.value)
+
+
+async def test_a_view_of_one_endpoint_accepts_the_text_that_connect_was_given() -> None:
+    async with etcd.connect("one:2379,two:2379", retry_seconds=0, open_stream=refuse) as client:
+        with pytest.raises(etcd.Unavailable, match=r"request; http://two:2379: cannot connect: refused$"):
+            await client.at("two:2379").status()
+
+
+async def refuse(_: etcd.Endpoint) -> NoReturn:
+    raise ConnectionRefusedError("refused")
+
+
+async def test_an_empty_namespace_contains_every_key(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as cluster:
+        await cluster.client.put("k")
+        assert (await cluster.client.namespace("").get("", prefix=True)).count == 1
+
+
+@pytest.mark.usefixtures("transport")
+@pytest.mark.parametrize("number", [2**63, 2**64 + 2, -(2**63) - 1])
+async def test_an_integer_that_does_not_fit_its_field_is_refused(autojump_clock: MockClock, number: int) -> None:
+    async with MemoryCluster(1) as cluster, cluster.client.watch("k") as bystander:
+        client = cluster.client
+        calls = {
+            "RangeRequest.revision": lambda: client.get("k", revision=number),
+            "LeaseGrantRequest.TTL": lambda: client.lease_grant(number),
+            "PutRequest.lease": lambda: client.txn(success=[etcd.put_op("k", "", lease=number)]),
+            "Compare.version": lambda: client.txn(compare=[etcd.version_of("k") == number]),
+            "WatchCreateRequest.start_revision": lambda: client.watch("k", start_revision=number).__aenter__(),
+        }
+        for field, call in calls.items():
+            with pytest.raises(ValueError, match=f"{field} must be an integer from -9223372036854775808 to .*{number}"):
+                await call()
+        await client.put("k", "v")
+        assert (await anext(bystander)).value == b"v"

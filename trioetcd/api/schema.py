@@ -53,6 +53,12 @@ ZERO: Final[dict[WireType, object]] = {
     WireType.ENUM: 0,
     WireType.MESSAGE: None,
 }
+INTEGER_RANGES: Final = {
+    WireType.INT64: (-(1 << 63), (1 << 63) - 1),
+    WireType.UINT64: (0, (1 << 64) - 1),
+    WireType.UINT32: (0, (1 << 32) - 1),
+    WireType.ENUM: (-(1 << 31), (1 << 31) - 1),
+}
 
 
 class FieldSpec(NamedTuple):
@@ -220,6 +226,20 @@ def fields_of(cls: Any) -> tuple[FieldSpec, ...]:
     if found is None:
         found = _FIELDS[cls] = tuple(FieldSpec(each.name, *each.metadata[_SPEC]) for each in fields(cls))
     return found
+
+
+def check_integers(message: object) -> None:
+    """Raise ValueError, naming the field, if a message contains an integer that its wire type cannot hold."""
+    for spec in fields_of(type(message)):
+        value = getattr(message, spec.name)
+        for one in value if value and spec.repeated else (value,):
+            if one and spec.message is not None:
+                check_integers(one)
+            elif isinstance(one, int) and (limits := INTEGER_RANGES.get(spec.wire_type)):
+                low, high = limits
+                if not low <= one <= high:
+                    name = f"{type(message).__name__}.{spec.name}"
+                    raise ValueError(f"{name} must be an integer from {low} to {high}, not {one}") from None
 
 
 @cache

@@ -14,7 +14,7 @@ import pybase64
 from trioetcd import json_text
 from trioetcd.api.compiled import Compiled, unset
 from trioetcd.api.json_codec.errors import too_deep
-from trioetcd.api.schema import NESTING_MAX, FieldSpec, WireType, contains_itself, fields_of
+from trioetcd.api.schema import INTEGER_RANGES, NESTING_MAX, FieldSpec, WireType, contains_itself, fields_of
 
 T = TypeVar("T")
 _BACKSLASH: Final = ord("\\")
@@ -132,14 +132,6 @@ def _single(spec: FieldSpec, *, recursive: bool) -> Iterator[str]:
             if low == 0:
                 yield "elif v == 0: raise Fallback"  # it may have been -0, which Go rejects for unsigned types
             yield f"elif type(v) is not int or not {low} <= v <= {high}: raise Fallback"
-
-
-INTEGER_RANGES: Final = {
-    WireType.INT64: (-(1 << 63), (1 << 63) - 1),
-    WireType.UINT64: (0, (1 << 64) - 1),
-    WireType.UINT32: (0, (1 << 32) - 1),
-    WireType.ENUM: (-(1 << 31), (1 << 31) - 1),
-}
 
 
 def _oneofs(specs: tuple[FieldSpec, ...]) -> Iterator[str]:

@@ -13,10 +13,9 @@ from typing import Final
 
 from trioetcd.api.go_compat import base64 as go_base64
 from trioetcd.api.go_compat.text import decode_utf8
-from trioetcd.api.json_codec.compiled import INTEGER_RANGES
 from trioetcd.api.json_codec.errors import wrong_value
 from trioetcd.api.json_codec.scanner import NUMBER, SPACE
-from trioetcd.api.schema import FieldSpec, WireType
+from trioetcd.api.schema import INTEGER_RANGES, FieldSpec, WireType
 
 _NUMBER: Final = re.compile(NUMBER)
 _OCTETS: Final = {b"null": 0, **{b"%d" % octet: octet for octet in range(256)}}

@@ -7,7 +7,8 @@
 Fields are written in field number order. Zero values are omitted, but message fields and oneof members are written
 whenever they are set.
 
-For speed, a tag and the first byte of its value come from a single lookup table, and lengths from a cache.
+For speed, a tag and the first byte of its value come from a single lookup table, and the remaining bytes from a
+cache. A number is checked against the range of its field when it enters that cache.
 """
 
 from __future__ import annotations
@@ -19,15 +20,36 @@ from typing import Any, Final
 from trioetcd.api import messages as m
 from trioetcd.api.compiled import Compiled
 from trioetcd.api.proto_codec.wire import DELIMITED, by_number, is_packed, tag_of
-from trioetcd.api.schema import FieldSpec, WireType, fields_of
-from trioetcd.varint import BYTES, HIGH_BITS, RECURRING, varint, varint_size
+from trioetcd.api.schema import INTEGER_RANGES, FieldSpec, WireType, check_integers, fields_of
+from trioetcd.varint import BYTES, RECURRING, varint, varint_size
 
-_HIGH_MASK: Final = (1 << 57) - 1
+_CACHED_MAX: Final = 16_384
+
+
+class _CheckedVarints(dict[int, bytes]):
+    """Encodes the numbers of one wire type, without their lowest `shift` bits. Raises OverflowError for others."""
+
+    def __init__(self, wire_type: WireType, shift: int) -> None:
+        super().__init__()
+        self._low, self._high = (limit >> shift for limit in INTEGER_RANGES[wire_type])
+        self._mask = (1 << 64 - shift) - 1  # negative values are sign-extended to 64 bits
+
+    def __missing__(self, number: int) -> bytes:
+        if not self._low <= number <= self._high:
+            raise OverflowError(f"{number} is out of range")
+        if len(self) >= _CACHED_MAX:
+            self.clear()
+        encoded = self[number] = varint(number & self._mask)
+        return encoded
 
 
 def encode(message: object) -> bytes:
-    """Return the protobuf encoding of a message."""
-    encoded: bytes = _ENCODERS[type(message)](message)
+    """Return the protobuf encoding of a message. Raises ValueError if an integer is out of range."""
+    try:
+        encoded: bytes = _ENCODERS[type(message)](message)
+    except OverflowError:
+        check_integers(message)
+        raise
     return encoded
 
 
@@ -80,7 +102,7 @@ def _encode_field(spec: FieldSpec) -> Iterator[str]:
         yield f"v = b''.join([{_number('x', spec)} for x in v])"
         yield from _add_delimited(tag_of(spec, packed=True))
     elif spec.wire_type is WireType.UINT64:  # IDs and terms
-        yield f"parts += {varint(tag_of(spec))!r}, recurring[v]"
+        yield f"parts += {varint(tag_of(spec))!r}, uint64[v]"
     elif spec.wire_type not in DELIMITED:
         yield f"parts.append({_number('v', spec, tag_of(spec))})"
     else:
@@ -100,23 +122,11 @@ def _add_delimited(tag: int) -> Iterator[str]:
 
 def _number(name: str, spec: FieldSpec, tag: int | None = None) -> str:
     """Return an expression that encodes the variable `name` as a varint, preceded by `tag` if given."""
+    table = "plain" if tag is None else f"tagged_{tag}"
     if spec.wire_type is WireType.BOOL:
-        return _table(tag) + f"[{name}]"
-    if spec.wire_type in (WireType.INT64, WireType.ENUM):  # negative values are sign-extended to 64 bits
-        table = _table(tag)
-        return (
-            f"{table}[{name}] if 0 <= {name} < 128 else {table}[{name} & 127 | 128] + high[{name} >> 7 & {_HIGH_MASK}]"
-        )
-    return _unsigned(name, tag)
-
-
-def _unsigned(name: str, tag: int | None) -> str:
-    table = _table(tag)
-    return f"{table}[{name}] if {name} < 128 else {table}[{name} & 127 | 128] + high[{name} >> 7]"
-
-
-def _table(tag: int | None) -> str:
-    return "plain" if tag is None else f"tagged_{tag}"
+        return f"{table}[1 if {name} else 0]"
+    high = f"high_{spec.wire_type.value}"
+    return f"{table}[{name}] if 0 <= {name} < 128 else {table}[{name} & 127 | 128] + {high}[{name} >> 7]"
 
 
 def _size_source(cls: type) -> Iterator[str]:
@@ -152,7 +162,10 @@ def _number_of(spec: FieldSpec, value: str) -> str:
 
 
 _ENCODERS: Final = Compiled(
-    "proto encoder", _encode_source, {"plain": BYTES, "high": HIGH_BITS, "recurring": RECURRING, "tagged": tagged}
+    "proto encoder",
+    _encode_source,
+    {"plain": BYTES, "recurring": RECURRING, "tagged": tagged, "uint64": _CheckedVarints(WireType.UINT64, 0)}
+    | {f"high_{kind.value}": _CheckedVarints(kind, 7) for kind in INTEGER_RANGES},
 )
 _SIZES: Final = Compiled("proto size", _size_source, {"varint_size": varint_size})
 

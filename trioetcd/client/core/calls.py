@@ -8,6 +8,7 @@ from random import Random
 from typing import Any, TypeVar
 
 from trioetcd.api import messages as m
+from trioetcd.api.schema import check_integers
 from trioetcd.client.core.keys import LeaseId, Text, key_range, lease_id_of, to_bytes, to_enum, to_int
 from trioetcd.client.core.lease import Lease, keep_alive, open_lease
 from trioetcd.client.core.scan import Scan
@@ -251,4 +252,5 @@ class Calls:
             progress_notify=progress_notify,
             filters=[to_enum(each, m.FilterType) for each in filters],
         )
+        check_integers(request)  # it is encoded later, on a stream that other watches share
         return open_watch(channel=self._channel, request=request, random=self._random)

@@ -90,7 +90,7 @@ class Namespace:
         if end:
             end = prefix_end(self._prefix) if end == FROM_KEY else self._prefix + end
         key = b"" if request.key == b"\0" and request.range_end == FROM_KEY else request.key  # all keys
-        return replace(request, key=self._prefix + key, range_end=end)
+        return replace(request, key=self._prefix + key or request.key, range_end=end)
 
     def _txn(self, request: m.TxnRequest) -> m.TxnRequest:
         return m.TxnRequest(

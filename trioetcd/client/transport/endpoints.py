@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
@@ -104,13 +105,15 @@ def parse_endpoint(text: str, *, scheme: str = "http") -> Endpoint:
     if kind in _SCHEMES_OF_PATHS and path:
         return Endpoint(url, path, 0, _SCHEMES_OF_PATHS[kind])
     expected = "expected http://HOST:PORT, https://HOST:PORT or HOST:PORT"
+    if query := re.search("[?#]", text):  # it may contain a password
+        raise ValueError(f"{text[: query.end()] + '...'!r} is not an endpoint: a URL cannot set options; {expected}")
     try:
         parts = urlsplit(url)
-        port = parts.port or _PORT
+        port = _PORT if parts.port is None else parts.port
         host = parts.hostname or ("localhost" if parts.netloc.startswith(":") else "")  # Go accepts `:2379`
     except ValueError as error:
         raise ValueError(f"{text!r} is not an endpoint: {error}; {expected}") from error
-    if parts.scheme not in ("http", "https") or not host or parts.path not in ("", "/"):
+    if parts.scheme not in ("http", "https") or not host or not port or parts.path not in ("", "/"):
         raise ValueError(f"{text!r} is not an endpoint: {expected}")
     return Endpoint(url.rstrip("/"), host, port, parts.scheme == "https")
 

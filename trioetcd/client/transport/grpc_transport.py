@@ -4,6 +4,9 @@ A reader task and a writer task run in the client's nursery. A call appends its 
 until the reader has the complete response. Requests from one event loop iteration are sent in a single write; a call on
 an otherwise idle connection writes directly. Flow control (`http2.client`) pauses an unread stream without affecting
 the others. The server is pinged if it sends nothing while calls are pending, or after a call was cancelled.
+
+A ping cannot overtake a request, and a server may stay silent until it has received most of one. After a large request,
+the ping's timeout therefore includes the time that a slow link needs to carry it.
 """
 
 from __future__ import annotations
@@ -34,6 +37,9 @@ _SILENCE_SECONDS: Final = 5.0
 
 This sends at most one ping every 10 s. etcd closes connections that ping more often than every 5 s.
 """
+_SLOWEST_BYTES_PER_SECOND: Final = 4096
+_LARGE_BYTES: Final = 16_384
+"""The slowest link carries any smaller request within the ping timeout."""
 _READS_MAX: Final = 16
 _WRITES_MAX: Final = 32
 """The maximum batch size. The client prepares the next batch while the server processes this one.
@@ -83,6 +89,8 @@ class GrpcConnection:
         self._slot_waiters = trio.lowlevel.ParkingLot()  # calls blocked by the server's concurrent stream limit
         self._has_received = False
         self._is_suspect = False  # a call was cancelled, and the server has sent nothing since
+        self._upload_bytes = 0  # of the large requests that may not have arrived yet
+        self._last_upload_id = 0  # a response on this stream or a later one shows that they have
         self.is_silent = True
         """True until the first bytes arrive from the server."""
         self._failure = "this client was closed"  # replaced if the connection fails
@@ -227,7 +235,11 @@ class GrpcConnection:
         if traceparent := TRACEPARENT.get():
             block = Block(block.data + encode_block([(b"traceparent", traceparent)]).data)
         ends = is_fully_read or method.has_one_request
-        stream = http.open(block, _framed(request), ends=ends, is_fully_read=is_fully_read)
+        data = _framed(request)
+        stream = http.open(block, data, ends=ends, is_fully_read=is_fully_read)
+        if len(data) > _LARGE_BYTES:
+            self._upload_bytes += len(data)
+            self._last_upload_id = stream.id
         if len(http.streams) == 1 or http.output_pieces >= (_READS_MAX if method.repeatable else _WRITES_MAX):
             self._send_now()
         elif self._writer is not None:
@@ -329,8 +341,11 @@ class GrpcConnection:
                     self.is_silent = self._is_suspect = False
                     self._on_data()
                     was_open = http.is_open
-                    for stream in http.receive(data):
+                    updated = http.receive(data)
+                    for stream in updated:
                         self._wake(stream)
+                    if self._upload_bytes and any(stream.id >= self._last_upload_id for stream in updated):
+                        self._upload_bytes = 0
                     if http.is_open and not was_open:
                         task_status.started()
                     if http.has_output:
@@ -344,19 +359,21 @@ class GrpcConnection:
 
     async def _watch_silence(self, scope: trio.CancelScope) -> None:
         """Ping a silent server that owes a response, and cancel `scope` if it does not respond."""
-        is_pinged = False
+        silent_seconds = 0.0
         while True:
             self._has_received = False
             await trio.sleep(_SILENCE_SECONDS)
             if self._has_received or not (self._http.streams or self._is_suspect):
-                is_pinged = False
-            elif is_pinged:
-                self._failure = f"the server did not respond for {2 * _SILENCE_SECONDS:.0f} s"
-                scope.cancel()
-            else:
-                is_pinged = True
+                silent_seconds = 0.0
+                continue
+            if not silent_seconds:
                 self._http.ping(_PING)
                 self.flush()
+            silent_seconds += _SILENCE_SECONDS
+            upload_seconds = min(self._upload_bytes, self._http.stream_window) / _SLOWEST_BYTES_PER_SECOND
+            if silent_seconds >= 2 * _SILENCE_SECONDS + upload_seconds:
+                self._failure = f"the server did not respond for {silent_seconds:.0f} s"
+                scope.cancel()
 
 
 class GrpcMessages(Messages):

@@ -10,6 +10,7 @@ import trio
 
 from trioetcd.api import json_codec
 from trioetcd.api.errors import Code
+from trioetcd.api.schema import check_integers
 from trioetcd.client.errors import ProtocolError, Unavailable, error_of
 from trioetcd.client.transport import ConnectionFailed, Messages, ServerGone
 from trioetcd.client.transport.methods import Method
@@ -39,7 +40,7 @@ class JsonConnection:
     async def call(self, method: Method, request: object, token: str | None) -> Any:
         """Send a unary request. After a cancellation, the connection cannot be reused."""
         with _failures():
-            response = await self._http.request("POST", method.json_path, _headers(token), json_codec.encode(request))
+            response = await self._http.request("POST", method.json_path, _headers(token), _encoded(request))
         self.since = trio.current_time()
         if response.status != 200:
             raise error_of_body(response.status, response.body)
@@ -59,7 +60,7 @@ class JsonConnection:
         """
         headers = [*_headers(token), *([] if method.requires_leader is False else [_REQUIRE_LEADER])]
         with _failures():
-            async with self._http.stream("POST", method.json_path, headers, json_codec.encode(request)) as exchange:
+            async with self._http.stream("POST", method.json_path, headers, _encoded(request)) as exchange:
                 yield JsonMessages(exchange, method)
 
     async def discard(self) -> None:
@@ -119,6 +120,11 @@ def _headers(token: str | None) -> list[tuple[bytes, bytes]]:
     if traceparent := TRACEPARENT.get():
         headers.append((b"traceparent", traceparent))
     return headers
+
+
+def _encoded(request: object) -> bytes:
+    check_integers(request)  # JSON could carry any number, but both transports must raise the same error
+    return json_codec.encode(request)
 
 
 def _line(method: Method, data: bytes) -> Any:

@@ -36,7 +36,7 @@ class Links:
         """Return a view with only the given endpoint. Raises ValueError if the endpoint is unknown."""
         url, _ = split_credentials(url)
         for link in self._active:
-            if link.endpoint.url == url.rstrip("/"):
+            if url.rstrip("/") in (link.endpoint.url, link.endpoint.url.partition("://")[2]):
                 return Links([link.endpoint], self._known.__getitem__, self.tasks)
         known = ", ".join(link.endpoint.url for link in self._active)
         raise ValueError(f"{url!r} is not an endpoint of this client: expected one of {known}")

@@ -108,6 +108,11 @@ class ClientConnection:
         return 0 if self.is_draining else max(0, self._streams_max - len(self.streams))
 
     @property
+    def stream_window(self) -> int:
+        """The number of bytes that a stream may send before the server has to grant more."""
+        return self._stream_window
+
+    @property
     def has_output(self) -> bool:
         return bool(self._out)
 
