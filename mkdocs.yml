@@ -73,6 +73,7 @@ nav:
       - docs/DIFFERENCES.md
   - Operations:
       - docs/OPERATING.md
+      - docs/RECOVERY.md
       - docs/TROUBLESHOOTING.md
       - docs/CONFIGURATION.md
       - docs/COMMANDS.md

@@ -1,4 +1,4 @@
-"""docs/TROUBLESHOOTING.md quotes messages that the program really has."""
+"""docs/TROUBLESHOOTING.md and docs/RECOVERY.md quote messages that the program really has."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ import re
 
 from tests.harness.servers import REPOSITORY
 
-PAGE = (REPOSITORY / "docs/TROUBLESHOOTING.md").read_text()
+PAGE = "".join((REPOSITORY / "docs" / name).read_text() for name in ("TROUBLESHOOTING.md", "RECOVERY.md"))
 IN_PROSE = (
     *("etcdserver: no leader", "etcdserver: request timed out", "the member exited with an error"),
-    *("the disk is almost full", "rejected connection on client endpoint"),
+    *("the disk is almost full", "rejected connection on client endpoint", "history conflict"),
 )
 ASSEMBLED = {
     "rejected connection on client endpoint": "rejected connection on … endpoint",

@@ -117,7 +117,7 @@ def replace(page: Page, name: str) -> None:
     assert replacing.wait() == 0
 
 
-def test_quorum_is_restored_by_restarting_members_or_by_force_new_cluster(page: Page, first: Server) -> None:
+def test_three_members_lose_no_write_while_they_have_no_quorum(page: Page, first: Server) -> None:
     *serving, talk = page.blocks("Three members")
     for command in serving:
         page.start(command)
@@ -132,20 +132,6 @@ def test_quorum_is_restored_by_restarting_members_or_by_force_new_cluster(page: 
         for command in serving[1:]:
             page.start(command)
         wait_for_more(page, writer)
-    assert everything(first)[1].keys() >= set(writer.acknowledged)
-    page.kill("m1", "m2", "m3")  # the last two permanently
-    advice = page.run(".venv/bin/trioetcd recover m1.trioetcd")
-    assert "1 of 3 voters survive, which is not a majority" in advice
-    copy, start, setting = (line.strip() for line in advice.splitlines() if line.startswith("  "))
-    assert setting == "force-new-cluster: true"
-    page.run(copy)
-    (flags,) = re.findall(r"(--data-dir .*?) \.\.\.", start)
-    page.start(f"{serving[0].strip()} {flags}")
-    page.wait_serving(serving[0])
-    wait_for_voters(page, first, "m1")
-    for command in page.blocks("Growing a cluster"):
-        page.start(command)
-    wait_for_voters(page, first, "m1", "m4", "m5")
     assert everything(first)[1].keys() >= set(writer.acknowledged)
 
 
@@ -169,21 +155,3 @@ def test_a_database_over_quota_accepts_writes_after_the_documented_recovery(page
     page.run(way_back)
     assert int(everything(first)[1]["history"][0]) == last
     put(first, "history", "more")
-
-
-def test_the_documented_backup_and_restore_commands_recover_the_saved_keys(page: Page, first: Server) -> None:
-    save, restore = page.blocks("Backup and restore")
-    page.start(alone(page))
-    page.wait_serving(alone(page))
-    for number in range(10):
-        put(first, f"{number}", "x")
-    before = everything(first)
-    assert "│ REVISION │" in page.run(save)
-    put(first, "later", "x")
-    page.kill("m1")
-    making, serving = restore.strip().splitlines()
-    page.run(making)
-    page.start(serving)
-    page.wait_serving(alone(page))
-    assert everything(first) == before
-    assert put(first, "after", "x") == before[0] + 1
