@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -308,3 +309,29 @@ def test_the_restore_progress_bar_ends_at_100_percent(
 ) -> None:
     monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True)
     assert re.findall(r"\d+%", run("restore", file, "--data-dir", tmp_path / "new").stderr)[-1] == "100%"
+
+
+def test_restore_reads_its_flags_as_serve_does(file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A shell leaves `~` after `=` alone. If only `serve` expanded it, the member would start without the data."""
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    monkeypatch.chdir(tmp_path)
+    assert run("restore", file, "--data-dir=~/data", "--wal-dir=~/wal").exit_code == 0
+    assert sorted(one.name for one in (tmp_path / "home").iterdir()) == ["data", "wal"]
+
+
+def test_a_revision_bump_must_leave_room_for_later_writes(file: Path, tmp_path: Path) -> None:
+    restore = ("restore", file, "--data-dir", tmp_path / "data", "--mark-compacted", "--bump-revision")
+    refused = run(*restore, 2**63 - 1)
+    assert "is not in the range" in refused.stderr
+    assert not (tmp_path / "data").exists()
+    assert run(*restore, 2**62).exit_code == 0
+
+
+def test_defrag_creates_files_that_only_their_owner_can_read(file: Path, tmp_path: Path) -> None:
+    assert run("restore", file, "--data-dir", tmp_path / "data").exit_code == 0
+    before = os.umask(0o022)
+    try:
+        assert utl("defrag", "--data-dir", tmp_path / "data").exit_code == 0
+    finally:
+        os.umask(before)
+    assert not [one for one in (tmp_path / "data").rglob("*") if one.stat().st_mode & 0o077]

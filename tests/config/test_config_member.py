@@ -90,11 +90,21 @@ def test_flags_set_the_corresponding_config_fields() -> None:
         ({"name": ""}, "--name is empty"),
         ({"name": "a=b"}, "--name='a=b'"),
         ({"log_outputs": "stderr", "enable_log_rotation": "true"}, "requires a single file in --log-outputs"),
+        ({"log_outputs": "a.log,b.log", "enable_log_rotation": "true"}, "requires a single file in --log-outputs"),
+        ({"cors": "http://[::1"}, "is not an origin"),
     ],
 )
 def test_out_of_range_values_are_rejected(flags: dict[str, str], says: str) -> None:
     with pytest.raises(ConfigError, match=says):
         build(**flags)
+
+
+def test_a_log_file_is_rotated_even_if_the_log_also_goes_to_stderr() -> None:
+    assert build(log_outputs="stderr,a.log", enable_log_rotation="true").log.rotation is not None
+
+
+def test_an_empty_retention_disables_auto_compaction_as_in_etcd() -> None:
+    assert build(auto_compaction_retention="").auto_compaction is None
 
 
 def test_listen_client_urls_require_advertise_client_urls() -> None:

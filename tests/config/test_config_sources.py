@@ -7,7 +7,7 @@ from trioetcd.config.flag import Flag, Kind, Support
 from trioetcd.config.flags import BY_NAME, FLAGS, SECTIONS
 from trioetcd.config.sources import gather, look_up
 from trioetcd.config.unserved import IGNORED, REFUSED
-from trioetcd.config.values import check
+from trioetcd.config.values import parse
 
 
 def test_unset_flags_have_their_defaults() -> None:
@@ -21,7 +21,7 @@ def test_unset_flags_have_their_defaults() -> None:
 def test_every_default_is_valid_for_its_flag() -> None:
     for flag in FLAGS.values():
         if flag.support is Support.SERVED:
-            check(flag, flag.default)
+            parse(flag, flag.default)
 
 
 def test_no_flag_is_defined_twice() -> None:

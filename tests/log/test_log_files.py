@@ -54,6 +54,24 @@ def test_rotated_files_older_than_maxage_are_deleted(tmp_path: Path) -> None:
     assert sorted(one.name for one in tmp_path.iterdir()) == ["log", "log-2020-01-01T00-00-00.000"]
 
 
+def test_a_maxage_longer_than_the_calendar_keeps_every_file(tmp_path: Path) -> None:
+    (old := tmp_path / "log-2020-01-01T00-00-00.000").touch()
+    LogFile(tmp_path / "log", rotation=Rotation(maxage=999_999)).tidy()
+    assert old.exists()
+
+
+def test_rotation_continues_after_the_log_file_was_deleted(tmp_path: Path) -> None:
+    file = LogFile(path := tmp_path / "log", rotation=Rotation(maxsize=1))
+    file.write(bytes(700_000))
+    path.unlink()
+    file.write(b"1" * 700_000)
+    assert path.read_bytes() == b"1" * 700_000
+
+
+def test_rotation_keys_ignore_case_as_in_go() -> None:
+    assert parse_rotation('{"MaxSize": 1, "maxBackups": 2}') == Rotation(maxsize=1, maxbackups=2)
+
+
 @pytest.mark.parametrize(
     ("text", "reason"),
     [

@@ -37,7 +37,7 @@ AutoCompaction = PeriodicCompaction | RevisionCompaction
 
 def parse_auto_compaction(mode: str, retention: str) -> AutoCompaction | None:
     """Return the retention policy, or None if automatic compaction is disabled. Raises `ConfigError` if invalid."""
-    number = _number(retention)
+    number = _number(retention or "0")
     if mode == "revision":
         revisions = number if number is not None else int(_duration_seconds(retention) * 1_000_000_000)
         return RevisionCompaction(revisions) if revisions else None

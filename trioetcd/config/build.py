@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 from trioetcd.config.auth import parse_auth_token
@@ -16,22 +16,19 @@ from trioetcd.config.layout import Layout
 from trioetcd.config.log_rotation import Rotation, parse_rotation
 from trioetcd.config.member import (
     ANY,
+    FLAG_OF_FIELD,
     LEASE_CHECKPOINT_INTERVAL_SECONDS,
     PROGRESS_INTERVAL_SECONDS_DEFAULT,
-    ClusterState,
     InitialMember,
     LogConfig,
-    LogFormat,
     MemberConfig,
-    Metrics,
     contradictions,
     parse_initial_cluster,
 )
 from trioetcd.config.security import client_tls, peer_tls
 from trioetcd.config.sources import Settings
 from trioetcd.config.tracing import TracingConfig, check_tracing
-from trioetcd.config.url import Url, parse_urls
-from trioetcd.config.values import boolean, duration_seconds, expanded, integer
+from trioetcd.config.values import expanded
 
 
 def member_config(
@@ -50,68 +47,13 @@ def member_config(
     for check in (_require_advertised_client_urls, _require_lease_checkpoints):
         with problems.gather():
             check(settings)
-    text = settings.text
-    data_dir = Path(text("data-dir") or f"{text('name')}.{data_dir_suffix}")
-    wal_dir = Path(text("wal-dir")) if text("wal-dir") else None
+    direct = {field: settings.value(flag) for field, flag in FLAG_OF_FIELD.items()}
+    data_dir = settings.value("data-dir") or Path(f"{direct['name']}.{data_dir_suffix}")
     with problems.gather():
-        parts["initial_cluster"] = _initial_cluster(settings, Layout(data_dir, wal_dir).wal, has_log)
+        parts["initial_cluster"] = _initial_cluster(settings, Layout(data_dir, direct["wal_dir"]).wal, has_log)
     missing = {_NAMED_BY.get(name, name.replace("_", "-")) for name in _PARTS if name not in parts}
     try:
-        config = MemberConfig(
-            name=text("name"),
-            data_dir=data_dir,
-            wal_dir=wal_dir,
-            initial_cluster_token=text("initial-cluster-token"),
-            initial_cluster_state=cast("ClusterState", text("initial-cluster-state")),
-            strict_reconfig_check=boolean(text("strict-reconfig-check")),
-            auto_replace=boolean(text("auto-replace")),
-            heartbeat_interval_ms=integer(text("heartbeat-interval")),
-            election_timeout_ms=integer(text("election-timeout")),
-            initial_election_tick_advance=boolean(text("initial-election-tick-advance")),
-            pre_vote=boolean(text("pre-vote")),
-            snapshot_count=integer(text("snapshot-count")),
-            snapshot_catchup_entries=integer(text("experimental-snapshot-catchup-entries")),
-            max_learners=integer(text("experimental-max-learners")),
-            max_wals=integer(text("max-wals")),
-            max_snapshots=integer(text("max-snapshots")),
-            max_request_bytes=integer(text("max-request-bytes")),
-            max_txn_ops=integer(text("max-txn-ops")),
-            quota_backend_bytes=integer(text("quota-backend-bytes")),
-            memory_budget_bytes=integer(text("memory-budget-bytes")),
-            quota_alarm_auto_disarm=boolean(text("quota-alarm-auto-disarm")),
-            compact_when_full=boolean(text("compact-when-full")),
-            max_concurrent_streams=integer(text("max-concurrent-streams")),
-            grpc_keepalive_min_seconds=duration_seconds(text("grpc-keepalive-min-time")),
-            grpc_keepalive_interval_seconds=duration_seconds(text("grpc-keepalive-interval")),
-            grpc_keepalive_timeout_seconds=duration_seconds(text("grpc-keepalive-timeout")),
-            initial_corrupt_check=boolean(text("experimental-initial-corrupt-check")),
-            corrupt_check_interval_seconds=duration_seconds(text("experimental-corrupt-check-time")) or None,
-            compact_hash_check_interval_seconds=duration_seconds(text("experimental-compact-hash-check-time")) or None
-            if boolean(text("experimental-compact-hash-check-enabled"))
-            else None,
-            watch_progress_notify_interval_seconds=duration_seconds(text("experimental-watch-progress-notify-interval"))
-            or PROGRESS_INTERVAL_SECONDS_DEFAULT,
-            lease_checkpoint_interval_seconds=LEASE_CHECKPOINT_INTERVAL_SECONDS
-            if boolean(text("experimental-enable-lease-checkpoint"))
-            else None,
-            auth_token_ttl_seconds=integer(text("auth-token-ttl")),
-            bcrypt_cost=integer(text("bcrypt-cost")),
-            socket_reuse_port=boolean(text("socket-reuse-port")),
-            enable_grpc_gateway=boolean(text("enable-grpc-gateway")),
-            enable_pprof=boolean(text("enable-pprof")),
-            memory_mlock=boolean(text("experimental-memory-mlock")),
-            force_new_cluster=boolean(text("force-new-cluster")),
-            unsafe_no_fsync=boolean(text("unsafe-no-fsync")),
-            busy_poll=boolean(text("busy-poll")),
-            enable_v2=boolean(text("enable-v2")),
-            metrics=cast("Metrics", text("metrics")),
-            slow_request_seconds=duration_seconds(text("experimental-warning-unary-request-duration")),
-            slow_apply_seconds=duration_seconds(text("experimental-warning-apply-duration")),
-            audit_log=Path(text("audit-log")) if text("audit-log") else None,
-            enable_ui=boolean(text("enable-ui")),
-            ui_cert_auth=boolean(text("ui-cert-auth")),
-            **parts,
-        )
+        config = MemberConfig(data_dir=data_dir, **direct, **parts)
     except ConfigError as error:
         defaulted = settings.misread | missing  # these fell back to defaults, which can cause spurious errors
         problems.found += [one for one in error.args if not defaulted.intersection(_FLAG.findall(one))]
@@ -153,10 +95,6 @@ def _initial_cluster(settings: Settings, directory: Path, has_log: Callable[[Pat
     return members
 
 
-def _more_urls(name: str) -> Callable[[Settings], tuple[Url, ...]]:
-    return lambda settings: _urls(settings, name) if settings.text(name) else ()
-
-
 def _host_whitelist(settings: Settings) -> frozenset[str]:
     return frozenset(part.strip() for part in settings.text("host-whitelist").split(",") if part.strip()) or ANY
 
@@ -167,7 +105,7 @@ def log_config(settings: Settings) -> LogConfig:
     names = tuple("stderr" if output == "default" else _output(output) for output in outputs) or ("stderr",)
     return LogConfig(
         level=settings.text("log-level"),
-        format=cast("LogFormat", settings.text("log-format")),
+        format=settings.value("log-format"),
         outputs=names,
         rotation=_rotation(settings, names),
     )
@@ -178,18 +116,18 @@ def _output(text: str) -> str:
 
 
 def _rotation(settings: Settings, outputs: tuple[str, ...]) -> Rotation | None:
-    """Return the rotation settings. As in etcd, rotation requires a single file as the log output."""
-    if not boolean(settings.text("enable-log-rotation")):
+    """Return the rotation settings. As in etcd, exactly one of the outputs must be a file."""
+    if not settings.value("enable-log-rotation"):
         return None
-    if len(outputs) != 1 or outputs[0] in ("stderr", "stdout", "systemd/journal"):
+    if len(set(outputs) - {"stderr", "stdout", "systemd/journal"}) != 1:
         raise ConfigError(f"--enable-log-rotation requires a single file in --log-outputs, not {','.join(outputs)}")
     return parse_rotation(settings.text("log-rotation-config-json"))
 
 
 def _require_lease_checkpoints(settings: Settings) -> None:
     """Reject the persist flag without the checkpoint flag, as etcd does. Checkpoints are always persisted."""
-    enabled = boolean(settings.text("experimental-enable-lease-checkpoint"))
-    if boolean(settings.text("experimental-enable-lease-checkpoint-persist")) and not enabled:
+    enabled = settings.value("experimental-enable-lease-checkpoint")
+    if settings.value("experimental-enable-lease-checkpoint-persist") and not enabled:
         raise ConfigError(
             "--experimental-enable-lease-checkpoint-persist requires --experimental-enable-lease-checkpoint"
         )
@@ -200,23 +138,23 @@ def _cors_origins(settings: Settings) -> frozenset[str]:
     text = settings.text("cors")
     origins = frozenset(part.strip() for part in text.split(","))
     for origin in origins - ANY:
-        parts = urlsplit(origin)
-        if parts.scheme not in ("http", "https") or not parts.hostname or origin != f"{parts.scheme}://{parts.netloc}":
+        if not _is_origin(origin):
             raise ConfigError(f"--cors={text}: {origin!r} is not an origin; expected http://HOST:PORT,... or * for all")
     return origins
 
 
-def _urls(settings: Settings, name: str) -> tuple[Url, ...]:
+def _is_origin(text: str) -> bool:
     try:
-        return parse_urls(settings.text(name))
-    except ConfigError as error:
-        raise ConfigError(f"{settings.values[name].origin}: {error}") from error
+        parts = urlsplit(text)
+    except ValueError:
+        return False
+    return parts.scheme in ("http", "https") and bool(parts.hostname) and text == f"{parts.scheme}://{parts.netloc}"
 
 
 def _require_advertised_client_urls(settings: Settings) -> None:
     """Require `--advertise-client-urls` if `--listen-client-urls` is set, as etcd does."""
     if settings.is_given("listen-client-urls") and not settings.is_given("advertise-client-urls"):
-        listening = _urls(settings, "listen-client-urls")
+        listening = settings.value("listen-client-urls")
         example = settings.text("listen-client-urls")
         if any(url.is_unspecified for url in listening):
             urls = (url._replace(host="HOST") if url.is_unspecified else url for url in listening)
@@ -231,25 +169,24 @@ _FLAG: Final = re.compile(r"--([a-z0-9-]+)")
 
 
 def _tracing(settings: Settings) -> TracingConfig | None:
-    if not boolean(settings.text("experimental-enable-distributed-tracing")):
+    if not settings.value("experimental-enable-distributed-tracing"):
         return None
     return check_tracing(
         TracingConfig(
             address=settings.text("experimental-distributed-tracing-address"),
             service_name=settings.text("experimental-distributed-tracing-service-name"),
             instance_id=settings.text("experimental-distributed-tracing-instance-id"),
-            samples_per_million=integer(settings.text("experimental-distributed-tracing-sampling-rate")),
+            samples_per_million=settings.value("experimental-distributed-tracing-sampling-rate"),
         )
     )
 
 
+def _compact_hash_check_interval(settings: Settings) -> float | None:
+    is_enabled = settings.value("experimental-compact-hash-check-enabled")
+    return (is_enabled and settings.value("experimental-compact-hash-check-time")) or None
+
+
 _PARTS: Final[dict[str, Callable[[Settings], Any]]] = {
-    "listen_client_urls": lambda settings: _urls(settings, "listen-client-urls"),
-    "advertise_client_urls": lambda settings: _urls(settings, "advertise-client-urls"),
-    "listen_peer_urls": lambda settings: _urls(settings, "listen-peer-urls"),
-    "initial_advertise_peer_urls": lambda settings: _urls(settings, "initial-advertise-peer-urls"),
-    "listen_client_http_urls": _more_urls("listen-client-http-urls"),
-    "listen_metrics_urls": _more_urls("listen-metrics-urls"),
     "client_tls": client_tls,
     "peer_tls": peer_tls,
     "cors_origins": _cors_origins,
@@ -258,6 +195,14 @@ _PARTS: Final[dict[str, Callable[[Settings], Any]]] = {
         settings.text("auto-compaction-mode"), settings.text("auto-compaction-retention")
     ),
     "auth_token": lambda settings: parse_auth_token(settings.text("auth-token")),
+    "corrupt_check_interval_seconds": lambda settings: settings.value("experimental-corrupt-check-time") or None,
+    "compact_hash_check_interval_seconds": _compact_hash_check_interval,
+    "watch_progress_notify_interval_seconds": lambda settings: (
+        settings.value("experimental-watch-progress-notify-interval") or PROGRESS_INTERVAL_SECONDS_DEFAULT
+    ),
+    "lease_checkpoint_interval_seconds": lambda settings: (
+        LEASE_CHECKPOINT_INTERVAL_SECONDS if settings.value("experimental-enable-lease-checkpoint") else None
+    ),
     "discovery": discovery_of,
     "log": log_config,
     "tracing": _tracing,

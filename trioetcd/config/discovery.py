@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from trioetcd.config.errors import ConfigError, Problems
 from trioetcd.config.sources import Settings
-from trioetcd.config.values import boolean, duration_seconds
+from trioetcd.config.values import default_of
 
 _DNS_PORT: Final = 53
 
@@ -34,8 +34,8 @@ class KeyDiscovery(NamedTuple):
 
     endpoints: tuple[str, ...]
     token: str
-    dial_seconds: float = 2.0
-    request_seconds: float = 5.0
+    dial_seconds: float = default_of("discovery-dial-timeout")
+    request_seconds: float = default_of("discovery-request-timeout")
     credentials: tuple[str, str] | None = None
     authorities: Path | None = None
     """The CA bundle for verifying the discovery cluster; None uses the system CAs."""
@@ -78,23 +78,19 @@ def _key_discovery(settings: Settings) -> KeyDiscovery:
     elif user and not password:
         problems.found.append(f"--discovery-user={user} has no password; add --discovery-password")
     problems.raise_all()
-    if not boolean(text("discovery-insecure-transport")):
+    if not settings.value("discovery-insecure-transport"):
         endpoints = tuple(one if "://" in one else f"https://{one}" for one in endpoints)
     return KeyDiscovery(
         endpoints=endpoints,
         token=text("discovery-token"),
-        dial_seconds=duration_seconds(text("discovery-dial-timeout")),
-        request_seconds=duration_seconds(text("discovery-request-timeout")),
+        dial_seconds=settings.value("discovery-dial-timeout"),
+        request_seconds=settings.value("discovery-request-timeout"),
         credentials=(user, password) if user else None,
-        authorities=_path(text("discovery-cacert")),
-        certificate=_path(text("discovery-cert")),
-        key=_path(text("discovery-key")),
-        verifies=not boolean(text("discovery-insecure-skip-tls-verify")),
+        authorities=settings.value("discovery-cacert"),
+        certificate=settings.value("discovery-cert"),
+        key=settings.value("discovery-key"),
+        verifies=not settings.value("discovery-insecure-skip-tls-verify"),
     )
-
-
-def _path(text: str) -> Path | None:
-    return Path(text) if text else None
 
 
 def _nameserver(text: str) -> Nameserver | None:

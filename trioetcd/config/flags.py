@@ -6,9 +6,11 @@ Unsupported etcd flags are listed in `unserved`. Every flag has environment vari
 
 from __future__ import annotations
 
+import json
 from typing import Final
 
 from trioetcd.config.flag import Flag, Kind, Support
+from trioetcd.config.log_rotation import Rotation
 from trioetcd.config.unserved import IGNORED, REFUSED
 
 __all__ = ["AUTH", "BY_NAME", "CLUSTERING", "FLAGS", "MEMBER", "OPERATION", "SECTIONS", "SECURITY"]
@@ -97,7 +99,12 @@ CLUSTERING: Final = (
     Flag("discovery-token", "", "Token under which the new members register with the discovery service."),
     Flag("discovery-dial-timeout", "2s", "Connection timeout for the discovery service.", Kind.DURATION),
     Flag("discovery-request-timeout", "5s", "Request timeout for the discovery service.", Kind.DURATION),
-    Flag("discovery-insecure-transport", "true", "Use http for discovery endpoints without a scheme.", Kind.BOOLEAN),
+    Flag(
+        "discovery-insecure-transport",
+        "true",
+        "Use http for discovery endpoints without a scheme, unless another discovery flag sets up TLS.",
+        Kind.BOOLEAN,
+    ),
     Flag(
         "discovery-insecure-skip-tls-verify",
         "false",
@@ -137,7 +144,7 @@ OPERATION: Final = (
     Flag("enable-log-rotation", "false", "Rotate the log file by size.", Kind.BOOLEAN),
     Flag(
         "log-rotation-config-json",
-        '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}',
+        json.dumps(Rotation()._asdict()),
         "Log rotation settings. maxsize is in MB and maxage in days; a maxage or maxbackups of 0 means no limit.",
     ),
     Flag(

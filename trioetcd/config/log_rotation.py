@@ -37,6 +37,7 @@ def parse_rotation(text: str) -> Rotation:
         raise ConfigError(f"--log-rotation-config-json={text} is not valid JSON: {error}") from error
     if not isinstance(settings, dict):
         raise ConfigError(f'--log-rotation-config-json={text} is not a JSON object such as {{"maxsize": 100}}')
+    settings = {name.lower(): value for name, value in settings.items()}  # Go ignores the case of keys
     defaults = Rotation()._asdict()
     for name, value in settings.items():
         if name not in defaults:

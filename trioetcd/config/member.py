@@ -1,22 +1,26 @@
 """A member's immutable configuration and its validation."""
 
+# ruff: noqa: RUF009 # the defaults that `_flag` and `default_of` return are immutable
+
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, fields
 from pathlib import Path
-from typing import Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from trioetcd.config.auth import SIMPLE, TokenConfig
 from trioetcd.config.auto_compaction import AutoCompaction
 from trioetcd.config.discovery import Discovery
 from trioetcd.config.errors import Problems
+from trioetcd.config.flags import FLAGS
 from trioetcd.config.layout import Layout
 from trioetcd.config.log_rotation import Rotation
 from trioetcd.config.sources import PROGRESS_INTERVAL_SECONDS_MIN, REQUEST_BYTES_MAX
 from trioetcd.config.tls import CLEAR_TEXT, CLEAR_TEXT_PEERS, TlsConfig
 from trioetcd.config.tracing import TracingConfig
 from trioetcd.config.url import Url, parse_url, parse_urls
+from trioetcd.config.values import default_of
 
 HttpEngine = Literal["auto", "httptools", "h11"]
 ClusterState = Literal["new", "existing"]
@@ -34,8 +38,12 @@ CONCURRENT_STREAMS_MAX: Final = 2**32 - 1
 
 ANY: Final = frozenset({"*"})
 
-DEFAULT_PEER_URL: Final = parse_url("http://localhost:2380")
-_CLIENT_URL: Final = parse_url("http://localhost:2379")
+DEFAULT_PEER_URL: Final = parse_url(FLAGS["initial-advertise-peer-urls"].default)
+
+
+def _flag(name: str) -> Any:
+    """Declare a field that holds the parsed value of a flag, and has its default."""
+    return field(default=default_of(name), metadata={"flag": name})
 
 
 class InitialMember(NamedTuple):
@@ -52,8 +60,8 @@ class LogConfig:
     The format `auto` is `console` on a terminal and `json` elsewhere.
     """
 
-    level: str = "info"
-    format: LogFormat = "auto"
+    level: str = default_of("log-level")
+    format: LogFormat = default_of("log-format")
     outputs: tuple[str, ...] = ("stderr",)
     rotation: Rotation | None = None
 
@@ -66,16 +74,16 @@ class MemberConfig:
     (server/embed/config.go).
     """
 
-    name: str = "default"
-    data_dir: Path = Path("default.trioetcd")
-    wal_dir: Path | None = None
-    listen_client_urls: tuple[Url, ...] = (_CLIENT_URL,)
-    advertise_client_urls: tuple[Url, ...] = (_CLIENT_URL,)
-    listen_peer_urls: tuple[Url, ...] = (DEFAULT_PEER_URL,)
-    initial_advertise_peer_urls: tuple[Url, ...] = (DEFAULT_PEER_URL,)
-    listen_client_http_urls: tuple[Url, ...] = ()
+    name: str = _flag("name")
+    data_dir: Path = Path(f"{default_of('name')}.trioetcd")
+    wal_dir: Path | None = _flag("wal-dir")
+    listen_client_urls: tuple[Url, ...] = _flag("listen-client-urls")
+    advertise_client_urls: tuple[Url, ...] = _flag("advertise-client-urls")
+    listen_peer_urls: tuple[Url, ...] = _flag("listen-peer-urls")
+    initial_advertise_peer_urls: tuple[Url, ...] = _flag("initial-advertise-peer-urls")
+    listen_client_http_urls: tuple[Url, ...] = _flag("listen-client-http-urls")
     """Separate URLs for non-gRPC requests. If empty, `listen_client_urls` serve them."""
-    listen_metrics_urls: tuple[Url, ...] = ()
+    listen_metrics_urls: tuple[Url, ...] = _flag("listen-metrics-urls")
     """Additional URLs that serve only metrics and health checks."""
     client_tls: TlsConfig = CLEAR_TEXT
     """The TLS settings for https client and metrics URLs."""
@@ -91,37 +99,37 @@ class MemberConfig:
     """This member's name in `initial_cluster`, if it differs from `name`."""
     discovery: Discovery | None = None
     """How to discover `initial_cluster` at bootstrap; None disables discovery."""
-    initial_cluster_token: str = "etcd-cluster"  # noqa: S105 # an identifier, not a secret
-    initial_cluster_state: ClusterState = "new"
-    strict_reconfig_check: bool = True
-    auto_replace: bool = False
-    max_learners: int = 1
-    heartbeat_interval_ms: int = 100
-    election_timeout_ms: int = 1000
-    initial_election_tick_advance: bool = True
-    pre_vote: bool = True
-    snapshot_count: int = 100_000
-    snapshot_catchup_entries: int = 5000
-    max_wals: int = 5
-    max_snapshots: int = 5
-    max_request_bytes: int = 1_572_864
-    max_txn_ops: int = 128
-    quota_backend_bytes: int = 0
+    initial_cluster_token: str = _flag("initial-cluster-token")
+    initial_cluster_state: ClusterState = _flag("initial-cluster-state")
+    strict_reconfig_check: bool = _flag("strict-reconfig-check")
+    auto_replace: bool = _flag("auto-replace")
+    max_learners: int = _flag("experimental-max-learners")
+    heartbeat_interval_ms: int = _flag("heartbeat-interval")
+    election_timeout_ms: int = _flag("election-timeout")
+    initial_election_tick_advance: bool = _flag("initial-election-tick-advance")
+    pre_vote: bool = _flag("pre-vote")
+    snapshot_count: int = _flag("snapshot-count")
+    snapshot_catchup_entries: int = _flag("experimental-snapshot-catchup-entries")
+    max_wals: int = _flag("max-wals")
+    max_snapshots: int = _flag("max-snapshots")
+    max_request_bytes: int = _flag("max-request-bytes")
+    max_txn_ops: int = _flag("max-txn-ops")
+    quota_backend_bytes: int = _flag("quota-backend-bytes")
     """The database size quota; 0 means 2 GiB, and a negative value disables it."""
-    memory_budget_bytes: int = 64 << 20
+    memory_budget_bytes: int = _flag("memory-budget-bytes")
     """Divided into `cache_bytes` and `raft_log_bytes`."""
-    quota_alarm_auto_disarm: bool = True
-    compact_when_full: bool = False
+    quota_alarm_auto_disarm: bool = _flag("quota-alarm-auto-disarm")
+    compact_when_full: bool = _flag("compact-when-full")
     auto_compaction: AutoCompaction | None = None
     """The history retention policy; None disables automatic compaction."""
-    max_concurrent_streams: int = CONCURRENT_STREAMS_MAX
+    max_concurrent_streams: int = _flag("max-concurrent-streams")
     """The limit on concurrent calls per connection; 0 means no limit."""
-    grpc_keepalive_min_seconds: float = 5.0
+    grpc_keepalive_min_seconds: float = _flag("grpc-keepalive-min-time")
     """The minimum interval between client pings; 0 means gRPC's default of 5 minutes."""
-    grpc_keepalive_interval_seconds: float = 7200.0
+    grpc_keepalive_interval_seconds: float = _flag("grpc-keepalive-interval")
     """The idle time before a gRPC client is pinged. If this or the timeout is 0, both use their defaults."""
-    grpc_keepalive_timeout_seconds: float = 20.0
-    initial_corrupt_check: bool = False
+    grpc_keepalive_timeout_seconds: float = _flag("grpc-keepalive-timeout")
+    initial_corrupt_check: bool = _flag("experimental-initial-corrupt-check")
     corrupt_check_interval_seconds: float | None = None
     """The interval at which the leader compares the members' hashes; None disables the check."""
     compact_hash_check_interval_seconds: float | None = None
@@ -130,32 +138,32 @@ class MemberConfig:
     lease_checkpoint_interval_seconds: float | None = None
     """The interval at which the leader records the remaining TTL of long leases; None disables checkpoints."""
     auth_token: TokenConfig = SIMPLE
-    auth_token_ttl_seconds: int = 300
+    auth_token_ttl_seconds: int = _flag("auth-token-ttl")
     """The idle time after which a simple token expires; 0 means the default."""
-    bcrypt_cost: int = 10
-    socket_reuse_port: bool = False
-    enable_grpc_gateway: bool = True
-    enable_pprof: bool = False
-    memory_mlock: bool = False
-    force_new_cluster: bool = False
+    bcrypt_cost: int = _flag("bcrypt-cost")
+    socket_reuse_port: bool = _flag("socket-reuse-port")
+    enable_grpc_gateway: bool = _flag("enable-grpc-gateway")
+    enable_pprof: bool = _flag("enable-pprof")
+    memory_mlock: bool = _flag("experimental-memory-mlock")
+    force_new_cluster: bool = _flag("force-new-cluster")
     """Whether to remove all other members from an existing cluster at startup."""
-    unsafe_no_fsync: bool = False
+    unsafe_no_fsync: bool = _flag("unsafe-no-fsync")
     """Whether to acknowledge writes without fsync."""
-    metrics: Metrics = "basic"
-    slow_request_seconds: float = 0.3
+    metrics: Metrics = _flag("metrics")
+    slow_request_seconds: float = _flag("experimental-warning-unary-request-duration")
     """The latency above which a unary request is logged; 0 disables the warning."""
-    slow_apply_seconds: float = 0.1
+    slow_apply_seconds: float = _flag("experimental-warning-apply-duration")
     """The apply time above which an entry is logged; 0 disables the warning."""
-    audit_log: Path | None = None
+    audit_log: Path | None = _flag("audit-log")
     """The file that records each write, login, and auth or membership change."""
     tracing: TracingConfig | None = None
-    enable_ui: bool = False
+    enable_ui: bool = _flag("enable-ui")
     """Whether to serve the dashboard at /ui."""
-    ui_cert_auth: bool = False
+    ui_cert_auth: bool = _flag("ui-cert-auth")
     """Whether a client certificate identifies the dashboard's user."""
     http_engine: HttpEngine = "auto"  # ignored; earlier releases accepted it
-    enable_v2: bool = False
-    busy_poll: bool = True
+    enable_v2: bool = _flag("enable-v2")
+    busy_poll: bool = _flag("busy-poll")
     log: LogConfig = LogConfig()
 
     def __post_init__(self) -> None:
@@ -247,6 +255,10 @@ class MemberConfig:
     def request_timeout_seconds(self) -> float:
         """The request timeout: 5 s for disk I/O, plus two election timeouts for a leader change."""
         return 5 + 2 * self.election_timeout_ms / 1000
+
+
+FLAG_OF_FIELD: Final[dict[str, str]] = {one.name: one.metadata["flag"] for one in fields(MemberConfig) if one.metadata}
+"""The fields that hold one flag's value. `build.py` derives the others, whose defaults mean "off" or "unrestricted"."""
 
 
 def parse_initial_cluster(text: str) -> tuple[InitialMember, ...]:

@@ -7,7 +7,7 @@ from pathlib import Path
 from trioetcd.config.errors import ConfigError
 from trioetcd.config.sources import Settings
 from trioetcd.config.tls import TLS_VERSIONS, KeyPair, NamedFile, TlsConfig, TlsVersion
-from trioetcd.config.values import boolean, integer
+from trioetcd.config.values import default_of
 
 
 def client_tls(settings: Settings) -> TlsConfig:
@@ -16,35 +16,34 @@ def client_tls(settings: Settings) -> TlsConfig:
         own=_pair(settings, "cert-file", "key-file"),
         dialling=_pair(settings, "client-cert-file", "client-key-file"),
         trusted_ca=_file(settings, "trusted-ca-file"),
-        client_cert_auth=boolean(settings.text("client-cert-auth")),
+        client_cert_auth=settings.value("client-cert-auth"),
         revoked=_file(settings, "client-crl-file"),
         allowed_names=_names(settings, "client-cert-allowed-cn"),
         allowed_hostnames=_names(settings, "client-cert-allowed-hostname"),
-        is_automatic=boolean(settings.text("auto-tls")),
-        self_signed_years=integer(settings.text("self-signed-cert-validity")),
+        is_automatic=settings.value("auto-tls"),
+        self_signed_years=settings.value("self-signed-cert-validity"),
         cipher_suites=_names(settings, "cipher-suites"),
-        min_version=_version(settings, "tls-min-version") or "TLS1.2",
+        min_version=_version(settings, "tls-min-version") or default_of("tls-min-version"),
         max_version=_version(settings, "tls-max-version"),
     )
 
 
 def peer_tls(settings: Settings) -> TlsConfig:
     """Build the TLS configuration for peer connections. Raises `ConfigError` if invalid."""
-    skips_address = settings.text("experimental-peer-skip-client-san-verification")
     return TlsConfig(
         side="peer",
         own=_pair(settings, "peer-cert-file", "peer-key-file"),
         dialling=_pair(settings, "peer-client-cert-file", "peer-client-key-file"),
         trusted_ca=_file(settings, "peer-trusted-ca-file"),
-        client_cert_auth=boolean(settings.text("peer-client-cert-auth")),
+        client_cert_auth=settings.value("peer-client-cert-auth"),
         revoked=_file(settings, "peer-crl-file"),
         allowed_names=_names(settings, "peer-cert-allowed-cn"),
         allowed_hostnames=_names(settings, "peer-cert-allowed-hostname"),
-        checks_address=not boolean(skips_address),
-        is_automatic=boolean(settings.text("peer-auto-tls")),
-        self_signed_years=integer(settings.text("self-signed-cert-validity")),
+        checks_address=not settings.value("experimental-peer-skip-client-san-verification"),
+        is_automatic=settings.value("peer-auto-tls"),
+        self_signed_years=settings.value("self-signed-cert-validity"),
         cipher_suites=_names(settings, "cipher-suites"),
-        min_version=_version(settings, "tls-min-version") or "TLS1.2",
+        min_version=_version(settings, "tls-min-version") or default_of("tls-min-version"),
         max_version=_version(settings, "tls-max-version"),
     )
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from trioetcd.config.errors import ConfigError, Problems
 from trioetcd.config.feature_gates import flags_of_gates
@@ -19,7 +19,7 @@ from trioetcd.config.flag import Flag, Support
 from trioetcd.config.flags import BY_NAME, FLAGS
 from trioetcd.config.passwords import hide_in_value
 from trioetcd.config.unserved import REFUSED_EVERYWHERE
-from trioetcd.config.values import as_typed, check, duration_seconds, integer, is_default
+from trioetcd.config.values import as_typed, duration_seconds, integer, is_default, parse
 
 PREFIXES: Final = ("TRIOETCD_", "ETCD_")
 PROGRESS_INTERVAL_SECONDS_MIN: Final = 0.1
@@ -58,6 +58,10 @@ class Settings:
 
     def text(self, name: str) -> str:
         return self.values[name].text
+
+    def value(self, name: str) -> Any:
+        """Return the parsed value, as `values.parse` describes."""
+        return parse(FLAGS[name], self.text(name))
 
     def is_given(self, name: str) -> bool:
         """Return True if the flag was set explicitly."""
@@ -156,7 +160,7 @@ def _of_file(
 
 def _checked(flag: Flag, text: str) -> str:
     text = as_typed(flag, text)
-    check(flag, text)
+    parse(flag, text)
     return text
 
 

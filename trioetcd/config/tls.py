@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
 from trioetcd.config.errors import Problems
+from trioetcd.config.values import default_of
 
 TlsVersion = Literal["TLS1.2", "TLS1.3"]
 TLS_VERSIONS: Final[tuple[TlsVersion, ...]] = ("TLS1.2", "TLS1.3")
@@ -84,10 +85,10 @@ class TlsConfig:
     checks_address: bool = False
     """Whether a client certificate's SANs, if it has any, must match the client's address."""
     is_automatic: bool = False
-    self_signed_years: int = 1
+    self_signed_years: int = default_of("self-signed-cert-validity")
     cipher_suites: tuple[str, ...] = ()
     """The cipher suites by their Go names; empty uses OpenSSL's defaults."""
-    min_version: TlsVersion = "TLS1.2"
+    min_version: TlsVersion = default_of("tls-min-version")  # noqa: RUF009 # a string
     max_version: TlsVersion | None = None
     side: Literal["client", "peer"] = field(default="client", compare=False)
     """Selects the flag names used in error messages."""

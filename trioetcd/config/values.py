@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from trioetcd import go_values
 from trioetcd.config.errors import ConfigError
 from trioetcd.config.flag import Flag, Kind
+from trioetcd.config.flags import FLAGS
 from trioetcd.config.url import parse_urls
 from trioetcd.go_values import BOOLEANS
 
@@ -67,24 +68,32 @@ def duration_seconds(text: str) -> float:
         raise ConfigError(str(error)) from error
 
 
-def check(flag: Flag, text: str) -> None:
-    """Raise `ConfigError` if `text` is not a valid value for the flag."""
+def parse(flag: Flag, text: str) -> Any:
+    """Convert a value to the type that its flag's kind implies. Raises `ConfigError` if it is invalid.
+
+    Durations become seconds. An unset path is None, and an unset list of URLs is empty.
+    """
     if flag.choices and text not in flag.choices:
         raise ConfigError(f"{text!r} is not one of {', '.join(flag.choices)}")
-    if flag.kind is Kind.INTEGER:
-        integer(text)
-    elif flag.kind is Kind.BOOLEAN:
-        boolean(text)
-    elif flag.kind is Kind.DURATION:
-        duration_seconds(text)
-    elif flag.kind is Kind.URLS and text != flag.default:
-        parse_urls(text)
+    match flag.kind:
+        case Kind.INTEGER:
+            return integer(text)
+        case Kind.BOOLEAN:
+            return boolean(text)
+        case Kind.DURATION:
+            return duration_seconds(text)
+        case Kind.URLS:
+            return parse_urls(text) if text or flag.default else ()
+        case Kind.PATH:
+            return Path(text) if text else None
+    return text
+
+
+def default_of(name: str) -> Any:
+    """Return the parsed default of a flag. `flags.py` is the only place where defaults are written."""
+    return parse(FLAGS[name], FLAGS[name].default)
 
 
 def is_default(flag: Flag, text: str) -> bool:
     """Return True if a valid value is equivalent to the flag's default."""
-    if flag.kind is Kind.BOOLEAN:
-        return boolean(text) is boolean(flag.default)
-    if flag.kind is Kind.DURATION:
-        return duration_seconds(text) == duration_seconds(flag.default)
-    return text == flag.default
+    return bool(parse(flag, text) == default_of(flag.name))

@@ -11,13 +11,14 @@ import os
 import shutil
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
 from trioetcd.config.log_rotation import Rotation
 
 _MEGABYTE: Final = 1 << 20
+_DAY_SECONDS: Final = 86_400
 _STAMP: Final = "%Y-%m-%dT%H-%M-%S"
 _COMPRESSED: Final = ".gz"
 
@@ -86,7 +87,8 @@ class LogFile:
         assert self._rotation is not None
         now = self._now().astimezone() if self._rotation.localtime else self._now()
         stamp = f"{now:{_STAMP}}.{now.microsecond // 1000:03}"
-        self.path.rename(self.path.with_name(f"{self.path.stem}-{stamp}{self.path.suffix}"))
+        with suppress(FileNotFoundError):  # an operator or logrotate has removed it
+            self.path.rename(self.path.with_name(f"{self.path.stem}-{stamp}{self.path.suffix}"))
         self.reopen()
         self.wants_tidying = True
 
@@ -97,9 +99,9 @@ class LogFile:
         if rotation is None:
             return
         kept = self._old_files()
-        oldest = self._now() - timedelta(days=rotation.maxage) if rotation.maxage else None
+        now = self._now().timestamp()
         for number, path in enumerate(kept):
-            is_aged = oldest is not None and datetime.fromtimestamp(path.stat().st_mtime, UTC) < oldest
+            is_aged = 0 < rotation.maxage * _DAY_SECONDS < now - path.stat().st_mtime
             if is_aged or (rotation.maxbackups and number >= rotation.maxbackups):
                 path.unlink()
             elif rotation.compress and path.suffix != _COMPRESSED:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import click
 
@@ -16,8 +16,20 @@ from trioetcd.cli.files.output import FORMATS
 from trioetcd.cli.input_file import InputFile
 from trioetcd.cli.leading import FlagsAnywhere
 from trioetcd.cli.process import UMASK
+from trioetcd.config.flags import FLAGS
 
 F = TypeVar("F", bound=Callable[..., Any])
+
+_MEMBER_FLAGS: Final = {
+    "name": "Name of the new member.",
+    "data-dir": "Data directory to create. Defaults to NAME.trioetcd.",
+    "wal-dir": "WAL directory, if outside the data directory.",
+    "initial-cluster": "All members, as NAME=URL,... Defaults to only this member.",
+    "initial-cluster-token": "Unique token for the new cluster.",
+    "initial-advertise-peer-urls": "The new member's peer URLs.",
+}
+_BUMP_MAX: Final = 2**62
+"""Leaves half of the 64-bit revisions for the snapshot and for later writes."""
 
 
 class _Group(FlagsAnywhere, CtlGroup):
@@ -60,27 +72,9 @@ def _common_options(command: F) -> F:
 
 def member_options(command: F) -> F:
     """Add the `serve` flags that affect a newly created data directory."""
-    for option in (
-        click.option(
-            "--initial-advertise-peer-urls",
-            default="http://localhost:2380",
-            show_default=True,
-            help="The new member's peer URLs.",
-        ),
-        click.option(
-            "--initial-cluster-token",
-            default="etcd-cluster",
-            show_default=True,
-            help="Unique token for the new cluster.",
-        ),
-        click.option(
-            "--initial-cluster", default="", help="All members, as NAME=URL,... Defaults to only this member."
-        ),
-        click.option("--wal-dir", default="", help="WAL directory, if outside the data directory."),
-        click.option("--data-dir", default="", help="Data directory to create. Defaults to NAME.trioetcd."),
-        click.option("--name", default="default", show_default=True, help="Name of the new member."),
-    ):
-        command = option(command)
+    for name, text in reversed(_MEMBER_FLAGS.items()):
+        default = FLAGS[name].default
+        command = click.option(f"--{name}", default=default, show_default=bool(default), help=text)(command)
     return command
 
 
@@ -115,7 +109,9 @@ def status(file: Path, *, write_out: str, wait_seconds: float) -> None:
 @_common_options
 @member_options
 @click.option("--skip-hash-check", is_flag=True, help="Accept a file whose SHA-256 is missing or wrong.")
-@click.option("--bump-revision", type=click.IntRange(min=0), default=0, help="Increase the revision by this amount.")
+@click.option(
+    "--bump-revision", type=click.IntRange(0, _BUMP_MAX), default=0, help="Increase the revision by this amount."
+)
 @click.option("--mark-compacted", is_flag=True, help="Mark all history as compacted. Required by --bump-revision.")
 @click.option("--initial-memory-map-size", type=click.IntRange(min=0), hidden=True)  # there is no memory map
 def restore(file: Path, *, skip_hash_check: bool, bump_revision: int, mark_compacted: bool, **settings: Any) -> None:
@@ -162,6 +158,7 @@ def defrag(data_dir: Path, *, wait_seconds: float, **_: str) -> None:
     """
     from trioetcd.cli.files.maintenance import defragment  # noqa: PLC0415 # see above
 
+    os.umask(UMASK)
     defragment(data_dir, wait_seconds=wait_seconds)
 
 
@@ -251,4 +248,4 @@ def export(
 
 
 def member_flags(settings: dict[str, Any]) -> dict[str, str]:
-    return {name.replace("_", "-"): text for name, text in settings.items()}
+    return {name: settings[name.replace("-", "_")] for name in _MEMBER_FLAGS}
