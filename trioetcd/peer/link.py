@@ -111,13 +111,13 @@ class Link:
             raise PeerFailure("the member has no peer URLs")
         url = self._urls[0]
         if not is_peer_url(url):  # a member update may contain any URL
-            self._put_last(url)
+            self.put_last(url)
             raise PeerFailure(f"{url!r} cannot be dialed: expected http://HOST:PORT")
         try:
             with step_timeout(self.timeouts.dial_seconds, "connecting"):
                 stream = await self._dialer.dial(url)
         except (OSError, trio.BrokenResourceError) as error:
-            self._put_last(url)
+            self.put_last(url)
             self._refusing.discard(url)
             if isinstance(error, ConnectionRefusedError):
                 self._refusing.add(url)
@@ -127,7 +127,13 @@ class Link:
         io_seconds = io_seconds or self.timeouts.io_seconds
         return GuardedStream(stream, receive_seconds=io_seconds, send_seconds=io_seconds), host_header(url)
 
-    def _put_last(self, url: str) -> None:
+    @property
+    def url(self) -> str:
+        """The URL that `connect` dials next, or an empty string if there is none."""
+        return self._urls[0] if self._urls else ""
+
+    def put_last(self, url: str) -> None:
+        """Prefer the other URLs. One that accepts connections can be broken too, as by a proxy or a stale name."""
         # Another task that failed on the same URL may already have rotated it.
         if self._urls and self._urls[0] == url:
             self._urls = (*self._urls[1:], url)
@@ -179,9 +185,16 @@ class Link:
     async def post(self, target: str, body: bytes) -> None:
         """POST on a new connection. Raise `PeerFailure` on network errors and `PeerRefused` for any status but 204."""
         fields = [*self.headers, (b"Content-Type", b"application/msgpack"), (b"Connection", b"close")]
-        async with self.connection() as connection:
-            response = await connection.request("POST", target, fields, body, response_bytes_max=_RESPONSE_BYTES_MAX)
-        self.check(response)
+        url = self.url
+        try:
+            async with self.connection() as connection:
+                response = await connection.request(
+                    "POST", target, fields, body, response_bytes_max=_RESPONSE_BYTES_MAX
+                )
+            self.check(response)
+        except PeerFailure:
+            self.put_last(url)
+            raise
 
     def check(self, response: Response) -> None:
         """Raise `PeerRefused` unless the status is 204."""

@@ -56,6 +56,7 @@ class StreamReader:
         self._link = link
         self._kind = kind
         self._is_append = kind is StreamKind.APPEND
+        self._has_opened = False  # the current attempt has reached the peer
 
     async def run(self) -> None:
         """Read from the stream, reconnecting after failures, until cancelled."""
@@ -82,14 +83,20 @@ class StreamReader:
         from trioetcd.peer.websocket import run_client_stream  # noqa: PLC0415 # see above
 
         link = self._link
+        url, self._has_opened = link.url, False
         stream, host = await link.connect()
         target = f"/raft/stream/{self._kind.value}/{link.local.member_id:x}"
-        await run_client_stream(stream, host=host, target=target, headers=link.headers, use=self._read)
+        try:
+            await run_client_stream(stream, host=host, target=target, headers=link.headers, use=self._read)
+        finally:
+            if not self._has_opened:
+                link.put_last(url)
 
     async def _read(self, frames: FrameStream) -> None:
         link = self._link
         link.note_version(frames.response_headers)
         link.note_history(frames.response_headers)
+        self._has_opened = True
         link.activity.up(self._kind.value)
         link.log.info(
             "established TCP streaming connection with remote peer",  # deployment scripts wait for this exact message
