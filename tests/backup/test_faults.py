@@ -307,3 +307,36 @@ async def test_a_signal_leaves_no_decrypted_files_even_if_it_arrives_during_the_
         preexec_fn=lambda: signal.signal(number, signal.SIG_DFL),  # a shell's background job ignores some signals
     )
     assert ([*scratch.iterdir()], done.returncode) == ([], 128 + number), done.stderr
+
+
+@pytest.mark.parametrize("lost", [["snapshot.db"], ["000001.changes"], ["snapshot.db", "snapshot.sha256"], ["*.json"]])
+async def test_a_half_deleted_generation_is_reported_as_expired(
+    autojump_clock: MockClock, archive: Backups, lost: list[str]
+) -> None:
+    async with archive.recording(snapshot_seconds=1, retention_seconds=100):  # which announces the deletion
+        await archive.write(3)
+        time = archive.now()
+        await archive.write(20)
+    for pattern in lost:
+        (path,) = archive.first.glob(pattern)
+        path.unlink()
+    assert "generation-000001: expired" in archive.list()
+    assert "generation-000001: expired" in archive.verify()
+    for flags in (["--revision=3"], [f"--time={time}"], ["--generation=1"]):
+        assert "generation-000001 has expired" in archive.restore(*flags, code=1)
+    assert "Restored revision 25 " in archive.restore()
+
+
+async def test_a_generation_with_a_future_date_does_not_stop_retention(
+    autojump_clock: MockClock, archive: Backups
+) -> None:
+    archive.use_encryption()  # so that each start creates a generation
+    for archive.clock_error_seconds in (0, 1e8):
+        async with archive.recording(retention_seconds=1e9):
+            await archive.write(2)
+    archive.clock_error_seconds = 0
+    async with archive.recording(snapshot_seconds=2, retention_seconds=3):
+        await archive.write(25)
+        assert archive.numbers()[:3] == [1, 2, 3]
+        await archive.write(70)
+    assert archive.numbers() == [5, 6, 7]

@@ -18,6 +18,7 @@ from tests.standby.rig import Pair, machine_of
 from trioetcd.backup.prefix import SavedKeys, State, make_plan, write_keys
 from trioetcd.cli.backup.commands import backup
 from trioetcd.client import blocking, put_op
+from trioetcd.testing.cluster import MemoryCluster
 
 
 async def restore_prefix(pair: Pair, saved: SavedKeys, *, overwrites: bool) -> dict[bytes, State]:
@@ -148,3 +149,19 @@ def test_the_command_writes_to_etcd_only_with_consent(tmp_path: Path, monkeypatc
         assert "Wrote 2 keys." in run("restore-prefix", "p/", "--yes", "--overwrite")
         assert [one.value for one in client.get("p/", prefix=True).kvs] == [b"old", b"old"]
         assert run("restore-prefix", "p/").endswith("\n2 keys unchanged.\n")
+
+
+@pytest.mark.parametrize("limit", [{"max_txn_ops": 1}, {"max_txn_ops": 16}, {"max_request_bytes": 2000}])
+async def test_keys_are_restored_into_a_cluster_with_lower_limits(autojump_clock: MockClock, limit: dict) -> None:
+    async with MemoryCluster(1, **limit) as cluster:
+        client, written = cluster.client, {}
+        for number in range(40):
+            await client.put(f"p/{number}", "v" * 100)
+        saved = SavedKeys(machine_of(cluster), b"p/", BytesIO())
+        await client.delete("p/", prefix=True)
+        plan = await make_plan(client, saved, overwrites=False, show=lambda *_: None)
+        await client.put("p/7", "changed after the plan")
+        await write_keys(client, saved, plan, written.__setitem__)
+        assert written == {b"p/%d" % number: number != 7 for number in range(40)}
+        values = [one.value for one in (await client.get("p/", prefix=True)).kvs]
+        assert sorted(values) == [b"changed after the plan", *[b"v" * 100] * 39]

@@ -96,6 +96,16 @@ class Archive:
         """Return whether retention explains a generation's problem."""
         return isinstance(problem, MissingFile) and any(number <= mark for mark in self.expiry_marks())
 
+    def is_half_deleted(self, number: int, found: Generation | BackupError) -> bool:
+        """Return whether a result of `open_each` lacks files because retention is deleting it, or was interrupted."""
+        if isinstance(found, BackupError):
+            return self.has_expired(number, found)
+        try:
+            found.check_names()
+        except MissingFile as error:
+            return self.has_expired(number, error)
+        return False
+
 
 def _read_manifest(location: str, read: Callable[[], bytes]) -> Manifest:
     with reading(location):

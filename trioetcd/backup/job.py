@@ -377,21 +377,20 @@ class Backup:
                 await self._runtime.run_blocking(stack.close)
 
     async def _delete_expired(self) -> None:
-        oldest_ms = self._runtime.now_ms() - 1000 * self._schedule.retention_seconds
+        now_ms, log = self._runtime.now_ms(), self._runtime.log
+        oldest_ms = now_ms - 1000 * self._schedule.retention_seconds
         running = None if self._current is None else self._current.number
         self._expire_at = trio.current_time() + _EXPIRE_SECONDS
         try:
             await self._runtime.run_blocking(
-                partial(delete_expired, self._store, oldest_ms=oldest_ms, running=running, log=self._runtime.log)
+                partial(delete_expired, self._store, oldest_ms=oldest_ms, now_ms=now_ms, running=running, log=log)
             )
         except OSError as error:
             self._write_failures += 1
             if isinstance(error, PermissionError):
-                self._runtime.log.warning(
-                    "the destination protects expired generations; keeping them", error=str(error)
-                )
+                log.warning("the destination protects expired generations; keeping them", error=str(error))
             else:
-                self._runtime.log.error("failed to delete expired generations", error=str(error))
+                log.error("failed to delete expired generations", error=str(error))
             self._expire_at += self._schedule.snapshot_seconds  # each attempt reads a whole snapshot
 
     def _note_write_error(self, error: OSError) -> None:

@@ -21,7 +21,7 @@ import msgspec
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
-from trioetcd.client import Client, EtcdError, mod_revision_of, prefix_end, put_op, txn_op
+from trioetcd.client import Client, EtcdError, InvalidArgument, mod_revision_of, prefix_end, put_op, txn_op
 from trioetcd.storage.machine import StateMachine
 
 _PAGE_KEYS: Final = 100
@@ -127,13 +127,27 @@ async def write_keys(client: Client, saved: SavedKeys, plan: Plan, report: Calla
             except EtcdError as error:
                 if error.message != ErrorKind.LEASE_EXIST.message:
                     raise
-        guarded = (
-            m.TxnRequest([mod_revision_of(key) == plan.writes[key]], [put_op(key, value, lease=lease)])
-            for key, value, lease, _ in batch
-        )
+        await _write_batch(client, batch, plan, report)
+
+
+async def _write_batch(
+    client: Client, batch: list[SavedKey], plan: Plan, report: Callable[[bytes, bool], None]
+) -> None:
+    guarded = [
+        m.TxnRequest([mod_revision_of(key) == plan.writes[key]], [put_op(key, value, lease=lease)])
+        for key, value, lease, _ in batch
+    ]
+    if len(batch) == 1:  # nesting it would count as another operation
+        report(batch[0].key, (await client.call(guarded[0])).succeeded)
+        return
+    try:
         response = await client.txn(success=[*map(txn_op, guarded)])
-        for one, result in zip(batch, response.responses, strict=True):
-            report(one.key, result.response_txn is not None and result.response_txn.succeeded)
+    except InvalidArgument:  # the cluster may have a lower limit on size or operations
+        for half in (batch[: len(batch) // 2], batch[len(batch) // 2 :]):
+            await _write_batch(client, half, plan, report)
+        return
+    for one, result in zip(batch, response.responses, strict=True):
+        report(one.key, result.response_txn is not None and result.response_txn.succeeded)
 
 
 def _batches(keys: Iterator[SavedKey]) -> Iterator[list[SavedKey]]:

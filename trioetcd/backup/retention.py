@@ -13,7 +13,7 @@ _COPY_MS: Final = 3_600_000
 """How early a deletion is announced. A copy of the backup that takes longer may appear to have lost files."""
 
 
-def delete_expired(store: Store, *, oldest_ms: float, running: int | None, log: Logger) -> None:
+def delete_expired(store: Store, *, oldest_ms: float, now_ms: int, running: int | None, log: Logger) -> None:
     """Delete the generations before the newest intact one that was created before `oldest_ms` and took over.
 
     Raises `PermissionError` at the end if the store protects some of them.
@@ -25,6 +25,8 @@ def delete_expired(store: Store, *, oldest_ms: float, running: int | None, log: 
         if isinstance(found, BackupError):
             if not archive.has_expired(number, found):
                 log.error("a generation is damaged", error=str(found))
+        elif found.manifest.created_ms > now_ms + _COPY_MS:
+            continue  # its date is wrong, so it expires with the generations around it
         elif found.manifest.created_ms > oldest_ms + _COPY_MS:
             break
         elif found.is_complete and (not old or number == running or not _is_outlasted(found, old[-1])):

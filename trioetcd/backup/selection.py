@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from math import inf
 from typing import Final, NamedTuple, TypeVar
 
-from trioetcd.backup.archive import BackupError, WrongKey, format_time
+from trioetcd.backup.archive import BackupError, WrongKey, format_time, generation_name
 from trioetcd.backup.continuity import Link, breaks, furthest, is_one_source, overlapping
 from trioetcd.backup.generation import Archive, Generation, Place
 from trioetcd.backup.survey import Survey
@@ -49,7 +49,18 @@ def with_chosen(
     archive: Archive, target: Target, work: Callable[[Point], T], *, number: int | None, warn: Callable[[str], None]
 ) -> T:
     """Call `work` with each point that `choose` finds, until it does not raise `BackupError`."""
-    survey = _survey(archive, number)
+    try:
+        return _try_points(_survey(archive, number), target, work, warn)
+    except BackupError as error:
+        last_expired = max(archive.expiry_marks(), default=0)
+        opened = archive.open_each([one for one in archive.numbers() if one <= last_expired and number in (None, one)])
+        if expired := [generation_name(one) for one, found in opened if archive.is_half_deleted(one, found)]:
+            notes = (f"{name} has expired, and retention has deleted some of its files" for name in expired)
+            raise type(error)("\n".join([str(error), *notes])) from error
+        raise
+
+
+def _try_points(survey: Survey, target: Target, work: Callable[[Point], T], warn: Callable[[str], None]) -> T:
     point, *spares = _choose_from(survey, target, warn)
     while True:
         try:

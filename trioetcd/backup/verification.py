@@ -73,7 +73,9 @@ class Verification:
             found = opened.get(number) or MissingFile(f"{archive.store.locate(name)} is missing")
             if number in gaps:
                 self._echo(f"gap: the backup restarted from a new snapshot; {gaps[number]}")
-            if isinstance(found, BackupError):
+            if archive.is_half_deleted(number, found):
+                self._echo(f"{name}: expired")
+            elif isinstance(found, BackupError):
                 self._report(number, found, f"{name}: {found}")
             elif not found.is_complete:
                 self._echo(f"{name}: not restorable, because the upload of its snapshot has not finished")

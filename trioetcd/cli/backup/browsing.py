@@ -69,6 +69,8 @@ def list_generations(archive: Archive, console: Console, *, global_write_out: st
 
 
 def _status(archive: Archive, number: int, found: Generation | BackupError) -> tuple[str, str]:
+    if archive.is_half_deleted(number, found):
+        return "expired", ""
     try:
         if isinstance(found, BackupError):
             raise found
