@@ -22,8 +22,10 @@ import trio
 
 from tests.client.flavors import FLAVORS
 from tests.embed.flavors import EMBED
+from tests.harness.certificates import Certificates
+from tests.harness.servers import free_ports
 from trioetcd.api import messages as m
-from trioetcd.client import Compacted, EtcdError, connect
+from trioetcd.client import Compacted, EtcdError, Tls, connect
 from trioetcd.client.transport.channel import Channel
 from trioetcd.embed import ConfigError, MemberRemoved, StartRefused, blocking, embed
 from trioetcd.garbage import THRESHOLDS
@@ -191,3 +193,22 @@ def test_a_program_that_exits_immediately_still_compacts(tmp_path: Path) -> None
 
     # A run's writes are dated by the next start, and expire by the one after that.
     assert [run_once(time.time() + day * 86_400) for day in range(5)] == [2, 2, 2, 3, 4]
+
+
+async def test_certificates_are_renewed_after_the_host_changes_its_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Certificates(tmp_path)
+    url = f"https://127.0.0.1:{free_ports(1)[0]}"
+    async with embed("data", listen_client_urls=url, cert_file="member.pem", key_file=Path("member.key")):
+        monkeypatch.chdir(tmp_path / "data")
+        renewed = Certificates(tmp_path)  # from another CA
+        async with connect(url, tls=Tls(ca=renewed.ca)) as client:
+            assert (await client.put("k")).header.revision == 2
+
+
+async def test_a_member_can_have_several_urls_in_initial_cluster(tmp_path: Path) -> None:
+    urls = sorted(f"http://127.0.0.1:{port}" for port in free_ports(2))
+    async with embed(tmp_path, name="a", initial_cluster={"a": urls}) as client:
+        assert (await client.member_list()).members[0].peerURLs == urls

@@ -37,7 +37,8 @@ def _text(keyword: str, value: object) -> str:
     if isinstance(value, os.PathLike):
         return os.fsdecode(value)
     if isinstance(value, Mapping):
-        return ",".join(f"{key}={_text(keyword, item)}" for key, item in value.items())
+        lists = {key: item if isinstance(item, list | tuple) else [item] for key, item in value.items()}
+        return ",".join(f"{key}={_text(keyword, item)}" for key, items in lists.items() for item in items)
     if isinstance(value, list | tuple):
         return ",".join(_text(keyword, item) for item in value)
     raise TypeError(f"expected a str, int, bool, path, list or dict for {keyword}, not {type(value).__name__}")

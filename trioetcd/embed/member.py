@@ -65,8 +65,7 @@ async def embed(
     has_peer_urls = "listen-peer-urls" in flags
     parsed = look_up(flags, {})
     config = member_config(parsed)
-    # The host may change its working directory while the member runs.
-    config = replace(config, data_dir=config.data_dir.absolute(), wal_dir=config.wal_dir and config.wal_dir.absolute())
+    config = replace(config, data_dir=config.data_dir.absolute())  # an empty one selects a relative default
     log = _StandardLogger({"member": config.name})
     for warning in (*parsed.warnings, *config.warnings):
         log.warning(warning)
@@ -83,7 +82,7 @@ async def embed(
             command_line=(),
         )
         if config.audit_log is not None:
-            audit = stack.enter_context(closing(open_file(config.audit_log.absolute(), flag="audit-log", follows=True)))
+            audit = stack.enter_context(closing(open_file(config.audit_log, flag="audit-log", follows=True)))
             environment = replace(environment, write_audit=audit.write)
         check = partial(check_identity, joins=bool(join), has_peer_urls=has_peer_urls)
         run: Callable[..., Awaitable[None]] = partial(run_member, environment=environment, check_recovered=check)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Final
 
 from trioetcd.config import ConfigError, join_urls, parse_initial_cluster
-from trioetcd.config.flags import BY_NAME
+from trioetcd.config.flags import BY_NAME, Kind
 from trioetcd.config.keywords import keyword_flags
+from trioetcd.config.values import as_typed
 
 IN_PROCESS_URL: Final = "unix://in-process"
 """The client URL of a member that only its host program can reach. No socket file is created for it."""
@@ -23,6 +25,9 @@ _UNSUPPORTED: Final = {
 def to_flags(settings: Mapping[str, object], *, joins: bool = False) -> dict[str, str]:
     """Return flags by name, with the defaults for embedding. Raises TypeError and ConfigError."""
     flags = keyword_flags(settings, unsupported=_UNSUPPORTED)
+    for flag, text in flags.items():  # the host may change its working directory while the member runs
+        if BY_NAME[flag].kind is Kind.PATH and (path := as_typed(BY_NAME[flag], text)):
+            flags[flag] = str(Path(path).absolute())
     flags.setdefault("advertise-client-urls", flags.setdefault("listen-client-urls", IN_PROCESS_URL))
     flags.setdefault("busy-poll", "false")  # spinning would take the GIL from the host
     if cluster := flags.get("initial-cluster"):
