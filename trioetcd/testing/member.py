@@ -94,6 +94,7 @@ class MemoryMember:
         self._wal_write: Callable[[], None] | None = None  # while it waits for the disk
         self._disk_free = trio.Event()
         self._disk_free.set()
+        self._disk_delays: list[trio.CancelScope] = []
         self._id: int | None = None
         self._new_disk()
 
@@ -171,6 +172,11 @@ class MemoryMember:
     def release_disk(self) -> None:
         """Undo `stall_disk`."""
         self._disk_free.set()
+
+    def end_disk_delays(self) -> None:
+        """Let the operations that are waiting for `disk_seconds` complete now."""
+        for delay in self._disk_delays:
+            delay.cancel()
 
     # -- inspection
 
@@ -308,7 +314,10 @@ class MemoryMember:
 
     async def _wait_for_disk(self, seconds: float) -> None:
         with trio.CancelScope(shield=True):  # like a thread, which cannot be cancelled
-            await trio.sleep(seconds)
+            with trio.CancelScope() as delay:
+                self._disk_delays.append(delay)
+                await trio.sleep(seconds)
+            self._disk_delays.remove(delay)
             if not self._disk_free.is_set():
                 await self._disk_free.wait()
 

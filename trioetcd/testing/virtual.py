@@ -6,7 +6,6 @@ can observe. Use `MemoryCluster` to inspect the internals of members.
 
 from __future__ import annotations
 
-import math
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
@@ -30,6 +29,7 @@ from trioetcd.testing.settings import cluster_options
 __all__ = ["VirtualEtcd"]
 
 LOG_LINES_MAX: Final = 1000
+_SECONDS_MAX: Final = 100 * 366 * 86_400  # the dates in the logs end with the year 9999
 _SETTLE_SECONDS_MAX: Final = 5.0  # under constant load, the event loop may never become idle
 
 
@@ -59,7 +59,11 @@ class VirtualEtcd:
             async with self.cluster:
                 if self.credentials is not None:
                     await self._enable_auth(*self.credentials)
-                yield self
+                try:
+                    yield self
+                finally:
+                    for member in self.cluster.members:
+                        _set_disk_seconds(member, 0)
             return
         except BaseExceptionGroup as group:
             error = sole_error(group)
@@ -100,7 +104,9 @@ class VirtualEtcd:
     async def kill(self, number: int) -> None:
         """Cut a member's power: its connections break, and data that it has not synced is lost."""
         member = self._note("kill", number)
-        await member.kill()
+        member.power_off()
+        member.end_disk_delays()
+        await member.wait_ended()
         self.cluster.network.resume(member.name)
 
     async def start(self, number: int) -> None:
@@ -142,7 +148,7 @@ class VirtualEtcd:
     async def slow_disk(self, number: int, seconds: float) -> None:
         """Set a member's fsync latency. Zero restores a fast disk."""
         _check_duration(seconds)
-        self._note("slow_disk", number).disk_seconds = seconds
+        _set_disk_seconds(self._note("slow_disk", number), seconds)
         await trio.lowlevel.checkpoint()
 
     async def compact(self) -> int:
@@ -180,9 +186,13 @@ class VirtualEtcd:
         return member
 
     def _quorum_of(self, member: MemoryMember) -> list[MemoryMember]:
-        """Return the running members that `member` can reach, provided that they form a majority."""
+        """Return the running members that `member` can reach, provided that they are a majority of the voters."""
         reached = [one for one in self.cluster.running if not self.cluster.network.is_cut(member.name, one.name)]
-        return reached if len(reached) > len(self.cluster.members) // 2 else []
+        # A member that has just started may have applied only part of the membership.
+        newest = max(self.cluster.running, key=lambda one: one.parts.machine.applied.index)
+        learners = newest.parts.machine.applied.conf_state.learners
+        votes = sum(one.id not in learners for one in reached)
+        return reached if votes > (len(self.cluster.members) - len(learners)) // 2 else []
 
     def _has_quorum(self) -> bool:
         return any(map(self._quorum_of, self.cluster.running))
@@ -215,9 +225,15 @@ def _watch_expiry(leader: MemoryMember, seconds: float) -> Callable[[], bool]:
     )
 
 
+def _set_disk_seconds(member: MemoryMember, seconds: float) -> None:
+    if seconds < member.disk_seconds:
+        member.end_disk_delays()
+    member.disk_seconds = seconds
+
+
 def _check_duration(seconds: float) -> None:
-    if not 0 <= seconds < math.inf:
-        raise ValueError(f"expected a finite, non-negative number of seconds, not {seconds!r}")
+    if not 0 <= seconds <= _SECONDS_MAX:
+        raise ValueError(f"expected a finite, non-negative number of seconds up to 100 years, not {seconds!r}")
 
 
 def _member_time() -> datetime:

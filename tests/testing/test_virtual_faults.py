@@ -1,0 +1,39 @@
+"""The fault methods of the fixtures, with extreme values and changed memberships."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from trioetcd.testing.virtual import VirtualEtcd
+
+HOUR = 3600
+
+
+@pytest.mark.parametrize("ending", ["fast disk", "kill", "exit"])
+async def test_nothing_waits_for_a_write_that_started_on_a_slow_disk(autojump_clock: MockClock, ending: str) -> None:
+    async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
+        await etcd.slow_disk(0, HOUR)
+        with trio.move_on_after(1) as stalled:
+            await client.put("k")
+        assert stalled.cancelled_caught
+        if ending == "fast disk":
+            await etcd.slow_disk(0, 0)
+            assert (await client.put("k")).header.revision == 3
+        elif ending == "kill":
+            await etcd.kill(0)
+    assert trio.current_time() < 60
+
+
+async def test_learners_do_not_count_toward_the_quorum(autojump_clock: MockClock) -> None:
+    async with VirtualEtcd(1).running() as etcd:
+        await etcd.cluster.add_member(is_learner=True)
+        await etcd.partition(1)
+        assert await etcd.leader() == 0
+
+
+async def test_time_cannot_be_advanced_beyond_the_calendar(autojump_clock: MockClock) -> None:
+    async with VirtualEtcd(1).running() as etcd:
+        with pytest.raises(ValueError, match="100 years"):
+            await etcd.advance(1e12, jump=autojump_clock.jump)
