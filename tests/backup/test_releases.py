@@ -39,6 +39,8 @@ def s3_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
         ("0.4.0", "encrypted-s3"),
         ("0.5.0", "directory"),
         ("0.5.0", "encrypted-s3"),
+        ("0.6.0", "directory"),
+        ("0.6.0", "encrypted-s3"),
     ],
 )
 def test_a_backup_of_an_earlier_release_lists_verifies_restores_and_continues(
@@ -74,7 +76,7 @@ def test_a_backup_of_an_earlier_release_lists_verifies_restores_and_continues(
             restored.unlink()
 
     (member,) = cluster_of("etcd", tmp_path / "source", count=1)
-    if version == "0.5.0":  # its backups store the identity of its history
+    if has_identity := version >= "0.5.0":  # its backups store the identity of its history
         member.use_program([*old, "serve"])
     with running(member), blocking.connect([member.client_url]) as client:
 
@@ -112,7 +114,7 @@ def test_a_backup_of_an_earlier_release_lists_verifies_restores_and_continues(
             run("verify", "--max-age=1h")
         check(last := record([sys.executable, "-m", "trioetcd"]))
     assert "The hash matches" in (report := run("verify", "--restore"))
-    assert version != "0.5.0" or "cannot confirm" not in report
+    assert not has_identity or "cannot confirm" not in report
     assert run("list").count(": revisions ") == (3 if read_flags else 1)
     run("verify", "--max-age=1h", flags=[])
     if version != "0.3.0":  # rolling back
