@@ -49,10 +49,32 @@ plugins:
             show_signature_annotations: true
             show_source: false
 
+# The table in README.md has the same groups.
 nav:
   - Overview: README.md
-  - docs/INSTALLATION.md
-  - docs/TUTORIAL.md
+  - Evaluating:
+      - docs/GUARANTEES.md
+      - docs/DIFFERENCES.md
+      - docs/SECURITY.md
+      - bench/RESULTS.md
+  - Deploying:
+      - docs/TUTORIAL.md
+      - docs/INSTALLATION.md
+      - docs/CONFIGURATION.md
+      - docs/TLS.md
+      - docs/KUBERNETES.md
+      - docs/MIGRATION.md
+      - docs/PROXY.md
+      - docs/V2.md
+  - Operating:
+      - docs/OPERATING.md
+      - docs/RECOVERY.md
+      - docs/TROUBLESHOOTING.md
+      - docs/COMMANDS.md
+      - docs/MONITORING.md
+      - docs/UPGRADING.md
+      - docs/BACKUP.md
+      - docs/STANDBY.md
   - Python:
       - docs/CLIENT.md
       - docs/RECIPES.md
@@ -60,36 +82,16 @@ nav:
       - docs/PYTEST.md
       - docs/EMBEDDING.md
       - examples/README.md
-  - API reference:
-      - Modules: docs/API.md
-      - docs/reference/asyncio.md
-      - docs/reference/blocking.md
-      - docs/reference/client.md
-      - docs/reference/messages.md
-      - docs/reference/server.md
-      - docs/reference/testing.md
-  - Server:
-      - docs/GUARANTEES.md
-      - docs/DIFFERENCES.md
-  - Operations:
-      - docs/OPERATING.md
-      - docs/RECOVERY.md
-      - docs/TROUBLESHOOTING.md
-      - docs/CONFIGURATION.md
-      - docs/COMMANDS.md
-      - docs/MONITORING.md
-      - docs/SECURITY.md
-      - docs/TLS.md
-      - docs/UPGRADING.md
-      - docs/MIGRATION.md
-      - docs/BACKUP.md
-      - docs/STANDBY.md
-      - docs/KUBERNETES.md
-      - docs/PROXY.md
-      - docs/V2.md
-  - Development:
-      - CONTRIBUTING.md
+      - API reference:
+          - Modules: docs/API.md
+          - docs/reference/asyncio.md
+          - docs/reference/blocking.md
+          - docs/reference/client.md
+          - docs/reference/messages.md
+          - docs/reference/server.md
+          - docs/reference/testing.md
+  - Developing:
       - docs/ARCHITECTURE.md
-      - docs/TESTING.md
       - trioetcd/raft/DESIGN.md
-      - bench/RESULTS.md
+      - docs/TESTING.md
+      - CONTRIBUTING.md

@@ -39,7 +39,11 @@ MEMBER: Final = (
     ),
     Flag("socket-reuse-address", "false", "Accepted for compatibility. SO_REUSEADDR is always set.", Kind.BOOLEAN),
     Flag("enable-grpc-gateway", "true", "Also serve the v3 API as JSON over HTTP.", Kind.BOOLEAN),
-    Flag("cors", "*", "Comma-separated origins allowed by CORS; * allows all."),
+    Flag(
+        "cors",
+        "*",
+        "Comma-separated origins allowed by CORS; * allows all, except pages that use a client certificate.",
+    ),
     Flag("host-whitelist", "*", "Comma-separated host names allowed in the Host header; * allows all."),
     Flag("max-snapshots", "5", "Snapshot files to keep; 0 keeps all.", Kind.INTEGER),
     Flag("max-wals", "5", "Write-ahead log files to keep; 0 keeps all.", Kind.INTEGER),
