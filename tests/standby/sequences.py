@@ -51,7 +51,7 @@ from trioetcd.standby.replication import Follower
 from trioetcd.standby.resync import rejoin
 from trioetcd.standby.session import NotStandby
 from trioetcd.storage.changes import Diverged
-from trioetcd.storage.standby.legacy import read_error
+from trioetcd.storage.standby.compatibility import read_error
 from trioetcd.testing.simulation import simulate
 
 VERBS = ("follow", "promote", "force", "unfence", "rejoin")

@@ -15,31 +15,18 @@ CHUNK_BYTES: Final = 1 << 20
 
 @enum("trioetcdpb.StandbyRequest.Action")
 class Action(IntEnum):
+    """`storage/standby/commands.py` describes each action."""
+
     STATUS = 0
     CLAIM = 1
-    """Start a new session, which ends the previous one."""
     STAGE = 2
-    """Store `data` as the next chunk of a batch that is too large for one request."""
     APPLY = 3
-    """Apply the batch made of the staged chunks and `data`. It deletes `deletions` keys."""
     REPORT = 4
-    """Record the state whose message is `error`, and optionally that the hashes matched at `revision`.
-
-    `data` is either the source's history, or the result of `storage.standby.notes.encode_report`.
-    """
     OPEN = 5
-    """Become a normal cluster if the store is at `revision`, and skip `bump` revisions. `data` is as for REPORT."""
     DEMOTE = 6
-    """Become a standby and start a session, if the store is at `revision` and `session` is the latest.
-
-    `data` is a `StandbyResponse` with the `source_*` fields, `checksum`, `state` and `error` to start with.
-    """
     LOAD = 7
-    """Store `data` as chunk number `revision` of a snapshot of the source."""
     INSTALL = 8
-    """Replace the data with the loaded snapshot, which is at `revision`. `data` is as for DEMOTE."""
     CHECK = 9
-    """Fail unless the members are ready for a resync with `bump` bytes of data. Changes nothing."""
 
 
 @enum("trioetcdpb.StandbyState.Phase")
@@ -74,7 +61,7 @@ class Roster:
 
 @message("trioetcdpb.StandbyRequest")
 class StandbyRequest:
-    """Log entries store the fields by position, so adding one would stop the members of earlier releases."""
+    """No field can be added. `storage/standby/compatibility.py` explains why, and how each action uses them."""
 
     action: int = enumeration(1, Action)
     session: int = int64(2)

@@ -5,5 +5,5 @@
 `replication` is `standby follow`, and `resync` is `standby rejoin`. `promotion` and `forced_promotion` are the two ways
 to promote, and `fence` stops the source's writes. `storage/standby/states.py` defines the states that they all act on.
 
-`trioetcd.backup` reuses `source` and `replicator`.
+`compatibility` has the exceptions for earlier releases. `trioetcd.backup` reuses `source` and `replicator`.
 """

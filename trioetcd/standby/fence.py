@@ -25,6 +25,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.standby import Roster, StandbyResponse
 from trioetcd.client import Client, EtcdError
 from trioetcd.standby.ancestry import read_any_status
+from trioetcd.standby.compatibility import draw_cluster_fence_id, is_cluster_fence
 from trioetcd.standby.session import StandbySession, header_of, read_status
 from trioetcd.standby.source import CALL_SECONDS, Caller, Runtime, Source, is_permanent
 from trioetcd.storage.identity.history import decode_history
@@ -58,7 +59,7 @@ def new_fence_id(status: StandbyResponse, session: StandbySession, runtime: Runt
     """Return the ID for this session's attempt. `status` must be a response to STATUS."""
     if origin := decode_history(status.history).origin:
         return origin & ~_LOW_HALF | session.status.session & _LOW_HALF
-    return header_of(status).cluster_id & ~_LOW_HALF | runtime.random.getrandbits(_HALF_BITS) | 1
+    return draw_cluster_fence_id(header_of(status).cluster_id, runtime.random)
 
 
 def is_abandoned(fence_id: int, session: StandbySession) -> bool:
@@ -80,7 +81,7 @@ async def sort_alarms(source: Source, alarm_ids: Iterable[int], status: StandbyR
     if unknown:
         unknown -= _ids((await read_any_status(source.client)).roster)
     cluster_id = header_of(status).cluster_id
-    unattributed = frozenset(one for one in unknown if one >> _HALF_BITS == cluster_id >> _HALF_BITS)
+    unattributed = frozenset(one for one in unknown if is_cluster_fence(one, cluster_id))
     return Alarms(own, unattributed, unknown - unattributed, alarms - own - unknown)
 
 

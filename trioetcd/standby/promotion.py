@@ -17,6 +17,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.standby import StandbyResponse
 from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
+from trioetcd.standby.compatibility import is_full
 from trioetcd.standby.fence import UNATTRIBUTED, lift_fence, new_fence_id, raise_fence, read_alarms
 from trioetcd.standby.hashes import compare_hashes, verify
 from trioetcd.standby.replicator import FellBehind, Replicator
@@ -265,7 +266,7 @@ async def check_writable(standby: Caller) -> StandbyResponse:
     status = await call(standby, m.StatusRequest())
     if status.errors:
         raise PromotionFailed(f"the standby is unhealthy: {', '.join(status.errors)}")
-    if own.is_full or 0 < status.dbSizeQuota <= status.dbSizeInUse:  # 0.3.0 reports only the compressed size
+    if is_full(own, status):
         raise PromotionFailed(
             "the standby's data exceeds its --quota-backend-bytes, so it would reject writes: restart its members "
             "with a larger quota"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
@@ -12,17 +11,30 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
-from trioetcd.api.proto_codec import encode
-from trioetcd.api.standby import CHUNK_BYTES, Action, Phase, Roster, StandbyRequest, StandbyResponse
-from trioetcd.client import AuthFailed, EtcdError, InvalidArgument
+from trioetcd.api.standby import CHUNK_BYTES, Phase, Roster, StandbyRequest, StandbyResponse
+from trioetcd.client import AuthFailed, EtcdError
 from trioetcd.client.errors import FailedPrecondition, Unimplemented
+from trioetcd.standby.compatibility import NO_STANDBY_SERVICE, is_unknown_action, is_unready_member
 from trioetcd.standby.snapshots import Position
 from trioetcd.standby.source import SCAN_SECONDS, Caller, call, is_permanent
 from trioetcd.storage.changes import Changes, Diverged, encode_changes
 from trioetcd.storage.identity.history import NO_HISTORY, History, decode_history, encode_history
 from trioetcd.storage.standby import NOT_STANDBY
-from trioetcd.storage.standby.legacy import is_unready_member
-from trioetcd.storage.standby.notes import encode_report, state_of
+from trioetcd.storage.standby.commands import (
+    Apply,
+    Check,
+    Claim,
+    Command,
+    Demote,
+    Install,
+    Load,
+    Open,
+    Report,
+    Stage,
+    Status,
+)
+from trioetcd.storage.standby.compatibility import encode_command
+from trioetcd.storage.standby.notes import state_of
 from trioetcd.storage.standby.states import Event, State
 
 _RETRY_SECONDS: Final = 15.0
@@ -72,13 +84,16 @@ class StandbyClient:
 
 
 async def read_status(standby: Caller) -> StandbyResponse:
-    return await _send(standby, StandbyRequest(Action.STATUS))
+    return await _send(standby, encode_command(Status()))
 
 
 async def check_ready(cluster: Caller, size_bytes: int) -> None:
     """Raise `Blocked` unless every member can take part in a resync with that much data."""
-    with suppress(InvalidArgument):  # 0.4.0 does not have this action
-        await _send(cluster, StandbyRequest(Action.CHECK, bump=size_bytes), first_seconds=_RETRY_SECONDS)
+    try:
+        await _send(cluster, encode_command(Check(size_bytes)), first_seconds=_RETRY_SECONDS)
+    except EtcdError as error:
+        if not is_unknown_action(error):
+            raise
 
 
 def header_of(status: StandbyResponse) -> m.ResponseHeader:
@@ -96,12 +111,12 @@ class StandbySession:
         self.has_stored_history = False
         self._reporting = trio.Lock()
         self._lock = trio.Lock()
-        self._unconfirmed: deque[StandbyRequest] = deque()
+        self._unconfirmed: deque[Command] = deque()
 
     @classmethod
     async def claim(cls, standby: Caller) -> StandbySession:
         """Start a session. Once this returns, no request of an earlier session can take effect."""
-        status = await _send(standby, StandbyRequest(Action.CLAIM))
+        status = await _send(standby, encode_command(Claim()))
         return cls(standby, status, status)
 
     @classmethod
@@ -109,8 +124,8 @@ class StandbySession:
         cls, cluster: Caller, seen: StandbyResponse, initial: StandbyResponse, state: State
     ) -> StandbySession:
         """Make a cluster a standby and start a session, provided that it has not changed since `seen` was read."""
-        data = encode(replace(initial, state=state.as_message(), error=state.message))
-        request = StandbyRequest(Action.DEMOTE, seen.session, data=data, revision=header_of(seen).revision)
+        command = Demote(header_of(seen).revision, replace(initial, state=state.as_message(), error=state.message))
+        request = encode_command(command, session=seen.session)
         return cls(cluster, await _send(cluster, request), initial)
 
     @property
@@ -122,22 +137,19 @@ class StandbySession:
         data = encode_changes(changes)
         *staged, last = range(0, len(data), CHUNK_BYTES)
         deletions = sum(revision.deletions for revision in changes.revisions)
-        await self._send_next(
-            *(StandbyRequest(Action.STAGE, data=data[start : start + CHUNK_BYTES]) for start in staged),
-            StandbyRequest(Action.APPLY, data=data[last:], deletions=deletions),
-        )
+        chunks = (Stage(data[start : start + CHUNK_BYTES]) for start in staged)
+        await self._send_next(*chunks, Apply(data[last:], deletions))
 
     async def load(self, data: bytes) -> None:
         """Add the next part of a snapshot of the source."""
         for start in range(0, len(data), CHUNK_BYTES):
-            chunk = data[start : start + CHUNK_BYTES]
-            await self._send_next(StandbyRequest(Action.LOAD, data=chunk, revision=self.status.snapshot_chunks))
+            await self._send_next(Load(self.status.snapshot_chunks, data[start : start + CHUNK_BYTES]))
 
     async def install(self, position: Position, *, source_id: int, history: History = NO_HISTORY) -> None:
         """Replace the standby's data with the loaded snapshot, and wait until it has done so."""
         given = StandbyResponse(source_id=source_id, checksum=position.checksum, source_history=encode_history(history))
         async with self._reporting:  # a report would replace the outcome
-            await self._send_next(StandbyRequest(Action.INSTALL, data=encode(given), revision=position.revision))
+            await self._send_next(Install(position.revision, given))
             await self.confirm()
         if header_of(self.status).revision != position.revision:
             if self.state.phase is Phase.BLOCKED:
@@ -146,14 +158,14 @@ class StandbySession:
         self.history = history
 
     async def record(self, event: Event, detail: str = "", *, verified_revision: int = 0) -> None:
-        await self._report(lambda state: state.after(event, detail), revision=verified_revision)
+        await self._report(lambda state: state.after(event, detail), verified_revision=verified_revision)
 
     async def record_fence(self, *, is_overtaken: bool) -> None:
         if is_overtaken != self.state.is_overtaken:
             await self._report(lambda state: state._replace(is_overtaken=is_overtaken))
 
     async def store_history(self, history: History) -> None:
-        await self._report(history=encode_history(history))
+        await self._report(history=history)
         self.history, self.has_stored_history = history, True
 
     async def store_roster(self, roster: Roster) -> None:
@@ -165,8 +177,8 @@ class StandbySession:
         self,
         change: Callable[[State], State] = lambda state: state,
         *,
-        revision: int = 0,
-        history: bytes = b"",
+        verified_revision: int = 0,
+        history: History = NO_HISTORY,
         roster: Roster | None = None,
     ) -> None:
         """REPORT replaces the entire state, so the current one must be known when it is sent."""
@@ -175,8 +187,8 @@ class StandbySession:
             if self.status.is_installing:  # the members decide the next state
                 await self.confirm()
             state = change(self.state)
-            data = history or encode_report(state, roster)
-            await self._send_next(StandbyRequest(Action.REPORT, data=data, revision=revision, error=state.message))
+            message = None if history else state.as_message()
+            await self._send_next(Report(state.message, verified_revision, message, roster, history))
 
     async def keep(self) -> None:
         """Keep the session active until cancelled, so that a waiting replicator does not take over."""
@@ -190,23 +202,20 @@ class StandbySession:
 
     async def open(self, revision: int, *, bump: int = 0) -> None:
         """Enable writes. If this raises `EtcdError`, the request may still take effect until the next claim."""
-        data = encode_history(self.history)
         try:
-            await _send(
-                self.standby, StandbyRequest(Action.OPEN, self.status.session, data=data, revision=revision, bump=bump)
-            )
+            await _send(self.standby, encode_command(Open(revision, bump, self.history), session=self.status.session))
         except NotStandby:
             if (await read_status(self.standby)).session != self.status.session:
                 raise
             # The session is still ours, so an attempt whose response was lost has opened the standby.
 
-    async def _send_next(self, *requests: StandbyRequest) -> None:
-        """Send requests in order. After an interruption, the next call sends the remaining ones first."""
+    async def _send_next(self, *commands: Command) -> None:
+        """Send commands in order. After an interruption, the next call sends the remaining ones first."""
         async with self._lock:
-            self._unconfirmed += requests
+            self._unconfirmed += commands
             while self._unconfirmed:
-                request = self._unconfirmed[0]
-                request.session, request.sequence = self.status.session, self.status.sequence + 1
+                session, sequence = self.status.session, self.status.sequence + 1
+                request = encode_command(self._unconfirmed[0], session=session, sequence=sequence)
                 # Members apply nothing else while they install a snapshot.
                 seconds = SCAN_SECONDS if self.status.is_installing else _RETRY_SECONDS
                 self.status = await _send(self.standby, request, seconds)
@@ -231,9 +240,8 @@ async def _send(
             if (error.code, error.message) == NOT_STANDBY:
                 raise NotStandby from error
             if isinstance(error, Unimplemented):
-                reason = "etcd cannot be a standby, nor can trioetcd before 0.3.0"
-                raise Unimplemented(error.code, f"{reason} ({error.message})") from error
-            if isinstance(error, FailedPrecondition) or is_unready_member(error.message):
+                raise Unimplemented(error.code, f"{NO_STANDBY_SERVICE} ({error.message})") from error
+            if isinstance(error, FailedPrecondition) or is_unready_member(error):
                 raise Blocked(error.code, error.message.removeprefix("etcdserver: ")) from error
             if error.code is Code.DATA_LOSS:
                 raise Diverged(error.message) from error

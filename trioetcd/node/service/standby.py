@@ -5,19 +5,20 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final, cast
 
-from trioetcd.api.errors import ApiError, Code
-from trioetcd.api.standby import CHUNK_BYTES, Action, StandbyRequest, StandbyResponse
+from trioetcd.api.errors import ApiError
+from trioetcd.api.standby import CHUNK_BYTES, StandbyRequest, StandbyResponse
 from trioetcd.node.calls import CallContext
 from trioetcd.node.components import Components
 from trioetcd.node.service.headers import Headers
 from trioetcd.node.standby.readiness import FetchSpareBytes, ResyncCheck, needed_bytes
 from trioetcd.storage.identity.history import encode_history
-from trioetcd.storage.internal_ops import StandbyReset, StandbyUpdated
+from trioetcd.storage.internal_ops import StandbyReset
 from trioetcd.storage.requests import RaftRequest
 from trioetcd.storage.standby import NOT_STANDBY
+from trioetcd.storage.standby.commands import Check, Command, Demote, Install, Status
+from trioetcd.storage.standby.compatibility import decode_command, entry_for
 from trioetcd.storage.standby.notes import roster_of
 
-_RESETS: Final = (Action.DEMOTE, Action.LOAD, Action.INSTALL)
 _CHUNKS_PER_CHECK: Final = 16
 
 
@@ -30,38 +31,31 @@ class StandbyService:
     async def control(self, request: StandbyRequest, context: CallContext) -> StandbyResponse:
         """Serve STATUS and CHECK, and propose other actions. All but DEMOTE and CHECK require a standby."""
         components, machine = self._components, self._components.machine
-        if request.action not in list(Action):
-            raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: unknown standby action {request.action}")
+        command = decode_command(request)
         # A member that is stuck at INSTALL cannot serve a linearizable read, and its state is what the caller needs.
-        if (request.action == Action.STATUS and not machine.standby.install_failure) or not machine.standby.active:
+        if (isinstance(command, Status) and not machine.standby.install_failure) or not machine.standby.active:
             await components.reads.wait_linearizable()
             components.authenticator.check_root(context)  # a new member may only now have learned that auth is enabled
-        if request.action == Action.STATUS:
+        if isinstance(command, Status):
             header, history = self._headers.current(), encode_history(machine.read_history())
             status = replace(machine.standby.describe(), header=header, is_full=self._is_full, history=history)
             return replace(status, roster=roster_of(machine.members.members(), machine.members.removed()))
-        if request.action == Action.CHECK:
-            await self._readiness.check(needed_bytes(request.bump))
+        if isinstance(command, Check):
+            await self._readiness.check(needed_bytes(command.size_bytes))
             return StandbyResponse(header=self._headers.current())
-        if not machine.standby.active and request.action != Action.DEMOTE:
+        if not machine.standby.active and not isinstance(command, Demote):
             raise ApiError(*NOT_STANDBY)
-        op: StandbyReset | StandbyUpdated
-        if request.action in _RESETS:
-            await self._readiness.check(self._bytes_to_build(request))
-            op = StandbyReset(request=request)
-        else:
-            # The members' versions are not checked, because a member that is down must not block a promotion. One that
-            # is too old to be part of a standby stops at this entry, which is safer than letting it serve.
-            op = StandbyUpdated(request=request, membership=machine.standby.status.membership)
+        if isinstance(op := entry_for(request, machine.standby.status), StandbyReset):
+            await self._readiness.check(self._bytes_to_build(command, request.sequence))
         response = cast("StandbyResponse", await components.proposals.submit(RaftRequest(op)))
         self._headers.complete(response.header)
         return response
 
-    def _bytes_to_build(self, request: StandbyRequest) -> int:
+    def _bytes_to_build(self, command: Command, sequence: int) -> int:
         """Return the size of the staged snapshot if the members' space is to be checked now, and otherwise 0."""
         status = self._components.machine.standby.status
-        is_due = request.action == Action.INSTALL or not (status.snapshot_chunks + 1) % _CHUNKS_PER_CHECK
-        is_new = request.action != Action.DEMOTE and request.sequence > status.sequence
+        is_due = isinstance(command, Install) or not (status.snapshot_chunks + 1) % _CHUNKS_PER_CHECK
+        is_new = not isinstance(command, Demote) and sequence > status.sequence
         return status.snapshot_chunks * CHUNK_BYTES if is_due and is_new else 0
 
     @property

@@ -23,8 +23,9 @@ from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.engine.transfer import TransferDamage, write_pairs
 from trioetcd.storage.filesystem import DiskFailure
 from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.standby.commands import Vote
 from trioetcd.storage.standby.states import Event
-from trioetcd.storage.standby.votes import Tally, Vote
+from trioetcd.storage.standby.votes import Tally
 
 _POLL_SECONDS: Final = 0.02
 _REVOTE_SECONDS: Final = 2.0

@@ -1,8 +1,8 @@
 """The replicated state of a standby: a cluster whose data changes only by replaying another cluster's history.
 
-`states` defines the states and their transitions, and `component` applies the requests of the Standby RPC. `notes` and
-`legacy` keep the stored state compatible with earlier releases. `resync` builds a new engine from a snapshot of the
-source, and `votes` decides whether the members install it.
+`states` defines the states and their transitions, and `component` applies the `commands` of the Standby RPC. `resync`
+builds a new engine from a snapshot of the source, and `votes` decides whether the members install it. `notes` holds the
+state that is not hashed, and `compatibility` converts to and from the formats of earlier releases.
 """
 
 from __future__ import annotations

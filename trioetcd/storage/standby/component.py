@@ -22,13 +22,13 @@ import msgspec
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.api.proto_codec import ProtoError, decode, encode
-from trioetcd.api.standby import Action, Phase, Roster, StandbyRequest, StandbyResponse
+from trioetcd.api.proto_codec import decode, encode
+from trioetcd.api.standby import Phase, Roster, StandbyRequest, StandbyResponse
 from trioetcd.storage.alarms import Alarms
 from trioetcd.storage.changes import Diverged, apply_changes, decode_changes, revision_of
 from trioetcd.storage.changes import State as Data
 from trioetcd.storage.engine import Reader
-from trioetcd.storage.identity.history import NO_HISTORY, History, decode_history, encode_history
+from trioetcd.storage.identity.history import History, encode_history
 from trioetcd.storage.identity.lineage import Lineage
 from trioetcd.storage.internal_ops import StandbyReset, StandbyUpdated
 from trioetcd.storage.leases import Leases
@@ -42,6 +42,8 @@ from trioetcd.storage.schema import (
     id_key,
     prefix_end,
 )
+from trioetcd.storage.standby.commands import Apply, Claim, Command, Demote, Install, Load, Open, Report, Stage
+from trioetcd.storage.standby.compatibility import decode_command, decode_initial
 from trioetcd.storage.standby.notes import Notes, state_of
 from trioetcd.storage.standby.resync import Pairs, resynced_pairs
 from trioetcd.storage.standby.states import Event, State
@@ -100,37 +102,38 @@ class Standby(Component):
 
     def update(self, op: StandbyUpdated, state: ClusterState, skip_revisions: Callable[[int], None]) -> StandbyResponse:
         status, request = self.status, op.request or StandbyRequest()
-        self._check_session(request)
-        if request.action == Action.CLAIM:
+        command = decode_command(request)
+        self._check_session(command, request.session)
+        if isinstance(command, Claim):
             status.session, status.sequence = status.session + 1, 0
             self._store_notes(self.notes)
             self._discard_staged()
-        elif request.action == Action.OPEN:
-            self._open(request, state, skip_revisions)
-        elif request.sequence > status.sequence:
-            self._continue_session(request, state)
+        elif isinstance(command, Open):
+            self._open(command, state, skip_revisions)
+        else:
+            self._continue_session(command, request.sequence, state)
         status.membership = op.membership
         response = self._respond(state)
-        if request.action == Action.CLAIM:
+        if isinstance(command, Claim):
             response.source_history, response.source_roster = self.notes.history, self.notes.roster
         return response
 
     def reset(self, op: StandbyReset, state: ClusterState) -> StandbyResponse:
         request = op.request or StandbyRequest()
-        if request.action == Action.DEMOTE and not self.status.is_installing:
-            self._demote(request, state)
+        command = decode_command(request)
+        if isinstance(command, Demote) and not self.status.is_installing:
+            self._demote(command, request.session, state)
         else:
-            self._check_session(request)
-            if request.sequence > self.status.sequence:
-                self._continue_session(request, state)
+            self._check_session(command, request.session)
+            self._continue_session(command, request.sequence, state)
         return self._respond(state)
 
-    def _check_session(self, request: StandbyRequest) -> None:
+    def _check_session(self, command: Command, session: int) -> None:
         if not self.active:
             raise ApiError(*NOT_STANDBY)
         if self.status.is_installing:  # the request shares a log entry with INSTALL
             raise ApiError(Code.UNAVAILABLE, "etcdserver: the standby is installing a snapshot")
-        if request.action != Action.CLAIM and request.session != self.status.session:
+        if not isinstance(command, Claim) and session != self.status.session:
             raise ApiError(*SUPERSEDED)
 
     def _respond(self, state: Data) -> StandbyResponse:
@@ -138,36 +141,43 @@ class Standby(Component):
         header = m.ResponseHeader(revision=state.store.revision)
         return replace(self.status, header=header, state=self.notes.state.as_message())
 
-    def _continue_session(self, request: StandbyRequest, state: ClusterState) -> None:
+    def _continue_session(self, command: Command, sequence: int, state: ClusterState) -> None:
         status = self.status
-        if request.sequence != status.sequence + 1:
+        if sequence <= status.sequence:  # it was resent
+            return
+        if sequence != status.sequence + 1:
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: expected standby request {status.sequence + 1}")
-        if request.action == Action.STAGE:
-            if sum(map(len, self._chunks)) >= _STAGED_BYTES_MAX:
-                raise ApiError(Code.INVALID_ARGUMENT, "etcdserver: a replicated revision may not exceed 1 GiB")
-            self._writes.put(id_key(META_STANDBY_CHUNKS, len(self._chunks)), request.data)
-            self._chunks.append(request.data)
-        elif request.action == Action.APPLY:
-            self._apply(self._take_chunks() + request.data, state)
-        elif request.action == Action.LOAD:
-            self._load(request)
-        elif request.action == Action.INSTALL:
-            self._install(request, state)
-        else:
-            self._report(request)
-        status.sequence = request.sequence
+        match command:
+            case Stage():
+                self._stage(command.data)
+            case Apply():
+                self._apply(self._take_chunks() + command.data, state)
+            case Load():
+                self._load(command)
+            case Install():
+                self._install(command, state)
+            case Report():
+                self._report(command)
+            case _:
+                raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: {command} is not part of a standby session")
+        status.sequence = sequence
 
-    def _report(self, request: StandbyRequest) -> None:
-        self.status.error = request.error
-        self.status.verified_revision = max(self.status.verified_revision, request.revision)
-        history = request.data if _decode_history(request.data) else self.notes.history
-        self._store_notes(self.notes.after_report(request)._replace(history=history))
+    def _stage(self, chunk: bytes) -> None:
+        if sum(map(len, self._chunks)) >= _STAGED_BYTES_MAX:
+            raise ApiError(Code.INVALID_ARGUMENT, "etcdserver: a replicated revision may not exceed 1 GiB")
+        self._writes.put(id_key(META_STANDBY_CHUNKS, len(self._chunks)), chunk)
+        self._chunks.append(chunk)
 
-    def _demote(self, request: StandbyRequest, state: ClusterState) -> None:
-        given = _decode_status(request.data)
-        if request.session != self.status.session:
+    def _report(self, report: Report) -> None:
+        self.status.error = report.error
+        self.status.verified_revision = max(self.status.verified_revision, report.verified_revision)
+        self._store_notes(self.notes.after(report))
+
+    def _demote(self, command: Demote, session: int, state: ClusterState) -> None:
+        given = command.initial
+        if session != self.status.session:
             raise ApiError(*SUPERSEDED)
-        if request.revision != state.store.revision:
+        if command.revision != state.store.revision:
             raise ApiError(Code.ABORTED, "etcdserver: the cluster is still receiving writes; stop its clients first")
         self._discard_staged()
         for alarm in state.alarms.get(m.AlarmType.CORRUPT):
@@ -176,33 +186,32 @@ class Standby(Component):
         reset_remaining_ttls(state.leases)
         self.status = StandbyResponse(
             active=True,
-            session=request.session + 1,
+            session=session + 1,
             source_id=given.source_id,
             checksum=given.checksum,
             error=given.error,
         )
-        self._store_notes(Notes.given(given)._replace(history=encode_history(_decode_history(given.source_history))))
+        self._store_notes(Notes.given(given))
 
-    def _load(self, request: StandbyRequest) -> None:
+    def _load(self, command: Load) -> None:
         status = self.status
-        if request.revision != status.snapshot_chunks:
+        if command.chunk_number != status.snapshot_chunks:
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: expected snapshot chunk {status.snapshot_chunks}")
-        self._writes.put(id_key(META_STANDBY_SNAPSHOT, status.snapshot_chunks), request.data)
+        self._writes.put(id_key(META_STANDBY_SNAPSHOT, status.snapshot_chunks), command.data)
         status.snapshot_chunks += 1
 
-    def _install(self, request: StandbyRequest, state: ClusterState) -> None:
-        _decode_status(request.data)
-        if request.revision <= state.store.revision:  # watchers and hash checks rely on revisions never going back
+    def _install(self, command: Install, state: ClusterState) -> None:
+        if command.revision <= state.store.revision:  # watchers and hash checks rely on revisions never going back
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: the standby is at revision {state.store.revision}")
         # Stored after the last chunk, because the status changes only if the snapshot turns out to be valid.
-        self._writes.put(id_key(META_STANDBY_SNAPSHOT, self.status.snapshot_chunks), request.data)
+        self._writes.put(id_key(META_STANDBY_SNAPSHOT, self.status.snapshot_chunks), encode(command.initial))
         self.status.is_installing = True
         state.lineage.forget()
 
     def resynced_pairs(self, engine: Reader) -> Pairs:
         """Iterate over the engine that results from INSTALL. Raises `TransferDamage` if the snapshot is invalid."""
         count = self.status.snapshot_chunks
-        given = _decode_status(engine.get(id_key(META_STANDBY_SNAPSHOT, count)) or b"")
+        given = decode_initial(engine.get(id_key(META_STANDBY_SNAPSHOT, count)) or b"")
         status = replace(
             self.status,
             source_id=given.source_id,
@@ -211,8 +220,7 @@ class Standby(Component):
             snapshot_chunks=0,
             is_installing=False,
         )
-        history = encode_history(_decode_history(given.source_history))
-        notes = self.notes._replace(state=self.state.after(Event.FINISH), history=history)
+        notes = self.notes._replace(state=self.state.after(Event.FINISH), history=given.source_history)
         own = {META_STANDBY: encode(status), META_STANDBY_SOURCE: notes.record(status)}
         return resynced_pairs(engine, chunk_count=count, own=own)
 
@@ -242,18 +250,18 @@ class Standby(Component):
         status.source_revision = max(status.source_revision, changes.source_revision)
         status.synced_ms = changes.synced_ms or status.synced_ms
 
-    def _open(self, request: StandbyRequest, state: ClusterState, skip_revisions: Callable[[int], None]) -> None:
-        if request.revision != state.store.revision:
+    def _open(self, command: Open, state: ClusterState, skip_revisions: Callable[[int], None]) -> None:
+        if command.revision != state.store.revision:
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: the standby is at revision {state.store.revision}")
-        if not 0 <= request.bump <= BUMP_MAX:
+        if not 0 <= command.bump <= BUMP_MAX:
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: the revision bump must be between 0 and {BUMP_MAX}")
-        state.lineage.promote(_decode_history(request.data), request.revision)
+        state.lineage.promote(command.history, command.revision)
         self._store_notes(Notes(self.notes.state))
         self._discard_staged()
-        self.status.active, self.status.promoted_revision = False, request.revision
+        self.status.active, self.status.promoted_revision = False, command.revision
         self.status.promoted_auth_revision = state.auth.revision
-        if request.bump:
-            skip_revisions(request.bump)
+        if command.bump:
+            skip_revisions(command.bump)
 
     def _discard_staged(self) -> None:
         self._take_chunks()
@@ -277,19 +285,3 @@ class Standby(Component):
 
     def digest_items(self) -> list[object]:
         return [encode(self.status), len(self._chunks)] if self.active else []
-
-
-def _decode_status(data: bytes) -> StandbyResponse:
-    try:
-        status: StandbyResponse = decode(StandbyResponse, data)
-    except ProtoError as error:
-        raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: invalid standby status: {error}") from error
-    return status
-
-
-def _decode_history(data: bytes) -> History:
-    """An invalid history counts as none, because an earlier release would not reject the request."""
-    try:
-        return decode_history(data)
-    except ValueError:
-        return NO_HISTORY

@@ -7,7 +7,7 @@ transition but JOIN and REJOIN, which choose a source, and it forbids FORCE.
 The holder of the session computes each next state and reports it. Members do not reject a report, because members of
 earlier releases would accept it. They only add the transitions that they carry out themselves.
 
-Messages derive from the state, and never the reverse. `legacy.py` is the exception for earlier releases.
+Messages derive from the state, and never the reverse. `compatibility.py` is the exception for earlier releases.
 """
 
 from __future__ import annotations

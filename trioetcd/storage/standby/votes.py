@@ -11,30 +11,17 @@ in the same order, before and after a restart, and the first rule that matches i
 
 A member that cannot build stays at INSTALL, serves its old data, and tries again.
 
-Abandoning needs every member's vote, because 0.4.0 swaps without voting. To every release, a vote is a request of a
-session that does not exist, so applying it changes nothing.
+Abandoning needs every member's vote, because 0.4.0 swaps without voting. Applying a vote changes nothing.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from enum import IntEnum
-from typing import Final
 
-from trioetcd.api.standby import StandbyRequest
 from trioetcd.raft.types import NORMAL, Entry
-from trioetcd.storage.internal_ops import StandbyUpdated
 from trioetcd.storage.requests import RaftRequest, decode_proposal
-
-_NO_SESSION: Final = -1
-
-
-class Vote(IntEnum):
-    """These are not values of `Action`, so a client cannot vote."""
-
-    BUILT = 100
-    FAILED = 101
-    PROCEED = 102
+from trioetcd.storage.standby.commands import Ballot, Vote
+from trioetcd.storage.standby.compatibility import decode_ballot, encode_ballot
 
 
 class Tally:
@@ -45,13 +32,12 @@ class Tally:
         self._member_ids = frozenset(member_ids)
         self._failure = ""
         self.next_index = index + 1
-        self.votes: dict[int, int] = {}  # each member's latest
+        self.votes: dict[int, Vote] = {}  # each member's latest
         self.is_decided = False
         self.abandoned_for = ""
 
     def request(self, member_id: int, vote: Vote, failure: str = "") -> RaftRequest:
-        ballot = StandbyRequest(action=vote, session=_NO_SESSION, sequence=self._index, error=failure)
-        return RaftRequest(StandbyUpdated(request=ballot, membership=member_id))
+        return RaftRequest(encode_ballot(Ballot(member_id, self._index, vote, failure)))
 
     def count(self, entries: Iterable[Entry]) -> None:
         """Read committed entries, starting at `next_index`."""
@@ -61,15 +47,15 @@ class Tally:
                 self.is_decided = True
             elif entry.data:
                 for op, _, _ in decode_proposal(entry.data).requests:
-                    if isinstance(op, StandbyUpdated) and op.request is not None and not self.is_decided:
-                        self._count(op.membership, op.request)
+                    if not self.is_decided and (ballot := decode_ballot(op)) is not None:
+                        self._count(ballot)
 
-    def _count(self, member_id: int, ballot: StandbyRequest) -> None:
-        if ballot.action not in list(Vote) or ballot.sequence != self._index or member_id not in self._member_ids:
+    def _count(self, ballot: Ballot) -> None:
+        if ballot.index != self._index or ballot.member_id not in self._member_ids:
             return
-        self.votes[member_id] = ballot.action
-        self._failure = self._failure or ballot.error
+        self.votes[ballot.member_id] = ballot.vote
+        self._failure = self._failure or ballot.failure
         has_all = len(self.votes) == len(self._member_ids)
-        self.is_decided = has_all or ballot.action == Vote.PROCEED
+        self.is_decided = has_all or ballot.vote is Vote.PROCEED
         if has_all and Vote.FAILED in self.votes.values():
             self.abandoned_for = self._failure
