@@ -229,6 +229,53 @@ def test_a_standby_of_0_5_0_keeps_its_state_through_a_rolling_upgrade_and_a_roll
             assert f"Promoted at revision {revision}" in page.run(promote.replace("./switch-clients", "true"))
 
 
+def test_a_standby_and_a_fence_of_0_6_0_survive_an_upgrade_a_rollback_and_a_forced_start(page: Page) -> None:
+    earlier, current = earlier_command(extract_earlier_version(page.folder / "old", "0.6.0")), command_of("trioetcd")
+    source = cluster_of("trioetcd", page.folder / "source", count=1)
+    standby = cluster_of("trioetcd", page.folder / "standby", count=2)
+    follow, (promote, unfence) = page.blocks("Creating a standby")[2], page.blocks("Promoting")
+
+    def leave_fence(release: list[str]) -> None:
+        use_release(page, release)
+        assert page.talk(promote.replace("./switch-clients", "'kill -9 $PPID'")).wait(120) == -9
+
+    def lift_fence(release: list[str]) -> None:
+        use_release(page, release)
+        assert "The fence was lifted" in page.run(unfence)
+        client.put("k", "after the fence")
+
+    use_release(page, earlier)
+    for member in (*source, *standby):
+        member.use_program(earlier)
+    with running(*source), blocking.connect([urls(source)]) as client:
+        replicator = create_standby(page, source, standby)
+        with running(*standby):
+            wait_copied(page, standby, client.put("k", "by 0.6.0").header.revision)
+            stop(replicator)
+            leave_fence(earlier)
+        standby[0].use_program(current)
+        with running(*standby):
+            lift_fence(current)
+            revision = overwrite_and_compact(client)  # both releases vote on this resync
+            replicator = page.talk(follow)
+            wait_copied(page, standby, revision)
+            stop(replicator)
+            page.wait_for(lambda: len({hash_of(one) for one in standby}) == 1, "the members' hashes to match")
+            leave_fence(current)
+        standby[0].use_program(earlier)
+        with running(*standby):
+            lift_fence(earlier)
+            leave_fence(earlier)
+
+        survivor = standby[0]
+        survivor.use_program(current)
+        survivor.command = [*survivor.command, "--force-new-cluster"]
+        page.environment["STANDBY"] = survivor.client_url
+        with running(survivor):
+            lift_fence(current)
+            assert "Promoted at revision" in page.run(promote.replace("./switch-clients", "true"))
+
+
 def hash_of(member: Server) -> int:
     with blocking.connect([member.client_url]) as client:
         return client.call(m.HashRequest()).hash

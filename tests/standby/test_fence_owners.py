@@ -3,18 +3,30 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.standby.rig import Pair, machine_of, open_pair, open_sibling, without_identity, writable
+from tests.harness.mistakes import copy_disk, set_disk
+from tests.standby.rig import (
+    Pair,
+    machine_of,
+    open_pair,
+    open_sibling,
+    start_again,
+    stop_all,
+    without_identity,
+    writable,
+)
 from trioetcd.api import messages as m
 from trioetcd.client.blocks import background
-from trioetcd.standby.fence import unfence
+from trioetcd.standby.fence import StillFenced, unfence
 from trioetcd.standby.promotion import PromotionFailed
 from trioetcd.standby.session import read_status
+from trioetcd.testing.member import MemoryMember
 
 
 async def raise_alarm(pair: Pair, alarm_id: int) -> None:
@@ -36,7 +48,8 @@ async def test_the_replicator_of_a_twin_leaves_the_fence_in_place(autojump_clock
 async def test_no_command_of_a_twin_takes_the_fence_for_its_own(autojump_clock: MockClock, pair: Pair) -> None:
     async with open_sibling(pair, is_twin=True) as twin:
         await pair.promote()
-        assert await unfence(**twin.arguments) == 0
+        with pytest.raises(StillFenced, match="still rejects writes"):
+            await unfence(**twin.arguments)
         for command in (twin.promote, twin.force):
             with pytest.raises(PromotionFailed, match="another standby"):
                 await command()
@@ -67,6 +80,58 @@ async def test_only_unfence_lifts_a_fence_of_0_5_0(autojump_clock: MockClock, pa
     assert await unfence(**pair.arguments) == 1
     await pair.promote()
     assert await writable(pair) == ["standby"]
+
+
+async def force(pair: Pair, member: MemoryMember) -> None:
+    """Recover the stopped standby from one member, and restart that without the flag."""
+    pair.standby.members = (member,)
+    for is_forced in (True, False):
+        member.config = replace(member.config, force_new_cluster=is_forced)
+        await stop_all(pair.standby)
+        await start_again(pair.standby)
+
+
+@pytest.mark.parametrize("forces", [1, 2])
+async def test_a_standby_that_was_forced_lifts_its_earlier_fence(
+    autojump_clock: MockClock, tmp_path: Path, forces: int
+) -> None:
+    async with open_pair(tmp_path, standby_size=3) as pair:
+        with pytest.raises(PromotionFailed, match="stays fenced"):
+            await pair.promote(switch=lambda: stop_all(pair.standby))
+        for _ in range(forces):
+            await force(pair, pair.standby.members[0])
+        async with pair.following():
+            await trio.sleep(10)
+        with pytest.raises(PromotionFailed, match="`trioetcd standby unfence`"):
+            await pair.promote()
+        assert await writable(pair) == []
+        assert await unfence(**pair.arguments) == 1
+        assert await writable(pair) == ["source"]
+        await pair.promote()
+        assert await writable(pair) == ["standby"]
+
+
+async def test_a_forced_copy_leaves_a_later_fence_of_its_original(autojump_clock: MockClock, pair: Pair) -> None:
+    async with open_sibling(pair, is_twin=True) as copy:
+        async with pair.following():
+            await trio.sleep(3)
+        await stop_all(copy.standby)
+        set_disk(copy.standby.members[0], copy_disk(pair.standby.members[0]))
+        await force(copy, copy.standby.members[0])
+        await pair.promote()
+        with pytest.raises(StillFenced, match="still rejects writes"):
+            await unfence(**copy.arguments)
+        assert await writable(pair) == ["standby"]
+
+
+@pytest.mark.parametrize("is_corrupt", [False, True])
+async def test_unfence_fails_while_another_alarm_stops_the_source(
+    autojump_clock: MockClock, pair: Pair, is_corrupt: bool
+) -> None:
+    await raise_alarm(pair, pair.source.members[0].id if is_corrupt else 99)
+    with pytest.raises(StillFenced, match=r"still rejects writes.*`trioetcd alarm disarm`"):
+        await unfence(**pair.arguments)
+    assert await writable(pair) == []
 
 
 @pytest.mark.parametrize(

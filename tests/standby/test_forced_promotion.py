@@ -211,3 +211,17 @@ async def test_forced_promotion_is_refused_while_changes_arrive_by_another_route
         with pytest.raises(PromotionFailed, match="still receives its changes"):
             await pair.force(source=unreachable.client)
     assert await writable(pair) == ["source"]
+
+
+async def test_a_running_learner_does_not_keep_the_source_from_counting_as_lost(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
+    (voter,) = pair.source.members
+    learner = await pair.source.add_member(is_learner=True)
+    async with pair.following():
+        await trio.sleep(5)
+    with pytest.raises(PromotionFailed, match="may still have a quorum"):
+        await force_with(pair, learner.client_url)
+    await voter.kill()
+    await force_with(pair, voter.client_url, learner.client_url)
+    await pair.standby_client.put("k", "v")

@@ -11,6 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.standby.rig import (
+    Intercepted,
     Pair,
     enable_auth,
     machine_of,
@@ -31,6 +32,7 @@ from trioetcd.standby.replication import Follower
 from trioetcd.standby.session import NotStandby, StandbyClient, StandbySession, read_status
 from trioetcd.standby.snapshots import make_standby
 from trioetcd.storage.changes import Changes, Delete, Diverged, Put, Revision, encode_changes
+from trioetcd.storage.identity.history import History, cut, decode_history, encode_history
 
 NEXT = Changes(revisions=[Revision(3, [Put(b"next", b"v", 0, 3, 1)])])
 
@@ -275,3 +277,22 @@ async def test_replicator_health_and_lag_reflect_a_source_outage_and_recovery(
         await pair.source.start_all()
         await trio.sleep(10)
         assert (follower.problem, follower.lag_seconds < 1) == ("", True)
+
+
+async def test_a_leader_that_opens_no_branch_delays_only_the_first_check_of_its_term(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
+    """Such a leader runs a release before 0.5.0."""
+
+    async def close_last_branch(request: StandbyRequest) -> object:
+        status = await pair.source_client.call(request)
+        history = decode_history(status.history)
+        status.history = encode_history(History(history.origin, history.revision, cut(history.branches, 2)))
+        return status
+
+    async with pair.following(source=Intercepted(pair.source_client, StandbyRequest, close_last_branch)):
+        await trio.sleep(3)
+        for number in range(20):
+            revision = (await pair.source_client.put("k", str(number))).header.revision
+            await trio.sleep(0.3)
+            assert machine_of(pair.standby).store.revision == revision

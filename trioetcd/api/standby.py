@@ -59,6 +59,14 @@ class Roster:
     removed: list[Member] = nested(2, lambda: Member, repeated=True)
 
 
+@message("trioetcdpb.FormerOrigin")
+class FormerOrigin:
+    """An origin that `--force-new-cluster` has replaced, and the standby's session at that time."""
+
+    origin: int = uint64(1)
+    session: int = int64(2)
+
+
 @message("trioetcdpb.StandbyRequest")
 class StandbyRequest:
     """No field can be added. `storage/standby/compatibility.py` explains why, and how each action uses them."""
@@ -107,6 +115,8 @@ class StandbyResponse:
     """The source's members as last seen. Only set in response to STATUS and CLAIM."""
     install_failure: str = string(20)
     """Why the responding member cannot finish INSTALL. Not replicated, and only set in response to STATUS."""
+    former_origins: list[FormerOrigin] = nested(21, lambda: FormerOrigin, repeated=True)
+    """They identify the fences that the standby raised before it was forced. Only set in response to STATUS."""
     history: bytes = bytes_(30)
     """The cluster's own history (`storage/identity/history.py`). Not replicated, and only set in response to STATUS."""
     roster: Roster | None = nested(31, lambda: Roster)

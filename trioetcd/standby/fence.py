@@ -6,9 +6,9 @@ member ID is not a real member's:
     high 32 bits    the standby: half of the origin that it drew through its log (`storage/identity/history.py`)
     low 32 bits     the attempt: the number of its session
 
-Releases up to 0.5.0 used the cluster ID and a random number. Standbys that were created with the same flags share a
-cluster ID, so such a fence is *unattributed*: it counts as another standby's, and only `unfence` lifts it. A standby
-that has no origin yet, because a member runs 0.4.0 or earlier, also raises that kind.
+A fence is *unattributed* if it may just as well be another standby's. It then counts as such, and only `unfence` lifts
+it. That applies to the fences of 0.5.0 (`compatibility.py`), and to those from before a forced start of the standby:
+the force replaced its origin, and the members that it left behind may have finished the attempt.
 
 Invariant: a fence is lifted only when the attempt that raised it can no longer open the standby. Either it never sent
 OPEN, or a later claim has ended its session. An attempt therefore claims before it fences, and never claims again.
@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 import trio
 
 from trioetcd.api import messages as m
+from trioetcd.api.errors import Code
 from trioetcd.api.standby import Roster, StandbyResponse
 from trioetcd.client import Client, EtcdError
 from trioetcd.standby.ancestry import read_any_status
@@ -31,14 +32,23 @@ from trioetcd.standby.source import CALL_SECONDS, Caller, Runtime, Source, is_pe
 from trioetcd.storage.identity.history import decode_history
 
 UNATTRIBUTED: Final = (
-    "the source has a fence that does not identify its standby, as those of 0.5.0 do not. If no standby was promoted, "
-    "lift it with `trioetcd standby unfence`"
+    "the source has a fence that does not identify its standby, because it predates 0.6.0 or a --force-new-cluster of "
+    "the standby. If no standby was promoted, lift it with `trioetcd standby unfence`"
 )
+_FOREIGN: Final = (
+    "it has a fence that this standby has no record of. Run this command on the standby that raised it. If that one is "
+    "lost, and no standby accepts writes or is being promoted, run `trioetcd alarm disarm` on the source"
+)
+CORRUPT: Final = "a member of the source is corrupt: stop it, replace it and run `trioetcd alarm disarm` on the source"
 
 _LIFT_SECONDS: Final = 30.0
 _RETRY_SECONDS: Final = 0.25
 _HALF_BITS: Final = 32
 _LOW_HALF: Final = (1 << _HALF_BITS) - 1
+
+
+class StillFenced(EtcdError):
+    """The source rejects writes because of an alarm that this standby may not lift."""
 
 
 class Alarms(NamedTuple):
@@ -80,9 +90,16 @@ async def sort_alarms(source: Source, alarm_ids: Iterable[int], status: StandbyR
         unknown -= {one.ID for one in (await source.call(m.MemberListRequest())).members}
     if unknown:
         unknown -= _ids((await read_any_status(source.client)).roster)
-    cluster_id = header_of(status).cluster_id
-    unattributed = frozenset(one for one in unknown if is_cluster_fence(one, cluster_id))
+    unattributed = frozenset(one for one in unknown if _may_be_own(one, status))
     return Alarms(own, unattributed, unknown - unattributed, alarms - own - unknown)
+
+
+def _may_be_own(fence_id: int, status: StandbyResponse) -> bool:
+    """A later session under a former origin belongs to the cluster that a forced copy was taken from."""
+    return is_cluster_fence(fence_id, header_of(status).cluster_id) or any(
+        fence_id >> _HALF_BITS == one.origin >> _HALF_BITS and fence_id & _LOW_HALF <= one.session & _LOW_HALF
+        for one in status.former_origins
+    )
 
 
 async def read_alarms(source: Source, standby: Caller, *, raised: int = 0) -> Alarms:
@@ -131,7 +148,10 @@ async def lift_fence(source: Source, fence_id: int, *, is_in_flight: bool = Fals
 
 
 async def unfence(*, source: Client, standby: Caller, runtime: Runtime) -> int:
-    """Lift the fences of interrupted promotions and return their number. Raises `NotStandby` if already promoted."""
+    """Lift the fences of interrupted promotions and return their number.
+
+    Raises `NotStandby` if the standby was promoted, and `StillFenced` if other alarms remain.
+    """
     status = await read_status(standby)
     cluster = Source(source, runtime, status.source_id)
     alarms = await read_alarms(cluster, standby)
@@ -139,4 +159,7 @@ async def unfence(*, source: Client, standby: Caller, runtime: Runtime) -> int:
     await StandbySession.claim(standby)  # ends the session of every attempt whose fence is in the list
     for fence_id in sorted(fences):
         await lift_fence(cluster, fence_id)
+    if alarms.foreign or alarms.corruption:
+        reason = _FOREIGN if alarms.foreign else CORRUPT
+        raise StillFenced(Code.FAILED_PRECONDITION, f"the source still rejects writes, because {reason}")
     return len(fences)

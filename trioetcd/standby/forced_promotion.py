@@ -14,6 +14,7 @@ from typing import Final
 import trio
 
 from trioetcd.api import messages as m
+from trioetcd.api.errors import ErrorKind
 from trioetcd.api.standby import Roster, StandbyResponse
 from trioetcd.client import Client, EtcdError
 from trioetcd.standby.fence import (
@@ -112,6 +113,11 @@ class _Probe:
         self.alarms: Alarms | None = None  # None without a quorum
         self.error = ""
 
+    @property
+    def is_learner(self) -> bool:
+        """A learner does not list the members, but its refusal shows who is running."""
+        return ErrorKind.NOT_SUPPORTED_FOR_LEARNER.message in self.error
+
     async def run(self) -> None:
         try:
             members = (await self.member.call(m.MemberListRequest(), CALL_SECONDS)).members
@@ -140,12 +146,13 @@ def _check_lost(probes: Sequence[_Probe], roster: Roster) -> Source | None:
     if fenced := next((probe.member for probe in probes if probe.alarms is not None), None):
         return fenced
     running = [probe for probe in probes if not probe.is_down]
-    if unclear := next((probe for probe in running if not probe.members), None):
+    if unclear := next((probe for probe in running if not (probe.members or probe.is_learner)), None):
         raise PromotionFailed(f"cannot tell whether the source is down: {unclear.url}: {unclear.error}. {_ADVICE}")
-    if not (running or roster.members):
+    listed = [probe.members for probe in running if probe.members]
+    if not (listed or roster.members):
         raise PromotionFailed(f"cannot tell whether the source is down: its members are not known. {_ADVICE}")
     refused, reached = {probe.url for probe in probes if probe.is_down}, {probe.url for probe in running}
-    for members in [probe.members for probe in running] or [roster.members]:
+    for members in listed or [roster.members]:
         voters = [one for one in members if not one.isLearner]
         others = maybe_running(voters, roster, refused=refused, reached=reached)
         if 2 * len(others) > len(voters):
@@ -158,6 +165,5 @@ def _check_lost(probes: Sequence[_Probe], roster: Roster) -> Source | None:
 
 
 def _is_refused(error: BaseException | None) -> bool:
-    if isinstance(error, BaseExceptionGroup):  # one error for each address of a host name
-        return any(map(_is_refused, error.exceptions))
+    """A host name refuses only if all of its addresses do (`net/sockets/dialing.py`)."""
     return error is not None and (isinstance(error, ConnectionRefusedError) or _is_refused(error.__cause__))

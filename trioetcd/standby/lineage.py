@@ -22,14 +22,15 @@ async def fetch_history(cluster: Caller) -> History:
     those writes without it could not prove later that the source continues it.
     """
     for seconds in _BRANCH_PAUSES_SECONDS:
-        history = await _read_history(cluster)
+        history = await read_history(cluster)
         if not history.branches or history.branches[-1].end is None:
             return history
         await trio.sleep(seconds)
-    return await _read_history(cluster)
+    return await read_history(cluster)
 
 
-async def _read_history(cluster: Caller) -> History:
+async def read_history(cluster: Caller) -> History:
+    """Like `fetch_history`, for a caller that has already waited in the cluster's term."""
     try:
         status = await call(cluster, StandbyRequest(action=Action.STATUS))
     except Unimplemented:

@@ -18,7 +18,7 @@ from trioetcd.api.standby import StandbyResponse
 from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
 from trioetcd.standby.compatibility import is_full
-from trioetcd.standby.fence import UNATTRIBUTED, lift_fence, new_fence_id, raise_fence, read_alarms
+from trioetcd.standby.fence import CORRUPT, UNATTRIBUTED, lift_fence, new_fence_id, raise_fence, read_alarms
 from trioetcd.standby.hashes import compare_hashes, verify
 from trioetcd.standby.replicator import FellBehind, Replicator
 from trioetcd.standby.session import NotStandby, StandbySession, read_status
@@ -31,10 +31,6 @@ _CAUGHT_UP_SECONDS: Final = 0.25
 _CATCH_UP_ROUNDS: Final = 20
 _RECHECK_SECONDS: Final = 0.5
 _RECOVERY: Final = "run `trioetcd standby promote` again, or `trioetcd standby unfence` to keep using the source"
-_CORRUPT: Final = (
-    "a member of the source is corrupt: stop it, replace it and run `trioetcd alarm disarm` on the source, or use "
-    "--force instead of --fence-source"
-)
 _UNSAFE_FENCE: Final = (
     "the source runs etcd older than 3.5.36, which stops checking permissions while it is fenced: anyone who can "
     "connect could change its users and passwords. Upgrade the source, or, if only trusted clients can connect, pass "
@@ -185,7 +181,7 @@ class Promotion:
         if alarms.is_overtaken:
             raise PromotionFailed(OVERTAKEN.rstrip(".") if alarms.foreign else UNATTRIBUTED)
         if alarms.corruption:
-            raise PromotionFailed(_CORRUPT)
+            raise PromotionFailed(f"{CORRUPT}, or use --force instead of --fence-source")
         return alarms.own
 
     async def _check_fence(self, revision: int) -> None:

@@ -13,7 +13,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.client import Client
 from trioetcd.standby.ancestry import describe_divergence, different_keys, lacks_keys
-from trioetcd.standby.lineage import fetch_history
+from trioetcd.standby.lineage import fetch_history, read_history
 from trioetcd.standby.replicator import Replicator
 from trioetcd.standby.session import StandbySession, header_of
 from trioetcd.standby.snapshots import Position
@@ -47,8 +47,9 @@ class Tracker:
 
     async def _check(self) -> None:
         session, source = self._session, self._source
+        fetch = read_history if self.is_proven and source.term == self._checked_term else fetch_history
         self._checked_term, self._check_due = source.term, trio.current_time() + _CHECK_SECONDS
-        own, revision, theirs = session.history, header_of(session.status).revision, await fetch_history(source.client)
+        own, revision, theirs = session.history, header_of(session.status).revision, await fetch(source.client)
         relation = compare(own, revision, theirs)
         if relation is Relation.DIVERGED:
             raise Diverged(describe_divergence(own, revision, theirs))

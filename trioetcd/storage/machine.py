@@ -23,7 +23,6 @@ from trioetcd.metrics import Durations
 from trioetcd.raft.types import ConfChange, ConfChangeV2, ConfState, make
 from trioetcd.slicing import SLICE_SIZE, Allowance, Slices, SliceSize, run_to_completion
 from trioetcd.storage.alarms import Alarms
-from trioetcd.storage.auth.changes import CHANGES
 from trioetcd.storage.auth.store import AuthStore
 from trioetcd.storage.downgrade import Downgrade
 from trioetcd.storage.engine import Engine, Reader, View
@@ -51,6 +50,7 @@ from trioetcd.storage.mvcc.store import MvccStore
 from trioetcd.storage.mvcc.txn import apply_delete_range, apply_put, apply_txn
 from trioetcd.storage.mvcc.versions import end_of
 from trioetcd.storage.mvcc.watch_hub import WatchHub
+from trioetcd.storage.request_kinds import KINDS
 from trioetcd.storage.requests import Proposal, RaftRequest
 from trioetcd.storage.schema import FORMER_POSITION, META_QUOTA_CREDIT, META_REVISION_TIMES, POSITION
 from trioetcd.storage.standby import READ_ONLY, Standby
@@ -390,7 +390,7 @@ class StateMachine:
 
     def _refuse_for_alarms(self, op: object) -> None:
         """Reject KV and lease writes during a CORRUPT alarm, and requests that add data during a NOSPACE alarm."""
-        if self.alarms.corrupt and isinstance(op, _REFUSED_WHEN_CORRUPT):
+        if self.alarms.corrupt and not KINDS[type(op)].passes_fence:
             raise ApiError.of(ErrorKind.CORRUPT)
         if self.alarms.no_space and is_refused_when_full(op):
             raise ApiError.of(ErrorKind.NO_SPACE)
@@ -464,7 +464,10 @@ class StateMachine:
     def _set_attributes(self, request: MemberAttributes) -> None:
         if request.member_id == ANNOUNCER:
             index, term, _ = self.applied
+            origin = self.lineage.record.origin
             self.lineage.announce(request, term=term, index=index, revision=self.store.revision)
+            if origin not in (0, self.lineage.record.origin):
+                self.standby.end_origin(origin)
         else:
             self.members.set_attributes(request.member_id, request.name, request.client_urls)
 
@@ -590,22 +593,9 @@ def _lease_ended_by(op: object) -> int:
     return op.lease_id if isinstance(op, LeaseExpired) else NO_LEASE
 
 
-_REFUSED_WHEN_CORRUPT: Final = (
-    m.PutRequest,
-    m.DeleteRangeRequest,
-    m.TxnRequest,
-    m.CompactionRequest,
-    m.LeaseGrantRequest,
-    m.LeaseRevokeRequest,
-    LeaseExpired,
-    HistoryExpired,
-)
-
-
 def _is_refused_by_standby(op: object) -> bool:
-    if isinstance(op, V2Request):
-        return op.method != "SYNC"  # v2 keys are not replicated, so they expire locally
-    return isinstance(op, _REFUSED_WHEN_CORRUPT) or type(op) in CHANGES
+    is_v2_expiry = isinstance(op, V2Request) and op.method == "SYNC"  # v2 keys are not replicated
+    return not (KINDS[type(op)].passes_standby or is_v2_expiry)
 
 
 def _load_position(engine: Reader) -> AppliedPosition:

@@ -3,10 +3,10 @@
     proposal = [id, [request, ...]]
     request  = [number of the operation, user name, auth revision, [field, ...]]
 
-Fields appear in declaration order, including zero values, and an unset message is nil. Operation numbers and field
-order are part of the on-disk format: append new ones, but never reorder them. The proposer encodes each request once
-(`encode_request`) and concatenates the results (`join_proposal`). The decoder treats its input as untrusted: it bounds
-lengths by the input size, checks every type and never executes the data.
+Fields appear in declaration order, including zero values, and an unset message is nil. Operation numbers
+(`request_kinds.py`) and field order are part of the on-disk format: append new ones, but never reorder them. The
+proposer encodes each request once (`encode_request`) and concatenates the results (`join_proposal`). The decoder treats
+its input as untrusted: it bounds lengths by the input size, checks every type and never executes the data.
 """
 
 from __future__ import annotations
@@ -19,25 +19,10 @@ from typing import Any, Final, NamedTuple
 import msgpack
 import msgspec
 
-from trioetcd.api import messages as m
 from trioetcd.api.compiled import Compiled
 from trioetcd.api.schema import FieldSpec, WireType, contains_itself, fields_of
 from trioetcd.raft.types import make
-from trioetcd.storage.internal_ops import (
-    AlarmEnded,
-    AlarmRaised,
-    ClusterVersionSet,
-    DowngradeSet,
-    HistoryExpired,
-    LearnerLimitSet,
-    LeaseExpired,
-    LeasesRemaining,
-    MemberAttributes,
-    StandbyReset,
-    StandbyUpdated,
-    TokenGranted,
-)
-from trioetcd.storage.v2.request import V2Request
+from trioetcd.storage.request_kinds import KINDS
 
 PROPOSAL_BYTES_MAX: Final = 31_000_000
 """The capacity of a WAL record, minus a margin for headers.
@@ -45,39 +30,7 @@ PROPOSAL_BYTES_MAX: Final = 31_000_000
 The proposer rejects larger requests. Requests are batched into one entry only up to 1 MiB.
 """
 
-_OPERATIONS: Final[dict[int, type]] = {
-    1: m.PutRequest,
-    2: m.DeleteRangeRequest,
-    3: m.TxnRequest,
-    4: m.CompactionRequest,
-    5: m.LeaseGrantRequest,
-    6: m.LeaseRevokeRequest,
-    8: m.AlarmRequest,
-    9: MemberAttributes,
-    10: ClusterVersionSet,
-    11: LeaseExpired,
-    12: LeasesRemaining,
-    13: HistoryExpired,
-    20: m.AuthEnableRequest,
-    21: m.AuthDisableRequest,
-    22: m.AuthUserAddRequest,
-    23: m.AuthUserDeleteRequest,
-    24: m.AuthUserChangePasswordRequest,
-    25: m.AuthUserGrantRoleRequest,
-    26: m.AuthUserRevokeRoleRequest,
-    27: m.AuthRoleAddRequest,
-    28: m.AuthRoleDeleteRequest,
-    29: m.AuthRoleGrantPermissionRequest,
-    30: m.AuthRoleRevokePermissionRequest,
-    31: TokenGranted,
-    50: DowngradeSet,
-    51: AlarmRaised,
-    60: V2Request,
-    61: AlarmEnded,
-    70: LearnerLimitSet,
-    71: StandbyUpdated,
-    72: StandbyReset,
-}
+_OPERATIONS: Final = {kind.number: cls for cls, kind in KINDS.items()}
 _NUMBERS: Final = {cls: number for number, cls in _OPERATIONS.items()}
 
 NEWEST_REQUEST: Final = max(_OPERATIONS)

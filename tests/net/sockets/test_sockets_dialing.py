@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import math
+import os
 import socket
 import threading
 from contextlib import suppress
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -122,3 +125,25 @@ async def test_every_resolved_address_is_tried_until_a_connection_succeeds(port:
         assert stream.socket.getpeername() == ("127.0.0.1", port)
     with pytest.raises(ConnectionRefusedError, match=r"127\.0\.0\.2.*127\.0\.0\.3"):
         await connect("gone", port)
+
+
+@pytest.mark.parametrize(
+    ("number", "is_refusal"),
+    [(errno.EADDRNOTAVAIL, True), (errno.EAFNOSUPPORT, True), (errno.ENETUNREACH, False), (errno.ETIMEDOUT, False)],
+)
+async def test_a_name_refuses_if_its_other_address_needs_ipv6_and_that_is_disabled(
+    port: int, monkeypatch: pytest.MonkeyPatch, number: int, is_refusal: bool
+) -> None:
+    open_tcp_stream = trio.open_tcp_stream
+
+    async def without_ipv6(address: str, port: int) -> trio.SocketStream:
+        if ":" in address:
+            raise OSError(number, os.strerror(number))
+        return await open_tcp_stream(address, port)
+
+    monkeypatch.setattr(trio, "open_tcp_stream", without_ipv6)
+    for addresses, expected in ((["::1", "127.0.0.2"], is_refusal), (["::1"], False)):
+        monkeypatch.setattr("trioetcd.net.sockets.dialing.addresses_of", AsyncMock(return_value=addresses))
+        with pytest.raises(OSError, match=os.strerror(number)) as failure:
+            await connect("localhost", port)
+        assert isinstance(failure.value, ConnectionRefusedError) == expected

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Sequence
 from typing import Final
 
@@ -12,10 +13,12 @@ from trioetcd.net.sockets.steps import begin_step
 
 _NEXT_ADDRESS_SECONDS: Final = 0.25
 """How long an attempt may take before the next address is also tried (RFC 8305, section 5)."""
+_FAMILY_DISABLED: Final = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
+"""The errors for an IPv6 address on a host without IPv6, where `localhost` often still resolves to `::1` too."""
 
 
 async def connect(host: str, port: int) -> trio.SocketStream:
-    """Open a TCP connection. Raises `ConnectionRefusedError` if every address refuses it, or another `OSError`."""
+    """Open a TCP connection. Raises `ConnectionRefusedError` if all usable addresses refuse, or else `OSError`."""
     begin_step(f"the DNS lookup of {host}", is_lookup=True)
     addresses = await addresses_of(host)
     begin_step(f"the TCP connection to {' or '.join(addresses)}")
@@ -27,7 +30,9 @@ async def connect(host: str, port: int) -> trio.SocketStream:
     finally:
         for stream in streams:
             stream.socket.close()
-    kind = ConnectionRefusedError if all(isinstance(one, ConnectionRefusedError) for one in failures) else OSError
+    tried = [one for one in failures if one.errno not in _FAMILY_DISABLED]
+    is_refused = tried and all(isinstance(one, ConnectionRefusedError) for one in tried)
+    kind = ConnectionRefusedError if is_refused else OSError
     raise kind(", ".join(one.strerror or str(one) for one in failures) or f"{host} has no address")
 
 

@@ -94,8 +94,8 @@ def _identity(seen: dict[bytes, bytes], meta: dict[bytes, bytes]) -> dict[bytes,
     newest, history = int.from_bytes(seen[REVISION_PREFIX], "big"), NO_HISTORY
     status = decode(StandbyResponse, seen.get(META_STANDBY, b""))
     if status.active:
-        _, stored, roster = Notes.load(seen.get(META_STANDBY_SOURCE, b""), status)
-        source = decode_history(stored)
+        notes = Notes.load(seen.get(META_STANDBY_SOURCE, b""), status)
+        source, roster = decode_history(notes.history), notes.roster
         history = History(source.origin, newest, cut(source.branches, newest))
     else:
         members = [Member(*msgpack.unpackb(raw)) for key, raw in seen.items() if key.startswith(MEMBER_PREFIX)]

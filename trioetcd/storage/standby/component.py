@@ -23,7 +23,7 @@ import msgspec
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.proto_codec import decode, encode
-from trioetcd.api.standby import Phase, Roster, StandbyRequest, StandbyResponse
+from trioetcd.api.standby import FormerOrigin, Phase, Roster, StandbyRequest, StandbyResponse
 from trioetcd.storage.alarms import Alarms
 from trioetcd.storage.changes import Diverged, apply_changes, decode_changes, revision_of
 from trioetcd.storage.changes import State as Data
@@ -59,6 +59,7 @@ SUPERSEDED: Final = (Code.ABORTED, "etcdserver: another process has taken over t
 
 BUMP_MAX: Final = 1 << 40
 _STAGED_BYTES_MAX: Final = 1 << 30
+_FORMER_ORIGINS_MAX: Final = 16
 
 
 class ClusterState(Data, Protocol):
@@ -88,9 +89,13 @@ class Standby(Component):
 
     def describe(self) -> StandbyResponse:
         """Return the status with the notes."""
-        state, history, roster = self.notes
-        status = replace(self.status, state=state.as_message(), source_history=history, source_roster=roster)
-        return replace(status, install_failure=self.install_failure)
+        return replace(self.notes.added_to(self.status), install_failure=self.install_failure)
+
+    def end_origin(self, origin: int) -> None:
+        """Remember an origin that a forced start has replaced, because the standby's fences are named after it."""
+        if self.active:
+            former = (*self.notes.former_origins, FormerOrigin(origin, self.status.session))
+            self._store_notes(self.notes._replace(former_origins=former[-_FORMER_ORIGINS_MAX:]))
 
     def activate(self, state: Data, history: History, roster: Roster | None = None) -> None:
         """Turn freshly restored data into a standby of the cluster with that history and those members."""

@@ -1,8 +1,8 @@
 """The part of a standby's replicated state that earlier releases ignore.
 
-It holds the typed state, and what the standby knows of its source: the history (`history.py`) and the members. A member
-of an earlier release applies the same log without it, so the notes are stored apart from the status, are not hashed,
-and never affect the result of a request.
+It holds the typed state, the standby's former origins, and what it knows of its source: the history (`history.py`) and
+the members. A member of an earlier release applies the same log without it, so the notes are stored apart from the
+status, are not hashed, and never affect the result of a request.
 
 Such a release also leaves outdated notes behind. So they are stored with the session number, and expire when it applies
 a CLAIM or a DEMOTE, after which the source may be another cluster. The state is also stored with the text of the error,
@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from trioetcd.api import messages as m
 from trioetcd.api.proto_codec import decode, encode
-from trioetcd.api.standby import Phase, Roster, StandbyResponse
+from trioetcd.api.standby import FormerOrigin, Phase, Roster, StandbyResponse
 from trioetcd.storage.identity.history import encode_history
 from trioetcd.storage.members import Member
 from trioetcd.storage.standby.commands import Report
@@ -30,10 +30,12 @@ class Notes(NamedTuple):
     """The state as last reported. `state_of` adds the phases that the status defines."""
     history: bytes = b""
     roster: Roster | None = None
+    former_origins: tuple[FormerOrigin, ...] = ()
 
     @classmethod
     def given(cls, status: StandbyResponse) -> Notes:
-        return cls(decode_state(status.state, status.error), status.source_history, status.source_roster)
+        state = decode_state(status.state, status.error)
+        return cls(state, status.source_history, status.source_roster, tuple(status.former_origins))
 
     @classmethod
     def load(cls, record: bytes, status: StandbyResponse) -> Notes:
@@ -43,9 +45,17 @@ class Notes(NamedTuple):
         state = stored.state if stored.error == status.error else None
         return cls.given(replace(stored, error=status.error, state=state))
 
+    def added_to(self, status: StandbyResponse) -> StandbyResponse:
+        return replace(
+            status,
+            state=self.state.as_message(),
+            source_history=self.history,
+            source_roster=self.roster,
+            former_origins=list(self.former_origins),
+        )
+
     def record(self, status: StandbyResponse) -> bytes:
-        stored = StandbyResponse(session=status.session, error=status.error, state=self.state.as_message())
-        return encode(replace(stored, source_history=self.history, source_roster=self.roster))
+        return encode(self.added_to(StandbyResponse(session=status.session, error=status.error)))
 
     def after(self, report: Report) -> Notes:
         is_unchanged = report.state is None and report.error == self.state.message
