@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import re
+import shlex
 import shutil
+from pathlib import Path
 
 import pytest
 import trio
 
 from tests.cli.recovering import run, start_forced
+from tests.harness.mistakes import try_start
 from tests.node.maintenance.real_disks import Lines, cluster_on
 from tests.node.remedies import assert_is_voter, error_of, write_witness
 from trioetcd.standby.snapshots import read_position
@@ -133,3 +136,33 @@ async def test_a_majority_that_lacks_the_writes_of_a_marked_member_is_not_called
         advice = recover(*cluster.members)
         assert "nothing is lost" not in advice
         assert await count_of(await start_forced(cluster, advice), "between") == 10
+
+
+def remove_mark_as_documented(member):
+    page = (Path(__file__).parents[2] / "docs/TROUBLESHOOTING.md").read_text()
+    (command,) = re.findall(r"### Removing a wrong mark\n.*?```sh\n(.*?)```", page, re.DOTALL)
+    program, path = shlex.split(command.replace("$DATA_DIR", str(member.config.data_dir)))
+    assert program == "rm"
+    Path(path).unlink()
+
+
+async def test_members_serve_again_once_wrong_marks_are_removed(autojump_clock, tmp_path):
+    async with cluster_on(tmp_path, 3, Lines()) as cluster:
+        await write_witness(cluster)
+        await stop_all(cluster)
+        for member in cluster.members[:2]:
+            member.config.layout.stop_mark.write_text("1000\na member of another cluster stopped it\n")
+            assert KEPT in await error_of(member)
+            remove_mark_as_documented(member)
+        await cluster.start_all()
+        for member in cluster.members:
+            await assert_is_voter(cluster, member)
+
+
+async def test_removing_a_correct_mark_loses_an_acknowledged_write(autojump_clock, tmp_path):
+    async with cluster_on(tmp_path, 3, Lines()) as cluster:
+        lagging, marked, _ = await mark_after_100_writes(cluster)
+        remove_mark_as_documented(marked)
+        for member in (lagging, marked):
+            await try_start(member)
+        assert await count_of(await cluster.wait_leader(), "late") == 0
