@@ -78,10 +78,13 @@ spec:
             - --initial-advertise-peer-urls=http://$(POD_NAME).trioetcd-members:2380
             - --listen-metrics-urls=http://0.0.0.0:2381  # serves probes before the cluster has quorum
             - --auto-replace
+            - --initial-cluster-token=trioetcd-$(POD_NAMESPACE)  # gives each namespace its own cluster and member IDs
             - --initial-cluster=trioetcd-0=http://trioetcd-0.trioetcd-members:2380,trioetcd-1=http://trioetcd-1.trioetcd-members:2380,trioetcd-2=http://trioetcd-2.trioetcd-members:2380
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - {name: ETCD_COMPACT_WHEN_FULL, value: "true"}  # a variable, because earlier releases reject the flag
           ports:
             - {name: client, containerPort: 2379}

@@ -44,7 +44,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: The disk is nearly out of space or inodes, and the member exits when it is. Delete some files.
+          summary: The disk is nearly out of space or inodes. Enlarge it or delete other files, but never the member's.
 
   # The thresholds shrink for short-lived certificates, which are routinely close to their expiry.
   - name: trioetcd-certificates

@@ -83,7 +83,7 @@ class Pod:
             volume=(self.volume, CONTAINER["volumeMounts"][0]["mountPath"]),
             files={f"/etc/{name}": self._folder / name for name in files},
         )
-        image, fields = dockerfile(), {"metadata.name": self.name}
+        image, fields = dockerfile(), {"metadata.name": self.name, "metadata.namespace": "default"}
         own = {one["name"]: fields[one["valueFrom"]["fieldRef"]["fieldPath"]] for one in CONTAINER["env"]}
         variables = [*image["ENV"], *(f"{name}={value}" for name, value in own.items()), f"PYTHONPATH={REPOSITORY}"]
         self._program = [*self._network.attach(address), *user, "env", "-i", "-C/", *variables, sys.executable, "-m"]

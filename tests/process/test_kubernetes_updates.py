@@ -111,10 +111,9 @@ def test_an_update_never_stops_a_pod_while_another_is_unready(plane: ControlPlan
     plane.apply(manifest)
     assert plane.images() == dict.fromkeys(NAMES, old)
 
-    (script,) = re.findall(r"```sh\n(for pod in .*?)```", (REPOSITORY / "docs/INSTALLATION.md").read_text(), re.DOTALL)
+    (script,) = re.findall(r"```sh\n(NAMESPACE=.*?)```", (REPOSITORY / "docs/INSTALLATION.md").read_text(), re.DOTALL)
     log = tmp_path / "update.log"
-    environment = {**plane.environment, "NAMESPACE": "default"}
-    with process(["sh", "-c", script], log, environment) as update:
+    with process(["sh", "-c", script], log, plane.environment) as update:
         wait_for(lambda: "disruption budget" in log.read_text() or None, "a refusal", seconds_max=SECONDS_MAX)
         assert plane.images() == dict.fromkeys(NAMES, old)
         plane.report("trioetcd-0", image=old, is_ready=True)
@@ -123,3 +122,14 @@ def test_an_update_never_stops_a_pod_while_another_is_unready(plane: ControlPlan
             assert [plane.images()[lower] for lower in NAMES[:number]] == [old] * number
             plane.report(name, image=new, is_ready=True)
         assert update.wait(SECONDS_MAX) == 0
+
+
+def test_the_last_two_pods_can_start_before_the_first(plane: ControlPlane) -> None:
+    """docs/RECOVERY.md needs that after a restore of all volumes, if `trioetcd-2` is the newest."""
+    manifest = MANIFEST.read_text()
+    plane.apply(manifest.replace("replicas: 3", "replicas: 2\n  ordinals: {start: 1}"))
+    assert list(plane.images()) == NAMES[1:]
+    first = [pod["metadata"]["uid"] for pod in plane.get(PODS)["items"]]
+    plane.apply(manifest)
+    assert list(plane.images()) == NAMES
+    assert [pod["metadata"]["uid"] for pod in plane.get(PODS)["items"]][1:] == first
