@@ -14,12 +14,12 @@ NO_STANDBY_SERVICE: Final = "etcd cannot be a standby, nor can trioetcd before 0
 _HALF_BITS: Final = 32
 
 
-def draw_cluster_fence_id(cluster_id: int, random: Random) -> int:
+def draw_cluster_fence_id(cluster_id: int, source: Random) -> int:
     """Return a fence ID of the kind that releases up to 0.5.0 used: half of the cluster ID, and a random number.
 
     A standby still needs this kind while it has no origin, because a member runs 0.4.0 or earlier.
     """
-    return cluster_id >> _HALF_BITS << _HALF_BITS | random.getrandbits(_HALF_BITS) | 1
+    return cluster_id >> _HALF_BITS << _HALF_BITS | source.getrandbits(_HALF_BITS) | 1
 
 
 def is_cluster_fence(fence_id: int, cluster_id: int) -> bool:
