@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 import trio
+import trio.testing
 
 from tests.frontend.fakes import HEADER, FakeMember, put_event
 from trioetcd.api import json_codec, proto_codec
@@ -14,7 +15,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import RPCS
 from trioetcd.frontend.pump import StreamRpc
-from trioetcd.frontend.stream_encoding import is_large, json_line, prepare_json_line, prepare_protobuf, protobuf
+from trioetcd.frontend.stream_encoding import is_large, json_line, json_parts, protobuf, protobuf_parts
 from trioetcd.node.calls import ANYONE
 from trioetcd.node.methods import WatchMessage
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
@@ -88,11 +89,13 @@ async def test_a_streaming_rpc_sends_responses_and_errors_over_a_fake_transport(
     assert calls.started_count == 3
 
 
-async def test_a_large_watch_response_can_be_pre_encoded_as_json_and_protobuf() -> None:
-    events = tuple(SharedEvent(m.KeyValue(b"%d" % number, 0, 5), None) for number in range(2500))
-    message = WatchMessage(m.ResponseHeader(revision=5), WatchDelivery(1, 5, events=events))
+@pytest.mark.parametrize("prev_kv", [False, True])
+async def test_a_large_watch_response_is_encoded_in_slices_to_the_same_bytes(prev_kv: bool) -> None:
+    events = tuple(SharedEvent(m.KeyValue(b"%d" % number, 0, 5), m.KeyValue(b"old")) for number in range(2500))
+    message = WatchMessage(m.ResponseHeader(revision=5), WatchDelivery(1, 5, events=events, prev_kv=prev_kv))
     assert is_large(message)
-    await prepare_json_line(message)
-    await prepare_protobuf(message)
-    assert all(event.json and event.protobuf for event in events)
+    for encode, whole in ((json_parts, json_line(message).removesuffix(b"\n")), (protobuf_parts, protobuf(message))):
+        with trio.testing.assert_checkpoints():
+            size, parts = await encode(message)
+        assert (size, b"".join(parts)) == (len(whole), whole)
     assert json_line(message).count(b'"mod_revision":"5"') == 2500

@@ -48,7 +48,7 @@ async def test_a_close_frame_is_echoed_with_its_code(payload: bytes) -> None:
     assert await read(frame(0x88, payload)) == ([], frame(0x88, payload[:2], mask=b""), True)
 
 
-@pytest.mark.parametrize("size", [3, 126, 1 << 16])
+@pytest.mark.parametrize("size", [3, 125, 126, (1 << 16) - 1, 1 << 16])
 async def test_an_outgoing_line_is_sent_as_one_text_frame_without_the_newline(size: int) -> None:
     client, server = memory_stream_pair()
     await WebSocketLines(server, message_bytes_max=100).send_line(b"x" * size + b"\n")

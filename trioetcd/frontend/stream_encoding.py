@@ -1,52 +1,36 @@
-"""Encodes stream responses. An event shared by many watchers is encoded once per wire format."""
+"""Encodes stream responses. An event shared by many watchers is encoded once per wire format.
+
+A response that is returned as `Parts` refers to those encodings instead of copying them.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
 from typing import Final, TypeGuard
 
 from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
+from trioetcd.net.sockets.pieces import PIECE_BYTES, Parts
 from trioetcd.node.methods import WatchMessage
-from trioetcd.slicing.scheduling import next_slice
-from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
+from trioetcd.slicing import Slices, Unfinished, first_slice
+from trioetcd.slicing.scheduling import run_slices
+from trioetcd.storage.mvcc.watch_delivery import SharedEvent
 
 _EVENTS_PER_SLICE: Final = 1_000
 _BYTES_PER_SLICE: Final = 2 << 20
-
-
-async def prepare_json_line(response: WatchMessage) -> None:
-    """Pre-encode a large message's events for `json_line` without blocking the event loop."""
-    await _encode_events(response.delivery, _json_event_with_prev if response.delivery.prev_kv else _json_event)
-
-
-async def prepare_protobuf(response: WatchMessage) -> None:
-    """Pre-encode a large message's events for `protobuf` without blocking the event loop."""
-    await _encode_events(response.delivery, _proto_event_with_prev if response.delivery.prev_kv else _proto_event)
+_GAP: Final = b"\0"
+"""Marks the place of the events in a JSON response. JSON has no such byte."""
 
 
 def is_large(response: object) -> TypeGuard[WatchMessage]:
-    """Return True if encoding the response in one slice would block the event loop."""
+    """Return True if the response is too large to copy for each watcher, and must be encoded as `Parts`."""
     if not isinstance(response, WatchMessage):
         return False
-    count = len(response.delivery.events)
-    return count > 1 and (count > _EVENTS_PER_SLICE or response.delivery.size_bytes > _BYTES_PER_SLICE)
-
-
-async def _encode_events(delivery: WatchDelivery, encode: Callable[[SharedEvent], bytes]) -> None:
-    """Encode the events in batches, yielding between them. Each event caches its encoding."""
-
-    def slices() -> Iterator[bool]:
-        left_events, left_bytes = _EVENTS_PER_SLICE, _BYTES_PER_SLICE
-        for shared in delivery.events:
-            left_events, left_bytes = left_events - 1, left_bytes - len(encode(shared))
-            if left_events <= 0 or left_bytes <= 0:
-                left_events, left_bytes = _EVENTS_PER_SLICE, _BYTES_PER_SLICE
-                yield True
-
-    remaining = slices()
-    while await next_slice(remaining):
-        continue
+    events = response.delivery.events
+    if len(events) > 1:
+        return response.delivery.size_bytes > PIECE_BYTES
+    return events != () and events[0].size_bytes > PIECE_BYTES
 
 
 def json_line(response: object) -> bytes:
@@ -54,8 +38,50 @@ def json_line(response: object) -> bytes:
     if not isinstance(response, WatchMessage):
         return json_codec.encode_stream_result(json_codec.encode(response))
     event = _json_event_with_prev if response.delivery.prev_kv else _json_event
-    events = [event(shared) for shared in response.delivery.events]
+    return _json_line(response, [event(shared) for shared in response.delivery.events])
+
+
+def _json_line(response: WatchMessage, events: Sequence[bytes]) -> bytes:
     return json_codec.encode_stream_result(json_codec.encode_watch_response(_without_events(response), events))
+
+
+async def json_parts(response: WatchMessage) -> Parts:
+    """Like `json_line`, for a large response, and without the newline."""
+    events = response.delivery.events
+    event = _json_event_with_prev if response.delivery.prev_kv else _json_event
+    start, end = _json_line(response, [_GAP]).removesuffix(b"\n").split(_GAP)
+
+    def parts() -> Iterator[bytes]:
+        for number, shared in enumerate(events):
+            yield b"," if number else start
+            yield event(shared)
+        yield end
+
+    return Parts(len(start) + await _encode_events(events, event) + len(events) - 1 + len(end), parts())
+
+
+async def protobuf_parts(response: WatchMessage) -> Parts:
+    """Like `protobuf`, for a large response."""
+    events, start = response.delivery.events, proto_codec.encode_watch_response(_without_events(response), ())
+    event = _proto_event_with_prev if response.delivery.prev_kv else _proto_event
+    return Parts(len(start) + await _encode_events(events, event), chain((start,), map(event, events)))
+
+
+async def _encode_events(events: Sequence[SharedEvent], encode: Callable[[SharedEvent], bytes]) -> int:
+    """Encode the events in slices, and return their total size. Each event caches its encoding."""
+
+    def slices() -> Slices[int]:
+        size = slice_events = slice_start = 0
+        for shared in events:
+            if slice_events >= _EVENTS_PER_SLICE or size - slice_start >= _BYTES_PER_SLICE:
+                slice_events, slice_start = 0, size
+                yield
+            slice_events += 1
+            size += len(encode(shared))
+        return size
+
+    size = first_slice(slices())
+    return await run_slices(size.slices) if isinstance(size, Unfinished) else size
 
 
 def protobuf(response: object) -> bytes:

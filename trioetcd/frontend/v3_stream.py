@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable
+from itertools import chain
 from typing import Any, Protocol
 
 from trioetcd.api.errors import ApiError, Code
@@ -33,11 +34,12 @@ from trioetcd.frontend.metadata import TRACEPARENT, call_context, checked_timeou
 from trioetcd.frontend.pump import StreamRpc
 from trioetcd.frontend.response_headers import GRPC_JSON, Cors, Head
 from trioetcd.frontend.stream_calls import has_one_response_per_request
-from trioetcd.frontend.stream_encoding import is_large, json_line, prepare_json_line
+from trioetcd.frontend.stream_encoding import is_large, json_line, json_parts
 from trioetcd.frontend.unary_calls import UnaryCall, UnaryRpc
 from trioetcd.frontend.v3_http import ErrorHeaders, HttpCall
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http11 import BadBody, ClientGone, Headers, Request, ServerConnection
+from trioetcd.net.sockets.pieces import Parts
 from trioetcd.node.calls import CallContext
 
 
@@ -54,6 +56,10 @@ class LineWire(Protocol):
 
     async def send_line(self, line: bytes) -> None:
         """Send one response as a single chunk or frame."""
+        ...
+
+    async def send_long_line(self, line: Parts) -> None:
+        """Like `send_line`, without joining the parts. They lack the newline."""
         ...
 
     async def refuse(self, error: ApiError) -> None:
@@ -86,6 +92,11 @@ class HttpLines:
         if not self._started:
             await self._start(self._head)
         await self._connection.send_chunk(line)
+
+    async def send_long_line(self, line: Parts) -> None:
+        if not self._started:
+            await self._start(self._head)
+        await self._connection.send_long_chunk(Parts(line.size + 1, chain(line.parts, (b"\n",))))
 
     async def refuse(self, error: ApiError) -> None:
         """Send the error in the unary format."""
@@ -161,13 +172,11 @@ class JsonWire:
         return False
 
     async def send(self, response: object) -> None:
-        if is_large(response):
-            await prepare_json_line(response)
-        line = json_line(response)
-        self._calls.sent_bytes += len(line)
+        line = await json_parts(response) if is_large(response) else json_line(response)
+        self._calls.sent_bytes += len(line) if isinstance(line, bytes) else line.size + 1
         self._calls.stream_messages_sent += 1
         self._is_sending = True
-        await self._lines.send_line(line)
+        await (self._lines.send_line(line) if isinstance(line, bytes) else self._lines.send_long_line(line))
         self._is_sending = False
 
     async def refuse(self, error: ApiError) -> None:

@@ -11,12 +11,13 @@ matches grpc-websocket-proxy, which etcd uses:
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
+from itertools import chain
 from typing import Final
 
 import trio
 from wsproto.connection import Connection, ConnectionState, ConnectionType
-from wsproto.events import CloseConnection, Event, Message, Ping, TextMessage
+from wsproto.events import CloseConnection, Event, Message, Ping
 from wsproto.frame_protocol import CloseReason
 from wsproto.utilities import generate_accept_token
 
@@ -26,6 +27,7 @@ from trioetcd.frontend.metadata import TRACEPARENT, with_trace
 from trioetcd.frontend.response_headers import TEXT, Cors, Head
 from trioetcd.hangups import serving_client
 from trioetcd.net.http11 import ClientGone, Headers, Request, ServerConnection
+from trioetcd.net.sockets.pieces import Parts, Piece, in_pieces, send_pieces
 from trioetcd.node.calls import CallContext
 
 _RECEIVE_BYTES: Final = 16_384
@@ -76,7 +78,16 @@ class WebSocketLines:
 
     async def send_line(self, line: bytes) -> None:
         """Send a line as one text frame."""
-        await self._send(TextMessage(line.rstrip(b"\n").decode()))
+        line = line.rstrip(b"\n")
+        await self._send_frame((_text_frame_head(len(line)) + line,))
+
+    async def send_long_line(self, line: Parts) -> None:
+        await self._send_frame(in_pieces(chain((_text_frame_head(line.size),), line.parts)))
+
+    async def _send_frame(self, pieces: Iterable[Piece]) -> None:
+        async with self._sending:
+            if self._protocol.state is ConnectionState.OPEN:
+                await send_pieces(pieces, self._stream.send_all)
 
     async def refuse(self, error: ApiError) -> None:
         """Send the error in the unary format."""
@@ -99,6 +110,13 @@ class WebSocketLines:
         async with self._sending:
             if self._protocol.state is ConnectionState.OPEN or isinstance(event, CloseConnection):
                 await self._stream.send_all(self._protocol.send(event))
+
+
+def _text_frame_head(size: int) -> bytes:
+    """Return the header of a text frame (RFC 6455, section 5.2). wsproto would make several copies of the payload."""
+    if size < 126:
+        return b"\x81" + size.to_bytes(1)
+    return b"\x81\x7e" + size.to_bytes(2) if size < 1 << 16 else b"\x81\x7f" + size.to_bytes(8)
 
 
 Serve = Callable[[WebSocketLines, CallContext], Awaitable[object]]

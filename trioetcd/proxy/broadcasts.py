@@ -22,7 +22,7 @@ from trioetcd.client.transport.grpc_watches import OpenMessages
 from trioetcd.node.calls import CallContext
 from trioetcd.parking import Signal
 from trioetcd.proxy.upstream import STREAM_ERRORS, Upstream, to_api_error
-from trioetcd.storage.mvcc.watch_delivery import SharedEvent
+from trioetcd.storage.mvcc.watch_delivery import EventPool, SharedEvent
 from trioetcd.storage.mvcc.watch_stream import INVALID_ID
 
 _ELECTION_SECONDS: Final = 2.0
@@ -103,8 +103,9 @@ class Broadcast:
 class Broadcaster:
     """Maintains the broadcasts of `sessions` on one stream, and resumes them on another member if it breaks."""
 
-    def __init__(self, upstream: Upstream, context: CallContext) -> None:
+    def __init__(self, upstream: Upstream, context: CallContext, pool: EventPool) -> None:
         self._upstream = upstream
+        self._pool = pool
         self._context = context
         self.scope = trio.CancelScope()
         self.sessions: dict[Subscriber, None] = {}
@@ -303,7 +304,7 @@ class Broadcaster:
         """Fan out events, or a progress notification if there are none."""
         if self._upstream.namespace is not None:
             self._upstream.namespace.strip(response)
-        events = tuple(SharedEvent(event.kv, event.prev_kv) for event in response.events if event.kv is not None)
+        events = tuple(self._pool.share(one.kv, one.prev_kv) for one in response.events if one.kv is not None)
         size_bytes = sum(event.size_bytes for event in events)
         broadcast.next_revision = (events[-1].mod_revision if events else header.revision) + 1
         self.responses_coalesced += broadcast.coalesced if events else 0

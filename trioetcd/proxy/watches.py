@@ -24,7 +24,7 @@ from trioetcd.node.methods import InlineSender, OpenWatch, WatchMessage
 from trioetcd.parking import Signal
 from trioetcd.proxy.broadcasts import Broadcaster, Topic, Watcher
 from trioetcd.proxy.upstream import Upstream
-from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery, split_delivery
+from trioetcd.storage.mvcc.watch_delivery import EventPool, SharedEvent, WatchDelivery, split_delivery
 from trioetcd.storage.mvcc.watch_stream import INVALID_ID
 
 _PENDING_REQUESTS_MAX: Final = 1_000
@@ -43,6 +43,7 @@ class Watches:
         self._nursery = nursery
         self._fragment_bytes_max = fragment_bytes_max
         self._broadcasters: dict[CallContext, Broadcaster] = {}
+        self._pool = EventPool()
         self._coalesced_by_closed = 0
 
     @asynccontextmanager
@@ -50,7 +51,7 @@ class Watches:
         key = CallContext(context.token, context.require_leader)
         broadcaster = self._broadcasters.get(key)
         if broadcaster is None:
-            broadcaster = self._broadcasters[key] = Broadcaster(self._upstream, key)
+            broadcaster = self._broadcasters[key] = Broadcaster(self._upstream, key, self._pool)
             self._nursery.start_soon(broadcaster.run)
         session = ProxiedWatch(broadcaster, self._fragment_bytes_max)
         broadcaster.sessions[session] = None

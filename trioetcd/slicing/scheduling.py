@@ -7,7 +7,7 @@ clients therefore wait for at most two slices.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
 from contextlib import closing
 from typing import Any, Final, TypeVar
 
@@ -31,12 +31,6 @@ async def next_slice(slices: Iterator[T]) -> T | None:
     """Return the next item, computed in its own event loop iteration, or None when exhausted."""
     async with _slice_lock():
         return next(slices, None)
-
-
-async def run_as_slice(function: Callable[[], None]) -> None:
-    """Run one slice-sized function in its own event loop iteration."""
-    async with _slice_lock():
-        function()
 
 
 async def run_slices(slices: Generator[Any, None, T], *, has_priority: bool = False) -> T:

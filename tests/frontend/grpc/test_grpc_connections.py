@@ -351,10 +351,11 @@ async def test_unread_watch_events_count_toward_the_response_memory_limit(
     member = FakeMember()
     async with serving(member) as server:
         idle, slow = await server.client(takes_data=False), await server.client(takes_data=False)
-        await idle.start(WATCHES, m.WatchRequest(create_request=m.WatchCreateRequest(key=b"k")))
+        for _ in range(3):  # each holds one piece of the event, and the window admits one
+            await idle.start(WATCHES, m.WatchRequest(create_request=m.WatchCreateRequest(key=b"k")))
         await trio.sleep(2)
-        [watch] = member.services.watch.sessions
-        watch.tell(WatchDelivery(0, 3, events=(put_event(b"k", bytes(200_000)),)))
+        for watch in member.services.watch.sessions:
+            watch.tell(WatchDelivery(0, 3, events=(put_event(b"k", bytes(200_000)),)))
         await trio.sleep(2)
         for _ in range(20):  # 5 kB each
             slow.prepare(RANGE, m.RangeRequest(key=b"k"), end=True)

@@ -93,6 +93,27 @@ async def test_flow_control_pauses_a_watcher_that_does_not_read(tcp: bool) -> No
         assert len(answer.data) == 65_535
 
 
+async def test_a_status_follows_only_a_complete_message(tcp: bool) -> None:
+    member = FakeMember()
+    async with serving(member, tcp=tcp) as server:
+        client = await server.client(takes_data=False)
+        watch = await client.start(WATCHES, creation(b"a"))
+        answer = client.answers[watch]
+        await client.until(lambda: answer.data)
+        member.services.watch.sessions[0].tell(WatchDelivery(0, 3, events=(put_event(b"a", bytes(500_000)),)))
+        await client.until(lambda: len(answer.data) == 65_535)
+        server.listener.stop(grace_seconds=60)
+        await client.until(lambda: client.goaways)
+        while not member.services.watch.sessions[0].closed:
+            await trio.lowlevel.checkpoint()
+        for stream_id in (None, watch):
+            client.h2.increment_flow_control_window(1 << 20, stream_id)
+        await client.flush()
+        await client.until(lambda: answer.has_ended)
+        assert answer.messages(m.WatchResponse)[1].events[0].kv.value == bytes(500_000)
+        assert answer.status == (14, "etcdserver: server stopped")
+
+
 async def fill_window(client: GrpcClient, watch: int, data: bytes) -> int:
     """Send `data` repeatedly, until the server grants no more credit or resets the stream. Return the bytes sent."""
     sent = 0

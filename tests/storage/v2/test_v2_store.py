@@ -187,3 +187,13 @@ def test_a_watcher_is_dropped_when_too_many_events_are_unread(machine: StateMach
     assert slow.is_over
     assert len(slow.events) == 10_000
     assert store.watchers == 0
+
+
+def test_a_watcher_is_dropped_when_its_unread_events_are_too_large(machine: StateMachine, monkeypatch) -> None:
+    monkeypatch.setattr("trioetcd.storage.v2.watchers.WAITING_BYTES_MAX", 10_000)
+    slow, fast = (machine.v2.watch(b"/1", recursive=True, stream=True, since=0, wake=lambda: None) for _ in range(2))
+    for _ in range(20):
+        do(machine, put("/a", "v" * 1_000))
+        fast.take()
+    assert (slow.is_over, len(slow.events)) == (True, 6)
+    assert (fast.is_over, fast.waiting_bytes) == (False, 0)

@@ -31,6 +31,10 @@ class Output(Protocol):
         """Send pending output in the next event loop iteration, so that more can accumulate."""
         ...
 
+    async def send_now(self) -> None:
+        """Send pending output, and wait if the client is not reading it. This may not be a checkpoint."""
+        ...
+
     async def wait_sent(self) -> None:
         """Wait until all output is sent or the client disconnects."""
         ...
@@ -57,8 +61,11 @@ class InlineOutput:
             self._is_requested = True
             self._stream.gather(self)
 
-    def flush(self) -> bool:
-        """Send pending output without blocking. Return False if some remains."""
+    def flush(self, *, is_early: bool = False) -> bool:
+        """Send pending output without blocking. Return False if some remains.
+
+        With `is_early`, the requested flush is still to come.
+        """
         data = self._rest or self._connection.take_output()
         budget = _FLUSH_BYTES_MAX
         while data:
@@ -75,11 +82,16 @@ class InlineOutput:
                 self._rest, self.is_blocked = data, True
                 return False
         self._rest = b""
-        self._is_requested = self.is_blocked = False
+        self._is_requested, self.is_blocked = is_early, False
         if self._sent is not None:
             self._sent.set()
             self._sent = None
         return True
+
+    async def send_now(self) -> None:
+        self.flush_next_iteration()  # for whatever the socket does not take now
+        if self.is_blocked or not self.flush(is_early=True):
+            await self.wait_sent()
 
     async def finish_sending(self) -> None:
         """Send the remaining data, waiting while the socket's buffer is full."""
@@ -111,6 +123,10 @@ class TaskOutput:
 
     def flush_next_iteration(self) -> None:
         self._wanted.set()
+
+    async def send_now(self) -> None:
+        self._wanted.set()
+        await self.wait_sent()
 
     async def wait_sent(self) -> None:
         while self.is_blocked or self._connection.output:

@@ -289,6 +289,10 @@ class GrpcSession(Session, InlineReceiver):
         """True if the client is not reading fast enough."""
         return self._output.is_blocked
 
+    async def send_now(self) -> None:
+        """Like `flush` and `wait_sent`, but without waiting for the next event loop iteration."""
+        await self._output.send_now()
+
     async def wait_sent(self) -> None:
         """Wait until the output is no longer blocked."""
         if self._output.is_blocked:

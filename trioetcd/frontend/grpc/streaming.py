@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Final
+from itertools import chain
 
 import trio
 
@@ -14,27 +14,25 @@ from trioetcd.api.proto_codec import UNSLICED_BYTES_MAX, ProtoError, decode, dec
 from trioetcd.api.services import Rpc
 from trioetcd.frontend.errors import message_bytes_max
 from trioetcd.frontend.grpc.call_tasks import TaskCall
-from trioetcd.frontend.grpc.framing import PREFIX_BYTES, MessageReader, Packed, frame_message
+from trioetcd.frontend.grpc.framing import PREFIX_BYTES, MessageReader, Packed, frame_message, prefix
 from trioetcd.frontend.grpc.metadata import timeout_seconds
 from trioetcd.frontend.grpc.session import GrpcSession, Method
 from trioetcd.frontend.grpc.status import HEAD, OK, STOPPED, internal, trailers, trailers_only
 from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
 from trioetcd.frontend.pump import StreamRpc, Wire
-from trioetcd.frontend.stream_encoding import is_large, prepare_protobuf, protobuf
+from trioetcd.frontend.stream_encoding import is_large, protobuf, protobuf_parts
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http2 import Stream
 from trioetcd.net.sockets import pace
+from trioetcd.net.sockets.pieces import Parts, Piece, in_pieces, send_pieces
 from trioetcd.node.calls import CallContext
 from trioetcd.node.methods import WatchMessage
 from trioetcd.parking import Signal
-from trioetcd.slicing.scheduling import run_as_slice
-
-_KEPT_BYTES_MAX: Final = 1 << 20
 
 
 class ResponseEncoder:
-    """Encodes gRPC messages, reusing the last encoding when consecutive watchers get the same response."""
+    """Encodes small gRPC messages, reusing the last encoding when consecutive watchers get the same response."""
 
     def __init__(self) -> None:
         self._last: WatchMessage | None = None
@@ -52,8 +50,7 @@ class ResponseEncoder:
         ):
             return self._encoded
         encoded = frame_message(protobuf(response))
-        if len(encoded) <= _KEPT_BYTES_MAX:
-            self._last, self._encoded = response, encoded
+        self._last, self._encoded = response, encoded
         return encoded
 
 
@@ -97,8 +94,10 @@ class GrpcWire(TaskCall, Wire):
     """A `Wire` over one HTTP/2 stream.
 
     Flow-control credit is returned only as requests are consumed, and each response waits until the previous one is
-    sent. The windows therefore bound the memory used by a client that does not read.
+    sent. A large response is sent in pieces, so a client that does not read holds a copy of only one of them.
     """
+
+    _unsent_pieces: Iterable[Piece] = ()
 
     def __init__(
         self,
@@ -176,12 +175,26 @@ class GrpcWire(TaskCall, Wire):
     async def send(self, response: object) -> None:
         """Send a response and wait until it has been written."""
         if is_large(response):
-            await prepare_protobuf(response)
-            await run_as_slice(partial(self._send, response))
-        else:
-            self._send(response)
+            await self._send_large(await protobuf_parts(response))
+            return
+        self._send(response)
         await self.wait_drained(self._stream)
         await self._session.wait_sent()
+
+    async def _send_large(self, message: Parts) -> None:
+        self._calls.sent_bytes += message.size
+        self._calls.stream_messages_sent += 1
+        if not self._is_started:
+            self._is_started = True
+            self._session.connection.start(self._stream, HEAD)
+        self._unsent_pieces = in_pieces(chain((prefix(message.size),), message.parts))
+        await send_pieces(self._unsent_pieces, self._send_piece)
+
+    async def _send_piece(self, piece: Piece) -> None:
+        self._session.connection.send(self._stream, piece)
+        self._session.note_busy()
+        await self._session.send_now()
+        await self.wait_drained(self._stream)
 
     def send_nowait(self, response: object) -> bool:
         """Send a response unless it is large or the output is blocked. Return True if it was sent."""
@@ -211,6 +224,8 @@ class GrpcWire(TaskCall, Wire):
         """Close the stream with an error, as a trailers-only response if nothing has been sent yet."""
         connection = self._session.connection
         if self._is_started:
+            for piece in self._unsent_pieces:  # a status cannot follow half a message
+                connection.send(self._stream, piece)
             connection.end(self._stream, trailers(error))
         else:
             connection.refuse(self._stream, trailers_only(error))

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Final
+from weakref import WeakValueDictionary
 
 from trioetcd.api.json_codec.encoder import quote
 from trioetcd.storage.mvcc.sort_runs import sort_runs
@@ -35,6 +36,26 @@ def encode_event(event: Event) -> bytes:
     """Encode an event as one line of JSON."""
     before = "" if event.previous is None else f',"prevNode":{_info(event.previous)}'
     return f'{{"action":"{event.action}","node":{_info(event.node)}{before}}}\n'.encode()
+
+
+class EncodedEvent:
+    """An event's JSON, which all watchers share for as long as one of them is sending it."""
+
+    __slots__ = ("__weakref__", "_event", "json")
+
+    def __init__(self, event: Event) -> None:
+        self._event = event  # keeps its ID from being reused
+        self.json = encode_event(event)
+
+
+class EncodedEvents:
+    """Finds the encoding that another watcher is already sending."""
+
+    def __init__(self) -> None:
+        self._by_id: WeakValueDictionary[int, EncodedEvent] = WeakValueDictionary()
+
+    def of(self, event: Event) -> EncodedEvent:
+        return self._by_id.get(id(event)) or self._by_id.setdefault(id(event), EncodedEvent(event))
 
 
 def encode_action(event: Event) -> bytes:

@@ -7,10 +7,11 @@ from typing import Final, NamedTuple
 
 from trioetcd.frontend.paths import decode_path
 from trioetcd.frontend.response_headers import JSON
-from trioetcd.frontend.v2.encoding import NodeEncoder, encode_action, encode_event
+from trioetcd.frontend.v2.encoding import EncodedEvents, NodeEncoder, encode_action, encode_event
 from trioetcd.frontend.v2.forms import Parameters, has_form
 from trioetcd.frontend.v2.responses import Responder, read_body
 from trioetcd.net.http11 import HeaderList, Request, ServerConnection
+from trioetcd.net.sockets.pieces import Parts
 from trioetcd.node.calls import CallContext
 from trioetcd.node.v2.auth import Caller
 from trioetcd.node.v2.services import V2Services
@@ -93,6 +94,7 @@ class KeysHandler:
         self._auth = services.auth
         self._responder = responder
         self._position = services.position
+        self._encoded = EncodedEvents()
 
     async def handle(self, connection: ServerConnection, request: Request, context: CallContext) -> None:
         try:
@@ -183,7 +185,8 @@ class KeysHandler:
             await connection.start_stream_prepared(self._responder.head(request, 200, self._fields(index)))
             await connection.send_head()
             while (event := await waiting.next_event()) is not None:
-                await connection.send_chunk(encode_event(event))
+                encoded = self._encoded.of(event)
+                await connection.send_long_chunk(Parts(len(encoded.json), (encoded.json,)))
                 if not parsed.stream:
                     break
             await connection.end_stream()

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from itertools import chain
+
 import trio
 
 from trioetcd.net.http11.responses import LAST_CHUNK, DateField
 from trioetcd.net.sockets import InlineStream
+from trioetcd.net.sockets.pieces import Parts, Piece, in_pieces, send_pieces
 
 
 class Outgoing:
@@ -33,11 +36,16 @@ class Outgoing:
         head, self._pending_head = self._pending_head, b""
         await self.send(head + (b"%x\r\n%b\r\n" % (len(data), data) if self._chunked else data))
 
+    async def send_long_chunk(self, chunk: Parts) -> None:
+        head, self._pending_head = self._pending_head, b""
+        start, end = (b"%x\r\n" % chunk.size, b"\r\n") if self._chunked else (b"", b"")
+        await send_pieces(in_pieces(chain((head, start), chunk.parts, (end,))), self.send)
+
     async def end_stream(self) -> None:
         head, self._pending_head = self._pending_head, b""
         await self.send_last(head + LAST_CHUNK if self._chunked else head)
 
-    async def send(self, data: bytes) -> None:
+    async def send(self, data: Piece) -> None:
         """Send immediately, blocking only if the socket's buffer is full."""
         sent = 0 if self._inline_stream is None else self._inline_stream.send_nowait(data)
         if sent < len(data):

@@ -34,6 +34,7 @@ from trioetcd.net.http11.request_reader import RequestReader
 from trioetcd.net.http11.responses import CONTINUE, ONE_CHUNK, DateField, bad_request, prepare_head
 from trioetcd.net.http11.states import TRANSITIONS, Event, Phase, State
 from trioetcd.net.sockets import InlineStream, has_hung_up
+from trioetcd.net.sockets.pieces import Parts
 
 _LINGER_SECONDS: Final = 0.5
 """How long a client that is still sending has to read its response before the connection is reset (as in Go)."""
@@ -325,6 +326,11 @@ class ServerConnection:
         """Send non-empty `data` as one chunk in one write."""
         assert data, "an empty chunk would end the response: use end_stream"
         await self._outgoing.send_chunk(data)
+
+    async def send_long_chunk(self, chunk: Parts) -> None:
+        """Like `send_chunk`, but copy only one piece of the chunk at a time."""
+        assert chunk.size, "an empty chunk would end the response: use end_stream"
+        await self._outgoing.send_long_chunk(chunk)
 
     async def end_stream(self) -> None:
         request = self._current_request()

@@ -100,7 +100,7 @@ class Responses:
         if not stream.is_closed:
             self._send_block(stream, head, flags=0)
 
-    def send(self, stream: Stream, data: bytes) -> None:
+    def send(self, stream: Stream, data: bytes | memoryview) -> None:
         """Send data, buffering any that exceeds the flow-control windows."""
         if stream.is_closed or not data:
             return

@@ -21,6 +21,7 @@ from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 from trioetcd.storage.v2.events import Event
 from trioetcd.storage.v2.request import V2Request
 from trioetcd.storage.v2.store import V2Store
+from trioetcd.storage.v2.watchers import Watcher
 
 _WAKE_BATCH_SIZE: Final = 50
 """Maximum watchers woken per event loop iteration."""
@@ -93,7 +94,7 @@ class V2Keys:
 
         store = self.store
         watcher = store.watch(path, recursive=recursive, stream=stream, since=since, wake=wake)
-        waiting = Waiting(signal, watcher.events, lambda: watcher.is_over)
+        waiting = Waiting(signal, watcher)
         try:
             yield waiting
         finally:
@@ -113,18 +114,17 @@ class V2Keys:
 class Waiting:
     """The event stream of one v2 watch."""
 
-    def __init__(self, signal: Signal, events: deque[Event], is_over: Callable[[], bool]) -> None:
+    def __init__(self, signal: Signal, watcher: Watcher) -> None:
         self._signal = signal
-        self._events = events
-        self._is_over = is_over
+        self._watcher = watcher
 
     async def next_event(self) -> Event | None:
         """Wait for the next event. Return None if the server has closed the watch."""
-        while not self._events:
-            if self._is_over():
+        while not self._watcher.events:
+            if self._watcher.is_over:
                 return None
             await self._signal.wait()
-        return self._events.popleft()
+        return self._watcher.take()
 
 
 def _internal(error: ApiError) -> V2Error:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from operator import attrgetter
 from typing import Final, NamedTuple
+from weakref import WeakValueDictionary
 
 from trioetcd.api import messages as m
 
@@ -18,18 +19,21 @@ MESSAGE_BYTES_MAX: Final = 4 << 20
 _ENCODING_BYTES_MAX: Final = 128
 """An upper bound on the tags, lengths and numbers that protobuf adds to one event, or to a response."""
 _SIZE_BYTES: Final[Callable[[SharedEvent], int]] = attrgetter("size_bytes")
+POOLED_BYTES_MIN: Final = 16 << 10
+"""Smaller values are not worth a lookup in the `EventPool`. The limit on a stream's queue bounds their copies."""
 _PUT: Final = int(m.EventType.PUT)
 _DELETE: Final = int(m.EventType.DELETE)
 
 
 class SharedEvent:
-    """A change to one key. Immutable once queued, except that front ends fill in its encodings on first use.
+    """A change to one key. Once it is queued, only its encodings and a missing `prev_kv` are filled in.
 
     `prev_kv` is loaded only if a watcher requested it. It is None if the key was just created or its previous version
     was compacted.
     """
 
     __slots__ = (
+        "__weakref__",
         "json",
         "json_with_prev",
         "kv",
@@ -51,7 +55,7 @@ class SharedEvent:
             self.set_previous(prev_kv)
 
     def set_previous(self, prev_kv: m.KeyValue | None) -> int:
-        """Add the previous version before the event is queued, and return the size of its value."""
+        """Add the previous version, and return the size of its value."""
         if prev_kv is None:
             return 0
         self.prev_kv = prev_kv
@@ -69,6 +73,22 @@ class SharedEvent:
     def message(self, *, with_prev: bool) -> m.Event:
         """Return the API message, optionally including the previous version."""
         return m.Event(self.type, self.kv, self.prev_kv if with_prev else None)
+
+
+class EventPool:
+    """The large events that are still queued somewhere, so that watchers that catch up separately share them too."""
+
+    def __init__(self) -> None:
+        self._events: WeakValueDictionary[tuple[int, bytes], SharedEvent] = WeakValueDictionary()
+
+    def share(self, kv: m.KeyValue, prev_kv: m.KeyValue | None = None) -> SharedEvent:
+        """Return an event for this change. It may have a previous version even if `prev_kv` is None."""
+        if len(kv.value) < POOLED_BYTES_MIN:
+            return SharedEvent(kv, prev_kv)
+        event = self._events.get((kv.mod_revision, kv.key))
+        if event is None or event.kv != kv or prev_kv not in (None, event.prev_kv):  # a restore reuses revisions
+            event = self._events[kv.mod_revision, kv.key] = SharedEvent(kv, prev_kv)
+        return event
 
 
 class WatchDelivery(NamedTuple):

@@ -35,7 +35,7 @@ from trioetcd.storage.mvcc.deletion import PendingDeletion
 from trioetcd.storage.mvcc.records import HEAD_BYTES, read_head
 from trioetcd.storage.mvcc.revision import MAIN_IN_RECORD_KEY, main_of
 from trioetcd.storage.mvcc.versions import Change, Versions
-from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
+from trioetcd.storage.mvcc.watch_delivery import POOLED_BYTES_MIN, EventPool, SharedEvent, WatchDelivery
 from trioetcd.storage.mvcc.watcher import Receiver, Watcher, WatcherSet
 
 INVALID_ID: Final = -1
@@ -50,8 +50,8 @@ _CHANGES_PER_REPLAY: Final = 1_000
 _BYTES_PER_REPLAY: Final = 10 << 20
 _PREFERRED_BYTES: Final = 1 << 20
 _FEW_EVENTS: Final = 32
-"""A replay ends early once its events reach both this size and this number, because sending makes several
-copies of it. A few large values are still delivered together, as they are by etcd."""
+"""A replay ends early once its events reach both this size and this number, which keeps the queues short.
+A few large values are still delivered together, as they are by etcd."""
 _CHANGES_PER_SLICE: Final = 500
 _BYTES_PER_SLICE: Final = 4 << 20
 
@@ -86,6 +86,7 @@ class WatchHub(HistoryReader):
         self._synced = WatcherSet()
         self._unsynced: dict[Watcher, int] = {}  # in line, each with the store's revision when it joined
         self._keeping_up: dict[Watcher, None] = {}  # unsynced watchers whose clients keep up
+        self._pool = EventPool()
         self._replays = 0  # since the last time that no watcher was ready
         self._progress_requested: dict[Receiver, None] = {}
         self.events_sent = 0  # total dequeued for sending since startup
@@ -258,7 +259,7 @@ class WatchHub(HistoryReader):
             return False
         first = ready[0].next_revision
         replay, newest = _Replay(ready, self._previous_in_store), self._store.written_revision
-        last = (yield from replay.read(self._store.records(max(first, 0), newest), limit)) or newest
+        last = (yield from replay.read(self._store.records(max(first, 0), newest), limit, self._pool)) or newest
         self._deliver(replay)
         for watcher in ready:
             if watcher not in self._unsynced:
@@ -383,7 +384,9 @@ class _Replay:
         self.stops: dict[Receiver, int] = {}  # the first revision that does not fit into a stream's queue
         self.oversized: dict[Watcher, int] = {}  # the revision that exceeded PREVIOUS_BYTES_MAX
 
-    def read(self, records: Iterable[tuple[bytes, bytes]], limit: int) -> Generator[None, None, int | None]:
+    def read(
+        self, records: Iterable[tuple[bytes, bytes]], limit: int, pool: EventPool
+    ) -> Generator[None, None, int | None]:
         """Read whole revisions, up to about `limit` records. Return the last revision read, or None if none remain."""
         read_bytes = slice_bytes = 0
         watchers_of = self._watchers.of
@@ -397,9 +400,10 @@ class _Replay:
             create, mod, version, lease, key_bytes = read_head(record)
             value_at = HEAD_BYTES + key_bytes
             if watchers := watchers_of(key := record[HEAD_BYTES:value_at]):
-                loaded_bytes = self._add(m.KeyValue(key, create, mod, version, record[value_at:], lease), watchers)
-                self._previous_bytes += loaded_bytes
-                slice_bytes += loaded_bytes
+                kv = m.KeyValue(key, create, mod, version, record[value_at:], lease)
+                if loaded_bytes := self._add(kv, watchers, pool):
+                    self._previous_bytes += loaded_bytes
+                    slice_bytes += loaded_bytes
             read_bytes += (record_bytes := len(record))
             slice_bytes += record_bytes
             if not number % _CHANGES_PER_SLICE or slice_bytes >= _BYTES_PER_SLICE:
@@ -407,7 +411,7 @@ class _Replay:
                 yield
         return None
 
-    def _add(self, kv: m.KeyValue, watchers: list[Watcher]) -> int:
+    def _add(self, kv: m.KeyValue, watchers: list[Watcher], pool: EventPool) -> int:
         """Add a change to the matching watchers' events, and return the size of any previous value that was loaded."""
         revision, loaded_bytes = kv.mod_revision, 0
         shared: SharedEvent | None = None
@@ -416,7 +420,7 @@ class _Replay:
             if not watcher.next_revision <= revision < self.stops.get(stream, revision + 1) or not watcher.wants(kv):
                 continue
             if shared is None:
-                shared = SharedEvent(kv)
+                shared = SharedEvent(kv) if len(kv.value) < POOLED_BYTES_MIN else pool.share(kv)
             if watcher.prev_kv and shared.prev_kv is None and kv.create_revision != revision:
                 if self._previous_bytes > PREVIOUS_BYTES_MAX:
                     self._abandon(watcher)

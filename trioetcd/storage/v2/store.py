@@ -295,7 +295,7 @@ class V2Store(Component):
         if event is None:
             self._watchers.add(watcher)
         else:
-            watcher.events.append(event)
+            watcher.push(event)
         return watcher
 
     def end_watch(self, watcher: Watcher) -> None:

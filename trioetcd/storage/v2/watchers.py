@@ -16,6 +16,8 @@ from trioetcd.storage.v2.events import Event
 
 WAITING_EVENTS_MAX: Final = 10_000
 """A stream is closed beyond this many unread events. etcd allows 100, but does not apply requests in batches."""
+WAITING_BYTES_MAX: Final = 64 << 20
+"""A stream is also closed beyond this size of unread events."""
 
 
 class Watcher:
@@ -24,7 +26,7 @@ class Watcher:
     Unless `stream` is true, the watcher receives only one event.
     """
 
-    __slots__ = ("events", "is_over", "path", "recursive", "since", "stream", "wake")
+    __slots__ = ("events", "is_over", "path", "recursive", "since", "stream", "waiting_bytes", "wake")
 
     def __init__(self, path: bytes, *, recursive: bool, stream: bool, since: int, wake: Callable[[], None]) -> None:
         self.path = path
@@ -33,7 +35,22 @@ class Watcher:
         self.since = since
         self.wake = wake
         self.events: deque[Event] = deque()
+        self.waiting_bytes = 0
         self.is_over = False
+
+    def push(self, event: Event) -> None:
+        self.events.append(event)
+        self.waiting_bytes += _size_bytes(event)
+
+    def take(self) -> Event:
+        event = self.events.popleft()
+        self.waiting_bytes -= _size_bytes(event)
+        return event
+
+
+def _size_bytes(event: Event) -> int:
+    size = len(event.node.key) + len(event.node.value or b"")
+    return size if event.previous is None else size + len(event.previous.value or b"")
 
 
 class Watchers:
@@ -87,10 +104,10 @@ class Watchers:
                 self._deliver(watcher, event)
 
     def _deliver(self, watcher: Watcher, event: Event) -> None:
-        if len(watcher.events) == WAITING_EVENTS_MAX:
+        if len(watcher.events) == WAITING_EVENTS_MAX or watcher.waiting_bytes >= WAITING_BYTES_MAX:
             watcher.is_over = True
         else:
-            watcher.events.append(event)
+            watcher.push(event)
         if watcher.is_over or not watcher.stream:
             self.drop(watcher)
         watcher.wake()
