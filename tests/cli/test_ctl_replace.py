@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import ssl
 from contextlib import suppress
@@ -23,7 +24,10 @@ from trioetcd.cli.ctl.settings import Settings
 from trioetcd.client import Client, ProtocolError, Tls
 from trioetcd.client.errors import error_of
 from trioetcd.config import InitialMember, parse_url
+from trioetcd.join.replace import replace_member as replace_with
 from trioetcd.testing.cluster import MemoryCluster
+
+CLUSTER_ID = 7
 
 
 @pytest.mark.parametrize("is_promoted", [False, True])
@@ -91,18 +95,106 @@ async def test_member_replace_can_be_rerun_after_the_new_member_has_taken_the_ol
         await assert_is_voter(cluster, new)
 
 
+@pytest.mark.parametrize("delay_seconds", [0, 0.003, 1])
+@pytest.mark.parametrize("is_same_member", [True, False])
+async def test_two_overlapping_runs_both_succeed(autojump_clock, delay_seconds, is_same_member):
+    async with MemoryCluster(3, disk_seconds=0.002) as cluster:
+        await write_witness(cluster)
+        leader = cluster.leader()
+        old, other = cluster.others(leader)
+        await old.stop()
+        old.wipe()
+        await trio.sleep(10)
+        other.wall_offset_seconds = 5  # the new member's ID depends on the time
+
+        async def is_down(_):
+            return False
+
+        async def run(through):
+            options = {"is_running": is_down, "request_start": lambda *_: None, "report": lambda _: None}
+            await replace_with(through.client, old.name, [peer_url(old)], **options)
+
+        with trio.fail_after(120):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(run, leader)
+                await trio.sleep(delay_seconds)
+                nursery.start_soon(run, leader if is_same_member else other)
+                await cluster.wait_for(lambda: leader.parts.machine.applied.conf_state.learners, "the learner")
+                await old.start()
+        await assert_is_voter(cluster, old)
+
+
+async def test_a_run_that_was_interrupted_after_the_removal_is_finished_as_advised(autojump_clock):
+    async with MemoryCluster(3) as cluster:
+        await write_witness(cluster)
+        leader = cluster.leader()
+        old = cluster.others(leader)[0]
+        await old.stop()
+        old.wipe()
+        await trio.sleep(10)
+        await leader.client.call(m.MemberRemoveRequest(ID=old.id))
+        with pytest.RaisesGroup(Refusal) as refused:
+            await run_replace(cluster, leader, old.name, peer_url(old))
+        (error,) = refused.value.exceptions
+        (url,) = re.findall(r"`trioetcd member add \S+ --learner --peer-urls (\S+)`, and repeat", str(error))
+        await leader.client.call(m.MemberAddRequest(peerURLs=[url], isLearner=True))
+        await run_replace(cluster, leader, old.name, url, old)
+        await assert_is_voter(cluster, old)
+
+
+async def test_a_run_ends_when_the_learner_that_it_waits_for_is_removed(autojump_clock):
+    async def remove_learner():
+        (learner,) = await cluster.wait_for(lambda: leader.parts.machine.applied.conf_state.learners, "the learner")
+        await leader.client.call(m.MemberRemoveRequest(ID=learner))
+
+    async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
+        leader = cluster.leader()
+        nursery.start_soon(remove_learner)
+        with pytest.RaisesGroup(pytest.RaisesExc(Refusal, match="was removed from the cluster before")):
+            await run_replace(cluster, leader, cluster.others(leader)[0].name, "http://10.0.1.1:2380")
+
+
+@pytest.mark.parametrize("url", ["HTTP://127.0.0.1:1", "http://localhost:1", " http://127.0.0.1:1"])
+async def test_another_spelling_of_a_running_members_peer_url_is_refused(autojump_clock, monkeypatch, url):
+    monkeypatch.setattr(Client, "status", AsyncMock(return_value=status_of(1)))
+    with pytest.raises(Refusal, match="is still running"):
+        await replace_in_place(["http://127.0.0.1:1"], peer_url=url)
+
+
+def status_of(member_id: int, cluster_id: int = CLUSTER_ID) -> m.StatusResponse:
+    return m.StatusResponse(header=m.ResponseHeader(cluster_id=cluster_id, member_id=member_id))
+
+
+async def test_a_member_is_down_if_another_cluster_has_taken_its_client_url(autojump_clock, monkeypatch):
+    monkeypatch.setattr(Client, "status", AsyncMock(return_value=status_of(1, cluster_id=99)))
+    with pytest.raises(Removed):
+        await replace_in_place(["http://127.0.0.1:1"])
+
+
+async def test_a_response_of_another_member_proves_nothing(autojump_clock, monkeypatch, capsys):
+    """Members share a client URL behind a load balancer, or if they all advertise 127.0.0.1."""
+    monkeypatch.setattr(Client, "status", AsyncMock(return_value=status_of(2)))
+    with pytest.raises(Refusal):
+        await replace_in_place(["http://127.0.0.1:1"])
+    assert re.search(r"member 2 responds at .* If old is down, run `trioetcd member remove 1`", capsys.readouterr().out)
+
+
 class Removed(Exception):
     """The command has requested the removal of the old member."""
 
 
-async def replace_in_place(client_urls: list[str], *, tls: Tls | None = None, credentials=None) -> None:
+async def replace_in_place(
+    client_urls: list[str], *, tls: Tls | None = None, credentials=None, peer_url: str = "http://127.0.0.1:1"
+) -> None:
     """Replace a member at its own peer URL, which discards its data and is allowed only if it is down."""
     old = m.Member(ID=1, name="old", peerURLs=["http://127.0.0.1:1"], clientURLs=client_urls)
 
     async def call(request: object) -> m.MemberListResponse:
         if isinstance(request, m.MemberRemoveRequest):
             raise Removed
-        return m.MemberListResponse(members=[old, m.Member(ID=2, name="other")])
+        if isinstance(request, m.MemberAddRequest):
+            pytest.fail("a second member was added at the same address")
+        return m.MemberListResponse(m.ResponseHeader(CLUSTER_ID), [old, m.Member(ID=2, name="other")])
 
     settings = Settings(
         endpoints=(),
@@ -114,7 +206,7 @@ async def replace_in_place(client_urls: list[str], *, tls: Tls | None = None, cr
         tls=tls,
     )
     invocation = SimpleNamespace(client=SimpleNamespace(call=call), settings=settings)
-    await replace_member.replace(invocation, old.name, list(old.peerURLs))
+    await replace_member.replace(invocation, old.name, [peer_url])
 
 
 @pytest.mark.parametrize("credentials", [None, ("root", "password")])

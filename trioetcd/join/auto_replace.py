@@ -30,8 +30,18 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.client.errors import EtcdError, MemberNotFound, error_of
 from trioetcd.config import MemberConfig, StartRefused, how_to_replace
-from trioetcd.join.membership import RETRY_SECONDS, Added, ChangeRefused, Report, add_learner, list_members, promote
-from trioetcd.join.replace import is_at, remove_if_down
+from trioetcd.join.membership import (
+    RETRY_SECONDS,
+    Added,
+    ChangeRefused,
+    Report,
+    add_learner,
+    is_at,
+    list_members,
+    promote,
+)
+from trioetcd.join.probes import answering_probes
+from trioetcd.join.replace import remove_if_down
 from trioetcd.log import Logger, Throttle, null_logger
 from trioetcd.node.environment import Environment
 from trioetcd.node.service.cluster import ClusterService
@@ -70,7 +80,7 @@ async def replace_former_self(
     running, if the operator has removed it, or if no peer has the flag.
     """
     result: Joining | StartRefused | None = None
-    async with trio.open_nursery() as nursery:
+    async with answering_probes(config, environment), trio.open_nursery() as nursery:
         nursery.start_soon(cancel_at, stop, nursery.cancel_scope)
         try:
             result = await _replace(config, environment, cluster_id, members, former)
@@ -88,9 +98,9 @@ async def _replace(
     async with listening(environment.peer_network or environment.network, config.listen_peer_urls):
         pass  # a process that cannot take the former member's place must not remove it
     _require_usable_directory(config, environment)
-    urls = [str(url) for url in config.initial_advertise_peer_urls]
+    urls = _own_urls(config, former)
     report = _reporter(environment.log)
-    peers = _Peers(config, environment, cluster_id, members, report)
+    peers = _Peers(config, environment, cluster_id, members, own_urls=urls, report=report)
     report("this member has no data; asking the other members to replace it")
     try:
         current = await list_members(peers)
@@ -110,6 +120,14 @@ async def _replace(
         ) from error
     environment.log.warning("this member was replaced; rejoining the cluster", member_id=f"{added.member.ID:x}")
     return _joining(cluster_id, added)
+
+
+def _own_urls(config: MemberConfig, former: Member | None) -> list[str]:
+    """Return this member's peer URLs as the cluster spells them, because its members compare them as text."""
+    if former is not None:
+        return list(former.peer_urls)
+    listed = dict(config.initial_members).get(config.own_initial_name, ())
+    return list(dict.fromkeys(map(str, (*listed, *config.initial_advertise_peer_urls))))
 
 
 def _require_usable_directory(config: MemberConfig, environment: Environment) -> None:
@@ -151,12 +169,19 @@ class _Peers:
     """The other members, as a `Caller` that tries them in turn until one has a quorum."""
 
     def __init__(
-        self, config: MemberConfig, environment: Environment, cluster_id: int, members: Sequence[Member], report: Report
+        self,
+        config: MemberConfig,
+        environment: Environment,
+        cluster_id: int,
+        members: Sequence[Member],
+        *,
+        own_urls: Sequence[str],
+        report: Report,
     ) -> None:
         self._config = config
         self._environment = environment
         self._report = report
-        self._own_urls = [str(url) for url in config.initial_advertise_peer_urls]
+        self._own_urls = own_urls
         self._timeouts = PeerTimeouts.of(config)
         self._client = ReplacementClient(
             dialer=environment.dialer, cluster_id=cluster_id, peer_urls=self._own_urls, timeouts=self._timeouts

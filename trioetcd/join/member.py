@@ -14,7 +14,7 @@ from trioetcd.api.errors import ErrorKind
 from trioetcd.client import Client, EtcdError, Tls, connect
 from trioetcd.client.transport.endpoints import split_endpoints
 from trioetcd.config import InitialMember, MemberConfig, StartRefused, Url, parse_url
-from trioetcd.join.membership import RETRY_SECONDS, Added, ChangeRefused, add_learner, promote, remove
+from trioetcd.join.membership import RETRY_SECONDS, Added, ChangeRefused, add_learner, is_at, promote, remove
 from trioetcd.log import Logger
 from trioetcd.parking import cancel_at
 from trioetcd.storage.vacancies import is_replacement
@@ -61,7 +61,7 @@ async def run_joining(
             await run(config, stop=stop, task_status=status)
             nursery.cancel_scope.cancel()
     except BaseException:
-        if added is not None and not _is_former_self(added.member) and not status.is_up.is_set():
+        if added is not None and added.is_own and not status.is_up.is_set():
             await _undo_add(cluster, added, log)
         raise
 
@@ -105,16 +105,16 @@ async def _add(client: Client, config: MemberConfig, log: Logger) -> Added:
     members = (await client.member_list(linearizable=False)).members  # there may be no quorum until this member starts
     own = {str(url) for url in config.initial_advertise_peer_urls}
     for one in members:
-        if one.name == config.name and not own.intersection(one.peerURLs):
+        if one.name == config.name and not is_at(one, own):
             raise ChangeRefused(f"--name={config.name} is already used by member {one.ID:x}; choose a different --name")
-    others = [parse_url(url) for one in members for url in one.peerURLs if not own.intersection(one.peerURLs)]
+    others = [parse_url(url) for one in members for url in one.peerURLs if not is_at(one, own)]
     local = [url for url in config.initial_advertise_peer_urls if url.is_loopback]
     if local and not any(url.is_loopback for url in others):
         raise ChangeRefused(
             f"the other members cannot reach {local[0]}; set --initial-advertise-peer-urls and --listen-peer-urls to "
             "an address that they can reach"
         )
-    former = next((one for one in members if own.intersection(one.peerURLs) and _is_former_self(one)), None)
+    former = next((one for one in members if is_at(one, own) and _is_former_self(one)), None)
     if config.auto_replace and former is not None:
         return Added(former, tuple(members))  # the member replaces it when it starts (`auto_replace.py`)
     added = await add_learner(client, sorted(own), log.info)
@@ -128,10 +128,7 @@ def _is_former_self(member: m.Member) -> bool:
 
 def _initial_cluster(added: Added, config: MemberConfig) -> tuple[InitialMember, ...]:
     return tuple(
-        InitialMember(config.name, config.initial_advertise_peer_urls)
-        if one.ID == added.member.ID
-        else InitialMember(f"{one.ID:x}", _urls(one))
-        for one in added.members
+        InitialMember(config.name if one.ID == added.member.ID else f"{one.ID:x}", _urls(one)) for one in added.members
     )
 
 
@@ -154,7 +151,7 @@ async def _become_voter(cluster: Cluster, config: MemberConfig, status: _Status,
         try:
             async with cluster.connect() as client:
                 members = (await client.member_list()).members
-                own = next((one for one in members if urls.intersection(one.peerURLs)), None)
+                own = next((one for one in members if is_at(one, urls)), None)
                 if own is not None and own.isLearner:
                     await promote(client, own.ID, report)
                     log.info("this member was promoted to voter", member_id=f"{own.ID:x}")

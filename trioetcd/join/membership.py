@@ -6,7 +6,7 @@ concurrently for the same member.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
 import trio
@@ -14,6 +14,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.client import EtcdError, MemberNotFound, Unavailable
+from trioetcd.config import ConfigError, parse_url
 
 RETRY_SECONDS: Final = 1.0
 
@@ -28,6 +29,7 @@ _TRANSIENT_ERRORS: Final = frozenset(
     )
 )
 """Transient errors, after which the request is retried."""
+_ALREADY_ADDED: Final = frozenset({ErrorKind.MEMBER_EXIST.message, ErrorKind.PEER_URL_EXIST.message})
 
 
 class Caller(Protocol):
@@ -40,11 +42,37 @@ class ChangeRefused(Exception):
     """The membership change conflicts with the cluster's members, so retrying it cannot help."""
 
 
+class AlreadyStarted(ChangeRefused):
+    """A member that has run uses one of the peer URLs."""
+
+    def __init__(self, member: m.Member, peer_urls: Sequence[str]) -> None:
+        super().__init__(
+            f"member {member.ID:x} ({member.name}) already uses the peer URL {member.peerURLs[0]}; choose a different "
+            f"URL or, if {member.name} has lost its data, run: "
+            f"trioetcd member replace {member.ID:x} {','.join(peer_urls)}"
+        )
+        self.member = member
+
+
 class Added(NamedTuple):
     """A new member that has not started yet, and the member list that includes it."""
 
     member: m.Member
     members: tuple[m.Member, ...]
+    is_own: bool = False
+    """Whether this process is known to have added it."""
+
+
+def is_at(member: m.Member, peer_urls: Iterable[str]) -> bool:
+    """Return whether the member has one of these peer URLs, in any spelling that needs no DNS lookup."""
+    return not set(map(_comparable, member.peerURLs)).isdisjoint(map(_comparable, peer_urls))
+
+
+def _comparable(url: str) -> object:
+    try:
+        return parse_url(url).comparable
+    except ConfigError:  # the cluster accepts more URLs than a member can listen at
+        return url
 
 
 async def list_members(cluster: Caller, *, linearizable: bool = True) -> tuple[m.Member, ...]:
@@ -54,23 +82,22 @@ async def list_members(cluster: Caller, *, linearizable: bool = True) -> tuple[m
 async def add_learner(cluster: Caller, peer_urls: Sequence[str], report: Report) -> Added:
     """Add a learner with these peer URLs, unless it was already added. Retry until the cluster accepts it.
 
-    Raises `ChangeRefused` if a member with one of the URLs has already started.
+    Raises `AlreadyStarted` if a member with one of the URLs has already started.
     """
+    has_lost_race = False  # only then is there sure to be a quorum, which a linearizable list needs
     while True:
-        members = await list_members(cluster, linearizable=False)  # there may be no quorum yet
-        for one in members:
-            if set(one.peerURLs).intersection(peer_urls):
-                if one.name:
-                    raise ChangeRefused(
-                        f"member {one.ID:x} ({one.name}) already uses the peer URL {one.peerURLs[0]}; choose a "
-                        f"different URL or, if {one.name} has lost its data, run: "
-                        f"trioetcd member replace {one.ID:x} {','.join(peer_urls)}"
-                    )
-                return Added(one, members)
+        members = await list_members(cluster, linearizable=has_lost_race)
+        if (found := next((one for one in members if is_at(one, peer_urls)), None)) is not None:
+            if found.name:
+                raise AlreadyStarted(found, peer_urls)
+            return Added(found, members)
         try:
             added = await cluster.call(m.MemberAddRequest(peerURLs=[*peer_urls], isLearner=True))
-            return Added(added.member, tuple(added.members))
+            return Added(added.member, tuple(added.members), is_own=True)
         except EtcdError as error:
+            if error.message in _ALREADY_ADDED and not has_lost_race:
+                has_lost_race = True
+                continue
             if error.message not in _TRANSIENT_ERRORS:
                 raise
             report(f"waiting for the cluster to accept a new member ({error.message})")

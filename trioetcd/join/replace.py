@@ -10,7 +10,9 @@ Progress is read from the member list, so an interrupted replacement continues w
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 
 import trio
 
@@ -19,10 +21,12 @@ from trioetcd.client import EtcdError
 from trioetcd.join.membership import (
     RETRY_SECONDS,
     Added,
+    AlreadyStarted,
     Caller,
     ChangeRefused,
     Report,
     add_learner,
+    is_at,
     list_members,
     promote,
     remove,
@@ -49,6 +53,9 @@ async def replace_member(
     `request_start` is called when the new member can be started. It also gets the old member, if that still runs.
     """
     members = await list_members(cluster)
+    if not any(_has_label(one, old) or is_at(one, peer_urls) for one in members):
+        await trio.sleep(RETRY_SECONDS)  # a concurrent run may be between its removal and its addition
+        members = await list_members(cluster)
     leaving = await _find(members, old, peer_urls, is_running)
     new = next((one for one in members if one.name and one != leaving and is_at(one, peer_urls)), None)
     if new is not None and not new.isLearner and leaving is not None:
@@ -62,11 +69,15 @@ async def replace_member(
     elif await remove_if_down(cluster, leaving, members, peer_urls, is_running=is_running, report=report):
         leaving = None
     if new is None:
-        added = await add_learner(cluster, peer_urls, report)
-        new = added.member
-        report(f"added {new.ID:x} as a learner")
-        request_start(added, leaving)
-        await _wait_started(cluster, new.ID)
+        try:
+            added = await add_learner(cluster, peer_urls, report)
+        except AlreadyStarted as started:  # since the first list, so a concurrent run has added it
+            new = started.member
+        else:
+            new = added.member
+            report(f"added {new.ID:x} as a learner")
+            request_start(added, leaving)
+            await _wait_started(cluster, new.ID)
         report("the new member has started")
     await promote(cluster, new.ID, report)
     report(f"{new.ID:x} is a voter")
@@ -103,8 +114,8 @@ async def remove_if_down(
     return True
 
 
-def is_at(member: m.Member, peer_urls: Sequence[str]) -> bool:
-    return not set(member.peerURLs).isdisjoint(peer_urls)
+def _has_label(member: m.Member, label: str) -> bool:
+    return label in (member.name, f"{member.ID:x}")
 
 
 async def _find(
@@ -124,16 +135,20 @@ async def _find(
     if any(is_at(one, peer_urls) for one in members):
         return None
     names = ", ".join(f"{one.ID:x} ({one.name or 'not started'})" for one in members)
-    raise UnknownMember(f"member {old} not found; the members are {names}. To add a member, use trioetcd join")
+    raise UnknownMember(
+        f"member {old} not found; the members are {names}. If it has already been removed, run "
+        f"`trioetcd member add {shlex.quote(old)} --learner --peer-urls {shlex.quote(','.join(peer_urls))}`, and "
+        "repeat this command. To add a member, use trioetcd join"
+    )
 
 
 async def _wait_started(cluster: Caller, member_id: int) -> None:
     """Wait until the member publishes its name, which it does when it starts serving."""
     while True:
-        try:
-            members = await list_members(cluster)
-        except EtcdError:  # for example during an election
-            members = ()
-        if any(one.name and member_id == one.ID for one in members):
-            return
+        with suppress(EtcdError):  # for example during an election
+            names = {one.ID: one.name for one in await list_members(cluster)}
+            if member_id not in names:
+                raise ChangeRefused(f"member {member_id:x} was removed from the cluster before it started")
+            if names[member_id]:
+                return
         await trio.sleep(RETRY_SECONDS)

@@ -25,10 +25,10 @@ from tests.node.remedies import (
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.client import EtcdError
-from trioetcd.config import InitialMember, StartRefused
+from trioetcd.config import InitialMember, StartRefused, Url
 from trioetcd.peer.errors import PeerRefused
 from trioetcd.peer.replacement import ReplacementClient
-from trioetcd.peer.requests import send
+from trioetcd.peer.requests import get, send
 from trioetcd.peer.timeouts import DEFAULT_TIMEOUTS
 from trioetcd.storage.members import Membership
 from trioetcd.testing.cluster import MemoryCluster
@@ -179,6 +179,26 @@ async def test_a_founder_replaces_itself_once_it_lists_the_members_that_joined(a
         founder.config = replace(founder.config, initial_cluster=everyone)
         await founder.start()
         await assert_is_voter(cluster, founder)
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+async def test_the_advertised_url_may_be_spelled_differently_than_the_registered_one(autojump_clock, is_interrupted):
+    urls = [Url("http", "127.0.0.1", port) for port in (1, 2, 3)]
+    initial = tuple(InitialMember(f"m{number}", (url,)) for number, url in enumerate(urls))
+    async with MemoryCluster(3, start=False, auto_replace=True, initial_cluster=initial) as cluster:
+        for member, url in zip(cluster.members, urls, strict=True):
+            advertised = (Url("http", "localhost", url.port),)
+            member.config = replace(member.config, listen_peer_urls=(url,), initial_advertise_peer_urls=advertised)
+        await cluster.start_all()
+        await write_witness(cluster)
+        await trio.sleep(6)
+        await lose_disk(member := follower(cluster))
+        if is_interrupted:
+            await trio.sleep(1)
+            own, through = (str(one.config.listen_peer_urls[0]) for one in (member, cluster.leader()))
+            await peer_client(cluster, own).call(through, m.MemberRemoveRequest(ID=member.id))
+        await member.start()
+        await assert_is_voter(cluster, member)
 
 
 async def test_no_credentials_are_needed(autojump_clock):
@@ -439,6 +459,15 @@ async def test_a_refused_join_does_not_remove_the_former_self(autojump_clock):
         assert listed(leader) == before
 
 
+async def test_a_join_that_fails_to_start_leaves_a_learner_that_it_did_not_add(autojump_clock):
+    async with healing_cluster() as cluster:
+        added = await cluster.call_member_add(is_learner=True)
+        cluster.network.listen("the first process", added.member.peerURLs[0])
+        with pytest.RaisesGroup(OSError, flatten_subgroups=True):
+            await join(cluster, cluster.new_member(added), cluster.leader())
+        assert cluster.leader().parts.machine.members.knows(added.member.ID)
+
+
 @pytest.mark.parametrize("when", ["before the start", "while it asks its peers"])
 async def test_a_process_that_cannot_listen_removes_nobody(autojump_clock, monkeypatch, when):
     async with healing_cluster() as cluster:
@@ -521,6 +550,24 @@ async def test_nothing_changes_without_a_quorum(autojump_clock, size, down):
         else:
             with trio.fail_after(1):
                 await member.stop()
+
+
+async def test_a_member_that_waits_for_a_quorum_is_alive_but_not_ready(autojump_clock):
+    async def probe(path):
+        return (await get(cluster.network.host("kubelet"), str(url), path)).status
+
+    async with healing_cluster() as cluster, trio.open_nursery() as nursery:
+        member, down = cluster.others(cluster.leader())
+        await down.kill()
+        await lose_disk(member)
+        url = Url("http", member.config.listen_peer_urls[0].host, 2381)
+        member.config = replace(member.config, listen_metrics_urls=(url,))
+        nursery.start_soon(member.start)
+        await trio.sleep(60)
+        assert [await probe(path) for path in ("/livez", "/readyz", "/health")] == [200, 503, 503]
+        await down.start()
+        await wait_healed(cluster)
+        assert [await probe(path) for path in ("/livez", "/readyz", "/health")] == [200, 200, 200]
 
 
 async def test_two_empty_members_of_three_wait(autojump_clock):

@@ -79,23 +79,30 @@ def _how_to_start(added: Added) -> str:
         f"  trioetcd serve {flags}\n"
         f"or add these lines to the end of its environment file:\n{lines}"
         "if it reuses the old member's address, the old start command also works with an empty data directory, "
-        "provided that it uses `join` or its --initial-cluster lists a running member"
+        "provided that it uses `join`, or its --initial-cluster lists a running member. With --initial-cluster-state "
+        "existing, it must list exactly the members above"
     )
 
 
 async def _is_reachable(call: Invocation, member: m.Member) -> bool:
     """Each URL gets its own client, so that the retries at a closed one do not hide a rejection at another."""
+    cluster_id = _header_of(await call.client.call(m.MemberListRequest())).cluster_id
     is_reachable = False
 
     async def probe(url: str) -> None:
         nonlocal is_reachable
         try:
             async with open_client(call.settings, [url]) as client:
-                await client.status()
+                header = _header_of(await client.status())
         except EtcdError as error:
             if not _is_rejection(error):
                 return
             click.echo(escape_text(f"{member.name} counts as running, because {url} responds: {error.message}"))
+        else:
+            if header.cluster_id != cluster_id:
+                return
+            if header.member_id != member.ID:  # as behind a load balancer
+                click.echo(escape_text(_unclear(member, url, header.member_id)))
         is_reachable = True
         nursery.cancel_scope.cancel()
 
@@ -104,6 +111,18 @@ async def _is_reachable(call: Invocation, member: m.Member) -> bool:
             for url in member.clientURLs:
                 nursery.start_soon(probe, url)
     return is_reachable
+
+
+def _header_of(response: m.MemberListResponse | m.StatusResponse) -> m.ResponseHeader:
+    return response.header or m.ResponseHeader()
+
+
+def _unclear(member: m.Member, url: str, other_id: int) -> str:
+    return (
+        f"{member.name} counts as running, although member {other_id:x} responds at {url}. If {member.name} is down, "
+        f"run `trioetcd member remove {member.ID:x}` and `trioetcd member add NAME --learner --peer-urls NEW-URL`, and "
+        "repeat this command"
+    )
 
 
 def _is_rejection(error: BaseException | None) -> bool:
