@@ -44,6 +44,7 @@ from trioetcd.backup.stores import Cipher, Store
 from trioetcd.backup.survey import Remains, Survey
 from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
+from trioetcd.delays import DoublingDelay
 from trioetcd.standby.replicator import FellBehind
 from trioetcd.standby.snapshots import Position, path_of, read_position
 from trioetcd.standby.source import Runtime, Source, WrongCluster, is_permanent
@@ -111,9 +112,9 @@ class Backup:
         self._current: Recording | None = None  # of the newest generation that has its snapshot
         self._previous = _NOTHING  # of the generation before it
         self._snapshot_at = self._restart_at = self._retry_at = self._expire_at = -inf
-        self._repair_at, self._repair_seconds = -inf, CHECK_SECONDS
+        self._repair_at, self._repair_delay = -inf, DoublingDelay(CHECK_SECONDS, schedule.snapshot_seconds)
         self._last_number = 0
-        self._backoff_seconds = _BACKOFF_SECONDS[0]
+        self._backoff = DoublingDelay(*_BACKOFF_SECONDS)
         self._snapshot_problem = ""
         self._write_failures = self._gaps = 0
 
@@ -243,10 +244,10 @@ class Backup:
             self._retry_at = trio.current_time() + RETRY_SECONDS
         except (OSError, BoltDamage, _CannotFollow) as error:
             self._note_snapshot_error(error)
-            self._retry_at = trio.current_time() + self._backoff_seconds
-            self._backoff_seconds = min(2 * self._backoff_seconds, _BACKOFF_SECONDS[1])
+            self._retry_at = trio.current_time() + self._backoff.next_seconds()
         else:
-            self._snapshot_problem, self._backoff_seconds, self._expire_at = "", _BACKOFF_SECONDS[0], -inf
+            self._snapshot_problem, self._expire_at = "", -inf
+            self._backoff.reset()
 
     async def _start_next_generation(self, nursery: trio.Nursery) -> None:
         current = self._current
@@ -311,10 +312,10 @@ class Backup:
     def _postpone_repair(self, *, is_damaged: bool) -> None:
         """If the store loses a snapshot immediately, it will probably lose the next one too."""
         if is_damaged:
-            self._repair_at = trio.current_time() + self._repair_seconds
-            self._repair_seconds = min(2 * self._repair_seconds, self._schedule.snapshot_seconds)
+            self._repair_at = trio.current_time() + self._repair_delay.next_seconds()
         else:
-            self._repair_at, self._repair_seconds = -inf, CHECK_SECONDS
+            self._repair_at = -inf
+            self._repair_delay.reset()
 
     async def _retire(self, current: Recording, successor: Recording) -> None:
         current.stop()

@@ -24,6 +24,7 @@ import trio
 
 from trioetcd.backup.stores import Outage, Piece, Store
 from trioetcd.backup.stores.directory import Directory
+from trioetcd.delays import DoublingDelay
 
 T = TypeVar("T")
 
@@ -118,7 +119,7 @@ class Reader:
     def _result(self, request: Callable[[], T], attempt: Callable[[], T]) -> T:
         if (patience := self._patience) is None:
             return attempt()
-        deadline, seconds = patience.clock() + patience.seconds, _BACKOFF_SECONDS[0]
+        deadline, delay = patience.clock() + patience.seconds, DoublingDelay(*_BACKOFF_SECONDS)
         while True:
             try:
                 return attempt()
@@ -126,5 +127,5 @@ class Reader:
                 if (remaining_seconds := deadline - patience.clock()) <= 0:
                     raise
                 patience.report(error, remaining_seconds)
-            patience.sleep(min(seconds, remaining_seconds))
-            attempt, seconds = self._start(request), min(2 * seconds, _BACKOFF_SECONDS[1])
+            patience.sleep(min(delay.next_seconds(), remaining_seconds))
+            attempt = self._start(request)

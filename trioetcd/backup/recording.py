@@ -24,6 +24,7 @@ from trioetcd.backup.archive_writer import SEGMENT_BYTES, GenerationWriter
 from trioetcd.backup.clock import SteadyClock
 from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
+from trioetcd.delays import DoublingDelay
 from trioetcd.standby.lineage import fetch_history
 from trioetcd.standby.replicator import Replicator
 from trioetcd.standby.snapshots import Position
@@ -73,14 +74,13 @@ def is_fenced(status: m.StatusResponse) -> bool:
 
 async def retry(work: Callable[[], Awaitable[T]], report: Callable[[OSError], None]) -> T:
     """Repeat a request until the store accepts it."""
-    seconds = RETRY_SECONDS
+    delay = DoublingDelay(RETRY_SECONDS, _RETRY_SECONDS_MAX)
     while True:
         try:
             return await work()
         except OSError as error:
             report(error)
-        await trio.sleep(seconds)
-        seconds = min(2 * seconds, _RETRY_SECONDS_MAX)
+        await trio.sleep(delay.next_seconds())
 
 
 class Recording:

@@ -18,12 +18,12 @@ from typing import Any
 import trio
 
 from trioetcd.client import Client, Endpoint, Tls, connect
-from trioetcd.client.blocks import sole_error
 from trioetcd.config import MemberConfig, Url
 from trioetcd.config.build import member_config
 from trioetcd.config.sources import look_up
 from trioetcd.embed.identity import check_identity
 from trioetcd.embed.settings import IN_PROCESS_URL, to_flags
+from trioetcd.error_groups import sole_error
 from trioetcd.join.member import Cluster, run_joining
 from trioetcd.log import open_file
 from trioetcd.net.sockets import LeanSocketStream

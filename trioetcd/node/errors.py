@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from trioetcd.error_groups import leaves
 from trioetcd.raft.errors import RaftInvariantError
 from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.filesystem import DiskFailure, FilesLost
@@ -22,6 +23,4 @@ _FATAL: Final = (*STORAGE_FAILURES, RaftInvariantError)
 
 def is_fatal(error: Exception) -> bool:
     """Return True if the error, or any error in a group, means that the member's data can no longer be trusted."""
-    if isinstance(error, ExceptionGroup):
-        return error.subgroup(_FATAL) is not None
-    return isinstance(error, _FATAL)
+    return any(isinstance(one, _FATAL) for one in leaves(error))

@@ -13,7 +13,7 @@ which fails every health check. A leader then hands over leadership, and the mem
 from __future__ import annotations
 
 import errno
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from enum import Enum, auto
 from functools import partial
@@ -23,6 +23,7 @@ from typing import Final
 import trio
 
 from trioetcd.config.layout import Layout
+from trioetcd.error_groups import leaves
 from trioetcd.log import Logger, Throttle
 from trioetcd.node.errors import STORAGE_FAILURES, is_fatal
 from trioetcd.storage.engine import EngineClosed
@@ -127,7 +128,7 @@ class Supervisor:
 
     def _handle(self, role: Role, error: Exception) -> bool:
         """Log an error or record it as the member's failure. Return False if it must propagate instead."""
-        causes, task = list(_leaves(error)), trio.lowlevel.current_task().name
+        causes, task = list(leaves(error)), trio.lowlevel.current_task().name
         if role is Role.ADVISORY and not is_fatal(error):
             is_bug = not all(isinstance(cause, OSError | EngineClosed) for cause in causes)
             if is_bug and not self._contains_defects:
@@ -168,11 +169,3 @@ class _StartedOnce(trio.TaskStatus[None]):
 def _name_of(run: Run) -> Run:
     """Return the function that Trio derives a task's name from."""
     return run.func if isinstance(run, partial) else run
-
-
-def _leaves(error: Exception) -> Iterator[Exception]:
-    if isinstance(error, ExceptionGroup):
-        for inner in error.exceptions:
-            yield from _leaves(inner)
-    else:
-        yield error

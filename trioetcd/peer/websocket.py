@@ -21,6 +21,7 @@ from trio_websocket import ConnectionRejected, WebSocketConnection
 from trio_websocket import wrap_client_stream as _wrap_client_stream
 from trio_websocket import wrap_server_stream as _wrap_server_stream
 
+from trioetcd.error_groups import first_error
 from trioetcd.net.http11 import HeaderList, Headers
 from trioetcd.peer.errors import PeerFailure, PeerRefused
 from trioetcd.peer.framing import FRAME_BYTES_MAX
@@ -238,7 +239,6 @@ def _failure(error: BaseException, stream: GuardedStream) -> PeerFailure:
 
 
 def _first(error: BaseException, kind: type[_T]) -> _T:
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
+    error = first_error(error)
     assert isinstance(error, kind)
     return error

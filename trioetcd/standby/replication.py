@@ -11,6 +11,7 @@ import trio
 from trioetcd.api.standby import Phase, StandbyResponse
 from trioetcd.client import Client, EtcdError
 from trioetcd.client.blocks import background
+from trioetcd.delays import DoublingDelay
 from trioetcd.standby.ancestry import Unproven, local_changes
 from trioetcd.standby.fence import UNATTRIBUTED, is_abandoned, is_demoted, lift_fence, read_alarms
 from trioetcd.standby.hashes import Inconclusive, verify
@@ -63,7 +64,7 @@ class Follower:
         self._trusts_source = trusts_source
         self._started_ms = runtime.now_ms()
         self._hash_due = self._download_due = trio.current_time()
-        self._download_pause_seconds = _DOWNLOAD_PAUSE_SECONDS_MIN
+        self._download_pause = DoublingDelay(_DOWNLOAD_PAUSE_SECONDS_MIN, _DOWNLOAD_PAUSE_SECONDS_MAX)
         self._tracker: Tracker | None = None  # while replicating
         self._status = StandbyResponse()  # as last read, for use while there is no session
         self._session: StandbySession | None = None
@@ -219,13 +220,13 @@ class Follower:
         try:
             await resync(session, source, self._runtime, Consent.UNPROVEN if self._trusts_source else Consent.PROVEN)
         except Blocked:
-            self._download_due = trio.current_time() + self._download_pause_seconds
-            self._download_pause_seconds = min(2 * self._download_pause_seconds, _DOWNLOAD_PAUSE_SECONDS_MAX)
+            self._download_due = trio.current_time() + self._download_pause.next_seconds()
             raise
         finally:
             self.is_resyncing = False
         self.resyncs += 1
-        self._hash_due, self._download_pause_seconds = trio.current_time(), _DOWNLOAD_PAUSE_SECONDS_MIN
+        self._hash_due = trio.current_time()
+        self._download_pause.reset()
 
     async def _wait_until_ready(self, session: StandbySession, source: Source) -> None:
         """Wait until a download is worthwhile. Meanwhile, keep the standby's lag and error current."""

@@ -14,6 +14,7 @@ from trioetcd.api.errors import Code
 from trioetcd.api.standby import CHUNK_BYTES, Phase, Roster, StandbyRequest, StandbyResponse
 from trioetcd.client import AuthFailed, EtcdError
 from trioetcd.client.errors import FailedPrecondition, Unimplemented
+from trioetcd.delays import DoublingDelay
 from trioetcd.standby.compatibility import NO_STANDBY_SERVICE, is_unknown_action, is_unready_member
 from trioetcd.standby.snapshots import Position
 from trioetcd.standby.source import SCAN_SECONDS, Caller, call, is_permanent
@@ -229,11 +230,11 @@ async def _send(
     first_seconds: float = _FIRST_TIMEOUT_SECONDS,
 ) -> StandbyResponse:
     """Send a request, and resend it while the standby elects a leader."""
-    deadline, seconds = trio.current_time() + retry_seconds, first_seconds
+    deadline, timeout = trio.current_time() + retry_seconds, DoublingDelay(first_seconds, _RETRY_SECONDS)
     while True:
         try:
             response: StandbyResponse = await call(
-                standby, request, seconds + len(request.data) / _BYTES_PER_SECOND_MIN
+                standby, request, timeout.next_seconds() + len(request.data) / _BYTES_PER_SECOND_MIN
             )
             return response
         except EtcdError as error:
@@ -247,5 +248,4 @@ async def _send(
                 raise Diverged(error.message) from error
             if error.code is Code.ABORTED or is_permanent(error) or trio.current_time() >= deadline:
                 raise
-        seconds = min(2 * seconds, _RETRY_SECONDS)
         await trio.sleep(0.1)

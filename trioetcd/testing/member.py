@@ -14,6 +14,7 @@ import trio
 from trioetcd.client import Client, connect
 from trioetcd.client.transport.endpoints import Endpoint
 from trioetcd.config import MemberConfig, StartRefused, Url
+from trioetcd.error_groups import leaves
 from trioetcd.log import Logger, null_logger
 from trioetcd.node.components import Components
 from trioetcd.node.environment import Environment
@@ -393,6 +394,4 @@ async def _dial(host: MemoryHost, endpoint: Endpoint) -> trio.abc.Stream:
 
 
 def _is_kill_error(error: Exception) -> bool:
-    if isinstance(error, ExceptionGroup):
-        return all(_is_kill_error(one) for one in error.exceptions)
-    return isinstance(error, _KILL_ERRORS)
+    return all(isinstance(one, _KILL_ERRORS) for one in leaves(error))

@@ -20,6 +20,7 @@ from trioetcd.client import Client, EtcdError, EventType, Tls, connect
 from trioetcd.client.transport.endpoints import split_endpoints
 from trioetcd.config import ConfigError, InitialMember, MemberConfig, StartRefused, parse_initial_cluster
 from trioetcd.config.discovery import KeyDiscovery
+from trioetcd.delays import DoublingDelay
 from trioetcd.log import Logger
 from trioetcd.storage.members import compute_member_id
 
@@ -37,8 +38,9 @@ async def join_registry(config: MemberConfig, discovery: KeyDiscovery, *, log: L
     except ValueError as error:
         raise StartRefused(f"--discovery-endpoints: {error}") from error
     discovery = discovery._replace(endpoints=tuple(urls), credentials=discovery.credentials or in_urls)
-    seconds = 1.0
+    delay = DoublingDelay(1.0, RETRY_SECONDS_MAX)
     while True:
+        seconds = delay.next_seconds()
         try:
             async with connect(
                 discovery.endpoints,
@@ -53,7 +55,6 @@ async def join_registry(config: MemberConfig, discovery: KeyDiscovery, *, log: L
         except EtcdError as error:
             log.warning("discovery failed", endpoints=discovery.endpoints, error=error.message, retry_seconds=seconds)
         await trio.sleep(seconds)
-        seconds = min(2 * seconds, RETRY_SECONDS_MAX)
 
 
 async def _join(

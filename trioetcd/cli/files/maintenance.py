@@ -17,10 +17,10 @@ from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.cli.files.waiting import when_free
 from trioetcd.cli.process.cleanup import exit_on_signals
-from trioetcd.client.blocks import sole_error
 from trioetcd.config import LogConfig
 from trioetcd.config.layout import Layout
 from trioetcd.config.version import API_VERSION
+from trioetcd.error_groups import sole_error
 from trioetcd.log import make_logger, open_sink
 from trioetcd.node.space.offline import defragment_stopped
 from trioetcd.node.startup.inspection import StoppedMember

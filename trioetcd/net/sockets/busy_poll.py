@@ -17,6 +17,8 @@ import os
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from trioetcd.delays import DoublingDelay
+
 REVIEW_SECONDS: Final = 1.0
 PAUSE_SECONDS_MAX: Final = 32.0
 YIELD_SECONDS_MAX: Final = 0.0002
@@ -42,7 +44,7 @@ class BusyPoll:
         self.is_enabled: Final = is_enabled
         self._is_cpu_limited = is_processor_scarce
         self._may_poll = False
-        self._pause_seconds = REVIEW_SECONDS  # length of the next pause
+        self._pause = DoublingDelay(REVIEW_SECONDS, PAUSE_SECONDS_MAX)
         self._late_yields = 0  # since the last review
         self._review_at = float("-inf")
 
@@ -66,13 +68,12 @@ class BusyPoll:
     def _note_late(self, now: float) -> None:
         self._late_yields += 1
         if self._late_yields >= LATE_YIELDS_MAX:
-            self._may_poll, self._review_at = False, now + self._pause_seconds
-            self._pause_seconds = min(2 * self._pause_seconds, PAUSE_SECONDS_MAX)
+            self._may_poll, self._review_at = False, now + self._pause.next_seconds()
 
     def _is_free(self, now: float) -> bool:
         if now >= self._review_at:
             if self._may_poll:
-                self._pause_seconds = REVIEW_SECONDS
+                self._pause.reset()
             self._may_poll, self._review_at = not self._is_cpu_limited(), now + REVIEW_SECONDS
             self._late_yields = 0
         return self._may_poll

@@ -8,6 +8,7 @@ from typing import Final
 
 import trio
 
+from trioetcd.error_groups import first_error
 from trioetcd.net.sockets.resolver import addresses_of
 from trioetcd.net.sockets.steps import begin_step
 
@@ -44,8 +45,7 @@ async def _race(addresses: Sequence[str], port: int, streams: list[trio.SocketSt
         try:
             streams.append(await trio.open_tcp_stream(address, port))
         except OSError as error:
-            cause = error.__cause__  # Trio wraps the system's error, possibly in a group
-            cause = cause.exceptions[0] if isinstance(cause, BaseExceptionGroup) else cause
+            cause = first_error(error.__cause__ or error)  # Trio wraps the system's error, possibly in a group
             failures.append(cause if isinstance(cause, OSError) else error)
             failed.set()
         else:

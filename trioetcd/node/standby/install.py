@@ -13,6 +13,7 @@ from typing import Final
 import trio
 
 from trioetcd.api.errors import ApiError
+from trioetcd.delays import DoublingDelay
 from trioetcd.log import Logger
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.snapshotting import IncomingSnapshot, Snapshotter
@@ -70,7 +71,7 @@ class StagedInstall:
         # Startup finishes an interrupted swap only for the newest snapshot in the WAL.
         metadata = await self._snapshotter.take()
         tally = Tally(metadata.index, (one.id for one in self._machine.members.members()))
-        retry_seconds = _RETRY_SECONDS_MIN
+        delay = DoublingDelay(_RETRY_SECONDS_MIN, _RETRY_SECONDS_MAX)
         while not (tally.abandoned_for or self._is_overtaken(tally)):
             try:
                 if await self._attempt(metadata, tally, on_loaded):
@@ -80,12 +81,11 @@ class StagedInstall:
             except _BuildFailed as error:
                 self._log.error("failed to build the database for a resync; the old data is intact", error=str(error))
                 failure = f"member {self._name()} {error}"
-                with trio.move_on_after(retry_seconds):
+                with trio.move_on_after(delay.next_seconds()):
                     await self._vote(tally, Vote.FAILED, failure)
                     if not tally.abandoned_for:
                         await trio.sleep_forever()
                 self._machine.standby.install_failure = failure
-                retry_seconds = min(2 * retry_seconds, _RETRY_SECONDS_MAX)
         return bool(tally.abandoned_for) and self._abandon(Event.ABANDON, _ABANDONED + tally.abandoned_for)
 
     async def _attempt(self, metadata: SnapshotMetadata, tally: Tally, on_loaded: Callable[[], None]) -> bool:
