@@ -15,7 +15,7 @@ import trio
 
 from tests.harness.certificates import Certificates
 from tests.harness.mistakes import at_address
-from tests.node.remedies import assert_is_voter, peer_url, run_replace, write_witness
+from tests.node.remedies import assert_is_voter, peer_url, replace_as_advised, run_replace, write_witness
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.cli.ctl import replace_member
@@ -139,6 +139,19 @@ async def test_a_run_that_was_interrupted_after_the_removal_is_finished_as_advis
         (url,) = re.findall(r"`trioetcd member add \S+ --learner --peer-urls (\S+)`, and repeat", str(error))
         await leader.client.call(m.MemberAddRequest(peerURLs=[url], isLearner=True))
         await run_replace(cluster, leader, old.name, url, old)
+        await assert_is_voter(cluster, old)
+
+
+async def test_a_wrong_name_with_the_url_of_a_lost_member_is_not_reported_as_done(autojump_clock):
+    async with MemoryCluster(3) as cluster:
+        await write_witness(cluster)
+        leader = cluster.leader()
+        old = cluster.others(leader)[0]
+        await old.stop()
+        old.wipe()
+        with pytest.RaisesGroup(Refusal) as refused:
+            await run_replace(cluster, leader, "mistyped", peer_url(old))
+        await replace_as_advised(cluster, old, leader, str(refused.value.exceptions[0]))
         await assert_is_voter(cluster, old)
 
 

@@ -34,3 +34,11 @@ def test_the_join_command_restores_quorum_after_a_second_voter_is_added(tmp_path
             assert members(first) == {"m1": True, "m2": True}
         finally:
             second.stop()
+
+
+def test_join_ignores_the_discovery_settings_of_the_members_usual_command(tmp_path: Path) -> None:
+    first = lone_member("trioetcd", tmp_path, extra=[AT_ONCE])
+    second = joiner(tmp_path, "m2", first)
+    second.command = [*second.command, "--discovery-token=used", f"--discovery-endpoints={first.client_url}"]
+    with running(first), running(second):
+        assert set(members(first)) == {"m1", "m2"}

@@ -82,3 +82,19 @@ def test_status_shows_that_an_interrupted_promotion_had_no_effect(clusters: Clus
     (advice,) = re.findall(r"interrupted; check `trioetcd standby (\w+)`", done.stderr)
     assert "state: standby" in clusters.run(advice)
     assert "Promoted" in clusters.run("promote SOURCE --fence-source")
+
+
+def test_the_sources_own_certificate_does_not_turn_verification_back_on() -> None:
+    with MemoryServer(tls="mutual") as source, MemoryServer(2) as standby:
+        with source.connect() as client:
+            client.compact(client.put("k", "v").header.revision)
+        flags = f"--insecure-skip-tls-verify --source-cert={source.tls.cert} --source-key={source.tls.key}"
+        assert "This cluster is a standby" in Clusters(source, standby).run(
+            f"rejoin SOURCE --discard-local-data {flags}"
+        )
+
+
+def test_empty_source_endpoints_do_not_skip_the_check_of_a_forced_promotion(clusters: Clusters) -> None:
+    """That is what the documented command passes if `$SOURCE` is not set."""
+    assert "--source-endpoints is empty" in clusters.run("promote --force --source-endpoints=", fails=True)
+    assert "state: standby" in clusters.run("status")

@@ -53,7 +53,7 @@ async def run_joining(
         added = await _add_unless_stopped(cluster, config, stop, log)
         if added is None:
             return
-        config = replace(config, initial_cluster=_initial_cluster(added, config))
+        config = replace(config, initial_cluster=_initial_cluster(added, config), discovery=None)
     status = _Status(task_status)
     try:
         async with trio.open_nursery() as nursery:

@@ -53,16 +53,23 @@ async def replace_member(
     `request_start` is called when the new member can be started. It also gets the old member, if that still runs.
     """
     members = await list_members(cluster)
-    if not any(_has_label(one, old) or is_at(one, peer_urls) for one in members):
+    leaving = await _find(members, old, peer_urls, is_running)
+    if leaving is None and not any(is_at(one, peer_urls) for one in members):
         await trio.sleep(RETRY_SECONDS)  # a concurrent run may be between its removal and its addition
         members = await list_members(cluster)
-    leaving = await _find(members, old, peer_urls, is_running)
+        if not any(is_at(one, peer_urls) for one in members):
+            raise _not_found(members, old, peer_urls)
     new = next((one for one in members if one.name and one != leaving and is_at(one, peer_urls)), None)
     if new is not None and not new.isLearner and leaving is not None:
         # A promoted replacement looks the same as a mistyped URL, which must not shrink the cluster.
         raise ChangeRefused(
             f"{new.name} ({new.ID:x}) is already a voter at {','.join(new.peerURLs)}. Choose another URL "
             f"or, if that member is the replacement, finish with: trioetcd member remove {leaving.ID:x}"
+        )
+    if new is not None and not new.isLearner and not await is_running(new):
+        raise UnknownMember(
+            f"member {old} not found, and {new.name} at that URL does not respond. If {new.name} has lost its data, "
+            f"run `{shlex.join(['trioetcd', 'member', 'replace', f'{new.ID:x}', ','.join(peer_urls)])}`"
         )
     if leaving is None:
         report(f"the old {old} is not a member, so there is nothing to remove")
@@ -114,28 +121,24 @@ async def remove_if_down(
     return True
 
 
-def _has_label(member: m.Member, label: str) -> bool:
-    return label in (member.name, f"{member.ID:x}")
-
-
 async def _find(
     members: Sequence[m.Member], old: str, peer_urls: Sequence[str], is_running: IsRunning
 ) -> m.Member | None:
-    """Return the old member, or None if an earlier run has already removed it."""
+    """Return the old member, or None if there is none, as after an earlier run has removed it."""
     found = []
     for one in members:
         # A learner that runs at the new URL is the replacement, even if it has taken the old member's name.
         is_namesake = old == one.name and not (one.isLearner and is_at(one, peer_urls) and await is_running(one))
         if is_namesake or old == f"{one.ID:x}":
             found.append(one)
-    if len(found) == 1:
-        return found[0]
-    if found:
+    if len(found) > 1:
         raise UnknownMember(f"{len(found)} members are named {old}: use an ID from `trioetcd member list`")
-    if any(is_at(one, peer_urls) for one in members):
-        return None
+    return found[0] if found else None
+
+
+def _not_found(members: Sequence[m.Member], old: str, peer_urls: Sequence[str]) -> UnknownMember:
     names = ", ".join(f"{one.ID:x} ({one.name or 'not started'})" for one in members)
-    raise UnknownMember(
+    return UnknownMember(
         f"member {old} not found; the members are {names}. If it has already been removed, run "
         f"`trioetcd member add {shlex.quote(old)} --learner --peer-urls {shlex.quote(','.join(peer_urls))}`, and "
         "repeat this command. To add a member, use trioetcd join"

@@ -61,24 +61,23 @@ _SOURCE_OPTIONS = {
 
 def _source_options(command: Callable[..., None]) -> Callable[..., None]:
     for name, text in reversed(_SOURCE_OPTIONS.items()):
-        command = click.option(f"--source-{name}", default="", envvar=f"ETCDCTL_SOURCE_{name.upper()}", help=text)(
-            command
-        )
+        command = click.option(f"--source-{name}", envvar=f"ETCDCTL_SOURCE_{name.upper()}", help=text)(command)
     return command
 
 
 def _source_settings(call: Invocation, options: dict[str, Any]) -> Settings:
-    endpoints, user, ca, cert, key = (options[f"source_{name}"] for name in _SOURCE_OPTIONS)
+    endpoints, user, ca, cert, key = (options[f"source_{name}"] or "" for name in _SOURCE_OPTIONS)
     settings = call.settings
-    if not endpoints:
-        raise bad_arguments("--source-endpoints is required")
-    urls, in_urls = split_endpoints(endpoints.replace(",", " ").split())
+    if not (listed := endpoints.replace(",", " ").split()):
+        raise bad_arguments(f"--source-endpoints is {'required' if options['source_endpoints'] is None else 'empty'}")
+    urls, in_urls = split_endpoints(listed)
     if credentials := credentials_of(user, "", prompt="Source password") or in_urls:
         settings = replace(settings, credentials=credentials, token="")
     if ca or cert or key:
         given = click.get_current_context().params
         identity = (cert, key) if cert or key else (given["global_cert"], given["global_key"])
-        settings = replace(settings, tls=tls_of(ca or given["global_cacert"], *identity))
+        skips_verify = given["global_insecure_skip_tls_verify"] and not ca
+        settings = replace(settings, tls=tls_of(ca or given["global_cacert"], *identity, skips_verify=skips_verify))
     parsed = parse_endpoints(urls, scheme="http" if settings.tls is None else "https")
     return replace(settings, endpoints=tuple(one.url for one in parsed))
 
@@ -260,7 +259,7 @@ async def _force(call: Invocation, options: dict[str, Any]) -> None:
         force_promotion, bump=options["bump_revision"], ignores_fence=options["ignore_fence"], runtime=real_runtime()
     )
     with explained_failures():
-        if options["source_endpoints"]:
+        if options["source_endpoints"] is not None:
             settings = _source_settings(call, options)
             async with _open_both(call, settings, retries=False) as (source, copy):
                 last = await force(source=source, source_endpoints=settings.endpoints, standby=copy)
