@@ -5,12 +5,14 @@ from __future__ import annotations
 import re
 import shutil
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from tests.harness.servers import REPOSITORY
 from tests.process.page import Page
+from trioetcd.storage.engine.binding import plyvel
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -27,6 +29,7 @@ BLOCKS = {
     LOST_DISK: 2,
     NO_QUORUM: 5,
     "Two clusters accept writes": 3,
+    "The members' data differs": 2,
     DELETED: 6,
     ALL_LOST: 3,
 }
@@ -62,6 +65,12 @@ def start(page: Page, *names: str) -> None:
         page.wait_serving(usual_command(page, name))
 
 
+def stop(page: Page, *names: str) -> None:
+    for name in names:
+        page.members[name].terminate()
+        assert page.members.pop(name).wait(60) == 0
+
+
 def refusal(page: Page, name: str) -> str:
     """Start a member that must refuse, and return the last line of its log."""
     page.start(usual_command(page, name))
@@ -92,7 +101,7 @@ def replace(page: Page, name: str) -> None:
     replacing = page.talk(command)
     assert replacing.stdout is not None
     assert any("as a learner" in line for line in replacing.stdout)
-    start(page, name)
+    page.start(usual_command(page, name))
     assert "is a voter" in replacing.stdout.read()
     assert replacing.wait() == 0
 
@@ -179,6 +188,26 @@ def test_a_conflict_is_resolved_without_losing_the_dropped_sides_keys(page: Page
     assert_recovered(page, {"app/a": "1", "forced": "1", "former": "1"})
 
 
+def test_a_member_whose_data_differs_is_found_and_replaced(page: Page) -> None:
+    at(page, "m3", "put app/a intact")
+    stop(page, *NAMES)
+    with closing(plyvel.DB(str(page.folder / "m3.trioetcd/member/db"))) as database:
+        ((key, record),) = (item for item in database if b"intact" in item[1])
+        database.put(key, record.replace(b"intact", b"rotten"), sync=True)
+    page.environment["TRIOETCD_CORRUPT_CHECK_TIME"] = "2s"
+    for name in NAMES:  # `start` would wait for /health, which the alarm fails
+        page.start(usual_command(page, name))
+    page.wait_for(lambda: "corrupt cluster" in page.run("trioetcd put probe 1 2>&1 || true"), "the alarm")
+
+    find, disarm = page.blocks("The members' data differs")
+    assert re.findall(r", started, (\w+),", page.run(find)) == ["m3"]
+    page.kill("m3")
+    replace(page, "m3")
+    page.run(disarm)
+    at(page, "m1", "del probe")
+    assert_recovered(page, {"app/a": "intact"})
+
+
 def test_deleted_keys_are_put_back_from_the_history_and_from_a_snapshot(page: Page) -> None:
     metric, watch, put_back, restore, serve, copy = page.blocks(DELETED)
     page.run("trioetcd put app/b 2; trioetcd compaction 3; trioetcd snapshot save backup.snap")
@@ -219,9 +248,7 @@ def test_a_damaged_directory_is_salvaged(page: Page) -> None:
     check, salvage = page.blocks(ALL_LOST)[1:]
     for key in ("damaged", "after"):
         at(page, "m1", f"put {key} 2")
-    for name in NAMES:
-        page.members[name].terminate()
-        assert page.members.pop(name).wait(60) == 0
+    stop(page, *NAMES)
     (segment,) = (page.folder / "m1.trioetcd/member/wal").glob("*.wal")
     with segment.open("r+b") as file:
         file.seek(file.read(1 << 20).index(b"damaged"))
