@@ -2,7 +2,7 @@
 
     run_member
     └─ with open_directory(...): directory locked, WAL and engine open          (closed last, on every exit)
-       └─ core nursery:        socket reader, driver, reads, commit notices, applier, write-behind, snapshotter, ticks
+       └─ core nursery:        socket reader, driver, reads, archive, applier, write-behind, snapshotter, ticks, ...
           └─ peers nursery:       peer listener, transport, survey
              └─ background nursery:   watches, compaction, versions, leases, publish, purge, ...
                 └─ clients nursery:     client listeners
@@ -167,6 +167,7 @@ class _Tree:
             await start(core, Role.RAFT, components.driver.run, run_in_wal_thread)
             start_soon(core, Role.ESSENTIAL, components.reads.run, components.driver.flush)
             start_soon(core, Role.RAFT, components.commit_notices.run, components.driver.flush)
+            start_soon(core, Role.RAFT, components.archive.run, components.driver.resume_replication)
             await start(core, Role.ESSENTIAL, components.write_behind.run)
             await start(core, Role.ESSENTIAL, components.applier.run)
             await start(core, Role.ESSENTIAL, components.snapshotter.run)
@@ -188,6 +189,7 @@ class _Tree:
 
     async def _tick(self, *, task_status: trio.TaskStatus[None]) -> None:
         def tick() -> None:
+            self._components.lease_clock.tick()
             self._components.handover.tick()
             self._components.driver.tick()
 

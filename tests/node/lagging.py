@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
+import pytest
 import trio
 
+from trioetcd.node.consensus import archive
 from trioetcd.peer.timeouts import DEFAULT_TIMEOUTS
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
 SETTINGS: dict[str, Any] = {"snapshot_count": 5, "snapshot_catchup_entries": 2}
+
+
+def always_send_snapshots(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Treat a large store like a small one, whose leader never serves entries from its WAL."""
+    monkeypatch.setattr(archive, "SNAPSHOT_BYTES_MIN", math.inf)
 
 
 async def put_many(cluster: MemoryCluster, number: int, *, prefix: str = "") -> None:

@@ -12,7 +12,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.node.faults import Faults
-from tests.node.lagging import SETTINGS, fall_behind, follower_of, one_far_behind, put_many
+from tests.node.lagging import SETTINGS, always_send_snapshots, fall_behind, follower_of, one_far_behind, put_many
 from trioetcd.api import messages as m
 from trioetcd.node.consensus.snapshotting import IncomingSnapshot
 from trioetcd.raft.types import Message, MessageType, Snapshot, SnapshotMetadata
@@ -299,7 +299,8 @@ async def test_a_member_installs_snapshots_in_quick_succession(autojump_clock: M
         await cluster.wait_converged()
 
 
-async def test_a_stalled_snapshot_is_resent_when_the_network_recovers(autojump_clock: MockClock) -> None:
+async def test_a_stalled_snapshot_is_resent_when_the_network_recovers(autojump_clock: MockClock, monkeypatch) -> None:
+    always_send_snapshots(monkeypatch)
     async with MemoryCluster(3, **SETTINGS) as cluster:
         behind = await follower_of(cluster)
         cluster.isolate(behind)
@@ -376,8 +377,9 @@ async def test_an_obsolete_received_snapshot_is_removed_when_the_next_arrives(au
 
 
 async def test_a_snapshot_reaches_a_member_whose_disk_pauses_for_longer_than_the_network_timeout(
-    autojump_clock: MockClock,
+    autojump_clock: MockClock, monkeypatch
 ) -> None:
+    always_send_snapshots(monkeypatch)
     async with one_far_behind(wal_segment_bytes=4 << 20) as (cluster, behind):
         leader = await cluster.wait_leader()
         for number in range(6):

@@ -10,6 +10,7 @@ from hashlib import sha256
 import pytest
 import trio
 
+from tests.node.lagging import always_send_snapshots
 from tests.node.maintenance.real_disks import Lines, cluster_on
 from tests.node.v2_calls import ask
 from tests.storage.applying import txn
@@ -75,7 +76,8 @@ async def test_range_requests_find_the_keys_of_a_large_lease(autojump_clock, mon
 
 
 @pytest.mark.parametrize("kind", ["range", "snapshot"])
-async def test_retrying_a_stream_whose_store_was_replaced(autojump_clock, tmp_path, kind):
+async def test_retrying_a_stream_whose_store_was_replaced(autojump_clock, tmp_path, monkeypatch, kind):
+    always_send_snapshots(monkeypatch)
     async with cluster_on(tmp_path, 3, Lines(), snapshot_count=5, snapshot_catchup_entries=2) as cluster:
         leader = await cluster.wait_leader()
         member = cluster.others(leader)[0]

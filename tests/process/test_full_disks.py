@@ -134,6 +134,9 @@ def send_snapshot_to_full_disk(servers, disks):
     others = [server for server in servers if server is not follower]
     # The restart can free a part of the follower's database, so the snapshot must be larger than all of it.
     stored_bytes = sum(path.stat().st_size for path in (disk / "data/member/db").iterdir())
+    # It must also be smaller than the entries, which overwritten and compacted values achieve.
+    for _ in range(int(call(leader, "/v3/maintenance/status", {})["dbSizeInUse"]) // 700_000 + 2):
+        until(partial(put, leader, "ballast0", 700_000 * "x"), "a write")
     for number in range(stored_bytes // 700_000 + 1):
         until(partial(put, leader, f"ballast{number}", 700_000 * "x"), "a write")
     saved, applied = logged(leader, "compacted Raft logs"), logged(follower, "applied snapshot")

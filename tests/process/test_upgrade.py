@@ -9,7 +9,7 @@ import pytest
 from tests.harness.releases import RELEASES, earlier_command, extract_earlier_version
 from tests.harness.servers import Server, cluster_of, running, trioetcd_command
 from tests.harness.wire import Connection
-from tests.process.client import call
+from tests.process.client import call, everything, put
 from tests.process.progress import (
     ENTRIES_BEHIND,
     SNAPSHOT_FLAGS,
@@ -59,6 +59,35 @@ def test_a_cluster_is_upgraded_member_by_member(tmp_path: Path, earlier: list[st
                 restart_as(server, trioetcd_command())
                 progress(writers, 20)
         check_everything_is_there(servers, writers, watchers)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("earlier", ["0.1.0", "0.6.0"], indirect=True)
+def test_an_earlier_follower_receives_entries_from_segments_that_its_release_wrote(
+    tmp_path: Path, earlier: list[str]
+) -> None:
+    flags = ("--snapshot-count=10", "--experimental-snapshot-catchup-entries=2", "--log-level=info")
+    behind, *others = servers = cluster_of("trioetcd", tmp_path, count=3, extra=flags)
+    for server in servers:
+        server.use_program(earlier)
+    with running(*servers):
+        for number in range(4):
+            put(behind, f"ballast{number}", 500_000 * "x")
+        assert behind.stop() == 0
+        for number in range(60):
+            put(others[0], f"missed{number}", 10_000 * "x")
+        for server in others:
+            assert server.stop() == 0
+        for server in others:
+            server.use_program(trioetcd_command())
+            server.spawn()
+        for server in others:
+            server.wait_ready()
+        start_as(behind, earlier)
+        assert everything(behind) == everything(others[0])
+        assert len(everything(behind)[1]) == 64
+    assert not applied_snapshots(behind)
+    assert any("sending entries from the WAL" in server.log_path.read_text() for server in others)
 
 
 def put_v2(server: Server) -> tuple[int, str]:

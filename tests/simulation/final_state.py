@@ -15,9 +15,10 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
 _EMPTY_AT_REST = (
-    *("driver._forwarded", "reads._waiting", "reads._round", "reconfiguration._waiting", "snapshotter.is_installing"),
+    *("reads._waiting", "reads._round", "reconfiguration._waiting", "snapshotter.is_installing"),
     *("lessor._clearing", "lessor._gone", "machine.store.compaction._holds", "machine.store.compaction_hashes._due"),
     *("machine.watch_hub._keeping_up", "machine.watch_hub._progress_requested", "wal_writer.pending"),
+    *("archive._requests", "archive._page", "driver._backlog.forwarded", "driver._backlog.withheld"),
 )
 
 

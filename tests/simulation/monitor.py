@@ -27,6 +27,7 @@ from trioetcd.node.background.auto_compaction import AutoCompactor
 from trioetcd.node.background.lease_expiry import LeaseExpiry
 from trioetcd.node.background.revision_times import RevisionTimes
 from trioetcd.node.consensus.applier import Applier
+from trioetcd.node.consensus.archive import WalArchive
 from trioetcd.node.consensus.driver import RaftDriver
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
@@ -103,6 +104,7 @@ class Monitor:
         self.snapshot_received_at: defaultdict[int, float] = defaultdict(lambda: -math.inf)  # by member ID
         self.restarted_at: defaultdict[int, float] = defaultdict(lambda: -math.inf)  # likewise
         self.unpromoted: set[int] = set()  # the IDs of learners for which no promotion is committed
+        self.damaged_archives: set[WalArchive] = set()
         self._voters: set[int] = set()  # past and present
         self._model = model
         self._submitted: Counter[bytes] = Counter()  # encoded requests that are not committed yet
@@ -157,6 +159,9 @@ class Monitor:
             for owner, name, observer in (
                 (Transport, "send", self._on_send),
                 (RaftDriver, "_handle", self._on_ready),
+                (WalArchive, "entries", self._on_archived),
+                (WalArchive, "term", self._on_archived_term),
+                (WalArchive, "_refuse", self._on_archive_refusal),
                 (Applier, "submit", self._on_committed),
                 (Applier, "_publish", self._on_applied),
                 (LinearizableReads, "join", self._on_read_started),
@@ -398,6 +403,22 @@ class Monitor:
                 case MessageType.APP_RESP if not message.reject and log.hard_state.term <= message.term:
                     is_durable = message.index <= log.snapshot_index or message.index in log.terms
                     assert is_durable, f"an entry was acknowledged before it was durable: {message}"
+
+    def _on_archived(self, entries: Sequence[Entry], _: WalArchive, after: int, __: int) -> None:
+        if entries:
+            self.note("entries from the WAL")
+            expected = self._committed[after : after + len(entries)]
+            assert list(entries) == expected, f"the WAL served uncommitted entries: {entries}, not {expected}"
+
+    def _on_archived_term(self, term: int, _: WalArchive, index: int) -> None:
+        committed = [entry.term for entry in self._committed[index - 1 : index]]
+        assert not term or [term] == committed, f"the WAL served a wrong term: {term} at {index}, not {committed}"
+
+    def _on_archive_refusal(self, _: None, archive: WalArchive, *arguments: Any) -> None:
+        reason = arguments[-1]
+        assert "damaged" not in reason or archive in self.damaged_archives, f"an intact WAL was not read: {reason}"
+        causes = [cause for cause in ("purged", "damaged", "received", "smaller") if cause in reason]
+        self.note(f"snapshot because {causes[0] if causes else 'unreadable'}")
 
     def _on_ready(self, _: None, driver: RaftDriver, ready: Ready) -> None:
         member_id, term = driver._leadership.member_id, driver._leadership.term

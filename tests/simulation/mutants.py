@@ -18,6 +18,8 @@ from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import pytest
+
 from tests.raft.simulate.bugs import BUGS as CORE_BUGS
 from tests.simulation.planted_bugs import BUGS, Bug
 from tests.simulation.world import FOCI
@@ -52,6 +54,7 @@ AREAS = {
     r"storage/engine/(leveldb_reader|live_files)": {"space+merges": 0.5},
     r"storage/engine/(buffered|scans|read_only)": {"buffer": 0.3},
     r"storage/engine/": {},
+    r"storage/wal/index|node/consensus/archive": {"archive": 0.7, "wal": 0.8},
     r"raft/": {"raft": 0.5, "consensus": 0.8},
     r"storage/(wal/|snapshots)": {"wal": 0.15, "consensus": 0.7},
     r"storage/auth/": {"accounts": 0.05, "permissions": 0.2, "auth": 0.9},
@@ -101,6 +104,7 @@ def mutate(bug: Bug, root: Path = ROOT) -> tuple[Path, str]:
 def copy_sources(root: Path) -> None:
     for package in ("trioetcd", "tests"):
         shutil.copytree(ROOT / package, root / package)
+    shutil.copy(ROOT / "pyproject.toml", root)  # the settings of pytest
 
 
 @contextmanager
@@ -115,11 +119,15 @@ def planted(bug: Bug, root: Path) -> Iterator[None]:
         yield
 
 
+def _run(root: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", *arguments]
+    environment = os.environ | {"PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": "1", "PYTHONPATH": str(root)}
+    return subprocess.run(command, cwd=root, env=environment, capture_output=True, text=True, check=False)
+
+
 def run_test(root: Path, test: str, *arguments: str) -> tuple[int, str] | None:
     """Run a randomized test in `root`, and return the failing seed and its symptom, if any."""
-    command = [sys.executable, "-m", *TESTS[test], *arguments]
-    environment = os.environ | {"PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": "1", "PYTHONPATH": str(root)}
-    done = subprocess.run(command, cwd=root, env=environment, capture_output=True, text=True, check=False)
+    done = _run(root, *TESTS[test], *arguments)
     if failure := re.search(r"FAILED seed (\d+): (.*)", done.stdout):
         return int(failure[1]), failure[2]
     if done.returncode:
@@ -130,6 +138,13 @@ def run_test(root: Path, test: str, *arguments: str) -> tuple[int, str] | None:
 @cache
 def passes_unmodified(root: Path, test: str, seed: int) -> bool:
     return run_test(root, test, f"--seed={seed}", "--count=1") is None
+
+
+def passes_pytest(root: Path, node_id: str) -> bool:
+    done = _run(root, "pytest", "-q", "-x", "-p", "no:cacheprovider", node_id)
+    if done.returncode not in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED):
+        raise RuntimeError(f"{node_id} did not run:\n{done.stdout}{done.stderr}")
+    return done.returncode == pytest.ExitCode.OK
 
 
 def _cpu_seconds() -> float:
@@ -144,7 +159,19 @@ def _plan(bug: Bug, path: Path) -> list[tuple[str, float]]:
     return [*next(iter(areas), {}).items(), (bug.test, 1.0)]
 
 
+def check_named_test(bug: Bug, root: Path) -> bool:
+    """Return whether the pytest test that a bug names fails with it, and passes without it."""
+    with planted(bug, root):
+        has_survived = passes_pytest(root, bug.test)
+    is_found = not has_survived and passes_pytest(root, bug.test)
+    verdict = "found by" if is_found else "SURVIVED" if has_survived else "UNDECIDED: also without the bug, this fails:"
+    print(f"{bug.name:42} {verdict} {bug.test}", flush=True)
+    return is_found
+
+
 def hunt(bug: Bug, root: Path, first_seed: int, seconds: float) -> bool:
+    if "::" in bug.test:
+        return check_named_test(bug, root)
     plan, started = _plan(bug, mutate(bug, root)[0]), _cpu_seconds()
     with planted(bug, root):
         for test, share in plan:
@@ -179,8 +206,8 @@ def parse_arguments() -> tuple[argparse.Namespace, list[Bug]]:
     bugs = [bug for bug in known if not arguments.names or bug.name in arguments.names]
     bugs = bugs[arguments.part[0] - 1 :: arguments.part[1]]
     for bug in bugs:  # fail now rather than after an hour
-        if bug.test not in TESTS:
-            parser.error(f"{bug.name}: the test must be one of {', '.join(TESTS)}, not {bug.test!r}")
+        if bug.test not in TESTS and "::" not in bug.test:
+            parser.error(f"{bug.name}: the test must be FILE::NAME or one of {', '.join(TESTS)}, not {bug.test!r}")
         try:
             compile(mutate(bug)[1], bug.name, "exec")
         except (LookupError, SyntaxError) as error:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -25,6 +25,7 @@ from tests.simulation.model import Model
 from tests.simulation.monitor import Monitor
 from tests.simulation.requests import ALL_KEYS, KEYS, TTL_SECONDS_MAX
 from tests.simulation.system import Garbler, Processor
+from tests.simulation.wal_damage import damaged_wal
 from tests.simulation.workload import Workload
 from tests.simulation.world import World
 from trioetcd.api import messages as m
@@ -125,6 +126,55 @@ class Operations(Faults):
                 await trio.sleep(0.3)
                 deaf[member] -= 1
             await trio.sleep(random.uniform(0, 0.4))
+
+    async def miss_overwrite(self, _: MemoryMember, seconds: float) -> None:
+        """Make a follower miss the entries that replace a leader's, and give that member the leadership back."""
+        former = self._cluster.leader() or self._cluster.members[0]
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._write_steadily, former, self._random.choice([3, 10]), 0.04)
+            await self.isolate(former, 1.3)
+        await self._miss_until_led_by(former, seconds)
+
+    async def miss_snapshot(self, member: MemoryMember, seconds: float) -> None:
+        """Make a follower miss entries that the next leader has received only as a snapshot, maybe over its own."""
+        leader = self._cluster.leader() or member
+        successor = self._random.choice([leader, *self._cluster.members])
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._write_steadily, successor, 25, 0.02)
+            nursery.start_soon(self._write_steadily, self._clients.voter(self._cluster.others(successor)), 15, 0.1)
+            nursery.start_soon(self.isolate, successor, 1.5)
+            await trio.sleep(1.1)  # the quorum may need the follower until then
+            with self._damaged_wals():
+                nursery.start_soon(self._miss_until_led_by, successor, seconds + 0.7)
+                await trio.sleep(1)
+
+    async def miss_damaged(self, member: MemoryMember, _: float) -> None:
+        """Make a follower miss entries whose segments are damaged."""
+        with self._damaged_wals():
+            await self._miss_writes(self._random.choice(self._cluster.others(self._cluster.leader()) or [member]))
+            await trio.sleep(0.7)
+
+    def _damaged_wals(self) -> ExitStack:
+        with ExitStack() as stack:
+            for member in self._cluster.running:
+                self._monitor.damaged_archives.add(member.parts.archive)
+                stack.enter_context(damaged_wal(member, self._random))
+            return stack.pop_all()
+
+    async def _miss_until_led_by(self, successor: MemoryMember, seconds: float) -> None:
+        """Keep a follower from receiving anything until `successor`, which may restart first, has led for a while."""
+        cluster, deaf = self._cluster, self._rig.peers.deaf
+        behind = self._random.choice([one for one in cluster.others(successor) if not one.is_leader] or [successor])
+        deaf[behind] += 1
+        await self._write_steadily(cluster.leader() or successor, 6, seconds / 6)
+        if self._random.random() < 0.3:
+            await self.kill(successor, 0.05)
+        for _ in range(4):
+            if (leader := cluster.leader()) and leader is not successor:
+                leader.parts.driver.transfer_leadership(successor.id)
+            await self._write_steadily(successor, 2, 0.1)
+        deaf[behind] -= 1
+        await trio.sleep(0.5)
 
     async def stall_wal(self, member: MemoryMember, seconds: float) -> None:
         member.stall_wal(seconds)

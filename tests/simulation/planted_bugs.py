@@ -12,7 +12,7 @@ class Bug(NamedTuple):
     module: str
     old: str
     new: str
-    test: str = "simulation"  # the test that must find it: a key of `mutants.TESTS`
+    test: str = "simulation"  # the test that must find it: a key of `mutants.TESTS`, or a pytest node ID
     also: tuple[tuple[str, str, str], ...] = ()  # further edits, each a module, `old` and `new`
 
 
@@ -85,6 +85,56 @@ BUGS = [
         "changes = self._in_flight | self._active",
         "changes = dict(self._active)",
     ),
+    # Backlog
+    Bug(
+        "withheld-ack-never-sent",
+        "driver",
+        "if self._backlog.withheld:",
+        "if False:",
+        also=(("backlog", " or self._unapplied_entries <= 0", ""),),
+    ),
+    Bug("in-flight-bytes-leak", "in_flight", "self.size_bytes -= len(batch.data)", "pass"),
+    # Entries from the WAL
+    Bug(
+        "archive-keeps-overwritten", "wal/index", "is_page_open or first_index != self._last_index + 1", "is_page_open"
+    ),
+    Bug("archive-reads-past-overwrite", "wal/index", "later[0].first_index - 1 if", "later[0].first_index if"),
+    Bug("archive-ignores-snapshots", "wal/index", "not is_before and self._term(marker.index) != marker.term", "False"),
+    Bug(
+        "archive-ignores-gaps", "wal/index", "first_index if first_index <= self._last_index + 1 else 0", "first_index"
+    ),
+    Bug(
+        "archive-keeps-overwritten-terms",
+        "wal/index",
+        "del self._terms[bisect_left(self._terms, index, key=_INDEX):]",
+        "pass",
+    ),
+    Bug(
+        "archive-trusts-any-entry-at-the-anchor",
+        "wal/index",
+        "while self._term(anchor.index) != anchor.term",
+        "while not self._term(anchor.index)",
+        also=(
+            (
+                "wal/index",
+                "if self._last_index >= anchor.index and self._term(anchor.index) == anchor.term",
+                "if self._last_index >= anchor.index",
+            ),
+            (
+                "wal/index",
+                "index <= anchor.index and self._term(anchor.index) == anchor.term else",
+                "index <= anchor.index else",
+            ),
+        ),
+    ),
+    Bug("archive-skips-checksums", "record", "if crc32c(before, body) != crc", "if False", "archive"),
+    Bug(
+        "archive-offers-wrong-entries",
+        "archive",
+        "self._page[after + 1 - self._page[0].index:]",
+        "self._page[after - self._page[0].index:]",
+    ),
+    Bug("archive-never-gives-up", "archive", "self._refused_index = max(self._refused_index, after)", "pass"),
     # MVCC
     Bug("count-ignores-revision", "reader", "count_live(start, end) - change", "count_live(start, end)"),
     Bug(
@@ -124,6 +174,7 @@ BUGS = [
         "watch_hub",
         "one.next_revision <= revision and one.stream.has_capacity",
         "one.stream.has_capacity",
+        "tests/storage/mvcc/test_watchers.py::test_a_compaction_waits_only_for_watchers_that_need_its_history",
     ),
     Bug(
         "compaction-awaits-no-watcher",
@@ -341,8 +392,8 @@ BUGS = [
     Bug(
         "pop-forgets-snapshot-uncertainty",
         "in_flight",
-        "        return self._batches.pop(batch_id, None)\n",
-        "        self._uncertain.discard(batch_id)\n        return self._batches.pop(batch_id, None)\n",
+        "batch = self._batches.pop(batch_id, None)",
+        "self._uncertain.discard(batch_id); batch = self._batches.pop(batch_id, None)",
     ),
     Bug(
         "snapshot-position-taken-after-flush",

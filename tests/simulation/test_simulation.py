@@ -15,7 +15,7 @@ from tests.simulation.disk_errors import DISK_TASKS
 from tests.simulation.health import Health
 from tests.simulation.model import Model
 from tests.simulation.monitor import Monitor
-from tests.simulation.mutants import mutate
+from tests.simulation.mutants import ROOT, mutate
 from tests.simulation.operations import Operations
 from tests.simulation.planted_bugs import BUGS, Bug
 from tests.simulation.run import run_world
@@ -39,6 +39,11 @@ def test_a_storm_violates_no_invariant(seed):
     report = run_world(world)
     assert world.is_storm
     assert all(report.states[state] for state in ("crash image", "new leader", "put served inline"))
+
+
+def test_a_run_that_focuses_on_the_archive_serves_entries_from_the_wal():
+    """Whether a follower falls behind depends on the seed, and on the size of its cluster."""
+    assert any(run_world(draw_world(seed, "archive")).states["entries from the WAL"] for seed in range(10))
 
 
 def test_a_run_that_focuses_on_latency_has_one_fault_and_bounds_its_requests():
@@ -120,6 +125,9 @@ def test_each_overridden_constant_exists_and_differs_from_its_override_values(na
 def test_each_planted_bug_still_patches_the_current_source_and_compiles(bug):
     path, source = mutate(bug)
     assert compile(source, path, "exec")
+    if "::" in bug.test:
+        file, name = bug.test.split("::")
+        assert f"def {name}(" in (ROOT / file).read_text()
 
 
 def test_a_planted_bug_pattern_may_use_either_quote_style_but_must_match_exactly_once(tmp_path):

@@ -23,13 +23,14 @@ DISRUPTIONS = (
     *("add_learner", "promote_learner", "lose_forwards", "fail_over", "break_disk", "break_task", "post_slowly"),
 )
 _STORM_ONLY = ("jitter", "stop_clock", "rotate_leader", "need_snapshots", "stall_wal")
-KINDS = OUTAGES + HARMLESS + DISRUPTIONS + _STORM_ONLY
+_ARCHIVE_KINDS = ("miss_overwrite", "miss_snapshot", "miss_damaged")
+KINDS = OUTAGES + HARMLESS + DISRUPTIONS + _STORM_ONLY + _ARCHIVE_KINDS
 TRIGGERS = (
     *("vote", "new leader", "snapshot taken", "snapshot received"),
     *("membership change", "compaction", "lease expiring"),
 )
 
-_STORM_FOCI = ("consensus", "membership", "leases", "locks", "auth")
+_STORM_FOCI = ("consensus", "membership", "leases", "locks", "auth", "archive")
 FOCI = (*_STORM_FOCI, "maintenance", "latency", "disk")
 """Areas to which a run can give most of its traffic and faults."""
 
@@ -69,10 +70,12 @@ class World:
 
 COMPACTION_SLICE = "trioetcd.storage.mvcc.compaction.Compaction.run_slice.__defaults__"
 REPLAY_BYTES = "trioetcd.storage.mvcc.watch_hub._BYTES_PER_REPLAY"
+SNAPSHOT_BYTES_MIN = "trioetcd.node.consensus.archive.SNAPSHOT_BYTES_MIN"
 # Module constants, with the values that a seed may give them.
 LIMITS = {
     "trioetcd.node.consensus.proposals.BATCH_REQUESTS_MAX": [1, 3],
     "trioetcd.node.consensus.applier.SLICE_ENTRIES_MAX": [2],
+    SNAPSHOT_BYTES_MIN: [0],  # otherwise a lagging member always receives a snapshot
     "trioetcd.node.consensus.write_behind.BUFFER_BYTES_MAX": [500, 8000],
     "trioetcd.node.consensus.write_behind.FLUSH_SECONDS": [0.001, 1.0],
     "trioetcd.node.space.defragment.OBSOLETE_BYTES_MIN": [1],
@@ -105,6 +108,7 @@ LIMITS = {
     "trioetcd.storage.mvcc.watch_hub._CHANGES_PER_SLICE": [2],
     "trioetcd.storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": [1],
     "trioetcd.storage.mvcc.watch_hub._WATCHERS_PER_SLICE": [1, 2],
+    "trioetcd.storage.wal.index.PAGE_BYTES": [2000],
 }
 # Limits that would break the latency bounds, which hardly apply in a storm.
 STORM_LIMITS = {
@@ -112,6 +116,7 @@ STORM_LIMITS = {
     "trioetcd.config.MemberConfig.request_timeout_seconds": [1.0],
     "trioetcd.node.background.lease_expiry._CHECKPOINTS_PER_POLL": [2],
     "trioetcd.node.background.lease_expiry._REVOCATIONS_PER_POLL": [3],
+    "trioetcd.node.consensus.backlog.PROPOSED_BYTES_MAX": [1000],
     "trioetcd.node.consensus.proposals.UNAPPLIED_ENTRIES_MAX": [10],
     "trioetcd.node.consensus.proposals.WAITING_REQUESTS_MAX": [8],
     "trioetcd.node.consensus.reads.RETRY_SECONDS": [0.1],
@@ -185,6 +190,7 @@ _FOCUS_KINDS = {
     "leases": ("rotate_leader", "stop_clock", "renew_late", "stall_wal", "stall_engine"),
     "maintenance": ("exceed_quota", "raise_alarm", "defragment", "backup", "slow_slices"),
     "disk": ("break_disk", "break_task"),
+    "archive": _ARCHIVE_KINDS,
 }
 _STORM_PHASES = 3
 _STORM_SECONDS = 3.5
@@ -212,6 +218,7 @@ def _sharpen(world: World, random: Random) -> World:
     settings = {
         "leases": {"lease_checkpoint_interval_seconds": random.choice([None, 0.4, 0.4, 1.0]), "quota_backend_bytes": 0},
         "auth": {"quota_backend_bytes": 0},
+        "archive": {"snapshot_count": 3},
         "maintenance": {
             "quota_backend_bytes": random.choice([0, TIGHT_QUOTA_BYTES, TIGHT_QUOTA_BYTES]),
             "auto_compaction": random.choice([None] * 3 + _AUTO_COMPACTIONS),
@@ -223,7 +230,8 @@ def _sharpen(world: World, random: Random) -> World:
         if world.focus in _FOCUS_KINDS and fault.at and random.random() < 0.35:
             schedule[number] = fault._replace(kind=random.choice(_FOCUS_KINDS[world.focus]))
     has_auth = world.has_auth or world.focus == "auth"
-    return replace(world, has_auth=has_auth, settings=world.settings | settings, schedule=schedule)
+    limits = world.limits | ({SNAPSHOT_BYTES_MIN: 0} if world.focus == "archive" else {})
+    return replace(world, has_auth=has_auth, settings=world.settings | settings, limits=limits, schedule=schedule)
 
 
 def _draw_full_world(seed: int, number: int, random: Random) -> World:

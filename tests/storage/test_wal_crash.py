@@ -351,4 +351,5 @@ def test_a_huge_record_length_is_rejected_by_the_header_checksum() -> None:
 
 def test_the_wal_matches_its_model_through_random_writes_and_faults() -> None:
     steps = sum(map(wal_model.run_seed, range(20)), Counter())
-    assert steps.keys() == wal_model.WEIGHTS.keys()
+    outcomes = {"page served", "gap refused", "purged refused", "damage refused"}
+    assert steps.keys() == wal_model.WEIGHTS.keys() | outcomes

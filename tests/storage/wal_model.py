@@ -1,9 +1,10 @@
-"""Compare the WAL and the snapshot files with a model, through random writes, crashes, failed syncs and damage."""
+"""Compare the WAL, its index and the snapshot files with a model, through writes, crashes, failed syncs and damage."""
 
 from __future__ import annotations
 
 import sys
 from collections import Counter
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from random import Random
@@ -14,7 +15,8 @@ from tests.harness.seeds import run_seeds
 from trioetcd.raft.types import ConfState, Entry, EntryType, HardState, SnapshotMetadata
 from trioetcd.storage.filesystem import DiskFailure
 from trioetcd.storage.snapshots import SnapshotFiles
-from trioetcd.storage.wal import WalDamage, WalSnapshot, WriteAheadLog, log, read_markers, segment
+from trioetcd.storage.wal import WalDamage, WalIndex, WalSnapshot, WriteAheadLog, log, read_markers, segment
+from trioetcd.storage.wal import index as wal_index
 from trioetcd.storage.wal.tail import SECTOR_BYTES
 from trioetcd.testing.disk import CrashMode, MemoryFileSystem
 
@@ -24,7 +26,9 @@ _BITS = (8, 16, 31, 32, 40)
 WEIGHTS = {
     "append": 20,
     "overwrite": 4,
+    "restore_overwritten": 2,
     "sync": 10,
+    "serve": 15,
     "take_snapshot": 4,
     "receive_snapshot": 2,
     "purge": 3,
@@ -69,6 +73,7 @@ def run_seed(seed: int) -> Counter[str]:
     chunk_bytes = random.choice([64, 256 << 10])
     with (
         patch.multiple(segment, _CHUNK_BYTES=chunk_bytes, _ZEROS=bytes(chunk_bytes)),
+        patch.object(wal_index, "PAGE_BYTES", random.choice([8, 300, 3000, 256 << 10])),
         patch.object(log, "_AHEAD_BYTES", random.choice([1024, 64 << 10])),
     ):
         return Scenario(random).run()
@@ -86,6 +91,9 @@ class Scenario:
         self.term = 1
         self.has_marked = False  # since the last restart
         self.is_sync_failing = False
+        self.overwritten: tuple[Entry, ...] = ()  # the log before the last overwrite
+        self.index = WalIndex(fs=self.fs, directory=WAL)
+        self.serving: Iterator[bool] = iter(())
 
     def run(self) -> Counter[str]:
         weights = [weight * self.random.choice([0.3, 1, 3]) for weight in WEIGHTS.values()]
@@ -115,6 +123,7 @@ class Scenario:
         matches = [state for state in self.states if state.as_recovered() == found]
         assert matches, f"recovery returned {_describe(found)}, expected one of {[*map(_describe, self.states)]}"
         self.states = matches[-1:]
+        self.index, self.serving, self.overwritten = WalIndex(fs=self.fs, directory=WAL), iter(()), ()
         if self.random.random() < 0.3:  # what recovery returns must be durable
             self.fs.crash(self.random, CrashMode.DROP)
             self.restart()
@@ -139,7 +148,18 @@ class Scenario:
 
     def overwrite(self) -> None:
         self.term += 1
+        self.overwritten = self.states[-1].entries
         self.append(self.random.randint(self.states[-1].hard_state.commit + 1, self.states[-1].last_index + 1))
+
+    def restore_overwritten(self) -> None:
+        """A third leader brings back the entries that the second has replaced."""
+        before, log_then, self.overwritten = self.states[-1], self.overwritten, ()
+        lost = [entry for entry in log_then if entry not in before.entries]
+        if lost and lost[0].index > before.hard_state.commit:
+            self.term += 1
+            for entry in lost:
+                self.states.append(before._replace(entries=log_then[: log_then.index(entry) + 1]))
+                self.wal.append(None, [entry])
 
     def sync(self) -> None:
         self.wal.sync()
@@ -160,7 +180,7 @@ class Scenario:
         index = self.random.randint(before.hard_state.commit + 1, before.last_index + 5)
         if self.random.random() < 0.15:  # an old cluster's numbers need more bits
             index, self.term = (max(one, 2 ** self.random.choice(_BITS) - 3) for one in (index, self.term))
-        hard_state = HardState(self.term, 0, index)
+        hard_state, self.overwritten = HardState(self.term, 0, index), ()
         self._mark(State(hard_state, self._snapshot(index, self.term)), hard_state)
 
     def _snapshot(self, index: int, term: int) -> WalSnapshot:
@@ -184,6 +204,55 @@ class Scenario:
             names = segment.list_segments(self.fs, WAL)
             needed = len(names) - max(n for n, name in enumerate(names) if name.first_index <= self.wal.marker.index)
             assert len(names) <= max(kept, needed), f"old segments were not purged: {names}"
+
+    # -- reads for a follower
+
+    def serve(self) -> None:
+        """Continue to read committed entries, so that the other steps happen between the reads."""
+        for _ in range(self.random.choice([1, 3, 1000])):
+            if not next(self.serving, False):
+                self.serving = self._serve(self.fs, self.index)
+                return
+
+    def _serve(self, fs: MemoryFileSystem, index: WalIndex) -> Iterator[bool]:
+        """The index must return exactly the model's entries, unless they were purged or replaced by a snapshot."""
+        durable = self.states[0]
+        committed = {entry.index: entry for entry in durable.entries if entry.index <= durable.hard_state.commit}
+        if not committed:
+            return
+        anchor = self.random.choice([*committed.values()])
+        after = self.random.randint(max(min(committed) - 4, 1), anchor.index)
+        try:
+            for read in index.scan(after, anchor):
+                read()
+                yield True
+                self._check_terms(index)
+                if self.random.random() < 0.02:
+                    return
+            assert not index.term(anchor.index + 1), f"the index serves an entry after its anchor {anchor.index}"
+            if after < min(committed) - 1:
+                assert not index.has_entries_after(after), f"entry {after + 1} was served across a snapshot"
+                self.steps["gap refused"] += 1
+                return
+            while after < anchor.index:
+                assert index.has_entries_after(after), f"entry {after + 1} is in the WAL, but not in the index"
+                page: list[Entry] = []
+                for read in index.read_after(after, page):
+                    read()
+                    yield True
+                expected = [committed.get(one) for one in range(after + 1, after + 1 + max(len(page), 1))]
+                assert page == expected, f"wrong entries after {after}: {[entry[:2] for entry in page]}"
+                after += len(page)
+                self.steps["page served"] += 1
+        except FileNotFoundError:
+            is_purged = fs is not self.fs or segment.present_segments(fs, WAL)[0].sequence
+            assert is_purged, f"entry {after + 1} was reported as purged, but none is"
+            self.steps["purged refused"] += 1
+
+    def _check_terms(self, index: WalIndex) -> None:
+        """The core asks for terms while a scan is in progress."""
+        for entry in self.states[-1].entries:
+            assert index.term(entry.index) in (0, entry.term), f"the index has the wrong term for {entry[:2]}"
 
     # -- faults
 
@@ -217,6 +286,10 @@ class Scenario:
             fs.crash(self.random, CrashMode.DROP)
             what = self._damage(fs, WAL / intact.segments[-1], intact.synced_bytes)
             contents = _contents(fs)
+            try:
+                list(self._serve(fs, WalIndex(fs=fs, directory=WAL)))
+            except WalDamage:
+                self.steps["damage refused"] += 1
             try:
                 found = recover(fs)[2]
             except WalDamage:

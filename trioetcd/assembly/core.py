@@ -17,10 +17,13 @@ from trioetcd.node.background.compaction import Compactor
 from trioetcd.node.background.leaderless import LeaderlessStreams
 from trioetcd.node.components import Components
 from trioetcd.node.consensus.applier import Applier
+from trioetcd.node.consensus.archive import WalArchive
+from trioetcd.node.consensus.backlog import Backlog
 from trioetcd.node.consensus.commit_notices import CommitNotices
 from trioetcd.node.consensus.driver import RaftDriver
 from trioetcd.node.consensus.fast_failover import FastFailover
 from trioetcd.node.consensus.handover import Handover
+from trioetcd.node.consensus.lease_clock import LeaseClock
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.consensus.request_ids import RequestIds
@@ -50,6 +53,7 @@ from trioetcd.node.startup.directory import Recovered
 from trioetcd.parking import Signal
 from trioetcd.raft import Config, RawNode
 from trioetcd.storage.growth import PUT_OVERHEAD_BYTES
+from trioetcd.storage.wal import WalIndex
 
 # These match etcd's Raft settings (server/etcdserver/raft.go).
 _MESSAGE_BYTES_MAX: Final = 1 << 20
@@ -81,11 +85,20 @@ class AssembledComponents(Components):
         self._ids = RequestIds(member_id=recovered.member_id, wall_seconds=environment.wall_seconds())
         self.machine = recovered.machine
         self.durations = self.machine.durations = durations
+        self.lease_clock = LeaseClock(tick_seconds=config.tick_seconds)
         self.write_behind = WriteBehind(
             machine=self.machine,
             run_blocking=environment.run_blocking,
             clock=environment.stopwatch,
             observe=durations.backend_commit.observe,
+            while_full=self.lease_clock.waiting_for_database,
+        )
+        self.archive = WalArchive(
+            index=WalIndex(fs=environment.filesystem, directory=config.wal_directory),
+            raft_log=recovered.raft_log,
+            snapshot_bytes=lambda: self.machine.used_bytes,
+            run_blocking=environment.run_blocking,
+            log=environment.log,
         )
         self.raw_node = self._make_core()
         self.leadership = Leadership(member_id=recovered.member_id, clock=trio.current_time)
@@ -157,6 +170,8 @@ class AssembledComponents(Components):
                 max_size_per_msg=_MESSAGE_BYTES_MAX,
                 max_inflight_msgs=_INFLIGHT_MESSAGES_MAX,
                 max_inflight_bytes=_INFLIGHT_BYTES_MAX,
+                archive=self.archive,
+                max_archived_inflight_bytes=self._config.raft_log_bytes // 6,  # `Snapshotter` divides the rest
                 async_storage_writes=True,
                 delay_commit_notices=True,
                 check_quorum=True,
@@ -333,7 +348,7 @@ class AssembledComponents(Components):
         return Lessor(
             machine=self.machine,
             leadership=self.leadership,
-            clock=self.write_behind.unstalled_time,
+            clock=self.lease_clock.now,
             extension_seconds=self._config.election_timeout_ms / 1000,
             checkpoint_interval_seconds=self._config.lease_checkpoint_interval_seconds,
         )
@@ -351,7 +366,20 @@ class AssembledComponents(Components):
             applier=self.applier,
             snapshotter=self.snapshotter,
             commit_notices=self.commit_notices,
+            backlog=self._make_backlog(),
             leadership=self.leadership,
+            log=self._environment.log,
+        )
+
+    def _make_backlog(self) -> Backlog:
+        return Backlog(
+            raw_node=self.raw_node,
+            raft_log=self._recovered.raft_log,
+            wal_writer=self.wal_writer,
+            proposals=self.proposals,
+            applier=self.applier,
+            machine=self.machine,
+            log_bytes_max=self._config.raft_log_bytes,
             election_ticks=self._config.election_ticks,
             log=self._environment.log,
         )

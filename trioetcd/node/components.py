@@ -13,10 +13,12 @@ from trioetcd.node.auth.tokens import TokenProvider
 from trioetcd.node.background.compaction import Compactor
 from trioetcd.node.background.leaderless import LeaderlessStreams
 from trioetcd.node.consensus.applier import Applier
+from trioetcd.node.consensus.archive import WalArchive
 from trioetcd.node.consensus.commit_notices import CommitNotices
 from trioetcd.node.consensus.driver import RaftDriver
 from trioetcd.node.consensus.fast_failover import FastFailover
 from trioetcd.node.consensus.handover import Handover
+from trioetcd.node.consensus.lease_clock import LeaseClock
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.consensus.snapshotting import Snapshotter
@@ -46,6 +48,7 @@ class Components:
     raw_node: RawNode
     driver: RaftDriver
     wal_writer: WalWriter
+    archive: WalArchive
     applier: Applier
     proposals: Proposals
     reads: LinearizableReads
@@ -72,6 +75,7 @@ class Components:
     quota: Quota
     engine_lock: trio.Lock
     # Leases and auth
+    lease_clock: LeaseClock
     lessor: Lessor
     lease_primary: LeasePrimary
     tokens: TokenProvider

@@ -33,7 +33,7 @@ from trioetcd.raft.progress import ProgressState
 from trioetcd.raft.rawnode import RawNode
 from trioetcd.raft.ready import Ready
 from trioetcd.raft.status import BasicStatus, ProgressStatus, Status
-from trioetcd.raft.storage import LogStorage, MemoryStorage
+from trioetcd.raft.storage import LogArchive, LogStorage, MemoryStorage
 from trioetcd.raft.tracker import Configuration
 from trioetcd.raft.types import (
     LOCAL_APPEND_THREAD,
@@ -80,6 +80,7 @@ __all__ = [
     "EntryType",
     "ForeignLog",
     "HardState",
+    "LogArchive",
     "LogLost",
     "LogStorage",
     "MemoryStorage",

@@ -7,7 +7,7 @@ from enum import IntEnum
 from typing import Protocol
 
 from trioetcd.raft.errors import ConfigInvalid
-from trioetcd.raft.storage import LogStorage
+from trioetcd.raft.storage import LogArchive, LogStorage
 from trioetcd.raft.types import LOCAL_APPLY_THREAD, NO_LIMIT, NO_NODE
 
 
@@ -51,6 +51,10 @@ class Config:
     """Maximum number of unacknowledged appends per follower."""
     max_inflight_bytes: int = 0
     """Maximum unacknowledged payload per follower. 0 means unlimited."""
+    archive: LogArchive | None = None
+    """The source of compacted entries. Without one, a follower that needs them receives a snapshot."""
+    max_archived_inflight_bytes: int = NO_LIMIT
+    """Divided among the followers. Nothing is requested from the archive for one that has its share in flight."""
     delay_commit_notices: bool = False
     """Defer sending a new commit index until the next append, heartbeat or `RawNode.send_commit`."""
     check_quorum: bool = False

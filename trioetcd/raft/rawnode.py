@@ -147,6 +147,11 @@ class RawNode:
         """Notify followers that have not yet been sent commit index `index`. Return whether any message was queued."""
         return self._core.state is LEADER and replication.send_commit(self._core, index)
 
+    def resume_replication(self, member: int) -> None:
+        """Report that `LogArchive.request` has finished for `member`."""
+        if self._core.state is LEADER and member in self._core.tracker.progress:
+            replication.resume(self._core, member)
+
     def transfer_leader(self, member: int) -> None:
         """Transfer leadership to a voter. `status().lead_transferee` is set until it completes or times out."""
         step.step(self._core, Message(MessageType.TRANSFER_LEADER, from_=member))
@@ -290,6 +295,11 @@ class RawNode:
     @property
     def term(self) -> int:
         return self._core.term
+
+    @property
+    def unapplied_bytes(self) -> int:
+        """About how much payload this leader has appended in its term and not yet applied. 0 on other members."""
+        return self._core.uncommitted_size
 
     @property
     def ordered_term(self) -> int:

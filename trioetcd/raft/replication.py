@@ -36,7 +36,7 @@ def broadcast_entries(core: Core) -> None:
 
 
 def send_append(core: Core, to: int, *, if_empty: bool = True) -> bool:
-    """Send one append, or a snapshot if the entries are compacted. Return whether anything was sent.
+    """Send one append, or a snapshot if the entries are gone. Return whether anything was sent.
 
     When the window is full, send a single empty append. Its response reveals whether the in-flight appends were lost.
     """
@@ -52,7 +52,7 @@ def send_append(core: Core, to: int, *, if_empty: bool = True) -> bool:
         if not is_caught_up and (progress.state is not REPLICATE or not progress.inflights.full):
             entries = log.entries(progress.next, core.config.max_size_per_msg)
     except Compacted:
-        return _send_snapshot(core, to, progress)
+        return _send_compacted(core, to, progress, if_empty=if_empty)
     if not entries and not if_empty:
         return False
     committed = log.committed
@@ -84,9 +84,44 @@ def send_commit(core: Core, index: int) -> bool:
     return is_any_sent
 
 
-def _send_snapshot(core: Core, to: int, progress: Progress) -> bool:
+def resume(core: Core, to: int) -> None:
+    """Send a follower the entries that the archive has just read, or a snapshot if it could not."""
+    progress = core.tracker.progress[to]
+    progress.probe_sent = False
+    send_append(core, to)
+    while send_append(core, to, if_empty=False):
+        continue
+
+
+def _send_compacted(core: Core, to: int, progress: Progress, *, if_empty: bool) -> bool:
+    """Like `send_append`, for entries that have left the log.
+
+    Each append from the archive is a new copy of its entries. A probe therefore carries none, because it is repeated
+    until the follower responds.
+    """
+    archive, previous, inflights = core.config.archive, progress.next - 1, progress.inflights
     if not progress.recent_active:
         return False
+    if archive is None or not archive.may_have(previous):
+        return _send_snapshot(core, to, progress)
+    may_send = progress.state is REPLICATE and not inflights.full
+    previous_term = archive.term(previous)
+    entries = archive.entries(previous, core.config.max_size_per_msg) if may_send else ()
+    has_share = inflights.size_bytes * (len(core.tracker.progress) - 1) >= core.config.max_archived_inflight_bytes
+    if not previous_term or (may_send and not entries and not has_share):
+        archive.request(to, previous)
+        return False
+    if not entries and not if_empty:
+        return False
+    committed = core.log.committed
+    core.messages.append(Message(_APP, to, core.id, core.term, previous_term, previous, committed, entries=(*entries,)))
+    progress.sent_entries(len(entries), payload_size(entries))
+    progress.probe_sent |= not entries
+    progress.sent_commit = committed
+    return True
+
+
+def _send_snapshot(core: Core, to: int, progress: Progress) -> bool:
     try:
         snapshot = core.log.snapshot()
     except SnapshotTemporarilyUnavailable:
@@ -112,6 +147,8 @@ def handle_append_rejected(core: Core, progress: Progress, message: Message) -> 
     if message.log_term > 0:
         # The follower has `log_term` at the hint, so none of our entries from later terms can match.
         hint, _ = core.log.find_conflict_by_term(hint, message.log_term)
+        while core.config.archive is not None and core.config.archive.term(hint) > message.log_term:
+            hint -= 1
     if progress.maybe_decrease(message.index, hint):
         if progress.state is REPLICATE:
             progress.become_probe()

@@ -1,4 +1,4 @@
-"""The `LogStorage` interface through which the core reads the stored log, and an in-memory implementation."""
+"""The interfaces through which the core reads the stored log, and an in-memory implementation."""
 
 from __future__ import annotations
 
@@ -39,6 +39,26 @@ class LogStorage(Protocol):
 
     def snapshot(self) -> Snapshot:
         """Return the latest snapshot, or raise `SnapshotTemporarilyUnavailable` to have the core retry later."""
+        ...
+
+
+class LogArchive(Protocol):
+    """Committed entries that were compacted from `LogStorage`, but may still be on disk. No method blocks."""
+
+    def may_have(self, after: int) -> bool:
+        """Return False if a follower whose log ends at `after` needs a snapshot."""
+        ...
+
+    def term(self, index: int) -> int:
+        """Return the term at `index`, or 0 if it has not been read."""
+        ...
+
+    def entries(self, after: int, max_size_bytes: int) -> Sequence[Entry]:
+        """Return the entries that follow `after` up to the size limit, or none if they have not been read."""
+        ...
+
+    def request(self, member: int, after: int) -> None:
+        """Start reading the entries that follow `after`. Call `RawNode.resume_replication` on success or failure."""
         ...
 
 

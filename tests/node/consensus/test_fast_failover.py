@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import pairwise
 from random import Random
 
@@ -293,3 +294,21 @@ async def test_a_lease_does_not_expire_early_after_a_fast_failover(autojump_cloc
         assert 7 in new.parts.machine.leases
         await cluster.wait_for(lambda: 7 not in new.parts.machine.leases, "the lease to expire")
         assert trio.current_time() - kept_at < 4 + 3 * ELECTION_SECONDS
+
+
+@pytest.mark.parametrize("heartbeat_ms", [100, 1000])
+async def test_a_member_with_a_longer_election_timeout_does_not_take_over(
+    autojump_clock: MockClock, heartbeat_ms: int
+) -> None:
+    """That is how operators keep a distant member from leading (etcd issue 7566)."""
+    async with MemoryCluster(3, start=False) as cluster:
+        distant = cluster.members[2]
+        distant.config = replace(distant.config, election_timeout_ms=10_000, heartbeat_interval_ms=heartbeat_ms)
+        for _ in range(8):
+            await cluster.start_all()
+            leader = await cluster.wait_leader()
+            await trio.sleep(1)
+            await cluster.wait_converged()
+            assert leader is not distant
+            await leader.cancel()
+            assert await cluster.wait_leader(timeout_seconds=0.9) is not distant

@@ -12,7 +12,6 @@ leader's entries reach the followers before its own fsync ends. Votes and acknow
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -22,6 +21,7 @@ import trio
 
 from trioetcd.log import Logger, Throttle
 from trioetcd.node.consensus.applier import Applier
+from trioetcd.node.consensus.backlog import Backlog
 from trioetcd.node.consensus.commit_notices import CommitNotices
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
@@ -35,9 +35,6 @@ from trioetcd.parking import Signal
 from trioetcd.raft import ForeignLog, ProposalDropped, RaftInvariantError, RawNode, Ready, StepPeerNotFound
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, NO_NODE, Message, MessageType, SoftState
-
-FORWARDED_MAX: Final = 4096
-"""Forwarded proposals that may wait for the next round. Beyond that the oldest is dropped."""
 
 _LOG_INTERVAL_SECONDS: Final = 10.0
 _PROP: Final = MessageType.PROP
@@ -72,8 +69,8 @@ class RaftDriver:
         applier: Applier,
         snapshotter: Snapshotter,
         commit_notices: CommitNotices,
+        backlog: Backlog,
         leadership: Leadership,
-        election_ticks: int,
         log: Logger,
     ) -> None:
         self._raw_node = raw_node
@@ -88,11 +85,10 @@ class RaftDriver:
         self._snapshotter = snapshotter
         self._commit_notices = commit_notices
         self._leadership = leadership
-        self._election_ticks = election_ticks
+        self._backlog = backlog
         self._log = log
         self._throttle = Throttle(interval_seconds=_LOG_INTERVAL_SECONDS, clock=trio.current_time)
-        self._forwarded: deque[Message] = deque(maxlen=FORWARDED_MAX)
-        self._forwarded_ticks = 0  # since `_forwarded` was last emptied
+        self._is_log_full = False  # in the last round
         self._rounds = 0
 
     # -- the loop
@@ -165,6 +161,8 @@ class RaftDriver:
         """Deliver the messages that waited for a WAL write or an apply."""
         self._deliver(responses)
         self.flush()
+        if self._is_log_full:
+            self._work.set()
 
     def _deliver(self, messages: Iterable[Message]) -> None:
         outgoing = []
@@ -177,28 +175,30 @@ class RaftDriver:
                 self._applier.when_applied(message.snapshot.metadata.index, partial(self._advance, (message,)))
             else:
                 self._step(message)
+        if self._raft_log.payload_bytes > self._backlog.log_bytes_max:
+            outgoing = self._backlog.withhold(outgoing)
         if outgoing:
             self._transport.send(outgoing)
 
     def _propose_waiting(self) -> None:
-        """Propose all waiting requests. They keep waiting during an election or a leadership transfer."""
+        """Propose all waiting requests. They keep waiting during an election or a transfer, or if the log is full."""
         if not self._leadership.has_leader or self._raw_node.is_transferring:
             return
-        if self._forwarded:
-            self._step_forwarded()
-        while (batch := self._proposals.take_batch(self._raw_node.term)) is not None:
-            try:
-                self._raw_node.propose(batch.data)
-            except ProposalDropped:
-                self._proposals.refuse(batch)
+        self._is_log_full = self._backlog.is_log_full()
+        if not self._is_log_full:
+            if self._backlog.forwarded:
+                self._step_forwarded()
+            while (batch := self._proposals.take_batch(self._raw_node.term)) is not None:
+                try:
+                    self._raw_node.propose(batch.data)
+                except ProposalDropped:
+                    self._proposals.refuse(batch)
         if self._reconfiguration.is_due and (change := self._reconfiguration.take()) is not None:
             with suppress(ProposalDropped):  # `Reconfiguration` proposes it again
                 self._raw_node.propose_conf_change(change)
 
     def _step_forwarded(self) -> None:
-        self._forwarded_ticks = 0
-        while self._forwarded:
-            message = self._forwarded.popleft()
+        for message in self._backlog.take_forwarded():
             if message.from_ == self._leadership.lead:
                 message.from_ = NO_NODE  # the proposer has become the leader, and rejects messages from itself
             self._step(message)
@@ -224,7 +224,7 @@ class RaftDriver:
         """Process messages from peers. Forwarded proposals join the next group commit."""
         for message in messages:
             if message.type is _PROP and (self._leadership.is_leader or not self._leadership.has_leader):
-                self._forwarded.append(message)
+                self._backlog.forwarded.append(message)
                 self._work.set()
             else:
                 self._step(message)
@@ -252,14 +252,12 @@ class RaftDriver:
         if self._leadership.has_leader or self._wal_writer.writing is None:
             self._raw_node.tick()
         self._proposals.tick(term=self._raw_node.term, ordered_term=self._raw_node.ordered_term)
-        self._proposals.note_unapplied(self._wal_writer.hard_state.commit - self._applier.applied_index)
+        self._backlog.tick()
         self._reads.tick()
         self._reconfiguration.tick()
         self._snapshotter.begin_if_due()
-        self._forwarded_ticks = self._forwarded_ticks + 1 if self._forwarded else 0
-        if self._forwarded_ticks > 3 * self._election_ticks:
-            self._forwarded.clear()  # otherwise they could be applied long after their clients gave up
-            self._forwarded_ticks = 0
+        if self._backlog.withheld:
+            self._transport.send(self._backlog.withhold([]))
         self._handle_all()
         self._work.set()
 
@@ -274,6 +272,11 @@ class RaftDriver:
     def report_reachable(self) -> None:
         """Send heartbeats to resume replication to a peer that has reconnected."""
         self._raw_node.beat()
+        self.flush()
+
+    def resume_replication(self, member_id: int) -> None:
+        """Send a follower the entries that `WalArchive` has read for it."""
+        self._raw_node.resume_replication(member_id)
         self.flush()
 
     def transfer_leadership(self, member_id: int) -> None:

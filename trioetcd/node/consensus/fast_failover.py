@@ -2,7 +2,8 @@
 
 If the leader's address refuses connections and all its streams are closed, a follower does not wait for the election
 timeout. It forgets the leader so that it can grant pre-votes (etcd-raft's ForgetLeader), and campaigns after a random
-delay to avoid a split vote.
+delay to avoid a split vote. The delay grows with the member's election timeout, because a longer one is how an operator
+keeps a distant member from leading.
 
 A false positive is harmless: members still in contact with the leader reject the pre-vote, and the next heartbeat
 restores this member as a follower. In that case the leader is only unreachable from here, so fast failover is disabled
@@ -28,6 +29,9 @@ JITTER_HEARTBEATS: Final = (3, 6)
 
 A campaign takes two round trips and two fsyncs, and retrying sooner would abort it.
 """
+
+_SPEEDUP: Final = 10
+_HEARTBEAT_SECONDS_DEFAULT: Final = 0.1
 
 
 class Campaigner(Protocol):
@@ -65,6 +69,8 @@ class FastFailover:
         self._pre_vote = pre_vote
         self._heartbeat_seconds = heartbeat_seconds
         self._election_seconds = election_seconds
+        # A tenth of the election timeout, less the part that the default settings would add for all members alike.
+        self._delay_seconds = max(election_seconds / _SPEEDUP - min(heartbeat_seconds, _HEARTBEAT_SECONDS_DEFAULT), 0)
         self._log = log
         self._gone = (NO_NODE, 0)  # (ID, term) of the last leader reported down
         self._until = -math.inf
@@ -90,7 +96,7 @@ class FastFailover:
         task_status.started()
         while True:
             await self._due.wait()
-            await trio.sleep(self._random.uniform(0, self._heartbeat_seconds))
+            await trio.sleep(self._delay_seconds + self._random.uniform(0, self._heartbeat_seconds))
             if not self._leadership.has_leader and self._clock() < self._until:
                 self._driver.campaign()
                 await trio.sleep(self._random.uniform(*JITTER_HEARTBEATS) * self._heartbeat_seconds)

@@ -43,6 +43,7 @@ class InFlight:
     def __init__(self) -> None:
         self._batches: OrderedDict[int, Batch] = OrderedDict()
         self._uncertain: set[int] = set()  # IDs of the batches that were in flight at the latest snapshot install
+        self.size_bytes = 0  # of the batches' data
         self.ordered_term = 0  # the latest term whose leader is known to keep forwarded batches in order
 
     def __iter__(self) -> Iterator[Batch]:
@@ -50,9 +51,13 @@ class InFlight:
 
     def add(self, batch: Batch) -> None:
         self._batches[batch.id] = batch
+        self.size_bytes += len(batch.data)
 
     def pop(self, batch_id: int) -> Batch | None:
-        return self._batches.pop(batch_id, None)
+        batch = self._batches.pop(batch_id, None)
+        if batch is not None:
+            self.size_bytes -= len(batch.data)
+        return batch
 
     def find(self, data: bytes) -> Batch | None:
         """Return the batch that an entry's data belongs to, if it was proposed here.

@@ -21,7 +21,7 @@ from trioetcd.metrics.durations import Histogram
 from trioetcd.node.consensus.gathering import gather
 from trioetcd.node.consensus.in_flight import Batch, InFlight
 from trioetcd.parking import Parked, Signal, Waiter
-from trioetcd.raft.types import make
+from trioetcd.raft.types import NO_LIMIT, make
 from trioetcd.storage.growth import COPIES_MAX, copied_values
 from trioetcd.storage.internal_ops import TokenGranted
 from trioetcd.storage.requests import (
@@ -89,6 +89,7 @@ class Proposals:
         self._waiting: deque[_Waiting] = deque()
         self._waiting_max = WAITING_REQUESTS_MAX
         self._in_flight = InFlight()
+        self.in_flight_bytes_max = NO_LIMIT  # set by `Backlog`
         self._is_probe_due = False
         self._failed = 0
         self.durations: Final = Histogram(first_bound_seconds=0.001, bounds=14)
@@ -123,9 +124,28 @@ class Proposals:
         if size_bytes > self._request_bytes_max or len(encoded) > PROPOSAL_BYTES_MAX:
             raise ApiError.of(ErrorKind.REQUEST_TOO_LARGE)
 
-    def note_unapplied(self, entries: int) -> None:
-        """Enable or disable backpressure based on the number of committed but unapplied entries."""
-        self._waiting_max = 0 if entries > UNAPPLIED_ENTRIES_MAX else WAITING_REQUESTS_MAX
+    def note_unapplied(self, entries: int, *, is_full: bool = False) -> None:
+        """Reject new requests while too many committed entries are unapplied, or too many bytes are held."""
+        self._waiting_max = 0 if is_full or entries > UNAPPLIED_ENTRIES_MAX else WAITING_REQUESTS_MAX
+
+    @property
+    def in_flight_bytes(self) -> int:
+        return self._in_flight.size_bytes
+
+    def waiting_bytes(self) -> int:
+        return sum(len(encoded) for _, encoded, _, _ in self._waiting)
+
+    def drop_abandoned(self, after_bytes: int) -> None:
+        """Release the requests whose clients have given up, except for those in the queue's first `after_bytes`."""
+        held_since = self._clock() - HELD_SECONDS
+        queued, self._waiting = self._waiting, deque()
+        for one in queued:
+            _, encoded, waiter, submitted_at = one
+            if after_bytes <= 0 and (not waiter.is_waiting or (submitted_at < held_since and waiter.has_hung_up())):
+                self._fail(waiter, ApiError.of(ErrorKind.CANCELED))
+            else:
+                self._waiting.append(one)
+            after_bytes -= len(encoded)
 
     async def gather(self) -> None:
         """Wait for the current burst of requests to finish arriving."""
@@ -134,10 +154,10 @@ class Proposals:
     def take_batch(self, term: int) -> Batch | None:
         """Return the next entry to propose in `term`, or None if there is none.
 
-        If nothing is waiting and the newest batch is overdue, the entry is an empty probe. Applying it proves the
-        earlier batches lost, as after a broken connection to the leader.
+        Requests keep waiting while `in_flight_bytes_max` are in flight. If none can be taken and the newest batch is
+        overdue, the entry is an empty probe. Applying it proves the earlier batches lost, as after a broken connection.
         """
-        if self._waiting and (taken := self._take_some()):
+        if self._waiting and self._in_flight.size_bytes < self.in_flight_bytes_max and (taken := self._take_some()):
             requests, encoded, waiters, submitted_at = zip(*taken, strict=True)
         elif self._is_probe_due:
             requests = encoded = waiters = submitted_at = ()
@@ -198,6 +218,8 @@ class Proposals:
                 waiter.fail(result)
             else:
                 waiter.wake(result)
+        if self._waiting:  # they may have waited for this batch's bytes
+            self._work.set()
 
     def note_applied_term(self, term: int) -> None:
         """Repeat the batches of earlier terms. Call this after resolving all entries up to one of `term`."""

@@ -142,8 +142,9 @@ class Snapshotter:
         self._snapshot_count = snapshot_count
         self._catchup_entries = catchup_entries
         # etcd counts only entries, but here one entry may hold a thousand requests, so bytes trigger snapshots too.
-        self._catchup_bytes = log_bytes_max // 3  # kept after a snapshot for slow followers
-        self._snapshot_bytes = log_bytes_max - self._catchup_bytes  # log growth that triggers the next snapshot
+        # The remaining sixth is for entries that `WalArchive` has read.
+        self._catchup_bytes = log_bytes_max // 6  # kept after a snapshot for slow followers
+        self._snapshot_bytes = 2 * log_bytes_max // 3  # log growth that triggers the next snapshot
         self._log_bytes = 0  # size of the in-memory log after the last snapshot
         self._engine_lock = engine_lock
         self._run_blocking = run_blocking
@@ -221,7 +222,7 @@ class Snapshotter:
         self._release_log(index)
 
     def _release_log(self, index: int) -> None:
-        """Compact the log, keeping recent entries so that a slightly lagging follower does not need a snapshot."""
+        """Compact the log, keeping recent entries so that a slightly lagging follower is served from memory."""
         raft_log = self._raft_log
         compact_index = max(index - self._catchup_entries, raft_log.first_within(self._catchup_bytes, index) - 1)
         if needed := [one.index for one in self._transfers.values()]:

@@ -10,9 +10,8 @@ slices, using half of the CPU, while the applier continues with later entries.
 
 from __future__ import annotations
 
-import math
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
 from typing import Final
 
 import trio
@@ -34,12 +33,12 @@ PENDING_MAX: Final = 200
 HELD_BYTES_MAX: Final = 64 << 20
 """The limit on records that are held back because they must not reach the engine before a large deletion does."""
 
-STALL_SECONDS: Final = 0.5
-"""A wait for capacity is ordinary backpressure for this long, and a stall afterwards."""
-
 
 class WriteBehind(Flusher):
-    """Buffers the state machine's writes while `run` is running. `observe` receives each write's duration."""
+    """Buffers the state machine's writes while `run` is running.
+
+    `observe` receives each write's duration, and `while_full` surrounds each wait for capacity.
+    """
 
     def __init__(
         self,
@@ -48,18 +47,18 @@ class WriteBehind(Flusher):
         run_blocking: RunBlocking,
         clock: Callable[[], float],
         observe: Callable[[float], None],
+        while_full: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
         self._machine = machine
         self._run_blocking = run_blocking
         self._clock = clock
         self._observe = observe
+        self._while_full = while_full
         self._writing = trio.Lock()
         self._has_work = Signal()
         self._may_be_due = Signal()
         self._waiters = trio.lowlevel.ParkingLot()  # woken after every slice; the writer hurries while there are any
         self._waiting = 0
-        self._stalls_at = math.inf  # when the current wait for capacity becomes a stall
-        self._stalled_seconds = 0.0  # total of the earlier stalls
         self._written_put_bytes = 0  # `counts.put_bytes` when the last completed write started
 
     def begin(self) -> None:
@@ -70,17 +69,8 @@ class WriteBehind(Flusher):
     async def wait_capacity(self) -> None:
         """Wait until another batch may be applied. Not a checkpoint if the buffer has capacity."""
         if not self._has_capacity():
-            self._stalls_at = trio.current_time() + STALL_SECONDS
-            await self._wait_until(self._has_capacity)
-            self._stalled_seconds += max(trio.current_time() - self._stalls_at, 0)
-            self._stalls_at = math.inf
-
-    def unstalled_time(self) -> float:
-        """Return the time on a clock that stops while the database stalls the applier.
-
-        Leases use this clock, because keep-alives may have to wait for the applier.
-        """
-        return min(trio.current_time(), self._stalls_at) - self._stalled_seconds
+            with self._while_full():
+                await self._wait_until(self._has_capacity)
 
     async def flush(self) -> None:
         """Wait until all changes applied before this call are written to the engine. This does not sync them."""

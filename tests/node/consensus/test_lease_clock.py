@@ -1,0 +1,41 @@
+"""Time during which the leader does not run is not charged to leases. `test_stalled_database.py` covers stalls."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.node.calls import ANYONE
+from trioetcd.node.consensus.lease_clock import LeaseClock
+from trioetcd.testing.cluster import MemoryCluster
+
+TTL = 6
+
+
+async def test_a_pause_of_a_sole_member_expires_no_lease_and_keeps_none_forever(autojump_clock):
+    async with MemoryCluster(1) as cluster:
+        service = cluster.members[0].services.lease
+
+        async def renew(lease):
+            return (await service.lease_keep_alive(m.LeaseKeepAliveRequest(ID=lease.ID), ANYONE)).TTL
+
+        first, later, abandoned = [await service.lease_grant(m.LeaseGrantRequest(TTL=TTL), ANYONE) for _ in range(3)]
+        await trio.sleep(TTL / 3)
+        autojump_clock.jump(9)
+        assert await renew(first) == TTL  # before any of the member's tasks has run
+        await trio.sleep(2)
+        assert await renew(later) == TTL
+        await trio.sleep(2)
+        assert await renew(abandoned) == 0
+
+
+async def test_a_pause_during_a_stall_is_deducted_once(autojump_clock):
+    clock = LeaseClock(tick_seconds=0.1)
+    started = clock.now()
+    with clock.waiting_for_database():
+        for seconds in (0.1, 9, 0.1):
+            await trio.sleep(seconds)
+            clock.tick()
+    await trio.sleep(0.1)
+    assert clock.now() - started == pytest.approx(0.6)

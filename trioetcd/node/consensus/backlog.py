@@ -1,0 +1,133 @@
+"""Bounds the writes that a member holds while they cannot be committed or applied.
+
+A full stage makes the one before it wait, and only the first stage refuses. Heavy load is therefore slowed down, and a
+client gets an error only if the cluster has stopped, or could not serve the write before its timeout anyway.
+
+    stage                               limit                   when it is reached
+    waiting to be proposed              WAITING_BYTES_MAX       "too many requests"
+    proposed here, not applied          PROPOSED_BYTES_MAX      writes wait in the first stage
+    forwarded, waiting on the leader    FORWARDED_BYTES_MAX     they are dropped, and their proposers repeat them
+    in the leader's log, not applied    PROPOSED_BYTES_MAX      writes wait in the first and the third stage
+    in a follower's log                 the memory budget       acknowledgements wait, so the leader's window fills
+
+The leader checks its log once per round, and then admits all that waits, so that no member's writes are starved. The
+queues are measured once per tick, which costs a request nothing.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from operator import attrgetter
+from typing import Final
+
+import trio
+
+from trioetcd.log import Logger, Throttle
+from trioetcd.node.consensus.applier import Applier
+from trioetcd.node.consensus.proposals import Proposals
+from trioetcd.node.consensus.wal_writer import WalWriter
+from trioetcd.raft import MemoryStorage, Message, RawNode
+from trioetcd.raft.sizes import payload_size
+from trioetcd.raft.types import APP_RESP
+from trioetcd.storage.machine import StateMachine
+
+PROPOSED_BYTES_MAX: Final = 16 << 20
+"""Allows 100 MB/s with a round trip of 150 ms."""
+WAITING_BYTES_MAX: Final = 256 << 20
+FORWARDED_BYTES_MAX: Final = 128 << 20
+"""Reached only by followers before 0.7.0, which forward without a limit."""
+FORWARDED_MAX: Final = 4096
+
+STALL_ELECTIONS: Final = 3
+"""After this many election timeouts, a wait is no longer an ordinary failover or a slow fsync."""
+
+_LOG_INTERVAL_SECONDS: Final = 10.0
+
+
+class Backlog:
+    """The driver's flow control. `log_bytes_max` is the in-memory log's share of the memory budget."""
+
+    def __init__(
+        self,
+        *,
+        raw_node: RawNode,
+        raft_log: MemoryStorage,
+        wal_writer: WalWriter,
+        proposals: Proposals,
+        applier: Applier,
+        machine: StateMachine,
+        log_bytes_max: int,
+        election_ticks: int,
+        log: Logger,
+    ) -> None:
+        self._raw_node = raw_node
+        self._raft_log = raft_log
+        self._wal_writer = wal_writer
+        self._proposals = proposals
+        self._applier = applier
+        self._machine = machine
+        self.log_bytes_max = log_bytes_max
+        self._stall_ticks = STALL_ELECTIONS * election_ticks
+        self._log = log
+        self._throttle = Throttle(interval_seconds=_LOG_INTERVAL_SECONDS, clock=trio.current_time)
+        proposals.in_flight_bytes_max = PROPOSED_BYTES_MAX
+        self.forwarded: deque[Message] = deque(maxlen=FORWARDED_MAX)
+        self._forwarded_ticks = 0  # since `forwarded` was last emptied
+        self.withheld: list[Message] = []  # at most one acknowledgement
+        self._applied_index = 0  # at the previous tick
+        self._stalled_ticks = 0
+
+    def is_log_full(self) -> bool:
+        """Return whether this member is the leader and must not append more writes."""
+        return self._raw_node.unapplied_bytes >= PROPOSED_BYTES_MAX and not self._awaits_votes
+
+    @property
+    def _awaits_votes(self) -> bool:
+        """A standby applies nothing during a resync until later entries are committed, so those must not wait."""
+        return self._machine.standby.status.is_installing
+
+    def take_forwarded(self) -> list[Message]:
+        messages = [*self.forwarded]
+        self.forwarded.clear()
+        self._forwarded_ticks = 0
+        return messages
+
+    def withhold(self, outgoing: list[Message]) -> list[Message]:
+        """Return the messages to send now. Acknowledgements wait while unapplied entries keep the log over its budget.
+
+        They are cumulative, so only the highest is kept. A later call returns it.
+        """
+        messages, self.withheld = self.withheld + outgoing, []
+        if self._raft_log.payload_bytes <= self.log_bytes_max or self._unapplied_entries <= 0 or self._awaits_votes:
+            return messages
+        acks = [message for message in messages if message.type is APP_RESP and not message.reject]
+        self.withheld = sorted(acks, key=attrgetter("term", "index"))[-1:]
+        return [message for message in messages if message.type is not APP_RESP or message.reject]
+
+    @property
+    def _unapplied_entries(self) -> int:
+        return self._wal_writer.hard_state.commit - self._applier.applied_index
+
+    def tick(self) -> None:
+        self._limit_waiting()
+        self._forwarded_ticks = self._forwarded_ticks + 1 if self.forwarded else 0
+        is_overdue = self._forwarded_ticks > self._stall_ticks  # they could be applied long after their clients gave up
+        if is_overdue or sum(payload_size(message.entries) for message in self.forwarded) > FORWARDED_BYTES_MAX:
+            self.take_forwarded()
+
+    def _limit_waiting(self) -> None:
+        proposals, applied_index = self._proposals, self._applier.applied_index
+        waiting_bytes = proposals.waiting_bytes()
+        is_congested = max(waiting_bytes, proposals.in_flight_bytes) >= PROPOSED_BYTES_MAX or self.is_log_full()
+        if waiting_bytes > PROPOSED_BYTES_MAX:  # the others stay until their timeout, as evidence of the congestion
+            proposals.drop_abandoned(after_bytes=PROPOSED_BYTES_MAX)
+        self._stalled_ticks = self._stalled_ticks + 1 if is_congested and applied_index == self._applied_index else 0
+        self._applied_index = applied_index
+        reason = None
+        if self._stalled_ticks >= self._stall_ticks:
+            reason = "earlier writes are not being committed or applied; check the disks and links of all members"
+        elif waiting_bytes >= WAITING_BYTES_MAX:
+            reason = "they arrive faster than they can be committed"
+        if reason is not None and self._throttle.admit(reason) is not None:
+            self._log.warning("refusing writes", reason=reason, unapplied_entries=self._unapplied_entries)
+        proposals.note_unapplied(self._unapplied_entries, is_full=reason is not None)
