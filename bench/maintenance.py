@@ -1,15 +1,17 @@
 """Maintenance of a large store, beside a steady writer: a snapshot, a hash, and a follower that has to catch up.
 
-The clusters of all servers are filled first. They then take each step in turn, as in `workloads`.
+The clusters of all servers are filled first. They then take each step in turn, as in `workloads`. The catch-up is
+repeated on a tenth of the objects, to show whether the transfer depends on the size of the store.
 """
 
 from __future__ import annotations
 
+import re
 import subprocess
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, ExitStack, closing, contextmanager, suppress
 from functools import cache, partial
 from pathlib import Path
 from random import Random
@@ -25,7 +27,7 @@ from bench.tables import table
 from tests.harness.calls import call, status, wait_for, wait_leader
 from tests.harness.certificates import Certificates
 from tests.harness.programs import program
-from tests.harness.servers import Server, ServerError, running
+from tests.harness.servers import Server, ServerError, http_connection, running
 from trioetcd import client as etcd
 
 OBJECTS = 200_000
@@ -48,27 +50,39 @@ class Subject(NamedTuple):
     certificates: Certificates
     folder: Path
     objects: int
+    missed_updates: int
+
+
+Prepare = Callable[[Subject, Server], Callable[[], None]]
+"""Does the unmeasured setup, and returns the step."""
 
 
 def measure(options: Options) -> dict[str, Any]:
-    objects = max(1, int(OBJECTS * options.scale) // OBJECTS_PER_TXN) * OBJECTS_PER_TXN
+    objects = int(OBJECTS * options.scale)
+    samples = _measure_steps(options, STEPS, objects) | _measure_steps(options, SMALL_STORE_STEPS, objects // 10)
+    return {"settings": {"objects": objects, "rounds": options.rounds}, "samples": samples}
+
+
+def _measure_steps(options: Options, steps: dict[str, Prepare], objects: int) -> dict[str, Any]:
+    objects = max(1, objects // OBJECTS_PER_TXN) * OBJECTS_PER_TXN
     samples: dict[str, dict[str, list[dict[str, float]]]] = {
-        step: {name: [] for name in options.kinds} for step in STEPS
+        step: {name: [] for name in options.kinds} for step in steps
     }
     with ExitStack() as stack:
-        subjects = [stack.enter_context(_filled(name, objects)) for name in options.kinds]
+        missed_updates = int(MISSED_UPDATES * options.scale)
+        subjects = [stack.enter_context(_filled(name, objects, missed_updates)) for name in options.kinds]
         for number in range(options.rounds):
-            for step, prepare in STEPS.items():
+            for step, prepare in steps.items():
                 for subject in subjects[::-1] if number % 2 else subjects:
                     figures = _measure_step(subject, prepare)
                     samples[step][subject.name].append(figures)
                     progress = ", ".join(f"{name} {value:.2f}" for name, value in figures.items())
-                    print(f"round {number + 1}  {subject.name:8}  {step:10}  {progress}", flush=True)
-    return {"settings": {"objects": objects, "rounds": options.rounds}, "samples": samples}
+                    print(f"round {number + 1}  {subject.name:8}  {step:14}  {progress}", flush=True)
+    return samples
 
 
 @contextmanager
-def _filled(name: str, objects: int) -> Iterator[Subject]:
+def _filled(name: str, objects: int, missed_updates: int) -> Iterator[Subject]:
     with tempfile.TemporaryDirectory(prefix="bench-maintenance-") as directory:
         servers, certificates = secured_cluster(name, 3, Path(directory))
         with running(*servers):
@@ -81,20 +95,30 @@ def _filled(name: str, objects: int) -> Iterator[Subject]:
             trio.run(_repeat, _connect(leader, certificates), create, objects // OBJECTS_PER_TXN, 4)
             request = {"revision": status(leader)["header"]["revision"], "physical": True}
             call(leader, "/v3/kv/compaction", request, seconds_max=STEP_SECONDS_MAX)
-            yield Subject(name, servers, certificates, Path(directory), objects)
+            yield Subject(name, servers, certificates, Path(directory), objects, missed_updates)
 
 
-def _measure_step(subject: Subject, prepare: Callable[[Subject, Server], Callable[[], None]]) -> dict[str, float]:
+def _measure_step(subject: Subject, prepare: Prepare) -> dict[str, float]:
     """Run a step at the leader. CPU time covers all members, including the bystander's writes."""
     leader = wait_leader(subject.servers)
     step = prepare(subject, leader)
-    pids = [server.pid for server in subject.servers if server.exit_code() is None]
+    stopped = [server for server in subject.servers if server.exit_code() is not None]
+    pids = [server.pid for server in subject.servers if server not in stopped]
     wait_until_idle(pids)
     before = Usage.of(*pids).cpu_seconds
     seconds, slowest = trio.run(_beside_writes, _connect(leader, subject.certificates), step)
     cpu_seconds = Usage.of(*(server.pid for server in subject.servers)).cpu_seconds - before
     (subject.folder / "snapshot.db").unlink(missing_ok=True)
-    return {"seconds": seconds, "cpu_seconds": cpu_seconds, "slowest_write": slowest}
+    received_mb = sum(map(_received_bytes, stopped)) / 1e6
+    return {"seconds": seconds, "cpu_seconds": cpu_seconds, "slowest_write": slowest, "received_mb": received_mb}
+
+
+def _received_bytes(server: Server) -> float:
+    """Return what a member has received from its peers since it started, including snapshots."""
+    with closing(http_connection(server.http_address, tls=server.tls, seconds_max=30)) as connection:
+        connection.request("GET", "/metrics")
+        text = connection.getresponse().read().decode()
+    return sum(map(float, re.findall(r"^etcd_network_peer_received_bytes_total\S* (\S+)$", text, re.MULTILINE)))
 
 
 async def _beside_writes(connection: Connection, step: Callable[[], None]) -> tuple[float, float]:
@@ -148,7 +172,7 @@ def _catch_up(subject: Subject, leader: Server) -> Callable[[], None]:
     async def update(client: etcd.Client, number: int) -> None:
         await client.put(_key(number * 13 % subject.objects), _value(subject.objects + number))
 
-    trio.run(_repeat, _connect(leader, subject.certificates), update, MISSED_UPDATES * subject.objects // OBJECTS, 64)
+    trio.run(_repeat, _connect(leader, subject.certificates), update, subject.missed_updates, 64)
 
     def read() -> object:
         with suppress(OSError, ServerError):  # it is not listening yet, or has not caught up
@@ -164,8 +188,13 @@ def _catch_up(subject: Subject, leader: Server) -> Callable[[], None]:
     return start
 
 
-STEPS = {"snapshot": _snapshot, "to memory": _snapshot_to_memory, "hashkv": _hash, "catch-up": _catch_up}
-"""Each function does the unmeasured setup, and returns the step."""
+STEPS: dict[str, Prepare] = {
+    "snapshot": _snapshot,
+    "to memory": _snapshot_to_memory,
+    "hashkv": _hash,
+    "catch-up": _catch_up,
+}
+SMALL_STORE_STEPS: dict[str, Prepare] = {"catch-up, 1/10": _catch_up}
 
 
 def _etcdctl(subject: Subject, server: Server, *arguments: str) -> None:
@@ -221,8 +250,11 @@ def page(results: dict[str, Any]) -> str:
             f"{median(one['seconds'] for one in runs):.1f}",
             f"{median(one['cpu_seconds'] for one in runs):.1f}",
             f"{max(one['slowest_write'] for one in runs):.2f}",
+            f"{median(one['received_mb'] for one in runs):.1f}" if runs[0]["received_mb"] else "",
         )
         for step, by_server in results["samples"].items()
         for name, runs in by_server.items()
     ]
-    return table(("step", "server", "seconds", "members' CPU seconds", "slowest write, s"), rows)
+    return table(
+        ("step", "server", "seconds", "members' CPU seconds", "slowest write, s", "follower received, MB"), rows
+    )
