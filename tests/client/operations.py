@@ -85,6 +85,13 @@ async def _(client):
     yield reading(lambda: anext(scan), lambda pair: pair.key, [b"k1", b"k2"])
 
 
+@operation("Scan.__anext__ with value_type")
+async def _(client):
+    await client.txn(success=[put_op("k1", 1), put_op("k2", 2)])
+    scan = client.scan("k", prefix=True, page_size=1, value_type=int)
+    yield reading(lambda: anext(scan), lambda pair: pair.value, [1, 2])
+
+
 @operation("Snapshot.__anext__")
 async def _(client):
     async def check(results):
@@ -160,6 +167,14 @@ def working(method: str) -> None:
 
 working("work")
 working("claim")
+
+
+@operation("Queue.qsize")
+async def _(client):
+    queue = await filled_queue(client)
+    await queue.put("3")
+    async with queue.work(ttl=TTL), queue.work(ttl=TTL):
+        yield reading(queue.qsize, int, [1])
 
 
 @operation("Queue.put")

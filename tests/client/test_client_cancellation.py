@@ -67,11 +67,11 @@ async def cancel_at(steps, case, etcd, nursery, *, stalls):
     return bool(cancelled_at)
 
 
-def cancel_everywhere(name, transport, *, stalls=False):
+def cancel_everywhere(name, transport, *, stalls=False, timeout=None):
     async def main():
         async with VirtualEtcd(1).running() as etcd, trio.open_nursery() as nursery:
             IS_CLIENT.set(True)
-            async with etcd.connect(transport=transport) as root:
+            async with etcd.connect(transport=transport, timeout=timeout) as root:
                 for steps in itertools.count():
                     await root.get("connected")
                     async with OPERATIONS[name](root.namespace(f"{steps}/")) as case:
@@ -92,6 +92,11 @@ def test_an_operation_can_be_cancelled_at_each_checkpoint(name, wire):
 @pytest.mark.parametrize("name", WITH_CLEANUP)
 def test_an_operation_can_be_cancelled_at_each_checkpoint_while_the_member_stalls(name):
     cancel_everywhere(name, "grpc", stalls=True)
+
+
+@pytest.mark.parametrize("name", ["Client.put", "Client.watch", "Mirror.wait_synced", *WITH_CLEANUP])
+def test_an_operation_can_be_cancelled_at_each_checkpoint_under_a_default_deadline(name):
+    cancel_everywhere(name, "grpc", timeout=10)
 
 
 def test_every_public_operation_is_covered():

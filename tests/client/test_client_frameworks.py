@@ -182,8 +182,34 @@ def test_the_django_view_works_in_preloaded_gunicorn_workers(project, flags, wor
         counts = [int(body) for status, body in responses if status == 200]
         assert len(counts) == len(set(counts)) > 0
         assert {status for status, _ in responses} <= {200, 503}  # a busy machine can exceed the timeout
+        with etcd.connect() as client:
+            for text in (b"Hi", b"Hey"):
+                client.put("config/greeting", text)
+                until("the new greeting", lambda: {request(port, "/greeting") for _ in range(10)} == {(200, text)})  # noqa: B023 # called at once
         etcd.kill(0)
         assert request(port, "/visit")[0] == 503
+
+
+def test_the_mirror_of_a_process_opens_on_first_use_and_follows_the_cluster_after_a_fork(project):
+    program = """
+import os, sys
+from shop import cluster
+assert cluster.client.seconds_since_contact == float("inf")
+assert dict(cluster.config()) == {}
+if os.fork() == 0:
+    cluster.client.put("config/greeting", "Hi")
+    cluster.config().wait_synced()
+    print(cluster.config()["config/greeting"])
+    sys.exit()
+assert os.wait()[1] == 0
+cluster.config().wait_synced()
+print(cluster.config()["config/greeting"])
+"""
+    with MemoryServer() as etcd:
+        command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", program]
+        variables = environment(project, ETCDCTL_ENDPOINTS=etcd.endpoints[0])
+        done = subprocess.run(command, cwd=project, env=variables, capture_output=True, text=True, check=False)
+    assert (done.stdout, done.stderr) == ("Hi\nHi\n", "")
 
 
 def test_the_celery_task_waits_for_its_lock_in_a_prefork_worker(project):
@@ -203,4 +229,4 @@ def test_the_celery_task_waits_for_its_lock_in_a_prefork_worker(project):
 def test_the_documented_tests_pass(project):
     command = [sys.executable, "-m", "pytest", "-q", "-p", "trioetcd.testing.fixtures"]
     done = subprocess.run(command, cwd=project, env=environment(project), capture_output=True, text=True, check=False)
-    assert "3 passed" in done.stdout, done.stdout + done.stderr
+    assert "4 passed" in done.stdout, done.stdout + done.stderr

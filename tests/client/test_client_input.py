@@ -12,14 +12,12 @@ from trioetcd import client as etcd
 from trioetcd.testing.cluster import MemoryCluster
 
 
-@pytest.mark.parametrize("value", [None, 5, ["a"], 1.5])
+@pytest.mark.parametrize("value", [None, ("a",), {"a"}, object()])
 async def test_an_invalid_key_or_value_is_rejected_before_writing(autojump_clock: MockClock, value: object) -> None:
     async with MemoryCluster(1) as cluster:
         client = cluster.client
         await client.put("k", "kept")
-        with pytest.raises(
-            TypeError, match=r"expected bytes or str for a value, or a dataclass or a msgspec\.Struct, not"
-        ):
+        with pytest.raises(TypeError, match=r"expected bytes or str for a value, or a dataclass, .* or a number, not"):
             await client.put("k", value)
         with pytest.raises(TypeError, match="expected bytes or str"):
             await client.get(value)

@@ -109,3 +109,15 @@ def test_starting_under_gevent_raises_an_error_that_suggests_gthread_workers(bef
     command = [sys.executable, "-c", UNDER_GEVENT.format(before=before, options=options)]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=60)
     assert done.stdout.count("gthread") == 3, done.stderr
+
+
+def test_a_block_that_is_entered_by_hand_lasts_as_long_as_its_value():
+    with MemoryServer() as server, server.connect() as client:
+        mirror, watch = client.mirror("k").__enter__(), client.watch("k").__enter__()
+        registration = client.register("k", "v").__enter__()
+        gc.collect()
+        mirror.wait_synced()
+        assert mirror["k"] == next(watch).value == b"v"
+        del registration
+        gc.collect()
+        assert next(watch).is_delete

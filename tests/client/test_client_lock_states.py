@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 
@@ -13,6 +15,7 @@ import trio
 
 from tests.client.flavors import FLAVORS, for_each_client
 from trioetcd.client import LeaseLost, LockTimeout, Unavailable
+from trioetcd.client.blocking_runner import Runner
 from trioetcd.client.core import lease
 from trioetcd.testing.server import MemoryServer
 from trioetcd.testing.virtual import VirtualEtcd
@@ -252,3 +255,24 @@ async def test_a_waiter_that_loses_its_place_in_an_outage_leaves_the_object_free
             await etcd.pause(0)
         await etcd.resume(0)
         assert lock.state == "free"
+
+
+def test_a_thread_that_wakes_up_late_with_a_lost_lock_does_not_displace_its_successor(etcd, monkeypatch):
+    def enter_slowly(runner, block, enter=Runner.enter):
+        enter(runner, block)
+        if threading.current_thread() is not threading.main_thread():
+            has_acquired.set()
+            assert may_wake.wait(PATIENCE_SECONDS)
+
+    has_acquired, may_wake, name = threading.Event(), threading.Event(), next(NAMES)
+    monkeypatch.setattr(Runner, "enter", enter_slowly)
+    with etcd.connect() as client, ThreadPoolExecutor(1) as pool:
+        lock = client.lock(name, ttl=TTL)
+        late = pool.submit(lock.acquire)
+        assert has_acquired.wait(PATIENCE_SECONDS)
+        client.delete(f"{name}/", prefix=True)
+        with lock:
+            may_wake.set()
+            assert late.result()
+            assert (lock.state, pool.submit(lambda: lock.state).result()) == ("held", "lost")
+        assert not lock.locked()

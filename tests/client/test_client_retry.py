@@ -172,3 +172,57 @@ async def test_a_client_with_credentials_works_before_and_after_auth_is_enabled(
         is_on = True
         await client.put("k", "v")
     assert tokens == [None, None, None, b"t"]
+
+
+@pytest.mark.parametrize("is_stream", [False, True], ids=["put", "snapshot"])
+@pytest.mark.parametrize("rejections", [4, 1000])
+async def test_a_call_is_repeated_for_as_long_as_role_changes_outdate_its_token(
+    autojump_clock: MockClock, rejections: int, is_stream: bool
+) -> None:
+    sent: list[Call] = []
+
+    async def handle(call: Call) -> None:
+        if call.path == "/v3/auth/authenticate":
+            await call.answer(m.AuthenticateResponse(token=f"token{len(sent)}"))
+            return
+        sent.append(call)
+        kind = ErrorKind.AUTH_OLD_REVISION if len(sent) <= rejections else ErrorKind.PERMISSION_DENIED
+        await call.refuse(ApiError.of(kind))
+
+    async def use() -> None:
+        if not is_stream:
+            await client.put("k")
+        async with client.snapshot() as chunks:
+            await anext(chunks)
+
+    async with cluster_of(handle, credentials=CREDENTIALS) as (client, _):
+        with pytest.raises(etcd.EtcdError, match="permission denied" if rejections == 4 else "auth store is old"):
+            await use()
+    assert len({call.headers[b"authorization"] for call in sent}) == len(sent)
+    assert trio.current_time() < 1 if rejections == 4 else trio.current_time() == pytest.approx(30)
+
+
+async def test_a_write_that_a_learner_refuses_goes_to_the_next_endpoint(autojump_clock: MockClock) -> None:
+    async def handle(call: Call) -> None:
+        seen.append(call.member)
+        await (call.refuse(ApiError.of(ErrorKind.NOT_SUPPORTED_FOR_LEARNER)) if call.member == "one" else answer(call))
+
+    seen: list[str] = []
+    async with cluster_of(handle) as (client, _):
+        await client.put("k")
+        with pytest.raises(etcd.Unavailable, match="not supported for learner"):
+            await client.at("http://one:2379").put("k")
+    assert seen == ["one", "two", "one"]
+
+
+async def test_a_watch_outlasts_a_login_that_times_out_on_the_server(autojump_clock: MockClock) -> None:
+    async def handle(call: Call) -> None:
+        if call.path != "/v3/auth/authenticate":
+            await answer(call)
+        elif trio.current_time() < 5:
+            await call.refuse(ApiError.of(ErrorKind.PROPOSAL_DEADLINE))
+        else:
+            await call.answer(m.AuthenticateResponse(token="token"))
+
+    async with cluster_of(handle, credentials=CREDENTIALS) as (client, _), client.watch("k") as watch:
+        assert watch.next_revision == 8

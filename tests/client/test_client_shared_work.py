@@ -10,6 +10,7 @@ import trio
 
 from tests.client.fake_cluster import cluster_of
 from trioetcd.api import messages as m
+from trioetcd.client import LeaseLost
 from trioetcd.testing.virtual import VirtualEtcd
 
 WIRES = pytest.mark.parametrize("wire", ["grpc", "json"])
@@ -191,3 +192,38 @@ async def test_closing_the_client_waits_for_an_item_that_a_cancelled_get_puts_ba
         await trio.sleep(5)
         async with etcd.connect() as client:
             assert [pair.value for pair in (await client.get("q/", prefix=True)).kvs] == [b"item"]
+
+
+async def test_an_item_is_put_back_even_if_a_producer_has_reused_its_key(autojump_clock):
+    async with VirtualEtcd(1).running() as etcd, etcd.connect() as client, client.watch("q/", prefix=True) as watch:
+        queue = client.queue("q")
+        await queue.put("first")
+        key = (await anext(watch)).key
+        await etcd.slow_disk(0, 2)
+        with trio.move_on_after(0.1) as scope:
+            await queue.get()
+        assert scope.cancelled_caught
+        assert await client.put_if_absent(key, "second")
+        with trio.fail_after(60):
+            assert [await queue.get(), await queue.get()] == [b"second", b"first"]
+
+
+async def test_the_size_of_a_queue_counts_exactly_the_items_that_a_consumer_could_get(autojump_clock):
+    async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
+        queue = client.queue("app/q")
+        assert await queue.qsize() == 0
+        await client.put("app/q/1767225600000000000", "from the Go client")
+        await client.put("app/q/config")
+        await client.queue("app/q/failed").put("nested")
+        for item in "abc":
+            await queue.put(item)
+        async with client.lock("app/q"):
+            assert await queue.qsize() == 4
+            async with queue.claim(), queue.work():
+                assert await queue.qsize() == 2
+        with suppress(LeaseLost):
+            async with queue.work():
+                await client.delete("app/q/0", prefix=True)
+                await queue.put("d")
+                sizes = [await queue.qsize()]
+        assert sizes == [1]

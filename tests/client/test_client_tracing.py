@@ -5,12 +5,14 @@ from __future__ import annotations
 import itertools
 import subprocess
 import sys
+import threading
+from contextvars import copy_context
 
 import pytest
 from opentelemetry import trace
 
 from tests.client.flavors import for_each_client
-from trioetcd.client import LeaseNotFound
+from trioetcd.client import LeaseNotFound, Unavailable, connect
 from trioetcd.node.calls import CallContext
 from trioetcd.testing.server import MemoryServer
 
@@ -83,10 +85,52 @@ async def test_a_call_is_a_child_span_without_its_key_or_value(flavor, etcd, hea
     good, bad = recorder.spans
     assert (good.name, good.kind, good.parent.span_id) == ("etcdserverpb.KV/Put", trace.SpanKind.CLIENT, 0xDEF)
     assert (good.attributes["db.system.name"], good.attributes["server.port"], good.status) == ("etcd", etcd.port, None)
-    assert (bad.parent.is_valid, bad.attributes["error.type"]) == (False, "LeaseNotFound")
+    assert (bad.parent.is_valid, bad.attributes["error.type"]) == (False, "NOT_FOUND")
     assert bad.status.status_code is trace.StatusCode.ERROR
     assert [span.has_ended and "private" not in str(vars(span)) for span in recorder.spans] == [True, True]
     assert [*dict.fromkeys(headers)] == [f"00-{0xABC:032x}-{1:016x}-01", f"00-{1:032x}-{2:016x}-01"]
+
+
+@pytest.fixture
+def spans(monkeypatch):
+    recorder = Recorder()
+    monkeypatch.setattr(trace, "get_tracer_provider", lambda: recorder)
+    return recorder.spans
+
+
+def test_a_span_follows_the_conventions_for_grpc(etcd, spans):
+    with etcd.connect() as client:
+        client.put("k")
+    assert {key: value for key, value in spans[0].attributes.items() if not key.startswith("db.")} == {
+        "rpc.system.name": "grpc",
+        "rpc.method": "etcdserverpb.KV/Put",
+        "rpc.response.status_code": "OK",
+        "server.address": etcd.host,
+        "server.port": etcd.port,
+    }
+
+
+async def test_a_failed_span_names_its_server_and_a_unix_socket_has_no_port(spans, tmp_path):
+    async with connect(f"unix://{tmp_path}/missing", retry_seconds=0) as client:
+        with pytest.raises(Unavailable):
+            await client.get("k")
+    found = spans[0].attributes
+    assert (found["server.address"], found["rpc.response.status_code"]) == (f"{tmp_path}/missing", "UNAVAILABLE")
+    assert "server.port" not in found
+
+
+def test_a_call_does_not_join_the_trace_in_which_the_client_was_opened(etcd, spans, monkeypatch):
+    def start(thread, start=threading.Thread.start):  # as on free-threaded Python
+        context, run = copy_context(), thread.run
+        thread.run = lambda: context.run(run)
+        start(thread)
+
+    monkeypatch.setattr(threading.Thread, "start", start)
+    with trace.use_span(PARENT):
+        client = etcd.connect()
+    with client:
+        client.put("k")
+    assert not spans[0].parent.is_valid
 
 
 def test_without_a_provider_only_an_incoming_trace_is_passed_on(etcd, headers):

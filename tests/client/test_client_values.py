@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+import math
 import pickle
+import subprocess
+import sys
 from dataclasses import dataclass
+from datetime import date
+from enum import StrEnum
+from typing import Any
 
 import msgspec
+import pydantic
 import pytest
 import trio
 
 from tests.client.flavors import FLAVORS, for_each_client
 from tests.harness.servers import lone_member, running
+from trioetcd.api import messages as m
 from trioetcd.client import FutureRevision, InvalidValue, decode_value, put_op
 from trioetcd.client.core.watch import Revisions
 from trioetcd.testing.server import MemoryServer
@@ -32,13 +40,68 @@ class Task(msgspec.Struct):
     tries: int = 0
 
 
+class Model(pydantic.BaseModel):
+    name: str
+    tries: int = pydantic.Field(default=0, ge=0)
+
+    def __init__(self, name, tries=0, **_):
+        super().__init__(name=name, tries=tries)
+
+
+@pydantic.dataclasses.dataclass
+class Checked:
+    name: str
+    tries: int = pydantic.Field(default=0, ge=0)
+
+
+@pydantic.dataclasses.dataclass
+class Blob:
+    data: bytes
+    tries: int = pydantic.Field(ge=0)
+
+
+class Aliased(pydantic.BaseModel):
+    user_name: str = pydantic.Field(alias="userName")
+
+
+class Login(pydantic.BaseModel):
+    password: pydantic.SecretStr
+
+
+@dataclass
+class Nested:
+    inner: Checked
+
+
+@dataclass(eq=False)
+class Limit:
+    rate: float | None
+    extra: Any = None
+
+
+@dataclass
+class Either:
+    """msgspec can write this union, but not read it."""
+
+    one: Job | Limit
+    more: tuple[int, ...] = (1,)
+
+
+class Color(StrEnum):
+    RED = "red"
+
+
+class Plain:
+    pass
+
+
 @pytest.fixture
 def etcd():
     with MemoryServer() as server:
         yield server
 
 
-@pytest.mark.parametrize("kind", [Job, Task])
+@pytest.mark.parametrize("kind", [Job, Task, Model, Checked])
 @for_each_client
 async def test_records_are_stored_as_json_wherever_a_value_is_written(flavor, etcd, kind):
     value = kind("é", 1)
@@ -110,7 +173,7 @@ async def test_a_queue_item_that_does_not_decode_is_not_lost(flavor, etcd):
         assert (await client.queue("failed").get(), raised.value.value) == (b"first", b"second")
 
 
-@pytest.mark.parametrize("kind", [str, dict, Job("an instance")])
+@pytest.mark.parametrize("kind", [Plain, list[Plain], int | str, Job("an instance")])
 def test_an_unsupported_value_type_is_refused_before_any_read(etcd, kind):
     with etcd.connect() as client:
         for use in (client.get_value, client.queue, lambda *a, **k: client.mirror(*a, **k).__enter__()):
@@ -118,6 +181,106 @@ def test_an_unsupported_value_type_is_refused_before_any_read(etcd, kind):
                 use("k", value_type=kind)
         with pytest.raises(TypeError, match="expected bytes or str"):
             client.put("k", Job)
+
+
+@pytest.mark.parametrize(
+    ("value", "kind"),
+    [
+        (5, int),
+        (2**80, int),
+        (-0.25, float),
+        (False, bool),
+        ("é", str),
+        (b"\xff", bytes),
+        (Color.RED, Color),
+        ({"a": [1, None, {"b": "c"}]}, dict),
+        ([1, 2], list[int]),
+        ({"a": [Job("a")]}, dict[str, list[Job]]),
+        ([Model("a")], list[Model]),
+        (Nested(Checked("a")), Nested),
+        (Aliased(userName="a"), Aliased),
+        (Blob(b"\xff", 1), Blob),
+    ],
+    ids=repr,
+)
+async def test_a_value_reads_back_equal(autojump_clock, value, kind):
+    async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
+        await client.put("k", value)
+        await client.queue("q", value_type=kind).put(value)
+        async with client.mirror("k", value_type=kind) as mirror:
+            found = [mirror["k"], await client.get_value("k", value_type=kind)]
+        found += [pair.value async for pair in client.scan("k", value_type=kind)]
+        found.append(await client.queue("q", value_type=kind).get())
+        assert [(one, type(one)) for one in found] == [(value, type(value))] * 4
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        Job("a", math.inf),
+        Job("a", 1.5),
+        Limit(math.inf),
+        Limit(1.0, extra=(1,)),
+        Either(Limit(math.nan)),
+        math.nan,
+        [Limit(math.inf)],
+        {1: "a"},
+        {"day": date(2026, 1, 1)},
+        Login(password="secret"),
+    ],
+    ids=repr,
+)
+def test_a_value_that_would_not_read_back_equal_is_refused(value):
+    with pytest.raises(ValueError, match="would not read back equal: ") as raised:
+        put_op("k", value)
+    assert "secret" not in str(raised.value)
+
+
+def test_records_that_0_6_0_could_write_are_still_written_and_read():
+    assert put_op("k", Limit(1.5)).request_put.value == b'{"rate":1.5,"extra":null}'
+    assert put_op("k", Either(Job("a"))).request_put.value == b'{"one":{"name":"a","tries":0},"more":[1]}'
+    assert decode_value(m.KeyValue(value=b'{"data":"YWJj","tries":1}'), Blob) == Blob(b"abc", 1)
+
+
+def test_a_queue_writes_whatever_its_value_type_reads(etcd):
+    with etcd.connect() as client:
+        queue = client.queue("q", value_type=dict[int, set[date]])
+        queue.put({1: {date(2026, 1, 1)}})
+        with pytest.raises(ValueError, match="would not read back equal"):
+            queue.put({"a": 1})
+        assert (queue.qsize(), queue.get()) == (1, {1: {date(2026, 1, 1)}})
+
+
+@pytest.mark.parametrize(
+    ("kind", "template"), [(Model, b"%s"), (Checked, b"%s"), (Blob, b"%s"), (Nested, b'{"inner":%s}')]
+)
+def test_pydantic_validators_run_and_their_errors_do_not_quote_the_value(kind, template):
+    with pytest.raises(InvalidValue, match=r"greater than or equal to 0") as raised:
+        decode_value(m.KeyValue(value=template % b'{"name":"a","data":"","tries":-12345}'), kind)
+    assert "12345" not in str(raised.value)
+
+
+@for_each_client
+async def test_a_typed_scan_continues_after_a_value_that_does_not_decode(flavor, etcd):
+    async with flavor.connect(etcd.endpoints) as client:
+        revision = (await client.txn(success=[put_op("k1", "bad"), put_op("k2", 2)])).header.revision
+        scan = client.scan("k", prefix=True, value_type=int)
+        with pytest.raises(InvalidValue, match="the value of b'k1' is not a int"):
+            await anext(scan)
+        assert [(pair.key, pair.value, pair.mod_revision) async for pair in scan] == [(b"k2", 2, revision)]
+        with pytest.raises(ValueError, match="keys_only=True and value_type"):
+            client.scan("k", keys_only=True, value_type=int)
+
+
+@pytest.mark.process
+def test_typed_values_do_not_import_pydantic():
+    program = """
+import sys
+from trioetcd.client import decode_value, put_op
+assert decode_value(put_op("k", {"a": 1}).request_put, dict[str, int]) == {"a": 1}
+assert "pydantic" not in sys.modules
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 # -- reading your own writes

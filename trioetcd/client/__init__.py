@@ -35,7 +35,7 @@ from trioetcd.client.core.txn import (
     value_of,
     version_of,
 )
-from trioetcd.client.core.values import Value, decode_value
+from trioetcd.client.core.values import Pair, Value, decode_value
 from trioetcd.client.core.watch import Watch
 from trioetcd.client.errors import (
     AuthFailed,
@@ -105,6 +105,7 @@ __all__ = [
     "NotFound",
     "Observation",
     "OpenStream",
+    "Pair",
     "PermissionDenied",
     "ProtocolError",
     "Queue",

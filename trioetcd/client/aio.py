@@ -14,13 +14,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from random import Random
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
 
 from trioetcd import client as core
 from trioetcd.api import messages as m
-from trioetcd.client import Claim, LeaseId, OpenStream, Text, Tls, Value, aio_runner, facade
+from trioetcd.client import Claim, LeaseId, OpenStream, Pair, Text, Tls, Value, aio_runner, facade
 from trioetcd.client.aio_runner import Items, Loss, Runner
-from trioetcd.client.core.values import V
+from trioetcd.client.core.values import P, V
 from trioetcd.client.thread import Handle
 from trioetcd.client.transport.link import Transport
 
@@ -60,6 +60,7 @@ def connect(
     open_stream: OpenStream | None = None,
     random: Random | None = None,
     transport: Transport | None = None,
+    timeout: float | None = None,
 ) -> AbstractAsyncContextManager[Client]:
     """Open a client for the duration of an `async with` block.
 
@@ -84,9 +85,11 @@ def connect(
         random: The source of randomness for backoff jitter, lease IDs and queue keys.
         transport: "grpc", "json", or "auto" (gRPC with a fallback to JSON). The default is "auto", or "json" if
             `open_stream` is given.
+        timeout: The default deadline of each request, in seconds, after which it raises DeadlineExceeded. It does not
+            limit waiting for an event, a lock or a queue's item.
 
     Raises:
-        ValueError: An endpoint, a variable, the transport or a certificate file is invalid.
+        ValueError: An endpoint, a variable, a number, the transport or a certificate file is invalid.
     """
     return aio_runner.open_client(
         partial(
@@ -101,6 +104,7 @@ def connect(
             open_stream=open_stream,
             random=random,
             transport=transport,
+            timeout=timeout,
         ),
         Client,
     )
@@ -109,10 +113,12 @@ def connect(
 class Client(facade.Facade[Runner, core.Client]):
     """An etcd client; created by `connect`. It is safe to use from many tasks concurrently.
 
-    Keys and values are `bytes`, or `str` encoded as UTF-8. A value may also be a dataclass or a `msgspec.Struct`, which
-    is stored as JSON. Failed calls raise `EtcdError`. Reads are retried while no endpoint is available (see
-    `retry_seconds` in `connect`). A write is never retried once it has been sent: if it raises `Unavailable` or
-    `DeadlineExceeded`, or is cancelled, it may or may not have been applied.
+    Keys and values are `bytes`, or `str` encoded as UTF-8. Dataclasses, `msgspec.Struct`s, Pydantic models,
+    dictionaries, lists and numbers are stored as JSON.
+
+    Failed calls raise `EtcdError`. Reads are retried while no endpoint is available (see `retry_seconds` in `connect`).
+    A write that a server may have applied is never retried: if it raises `Unavailable` or `DeadlineExceeded`, or is
+    cancelled, it may or may not have been applied.
     """
 
     _survives_fork = True
@@ -182,7 +188,8 @@ class Client(facade.Facade[Runner, core.Client]):
     async def get_value(self, key: Text, *, value_type: type[V] | None = None) -> V | None:
         """Return the value of a key, or None if the key does not exist.
 
-        With `value_type`, a dataclass or a `msgspec.Struct`, the value is decoded from JSON. Raises InvalidValue.
+        With `value_type`, such as a dataclass, a Pydantic model, `int` or `list[str]`, the value is decoded from JSON
+        and validated. `str` decodes it from UTF-8. Raises InvalidValue.
         """
         return await self.runner.run(partial(self._inner.get_value, key, value_type=value_type))
 
@@ -196,6 +203,7 @@ class Client(facade.Facade[Runner, core.Client]):
             partial(self._inner.put_if_unchanged, key, value, mod_revision=mod_revision, lease=lease)
         )
 
+    @overload
     def scan(
         self,
         key: Text,
@@ -205,19 +213,51 @@ class Client(facade.Facade[Runner, core.Client]):
         revision: int = 0,
         keys_only: bool = False,
         page_size: int = 1000,
-    ) -> Scan:
+        value_type: None = None,
+    ) -> Scan: ...
+    @overload
+    def scan(
+        self,
+        key: Text,
+        *,
+        prefix: bool = False,
+        range_end: Text | None = None,
+        revision: int = 0,
+        keys_only: bool = False,
+        page_size: int = 1000,
+        value_type: type[V],
+    ) -> Scan[Pair[V]]: ...
+    def scan(
+        self,
+        key: Text,
+        *,
+        prefix: bool = False,
+        range_end: Text | None = None,
+        revision: int = 0,
+        keys_only: bool = False,
+        page_size: int = 1000,
+        value_type: type[Any] | None = None,
+    ) -> Scan[Any]:
         """Iterate over a range of any size, reading it in pages at a single revision.
 
         ```python
         async for pair in client.scan("hosts/", prefix=True):
             print(pair.key, pair.value)
         ```
+
+        With `value_type`, each value is decoded as in `get_value`. After an InvalidValue, the scan can continue.
         """
         return Scan(
             self.runner,
             self._derive(
                 lambda inner: inner.scan(
-                    key, prefix=prefix, range_end=range_end, revision=revision, keys_only=keys_only, page_size=page_size
+                    key,
+                    prefix=prefix,
+                    range_end=range_end,
+                    revision=revision,
+                    keys_only=keys_only,
+                    page_size=page_size,
+                    value_type=value_type,
                 )
             ),
         )
@@ -647,6 +687,10 @@ class Queue(aio_runner.QueueBase[V]):
         """Append an item to the queue."""
         return await self.runner.run(partial(self._inner.put, value))
 
+    async def qsize(self) -> int:
+        """Return the number of items that wait for a consumer, which excludes those that workers have claimed."""
+        return await self.runner.run(self._inner.qsize)
+
     def work(self, *, ttl: int = 10) -> AbstractAsyncContextManager[V]:
         """Claim the next item, and remove it from the queue if the block succeeds.
 
@@ -677,15 +721,15 @@ class Registration(facade.RegistrationBase[Runner]):
     """A key that exists for the duration of a block; created by `Client.register`."""
 
 
-class Scan(Items[m.KeyValue]):
+class Scan(Items[P]):
     """An async iterator over a range, in key order; created by `Client.scan`.
 
     All pages are read at the same revision, so concurrent writes are not visible. Raises Compacted if that revision is
     compacted during the scan.
     """
 
-    _inner: core.Scan
-    _handle: Handle[core.Scan]
+    _inner: core.Scan[P]
+    _handle: Handle[core.Scan[P]]
 
     @property
     def revision(self) -> int:

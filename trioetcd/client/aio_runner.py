@@ -6,6 +6,7 @@ import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, asynccontextmanager, suppress
+from enum import Enum, auto
 from functools import partial
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
@@ -25,6 +26,50 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 _ANYIO_MESSAGE: Final = "Cancelled via cancel scope"
+"""asyncio records how often a task was cancelled, but not by whom, and anyio raises a plain CancelledError. The message
+is the only difference, and anyio recognizes its own cancellations by it too."""
+
+
+class _Ending(Enum):
+    """How the caller left a block."""
+
+    COMPLETED = auto()
+    FAILED = auto()  # by an exception, or by the block's own interruption
+    CANCELLED = auto()  # from outside, so the caller must not wait for long
+
+
+class _Interruption:
+    """Cancels the current task at most once on behalf of a block, as `asyncio.timeout` does."""
+
+    class _State(Enum):
+        ARMED = auto()
+        FIRED = auto()
+        DISARMED = auto()  # the block has exited, but callbacks may still be scheduled
+
+    def __init__(self) -> None:
+        self._task = _current_task()
+        self._earlier_requests = self._task.cancelling()
+        self._state = self._State.ARMED
+
+    @property
+    def is_only_cause(self) -> bool:
+        """True if the task's cancellation came from this object alone."""
+        return self._state is self._State.FIRED and self._task.cancelling() <= self._earlier_requests + 1
+
+    def fire(self) -> None:
+        if self._state is self._State.ARMED:
+            self._state = self._State.FIRED
+            self._task.cancel()
+
+    def fire_unless_cancelled(self) -> None:
+        """A second cancellation would abort the task's cleanup."""
+        if self._task.cancelling() <= self._earlier_requests:
+            self.fire()
+
+    def disarm(self) -> None:
+        if self._state is self._State.FIRED:
+            self._task.uncancel()
+        self._state = self._State.DISARMED
 
 
 class Runner(BaseRunner):
@@ -66,51 +111,38 @@ class Runner(BaseRunner):
     def _count_delivery(self) -> None:
         self.deferrals -= 1
 
-    @asynccontextmanager
-    async def hold(
+    def hold(
         self, context: AbstractAsyncContextManager[T], *, outlives_others: bool = False
-    ) -> AsyncIterator[Block[T]]:
+    ) -> AbstractAsyncContextManager[Block[T]]:
         """Keep a Trio context entered during the block, and propagate its cancellation to the block."""
+        return self.occupy(Block(self.thread, context, outlives_others=outlives_others))
+
+    @asynccontextmanager
+    async def occupy(self, block: Block[T]) -> AsyncIterator[Block[T]]:
+        """Like `hold`, for a block that has not been started."""
         self.check_blocks()
-        block = Block(self.thread, context, outlives_others=outlives_others)
         block.occupant = self.actor()
-        task = _current_task()
-        earlier_cancellations = task.cancelling()
-        may_cancel, has_cancelled, has_failed = True, False, True
-        is_cancelled = False
-
-        def cancel_block() -> None:
-            nonlocal may_cancel, has_cancelled
-            if may_cancel:
-                may_cancel, has_cancelled = False, True
-                task.cancel()
-
-        def evict() -> None:
-            if task.cancelling() <= earlier_cancellations:  # a second cancellation would abort the task's cleanup
-                cancel_block()
-
+        interruption, ending = _Interruption(), _Ending.FAILED
         block.start()
         try:
             await _wait_any(block.value, block.result)
             block.entered()
             with (
                 self._inside(block),
-                Result.notifying([block.interrupted], partial(_scheduler(), cancel_block)),
-                Result.notifying([block.evicted], partial(_scheduler(), evict)),
+                Result.notifying([block.interrupted], partial(_scheduler(), interruption.fire)),
+                Result.notifying([block.evicted], partial(_scheduler(), interruption.fire_unless_cancelled)),
             ):
                 yield block
-            has_failed = False
+            ending = _Ending.COMPLETED
         except asyncio.CancelledError:
-            if not has_cancelled or task.cancelling() > earlier_cancellations + 1:
-                is_cancelled = True  # from outside
+            if not interruption.is_only_cause:
+                ending = _Ending.CANCELLED
                 raise
         finally:
-            may_cancel = False
-            if has_cancelled:
-                task.uncancel()
-            await self.leave(block, has_failed=has_failed, is_cancelled=is_cancelled)
+            interruption.disarm()
+            await self.leave(block, ending)
         block.result.get()
-        if has_failed:  # by the cancellation that evicted it
+        if ending is _Ending.FAILED:  # by the cancellation that evicted it
             raise RuntimeError(CLOSED)
 
     async def enter(self, block: Block[Any]) -> None:
@@ -120,21 +152,21 @@ class Runner(BaseRunner):
         try:
             await _wait_any(block.value, block.result)
         except asyncio.CancelledError:
-            await self.leave(block, has_failed=True, is_cancelled=True)
+            await self.leave(block, _Ending.CANCELLED)
             raise
         block.entered()
 
     @staticmethod
-    async def leave(block: Block[Any], *, has_failed: bool, is_cancelled: bool = False) -> None:
+    async def leave(block: Block[Any], ending: _Ending) -> None:
         """Exit a context. A cancelled caller waits only briefly, and the Trio thread completes the exit."""
-        block.leave(has_failed=has_failed)
+        block.leave(has_failed=ending is not _Ending.COMPLETED)
         cancellations = []
-        if not is_cancelled:
+        if ending is not _Ending.CANCELLED:
             try:
                 await _wait_any(block.result)
             except asyncio.CancelledError as cancellation:
                 cancellations.append(cancellation)
-        if is_cancelled or cancellations:
+        if ending is _Ending.CANCELLED or cancellations:
             cancellations += await _wait_uncancelled(block.result, CLEANUP_SECONDS)
         if cancellations:
             raise cancellations[-1]
@@ -316,30 +348,30 @@ class LeaseBase(LeaseFacade[Runner]):
         return Loss(self.runner, self._handle)
 
 
-class NamedLockBase(NamedLockFacade[Runner], AsyncContextDecorator):
+class NamedLockBase(NamedLockFacade[Runner, AbstractAsyncContextManager[object]], AsyncContextDecorator):
     async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:  # noqa: FBT001, FBT002
-        with suppress(core.LockTimeout), self._acquiring(blocking=blocking, timeout=timeout) as acquisition:
-            await self.runner.enter(self._drive(acquisition))
+        acquiring = self._acquiring(self.runner.occupy, is_block=False, blocking=blocking, timeout=timeout)
+        with suppress(core.LockTimeout), acquiring as acquisition:
+            await self.runner.enter(acquisition.block)
             return True
         return False
 
     async def release(self) -> None:
-        with self._releasing(is_block=False) as driver:
-            if driver is not None:
-                await self.runner.leave(driver.block, has_failed=False)
-                driver.block.result.get()
+        with self._releasing(is_block=False) as acquisition:
+            if acquisition is not None:
+                await self.runner.leave(acquisition.block, _Ending.COMPLETED)
+                acquisition.block.result.get()
 
     async def _enter(self) -> Handle[Any]:
-        with self._acquiring() as acquisition:
-            acquisition.is_block = True
-            context = self.runner.hold(acquisition.hold())
-            return self._entered(acquisition, await context.__aenter__(), context)
+        with self._acquiring(self.runner.occupy, is_block=True) as acquisition:
+            await acquisition.context.__aenter__()
+            return acquisition.lock
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool | None:
-        with self._releasing(is_block=True) as driver:
-            return driver is not None and bool(await driver.context.__aexit__(kind, error, traceback))
+        with self._releasing(is_block=True) as acquisition:
+            return acquisition is not None and bool(await acquisition.context.__aexit__(kind, error, traceback))
 
     def _recreate_cm(self) -> Self:
         return type(self)(self.runner, self._derive(core.NamedLock.copy))

@@ -17,13 +17,13 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from random import Random
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
 
 from trioetcd import client as core
 from trioetcd.api import messages as m
-from trioetcd.client import Claim, LeaseId, OpenStream, Text, Tls, Value, blocking_runner, facade
+from trioetcd.client import Claim, LeaseId, OpenStream, Pair, Text, Tls, Value, blocking_runner, facade
 from trioetcd.client.blocking_runner import Items, Loss, Runner
-from trioetcd.client.core.values import V
+from trioetcd.client.core.values import P, V
 from trioetcd.client.thread import Handle
 from trioetcd.client.transport.link import Transport
 
@@ -63,6 +63,7 @@ def connect(
     open_stream: OpenStream | None = None,
     random: Random | None = None,
     transport: Transport | None = None,
+    timeout: float | None = None,
 ) -> Client:
     """Open a client, for a `with` block or until `close`.
 
@@ -87,9 +88,11 @@ def connect(
         random: The source of randomness for backoff jitter, lease IDs and queue keys.
         transport: "grpc", "json", or "auto" (gRPC with a fallback to JSON). The default is "auto", or "json" if
             `open_stream` is given.
+        timeout: The default deadline of each request, in seconds, after which it raises DeadlineExceeded. It does not
+            limit waiting for an event, a lock or a queue's item.
 
     Raises:
-        ValueError: An endpoint, a variable, the transport or a certificate file is invalid.
+        ValueError: An endpoint, a variable, a number, the transport or a certificate file is invalid.
     """
     return blocking_runner.open_client(
         partial(
@@ -104,6 +107,7 @@ def connect(
             open_stream=open_stream,
             random=random,
             transport=transport,
+            timeout=timeout,
         ),
         Client,
     )
@@ -112,10 +116,12 @@ def connect(
 class Client(blocking_runner.ClientBase):
     """An etcd client; created by `connect`. It is safe to use from many threads concurrently.
 
-    Keys and values are `bytes`, or `str` encoded as UTF-8. A value may also be a dataclass or a `msgspec.Struct`, which
-    is stored as JSON. Failed calls raise `EtcdError`. Reads are retried while no endpoint is available (see
-    `retry_seconds` in `connect`). A write is never retried once it has been sent: if it raises `Unavailable` or
-    `DeadlineExceeded`, or is cancelled, it may or may not have been applied.
+    Keys and values are `bytes`, or `str` encoded as UTF-8. Dataclasses, `msgspec.Struct`s, Pydantic models,
+    dictionaries, lists and numbers are stored as JSON.
+
+    Failed calls raise `EtcdError`. Reads are retried while no endpoint is available (see `retry_seconds` in `connect`).
+    A write that a server may have applied is never retried: if it raises `Unavailable` or `DeadlineExceeded`, or is
+    cancelled, it may or may not have been applied.
 
     Use it as a context manager, or call `close`.
     """
@@ -187,7 +193,8 @@ class Client(blocking_runner.ClientBase):
     def get_value(self, key: Text, *, value_type: type[V] | None = None) -> V | None:
         """Return the value of a key, or None if the key does not exist.
 
-        With `value_type`, a dataclass or a `msgspec.Struct`, the value is decoded from JSON. Raises InvalidValue.
+        With `value_type`, such as a dataclass, a Pydantic model, `int` or `list[str]`, the value is decoded from JSON
+        and validated. `str` decodes it from UTF-8. Raises InvalidValue.
         """
         return self.runner.run(partial(self._inner.get_value, key, value_type=value_type))
 
@@ -201,6 +208,7 @@ class Client(blocking_runner.ClientBase):
             partial(self._inner.put_if_unchanged, key, value, mod_revision=mod_revision, lease=lease)
         )
 
+    @overload
     def scan(
         self,
         key: Text,
@@ -210,19 +218,51 @@ class Client(blocking_runner.ClientBase):
         revision: int = 0,
         keys_only: bool = False,
         page_size: int = 1000,
-    ) -> Scan:
+        value_type: None = None,
+    ) -> Scan: ...
+    @overload
+    def scan(
+        self,
+        key: Text,
+        *,
+        prefix: bool = False,
+        range_end: Text | None = None,
+        revision: int = 0,
+        keys_only: bool = False,
+        page_size: int = 1000,
+        value_type: type[V],
+    ) -> Scan[Pair[V]]: ...
+    def scan(
+        self,
+        key: Text,
+        *,
+        prefix: bool = False,
+        range_end: Text | None = None,
+        revision: int = 0,
+        keys_only: bool = False,
+        page_size: int = 1000,
+        value_type: type[Any] | None = None,
+    ) -> Scan[Any]:
         """Iterate over a range of any size, reading it in pages at a single revision.
 
         ```python
         for pair in client.scan("hosts/", prefix=True):
             print(pair.key, pair.value)
         ```
+
+        With `value_type`, each value is decoded as in `get_value`. After an InvalidValue, the scan can continue.
         """
         return Scan(
             self.runner,
             self._derive(
                 lambda inner: inner.scan(
-                    key, prefix=prefix, range_end=range_end, revision=revision, keys_only=keys_only, page_size=page_size
+                    key,
+                    prefix=prefix,
+                    range_end=range_end,
+                    revision=revision,
+                    keys_only=keys_only,
+                    page_size=page_size,
+                    value_type=value_type,
                 )
             ),
         )
@@ -650,6 +690,10 @@ class Queue(blocking_runner.QueueBase[V]):
         """Append an item to the queue."""
         return self.runner.run(partial(self._inner.put, value))
 
+    def qsize(self) -> int:
+        """Return the number of items that wait for a consumer, which excludes those that workers have claimed."""
+        return self.runner.run(self._inner.qsize)
+
     def work(self, *, ttl: int = 10) -> AbstractContextManager[V]:
         """Claim the next item, and remove it from the queue if the block succeeds.
 
@@ -680,15 +724,15 @@ class Registration(facade.RegistrationBase[Runner]):
     """A key that exists for the duration of a block; created by `Client.register`."""
 
 
-class Scan(Items[m.KeyValue]):
+class Scan(Items[P]):
     """An iterator over a range, in key order; created by `Client.scan`.
 
     All pages are read at the same revision, so concurrent writes are not visible. Raises Compacted if that revision is
     compacted during the scan.
     """
 
-    _inner: core.Scan
-    _handle: Handle[core.Scan]
+    _inner: core.Scan[P]
+    _handle: Handle[core.Scan[P]]
 
     @property
     def revision(self) -> int:

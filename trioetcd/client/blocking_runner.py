@@ -6,11 +6,11 @@ import threading
 import warnings
 import weakref
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, ContextDecorator, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, ContextDecorator, contextmanager, suppress
 from copy import copy
-from functools import partial
+from functools import partial, wraps
 from types import TracebackType
-from typing import Any, Final, NoReturn, Self, TypeVar
+from typing import Any, Final, Generic, NoReturn, ParamSpec, Self, TypeVar
 
 import trio
 
@@ -34,10 +34,41 @@ from trioetcd.client.thread import CLOSED, Block, Handle, Result, TrioThread, Wo
 
 T = TypeVar("T")
 R = TypeVar("R")
+Arguments = ParamSpec("Arguments")
 ClientT = TypeVar("ClientT", bound="ClientBase")
 
 _RELOAD_SECONDS: Final = 2.0
 """How long the first read of a mirror in a forked child waits for a server, before it uses the parent's contents."""
+
+
+class _Lasting(ContextDecorator, Generic[R]):
+    """A generator's context manager that lives as long as the facade that it yields.
+
+    Otherwise `client.mirror(...).__enter__()` would drop the generator, which exits its block.
+    """
+
+    def __init__(self, make: Callable[[], AbstractContextManager[R]]) -> None:
+        self._make = make
+        self._context = make()
+
+    def __enter__(self) -> R:
+        value = self._context.__enter__()
+        if isinstance(value, Facade):
+            value._pinned = self._context  # noqa: SLF001 # the runner's own facade
+        return value
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool | None:
+        return self._context.__exit__(kind, error, traceback)
+
+    def _recreate_cm(self) -> Self:
+        return type(self)(self._make)
+
+
+def _lasting(function: Callable[Arguments, Iterator[R]]) -> Callable[Arguments, _Lasting[R]]:
+    make = contextmanager(function)
+    return wraps(function)(lambda *args, **kwargs: _Lasting(partial(make, *args, **kwargs)))
 
 
 class Runner(BaseRunner):
@@ -49,6 +80,10 @@ class Runner(BaseRunner):
         self.seconds = seconds
         self._deadline: float | None = None  # on the thread's clock; shared by the calls of one `transact`
         self._deferred: list[BaseException] = []  # shared with the copies made by `within`
+
+    @property
+    def has_deadline(self) -> bool:
+        return self.seconds is not None
 
     def within(self, seconds: float | None) -> Runner:
         runner = copy(self)
@@ -84,7 +119,7 @@ class Runner(BaseRunner):
         An interrupt such as Ctrl-C cancels the function. If it completes anyway, its result is passed to `keep`.
         """
         self.refuse_own_thread()
-        work = Work(self.thread, function)
+        work = Work(self.thread, function, has_deadline=self.has_deadline)
         try:
             if not self._start_and_wait(work, work.result):
                 work.cancel()
@@ -100,12 +135,16 @@ class Runner(BaseRunner):
                 keep(work.result.get())
             raise
 
-    @contextmanager
     def hold(
         self, context: AbstractAsyncContextManager[T], *, commits: bool = False, outlives_others: bool = False
-    ) -> Iterator[Block[T]]:
+    ) -> AbstractContextManager[Block[T]]:
         """Keep an async context entered during the block. See `leave` for `commits`."""
-        block = Block(self.thread, context, outlives_others=outlives_others)
+        block = Block(self.thread, context, outlives_others=outlives_others, has_deadline=self.has_deadline)
+        return self.occupy(block, commits=commits)
+
+    @contextmanager
+    def occupy(self, block: Block[T], *, commits: bool = False) -> Iterator[Block[T]]:
+        """Like `hold`, for a block that has not been started."""
         block.occupant = self.actor()
         try:
             self.enter(block)
@@ -115,7 +154,7 @@ class Runner(BaseRunner):
                 self.check_blocks()
         except BaseException as error:
             # A finalizer that closes a generator may have interrupted code whose locks the Trio thread needs.
-            is_hurried = isinstance(error, GeneratorExit | TimeoutError) and not outlives_others
+            is_hurried = isinstance(error, GeneratorExit | TimeoutError) and not block.outlives_others
             self.abandon(block, CLEANUP_SECONDS if is_hurried else self.seconds)
             raise
         self.leave(block, commits=commits)
@@ -145,7 +184,7 @@ class Runner(BaseRunner):
         """Exit a context whose block has failed, or cancel entering it."""
         self._exit(block, seconds, has_failed=True)
 
-    @contextmanager
+    @_lasting
     def block(
         self,
         context: Callable[[], AbstractAsyncContextManager[T]],
@@ -157,7 +196,7 @@ class Runner(BaseRunner):
         with self.hold(context(), commits=commits) as block:
             yield facade(self, Handle(block.entered(), block=block))
 
-    @contextmanager
+    @_lasting
     def mirror(
         self,
         follower: Callable[[], Follower[V]],
@@ -247,7 +286,8 @@ class Runner(BaseRunner):
 
     def _raise_cancelled(self) -> NoReturn:
         self.check_blocks()
-        raise TimeoutError(f"no response within {self.seconds} s")
+        describe = self.thread.describe_endpoints
+        raise TimeoutError(f"no response within {self.seconds} s" + (f"; {describe()}" if describe else ""))
 
 
 def _start_thread(inherited: TrioThread | None = None) -> Handle[TrioThread]:
@@ -321,12 +361,12 @@ class LeaseBase(LeaseFacade[Runner]):
         return Loss(self.runner, self._handle)
 
 
-class NamedLockBase(NamedLockFacade[Runner], ContextDecorator):
+class NamedLockBase(NamedLockFacade[Runner, AbstractContextManager[object]], ContextDecorator):
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:  # noqa: FBT001, FBT002
         block = None
         try:
-            with self._acquiring(blocking=blocking, timeout=timeout) as acquisition:
-                self.runner.enter(block := self._drive(acquisition))
+            with self._acquiring(self.runner.occupy, is_block=False, blocking=blocking, timeout=timeout) as acquisition:
+                self.runner.enter(block := acquisition.block)
         except BaseException as error:
             if block is not None:
                 self.runner.abandon(block, CLEANUP_SECONDS)
@@ -336,21 +376,20 @@ class NamedLockBase(NamedLockFacade[Runner], ContextDecorator):
         return True
 
     def release(self) -> None:
-        with self._releasing(is_block=False) as driver:
-            if driver is not None:
-                self.runner.leave(driver.block)
+        with self._releasing(is_block=False) as acquisition:
+            if acquisition is not None:
+                self.runner.leave(acquisition.block)
 
     def _enter(self) -> Handle[Any]:
-        with self._acquiring() as acquisition:
-            acquisition.is_block = True
-            context = self.runner.hold(acquisition.hold())
-            return self._entered(acquisition, context.__enter__(), context)
+        with self._acquiring(self.runner.occupy, is_block=True) as acquisition:
+            acquisition.context.__enter__()
+            return acquisition.lock
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool | None:
-        with self._releasing(is_block=True) as driver:
-            return driver is not None and bool(driver.context.__exit__(kind, error, traceback))
+        with self._releasing(is_block=True) as acquisition:
+            return acquisition is not None and bool(acquisition.context.__exit__(kind, error, traceback))
 
     def _recreate_cm(self) -> Self:
         return type(self)(self.runner, self._derive(core.NamedLock.copy))
@@ -416,7 +455,8 @@ class ClientBase(Facade[Runner, core.Client]):
     def within(self: ClientT, seconds: float | None) -> ClientT:  # noqa: PYI019 # as in `__enter__`
         """Return a view of this client whose calls raise TimeoutError after `seconds`: `client.within(2).get("key")`.
 
-        Objects created from the view inherit the timeout, so it also applies to `next(watch)`.
+        Objects created from the view inherit the timeout, so it also applies to `next(watch)`. It replaces the
+        `timeout` of `connect`.
         """
         return type(self)(self.runner.within(seconds), self._handle)
 
@@ -425,13 +465,18 @@ def open_client(context: Callable[..., AbstractAsyncContextManager[core.Client]]
     """Enter a context that yields a Trio client in a new thread, and return the client in a facade."""
     runner = Runner(None, None)
 
+    def enter(block: Block[core.Client]) -> core.Client:
+        client = block.enter()
+        block.thread.describe_endpoints = client._channel.describe_endpoints  # noqa: SLF001 # the facade's own client
+        return client
+
     def reconnect() -> Handle[core.Client]:
         # A copy of the parent's random generator would repeat its lease IDs.
-        return Handle(Block(runner.thread, context(random=None), outlives_others=True).enter())
+        return Handle(enter(Block(runner.thread, context(random=None), outlives_others=True)))
 
     try:
         block = Block(runner.thread, context(), outlives_others=True)
-        return facade(runner, Handle(block.enter(), recreate=reconnect), block)
+        return facade(runner, Handle(enter(block), recreate=reconnect), block)
     except BaseException:
         runner.thread.stop()
         raise

@@ -35,6 +35,8 @@ class EnclosingLease(Protocol):
 
 ENCLOSING_LEASES: Final[ContextVar[tuple[EnclosingLease, ...]]] = ContextVar("trioetcd.client.leases", default=())
 """The leases whose blocks enclose the current task."""
+HAS_OWN_DEADLINE: Final[ContextVar[bool]] = ContextVar("trioetcd.client.has_own_deadline", default=False)
+"""True where the `timeout` of `connect` does not apply, because something else limits the current task's requests."""
 
 
 @dataclass(frozen=True)
@@ -163,6 +165,7 @@ class Tasks:
         done = trio.Event()
 
         async def run() -> None:
+            HAS_OWN_DEADLINE.set(True)  # giving up on a response could lose a queue's item
             try:
                 await function()
             finally:

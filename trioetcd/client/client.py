@@ -53,6 +53,7 @@ async def connect(
     open_stream: OpenStream | None = None,
     random: Random | None = None,
     transport: Transport | None = None,
+    timeout: float | None = None,
 ) -> AsyncIterator[Client]:
     """Open a client for the duration of an `async with` block.
 
@@ -77,10 +78,15 @@ async def connect(
         random: The source of randomness for backoff jitter, lease IDs and queue keys.
         transport: "grpc", "json", or "auto" (gRPC with a fallback to JSON). The default is "auto", or "json" if
             `open_stream` is given.
+        timeout: The default deadline of each request, in seconds, after which it raises DeadlineExceeded. It does not
+            limit waiting for an event, a lock or a queue's item.
 
     Raises:
-        ValueError: An endpoint, a variable, the transport or a certificate file is invalid.
+        ValueError: An endpoint, a variable, a number, the transport or a certificate file is invalid.
     """
+    for name, number in {"timeout": timeout, "dial_seconds": dial_seconds, "connections_max": connections_max}.items():
+        if number is not None and not number > 0:
+            raise ValueError(f"{name} must be greater than 0, not {number!r}")
     random = random or Random()  # noqa: S311 # not used for security
     tls = tls or ssl_context
     if endpoints is None:
@@ -97,6 +103,7 @@ async def connect(
             open_stream=open_stream,
             random=random,
             transport=transport,
+            timeout=timeout,
         ) as channel,
         background() as nursery,
     ):
@@ -119,6 +126,7 @@ async def open_channel(
     open_stream: OpenStream | None = None,
     random: Random,
     transport: Transport | None = None,
+    timeout: float | None = None,
 ) -> AsyncIterator[Channel]:
     """Open the channel that a client sends its calls through; the arguments are those of `connect`."""
     if not trio.lowlevel.in_trio_run():
@@ -152,7 +160,7 @@ async def open_channel(
         )
         session = AuthSession(None if credentials is None else Credentials.of(credentials))
         try:
-            yield Channel(links=links, session=session, retry_seconds=retry_seconds, random=random)
+            yield Channel(links=links, session=session, retry_seconds=retry_seconds, random=random, timeout=timeout)
         finally:
             try:
                 await tasks.finish_cleanups()
@@ -164,10 +172,12 @@ async def open_channel(
 class Client(Calls):
     """An etcd client; created by `connect`. It is safe to use from many tasks concurrently.
 
-    Keys and values are `bytes`, or `str` encoded as UTF-8. A value may also be a dataclass or a `msgspec.Struct`, which
-    is stored as JSON. Failed calls raise `EtcdError`. Reads are retried while no endpoint is available (see
-    `retry_seconds` in `connect`). A write is never retried once it has been sent: if it raises `Unavailable` or
-    `DeadlineExceeded`, or is cancelled, it may or may not have been applied.
+    Keys and values are `bytes`, or `str` encoded as UTF-8. Dataclasses, `msgspec.Struct`s, Pydantic models,
+    dictionaries, lists and numbers are stored as JSON.
+
+    Failed calls raise `EtcdError`. Reads are retried while no endpoint is available (see `retry_seconds` in `connect`).
+    A write that a server may have applied is never retried: if it raises `Unavailable` or `DeadlineExceeded`, or is
+    cancelled, it may or may not have been applied.
     """
 
     def __init__(
@@ -230,6 +240,7 @@ class Client(Calls):
             read=read,
             watch=watch,
             probe=probe,
+            deadline=self._channel.default_deadline,
             value_type=value_type,
             random=self._random,
             seconds_since_contact=lambda: self.seconds_since_contact,
@@ -292,7 +303,7 @@ class Client(Calls):
         keeps running and the key is recreated as soon as a server is reachable. If several clients register the same
         key, it has the value that was written last.
         """
-        return open_registration(Registration(self, self._random, key=key, value=value, ttl=ttl))
+        return open_registration(Registration(self, self._random, key=key, value=value, ttl=ttl), self._channel)
 
     async def transact(self, function: Callable[[Transaction], Awaitable[T]]) -> T:
         """Run a function as a serializable transaction, and return its result.

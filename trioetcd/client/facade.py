@@ -19,7 +19,7 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeVar
+from typing import Any, ClassVar, Final, Generic, TypeVar
 
 from trioetcd import client as core
 from trioetcd.api import messages as m
@@ -27,12 +27,14 @@ from trioetcd.client.blocks import Actor, Closed
 from trioetcd.client.core.keys import Text, TextMapping
 from trioetcd.client.core.values import V, Value, encode_value
 from trioetcd.client.recipes.key_queue import Ownership
-from trioetcd.client.recipes.lock_state import NOT_ACQUIRED, Acquisition, Acquisitions, LockState
+from trioetcd.client.recipes.lock_attempt import Attempt
+from trioetcd.client.recipes.lock_state import Acquisition, Acquisitions, LockState
 from trioetcd.client.recipes.mirror import Contents
 from trioetcd.client.thread import Block, Handle, TrioThread
 
 T = TypeVar("T")
 R = TypeVar("R")
+C = TypeVar("C")
 
 
 @dataclass
@@ -63,6 +65,11 @@ class BaseRunner(ABC):
     @property
     def thread(self) -> TrioThread:
         return self._thread.current().value
+
+    @property
+    def has_deadline(self) -> bool:
+        """True if the runner's own deadline replaces the `timeout` of `connect`."""
+        return False
 
     @abstractmethod
     def _caller(self) -> object:
@@ -119,6 +126,9 @@ class Facade(Generic[RunnerT, T]):
 
     _survives_fork: ClassVar[bool] = False
     """True if an equivalent object can be created in a forked child. Iterators and held locks cannot."""
+
+    _pinned: object = None
+    """The context manager that yielded this object, if dropping it would exit the block."""
 
     def __init__(self, runner: RunnerT, inner: Handle[T]) -> None:
         self.runner = runner
@@ -266,21 +276,55 @@ class LockBase(Facade[RunnerT, Ownership]):
         return LossFacade(self.runner, self._handle.part("lease")).is_set()
 
 
-class NamedLockFacade(Facade[RunnerT, core.NamedLock]):
+class ThreadAcquisition(Acquisition, Generic[C]):
+    """An acquisition that a block in the Trio thread holds. That keeps the client open, even if nothing else does.
+
+    Attributes:
+        block: holds the lock. `acquire` and `release` enter and leave it.
+        context: the context manager with which the caller's `with` statement occupies `block`.
+    """
+
+    def __init__(
+        self, runner: BaseRunner, attempt: Attempt, occupy: Callable[[Block[core.Lock]], C], *, is_block: bool
+    ) -> None:
+        super().__init__(attempt, is_block=is_block)
+        self._runner = runner
+        self.block: Final = Block(
+            runner.thread, attempt.hold(keeps_turn=is_block), has_deadline=runner.has_deadline, pinned=self
+        )
+        self.context: Final = occupy(self.block)
+
+    @property
+    def lock(self) -> Handle[Any]:
+        return Handle(self.attempt.lock, block=self.block)
+
+    @property
+    def is_lost(self) -> bool:
+        return self._runner.is_interrupted(self.block) or super().is_lost
+
+    def encloses_caller(self) -> bool:
+        return self._runner.has_entered(self.block)
+
+    def end(self) -> None:
+        with suppress(RuntimeError):  # the client is closed, so no other caller is waiting
+            self.block.thread.run_soon(self.attempt.pass_turn)
+
+
+class NamedLockFacade(Facade[RunnerT, core.NamedLock], Generic[RunnerT, C]):
     """A reusable lock. Each acquisition is a block in the Trio thread, so `release` works from any thread or task."""
 
     def __init__(self, runner: RunnerT, inner: Handle[core.NamedLock]) -> None:
         super().__init__(runner, inner)
-        self._acquired_in: set[int] = set()  # process IDs, because a forked child does not hold its parent's lock
+        # By process ID, because a forked child does not hold its parent's lock.
+        self._by_process: dict[int, Acquisitions[ThreadAcquisition[C]]] = {}
+
+    def __repr__(self) -> str:
+        return self._handle.value.describe(self.state)
 
     @property
     def state(self) -> LockState:
         """The state of this object: "free", "waiting", "held", "lost" or "releasing"."""
-        if (own := self._acquisitions) is None:
-            return "free"
-        owned = own.find(self.runner.actor)
-        is_evicted = owned is not None and self.runner.is_interrupted(owned.driver.block)
-        return "lost" if is_evicted else own.state(self.runner.actor)
+        return self._acquisitions.state(self.runner.actor)
 
     @property
     def lost(self) -> bool:
@@ -303,60 +347,36 @@ class NamedLockFacade(Facade[RunnerT, core.NamedLock]):
         return self._lock_handle().value.guard
 
     @property
-    def _acquisitions(self) -> Acquisitions | None:
-        """The acquisitions of this process, if it has used the object. Reading them never reconnects."""
-        return self._handle.newest().acquisitions if os.getpid() in self._acquired_in else None
+    def _acquisitions(self) -> Acquisitions[ThreadAcquisition[C]]:
+        """The acquisitions of this process. Reading them never reconnects."""
+        return self._by_process.get(os.getpid()) or Acquisitions()
 
     def _lock_handle(self) -> Handle[core.Lock]:
-        if (own := self._acquisitions) is None:
-            raise RuntimeError(NOT_ACQUIRED)
-        acquisition = own.owned(self.runner.actor)
-        return Handle(acquisition.lock, block=acquisition.driver.block)
+        return self._acquisitions.owned(self.runner.actor).lock
 
     @contextmanager
-    def _acquiring(self, *, blocking: bool = True, timeout: float | None = None) -> Iterator[Acquisition]:
-        """Yield an acquisition for `_drive`."""
-        inner, thread = self._inner, self.runner.thread
-
-        def schedule(function: Callable[[], None]) -> None:
-            with suppress(RuntimeError):  # the client is closed, so no other caller is waiting
-                thread.run_soon(function)
-
-        acquisition = inner.attempt(blocking=blocking, timeout=timeout, actor=self.runner.actor())
-        acquisition.schedule = schedule
-        self._acquired_in.add(os.getpid())
-        with inner.acquisitions.acquiring(acquisition):
+    def _acquiring(
+        self,
+        occupy: Callable[[Block[core.Lock]], C],
+        *,
+        is_block: bool,
+        blocking: bool = True,
+        timeout: float | None = None,
+    ) -> Iterator[ThreadAcquisition[C]]:
+        attempt = self._inner.attempt(blocking=blocking, timeout=timeout, actor=self.runner.actor())
+        acquisition = ThreadAcquisition(self.runner, attempt, occupy, is_block=is_block)
+        with self._by_process.setdefault(os.getpid(), Acquisitions()).acquiring(acquisition):
             yield acquisition
 
-    def _drive(self, acquisition: Acquisition) -> Block[core.Lock]:
-        """Return the block that holds the lock for `acquire`. It keeps the client open, even if nothing else does."""
-        block = Block(self.runner.thread, acquisition.hold())
-        block.pinned, acquisition.driver = self.runner, Driver(block)
-        return block
-
-    def _entered(self, acquisition: Acquisition, block: Block[core.Lock], context: object) -> Handle[Any]:
-        acquisition.driver = Driver(block, context)
-        acquisition.encloses_caller = partial(self.runner.has_entered, block)
-        return Handle(block.entered(), block=block)
-
     @contextmanager
-    def _releasing(self, *, is_block: bool) -> Iterator[Driver | None]:
-        """Yield what holds the lock, or None if the lock belongs to the parent process."""
+    def _releasing(self, *, is_block: bool) -> Iterator[ThreadAcquisition[C] | None]:
+        """Yield None if the lock belongs to the parent process."""
         own = self._acquisitions
-        if (own is None or own.newest is None) and self._acquired_in - {os.getpid()}:
+        if own.newest is None and self._by_process.keys() - {os.getpid()}:
             yield None
-        elif own is None:
-            raise RuntimeError(NOT_ACQUIRED)
         else:
             with own.releasing(self.runner.actor, is_block=is_block) as acquisition:
-                yield acquisition.driver
-
-
-class Driver(NamedTuple):
-    """The block in the Trio thread that holds a lock, and the context manager of the caller's `with` block, if any."""
-
-    block: Block[core.Lock]
-    context: Any = None
+                yield acquisition
 
 
 class RegistrationBase(Facade[RunnerT, core.Registration]):

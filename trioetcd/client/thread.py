@@ -23,12 +23,13 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from contextvars import Context
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
 import trio
 
-from trioetcd.client.blocks import ENCLOSING_LEASES, Actor, EnclosingLease
+from trioetcd.client.blocks import ENCLOSING_LEASES, HAS_OWN_DEADLINE, Actor, EnclosingLease
 from trioetcd.client.transport import tracing
 
 T = TypeVar("T")
@@ -108,7 +109,9 @@ def wait_any(results: Sequence[Result[Any]], seconds: float | None = None) -> bo
 class Work(Generic[T]):
     """One call of an async function in the Trio thread."""
 
-    def __init__(self, thread: TrioThread, function: Callable[[], Awaitable[T]]) -> None:
+    def __init__(self, thread: TrioThread, function: Callable[[], Awaitable[T]], *, has_deadline: bool = False) -> None:
+        """With `has_deadline`, the caller's deadline replaces the `timeout` of `connect`."""
+        self._has_deadline = has_deadline
         self.result: Result[T] = Result()
         self.thread = thread
         self._function = function
@@ -156,6 +159,8 @@ class Work(Generic[T]):
     async def _run(self) -> None:
         try:
             tracing.adopt(self._trace)
+            if self._has_deadline:
+                HAS_OWN_DEADLINE.set(True)
             with self._scope:
                 value = await self._function()
                 if self._undo is not None:
@@ -184,17 +189,23 @@ class Block(Work[None], Generic[T]):
     """
 
     def __init__(
-        self, thread: TrioThread, context: AbstractAsyncContextManager[T], *, outlives_others: bool = False
+        self,
+        thread: TrioThread,
+        context: AbstractAsyncContextManager[T],
+        *,
+        outlives_others: bool = False,
+        has_deadline: bool = False,
+        pinned: object = None,
     ) -> None:
         """With `outlives_others`, the context exits after all other blocks, which need it to revoke their leases."""
-        super().__init__(thread, self._stay)
+        super().__init__(thread, self._stay, has_deadline=has_deadline)
         self._nursery = thread.loop.clients if outlives_others else thread.loop.blocks
-        self._outlives_others = outlives_others
+        self.outlives_others = outlives_others
         self.value: Result[T] = Result()
         self.interrupted: Result[None] = Result()
         self.evicted: Result[None] = Result()
         self.occupant: Actor | None = None
-        self.pinned: object = None
+        self.pinned = pinned
         self._context = context
         self._leases: tuple[EnclosingLease, ...] = ()
         self._leaving = trio.Event()
@@ -262,7 +273,7 @@ class Block(Work[None], Generic[T]):
     async def _wait_leaving(self) -> None:
         try:
             await self._leaving.wait()
-            if self._outlives_others:
+            if self.outlives_others:
                 await self.thread.loop.exit_blocks(self.occupant)
         except trio.Cancelled:
             self.interrupted.set(None)
@@ -324,9 +335,13 @@ class TrioThread:
         self.is_stopping = False
         self.stopped: Result[None] = Result()
         """Done once all work has exited."""
+        self.describe_endpoints: Callable[[], str] | None = None
+        """Explains a timeout, if the thread runs a client that has endpoints."""
         self._pid = os.getpid()
+        # Free-threaded Python would copy the caller's context, and all later calls would join its trace.
+        run = partial(Context().run, _run_loop, ready, self.stopped, clock)
         # A daemon thread, because scripts and notebooks often exit without closing the client.
-        self._thread = threading.Thread(target=_run_loop, args=(ready, self.stopped, clock), name=name, daemon=True)
+        self._thread = threading.Thread(target=run, name=name, daemon=True)
         self._thread.start()
         self.loop = ready.get()
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
 from random import Random
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
 
 from trioetcd.api import messages as m
 from trioetcd.api.schema import check_integers
 from trioetcd.client.core.keys import LeaseId, Text, key_range, lease_id_of, to_bytes, to_enum, to_int
 from trioetcd.client.core.lease import Lease, keep_alive, open_lease
-from trioetcd.client.core.scan import Scan
+from trioetcd.client.core.scan import Scan, TypedScan
 from trioetcd.client.core.snapshot import Snapshot, open_snapshot
 from trioetcd.client.core.txn import is_read_only, mod_revision_of, put_op, txn_request
-from trioetcd.client.core.values import V, Value, check_value_type, decode_value, encode_value
+from trioetcd.client.core.values import Pair, V, Value, check_value_type, decode_value, encode_value
 from trioetcd.client.core.watch import Watch, open_watch
 from trioetcd.client.transport.channel import Caller
 from trioetcd.client.transport.methods import METHODS
@@ -94,7 +94,8 @@ class Calls:
     async def get_value(self, key: Text, *, value_type: type[V] | None = None) -> V | None:
         """Return the value of a key, or None if the key does not exist.
 
-        With `value_type`, a dataclass or a `msgspec.Struct`, the value is decoded from JSON. Raises InvalidValue.
+        With `value_type`, such as a dataclass, a Pydantic model, `int` or `list[str]`, the value is decoded from JSON
+        and validated. `str` decodes it from UTF-8. Raises InvalidValue.
         """
         check_value_type(value_type)
         found = await self.get(key)
@@ -109,6 +110,7 @@ class Calls:
         guard, put = mod_revision_of(key) == mod_revision, put_op(key, value, lease=lease)
         return (await self.txn(compare=[guard], success=[put])).succeeded
 
+    @overload
     def scan(
         self,
         key: Text,
@@ -118,16 +120,44 @@ class Calls:
         revision: int = 0,
         keys_only: bool = False,
         page_size: int = 1000,
-    ) -> Scan:
+        value_type: None = None,
+    ) -> Scan: ...
+    @overload
+    def scan(
+        self,
+        key: Text,
+        *,
+        prefix: bool = False,
+        range_end: Text | None = None,
+        revision: int = 0,
+        keys_only: bool = False,
+        page_size: int = 1000,
+        value_type: type[V],
+    ) -> Scan[Pair[V]]: ...
+    def scan(
+        self,
+        key: Text,
+        *,
+        prefix: bool = False,
+        range_end: Text | None = None,
+        revision: int = 0,
+        keys_only: bool = False,
+        page_size: int = 1000,
+        value_type: type[Any] | None = None,
+    ) -> Scan[Any]:
         """Iterate over a range of any size, reading it in pages at a single revision.
 
         ```python
         async for pair in client.scan("hosts/", prefix=True):
             print(pair.key, pair.value)
         ```
+
+        With `value_type`, each value is decoded as in `get_value`. After an InvalidValue, the scan can continue.
         """
         start, end = key_range(key, prefix=prefix, range_end=range_end)
         request = m.RangeRequest(key=start, range_end=end, revision=to_int(revision, "revision"), keys_only=keys_only)
+        if value_type is not None:
+            return TypedScan(value_type, get=self.call, request=request, page_size=page_size)
         return Scan(get=self.call, request=request, page_size=page_size)
 
     async def delete(

@@ -25,7 +25,14 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.api.go_compat.text import lease_text
 from trioetcd.client.backoff import Backoff
-from trioetcd.client.blocks import ENCLOSING_LEASES, PATIENCE_SECONDS, sole_error, wait_cleanup
+from trioetcd.client.blocks import (
+    ENCLOSING_LEASES,
+    HAS_OWN_DEADLINE,
+    PATIENCE_SECONDS,
+    background,
+    sole_error,
+    wait_cleanup,
+)
 from trioetcd.client.errors import DeadlineExceeded, EtcdError, LeaseLost, Unavailable
 from trioetcd.client.transport.channel import Caller, ClientClosed
 from trioetcd.client.transport.contact import LOGGER
@@ -53,6 +60,7 @@ class Lease:
         self._expiry = trio.CancelScope(deadline=granted_at + ttl_seconds)
         self._clock = trio.lowlevel.current_clock()
         self._block: trio.CancelScope | None = None  # while the block runs
+        self._has_expired = False  # any thread may set it; a late renewal does not clear it
         self._may_revoke = True
         self._revoked: trio.Event | None = None  # once the block has exited
 
@@ -62,7 +70,9 @@ class Lease:
     @property
     def is_lost(self) -> bool:
         """True if the lease may have expired. Reads the clock, so it is correct right after a process pause."""
-        return (self._block is not None and self._clock.current_time() >= self._expiry.deadline) or self.lost.is_set()
+        if self._block is not None and self._clock.current_time() >= self._expiry.deadline:
+            self._has_expired = True
+        return self._has_expired or self.lost.is_set()
 
     def lost_error(self) -> LeaseLost:
         if self._deleted_key is not None:
@@ -114,25 +124,33 @@ class Lease:
     async def keep(self, block: trio.CancelScope) -> None:
         """Renew the lease until cancelled. If it is lost, set `lost` and cancel `block`."""
         ENCLOSING_LEASES.set(())  # renewals need no check of the enclosing leases
+        HAS_OWN_DEADLINE.set(True)
         with self._expiry:
-            while await self._renew():
+            while await self._renew() and not self._has_expired:
                 pass
         self.lost.set()
         block.cancel()
 
     async def _renew(self) -> bool:
-        """Renew the lease after a third of its TTL. Return False if it no longer exists."""
+        """Renew the lease after a third of its TTL. Return False if it no longer exists.
+
+        A slow member looks like a frozen one, so an attempt stays pending while the next one goes to another endpoint.
+        """
+        done, exists = trio.Event(), False
+
+        async def attempt() -> None:
+            nonlocal exists
+            with suppress(EtcdError):  # the next attempt follows on schedule
+                exists = await self._send_keep_alive()
+                done.set()
+                attempts.cancel_scope.cancel()
+
         await trio.sleep_until(self._renewed_at + self.ttl_seconds / 3)
-        attempt_seconds = self.ttl_seconds / _ATTEMPTS
-        while True:
-            sent_at = trio.current_time()
-            with trio.move_on_after(attempt_seconds):  # on timeout, the channel moves to the next endpoint
-                try:
-                    return await self._send_keep_alive()
-                except EtcdError as error:
-                    if not isinstance(error, Unavailable):  # on Unavailable, the channel has already failed over
-                        self._channel.prefer_next()
-            await trio.sleep_until(sent_at + attempt_seconds)
+        async with background() as attempts:
+            while not done.is_set():
+                attempts.start_soon(attempt)
+                await self._channel.wait_or_fail_over(done, self.ttl_seconds / _ATTEMPTS)
+        return exists
 
     async def _send_keep_alive(self) -> bool:
         sent_at = trio.current_time()

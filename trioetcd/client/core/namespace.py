@@ -6,9 +6,11 @@ Compatible with the `namespace` package of etcd's Go client.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager
 from dataclasses import replace
 from typing import Any, TypeVar
+
+import trio
 
 from trioetcd.api import messages as m
 from trioetcd.client.blocks import Tasks
@@ -62,8 +64,14 @@ class Namespace:
     def seconds_since_contact(self) -> float:
         return self._caller.seconds_since_contact
 
-    def prefer_next(self) -> None:
-        self._caller.prefer_next()
+    def describe_endpoints(self) -> str:
+        return self._caller.describe_endpoints()
+
+    def default_deadline(self) -> AbstractContextManager[None]:
+        return self._caller.default_deadline()
+
+    async def wait_or_fail_over(self, done: trio.Event, seconds: float) -> None:
+        await self._caller.wait_or_fail_over(done, seconds)
 
     # -- requests
 

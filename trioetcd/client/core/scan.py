@@ -5,19 +5,20 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final, Generic, cast
 
 import trio
 from trio.lowlevel import checkpoint_if_cancelled
 
 from trioetcd.api import messages as m
 from trioetcd.client.blocks import Reads, pop_nowait
+from trioetcd.client.core.values import P, Pair, V, check_value_type, decode_value
 
 _SLICE_SECONDS: Final = 0.001
 """How often a scan lets other tasks run. Doing so for every key would cost more than decoding it."""
 
 
-class Scan:
+class Scan(Generic[P]):
     """An async iterator over a range, in key order; created by `Client.scan`.
 
     All pages are read at the same revision, so concurrent writes are not visible. Raises Compacted if that revision is
@@ -31,22 +32,23 @@ class Scan:
             raise ValueError(f"page_size must be at least 1, not {page_size}")
         self._get = get
         self._request: m.RangeRequest | None = replace(request, limit=page_size)
-        self._pairs: deque[m.KeyValue] = deque()
+        self._pairs: deque[Any] = deque()
         self._reads = Reads("scan")
         self._slice_ends_at = 0.0
         self.revision: int = request.revision
         """The revision being read. If none was requested, it is 0 until the first page arrives."""
 
-    def __aiter__(self) -> Scan:
+    def __aiter__(self) -> Scan[P]:
         return self
 
-    async def __anext__(self) -> m.KeyValue:
+    async def __anext__(self) -> P:
         if self._pairs and trio.current_time() < self._slice_ends_at:
             await checkpoint_if_cancelled()
         else:
             await self.wait_ready()
             self._slice_ends_at = trio.current_time() + _SLICE_SECONDS
-        return self._pairs.popleft()
+        pair: P = self._pairs.popleft()
+        return pair
 
     async def wait_ready(self) -> None:
         """Wait until `next_nowait` has a key. Raises StopAsyncIteration after the last one."""
@@ -54,9 +56,10 @@ class Scan:
         while not self._pairs:
             await self._reads.run(self._read_page)
 
-    def next_nowait(self) -> m.KeyValue:
+    def next_nowait(self) -> P:
         """Return the next key of the current page, or raise `trio.WouldBlock`."""
-        return pop_nowait(self._pairs)
+        pair: P = pop_nowait(self._pairs)
+        return pair
 
     async def _read_page(self) -> None:
         if self._pairs:
@@ -69,3 +72,32 @@ class Scan:
         self._pairs.extend(page.kvs)
         next_key = page.kvs[-1].key + b"\0" if page.kvs else b""
         self._request = replace(request, key=next_key, revision=self.revision) if page.more and next_key else None
+
+
+class TypedScan(Scan[Pair[V]]):
+    """Decodes each value as it is taken, so that an InvalidValue skips only its own key."""
+
+    def __init__(
+        self,
+        value_type: type[V],
+        *,
+        get: Callable[[m.RangeRequest], Awaitable[m.RangeResponse]],
+        request: m.RangeRequest,
+        page_size: int,
+    ) -> None:
+        check_value_type(value_type)
+        if request.keys_only:
+            raise ValueError("keys_only=True and value_type are mutually exclusive")
+        super().__init__(get=get, request=request, page_size=page_size)
+        self._value_type = value_type
+
+    async def __anext__(self) -> Pair[V]:
+        return self._decode(await super().__anext__())
+
+    def next_nowait(self) -> Pair[V]:
+        return self._decode(super().next_nowait())
+
+    def _decode(self, stored: object) -> Pair[V]:
+        pair = cast("m.KeyValue", stored)
+        value = decode_value(pair, self._value_type)
+        return Pair(pair.key, value, pair.create_revision, pair.mod_revision, pair.version, pair.lease)

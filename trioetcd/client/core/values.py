@@ -1,11 +1,13 @@
-"""Typed values: dataclasses and `msgspec.Struct`s are stored as JSON, and decoded wherever a `value_type` is given."""
+"""The values that callers write and read. Bytes and text are stored as they are, and everything else as JSON."""
 
-# ruff: noqa: PLC0415 # most programs never need msgspec, which is slow to import
+# ruff: noqa: PLC0415 # most programs never need `json_values`, which is slow to import
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol, cast
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Protocol, cast, get_origin
 
 from trioetcd.api import messages as m
 from trioetcd.client.errors import InvalidValue
@@ -13,11 +15,14 @@ from trioetcd.client.errors import InvalidValue
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
 
+    # It has no bound, because applications pass on type variables of their own.
     V = TypeVar("V", default=bytes)  # so that `Mirror` still means `Mirror[bytes]`; `typing` has defaults from 3.13
+    P = TypeVar("P", default=m.KeyValue)
 else:
     from typing import TypeVar
 
     V = TypeVar("V")
+    P = TypeVar("P")
 
 
 class Dataclass(Protocol):
@@ -28,34 +33,61 @@ class Struct(Protocol):
     __struct_fields__: ClassVar[tuple[str, ...]]
 
 
-Value = bytes | str | Dataclass | Struct
-"""A value to write. A `str` is encoded as UTF-8, and a dataclass or a `msgspec.Struct` as JSON."""
+class Model(Protocol):
+    def model_dump_json(self) -> str: ...
 
 
-def encode_value(value: object) -> bytes:
-    """Convert a value to bytes. Other types raise TypeError, so that None cannot silently erase a value."""
+Value = bytes | str | Dataclass | Struct | Model | Mapping[str, Any] | list[Any] | int | float
+"""A value to write. A `str` is stored as UTF-8. Dataclasses, `msgspec.Struct`s, Pydantic models, dictionaries, lists
+and numbers are stored as JSON, and raise ValueError unless they would read back equal."""
+
+
+@dataclass(frozen=True, slots=True)
+class Pair(Generic[V]):
+    """A key with its decoded value, from `Client.scan`. The other attributes are those of `m.KeyValue`."""
+
+    key: bytes
+    value: V
+    create_revision: int
+    mod_revision: int
+    version: int
+    lease: int
+
+
+def encode_value(value: object, value_type: object = None) -> bytes:
+    """Convert a value to bytes that read back as `value_type`, or else as the value's own type.
+
+    Raises ValueError if they would not, and TypeError for other types, so that None cannot silently erase a value.
+    """
     if type(value) is bytes:
         return value
     if isinstance(value, str):
         return value.encode()
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
-    if not _is_record(type(value)):
-        raise TypeError(f"expected bytes or str for a value, or a dataclass or a msgspec.Struct, not {value!r:.60}")
-    import msgspec
+    if value_type is not None and not _is_raw(value_type):
+        kind = value_type
+    elif isinstance(value, Mapping | list | int | float) or is_record(type(value)):
+        kind = None
+    else:
+        raise TypeError(
+            "expected bytes or str for a value, or a dataclass, a msgspec.Struct, a Pydantic model, a dict, a list or "
+            f"a number, not {value!r:.60}"
+        )
+    from trioetcd.client.core import json_values
 
-    return msgspec.json.encode(value)
+    return json_values.encode(value, kind)
 
 
 def decode_value(pair: m.KeyValue, value_type: type[V] | None) -> V:
-    """Return the value of a pair from `get`, `scan` or a watch as a `value_type`. Raises InvalidValue."""
+    """Return the value of a pair from `get` or a watch as a `value_type`. Raises InvalidValue."""
     if value_type is None:
         return cast("V", pair.value)
     decode: Callable[[bytes], V] = _decoder(value_type)
     try:
         return decode(pair.value)
-    except Exception as error:  # `__post_init__` may raise anything
-        message = f"the value of {pair.key!r} is not a {value_type.__name__}: {error}"
+    except Exception as error:  # validators may raise anything
+        message = f"the value of {pair.key!r} is not a {name_of(value_type)}: {error}"
         raise InvalidValue(message, pair.key, pair.value) from error
 
 
@@ -65,13 +97,32 @@ def check_value_type(value_type: object) -> None:
         _decoder(value_type)
 
 
+def is_record(kind: object) -> bool:
+    return any(hasattr(kind, name) for name in ("__dataclass_fields__", "__struct_fields__", "__pydantic_validator__"))
+
+
+def name_of(kind: object) -> str:
+    return kind.__name__ if isinstance(kind, type) else repr(kind)
+
+
+def _is_raw(kind: object) -> bool:
+    return isinstance(kind, type) and issubclass(kind, str | bytes | bytearray)
+
+
 def _decoder(value_type: object) -> Callable[[bytes], Any]:
-    if not (isinstance(value_type, type) and _is_record(value_type)):
-        raise TypeError(f"expected a dataclass or a msgspec.Struct for value_type, not {value_type!r:.60}")
-    import msgspec
+    kind = value_type
+    while hasattr(kind, "__supertype__"):  # a `NewType`
+        kind = kind.__supertype__
+    origin = get_origin(kind) or kind
+    if not isinstance(origin, type) or origin.__module__ == "types":  # in a union, text could be JSON or not
+        raise TypeError(f"expected a class for value_type, such as int or list[Job], not {value_type!r:.60}")
+    return _decoder_of_class(kind)
 
-    return msgspec.json.Decoder(value_type).decode  # cheap, because msgspec caches its analysis on the class
 
+@lru_cache(maxsize=256)
+def _decoder_of_class(kind: Any) -> Callable[[bytes], Any]:
+    if _is_raw(kind):
+        return (lambda data: kind(data.decode())) if issubclass(kind, str) else kind
+    from trioetcd.client.core import json_values
 
-def _is_record(kind: object) -> bool:
-    return hasattr(kind, "__dataclass_fields__") or hasattr(kind, "__struct_fields__")
+    return json_values.decoder(kind)

@@ -30,7 +30,7 @@ from trioetcd.client.transport.grpc_watches import FellBehind
 
 _EVENT_TYPES: Final = {int(kind): kind for kind in m.EventType}
 """Converts decoded integers to enum members, so that `event.type is EventType.DELETE` works."""
-_BROKEN: Final = (*BROKEN, Untouched, Unavailable)
+_BROKEN: Final = (*BROKEN, Untouched, Unavailable, DeadlineExceeded)
 """Errors after which another attempt, at the same or another endpoint, may succeed."""
 
 
@@ -226,10 +226,7 @@ class Watch:
             return
         # The member may only be lagging. A linearizable read returns the revision of the cluster.
         request = m.RangeRequest(key=self._request.key or b"\0", count_only=True)
-        try:
-            header = (await self._channel.call(request, m.RangeResponse)).header
-        except DeadlineExceeded as error:
-            raise Unavailable(Code.UNAVAILABLE, error.message) from error
+        header = (await self._channel.call(request, m.RangeResponse)).header
         if header is not None and header.revision < seen:
             message = f"the cluster went back from revision {seen} to {header.revision}: it was restored or replaced"
             raise self._refused(RolledBack(Code.OUT_OF_RANGE, message, header.revision))
@@ -273,7 +270,7 @@ class Watch:
         """Return the error to raise, and record it as permanent unless a retry can succeed."""
         if error.message in STALE_TOKEN and self._channel.has_credentials:
             return Unavailable(Code.UNAVAILABLE, error.message)
-        if not isinstance(error, Unavailable):
+        if not isinstance(error, _BROKEN):
             self._failure = error
         return error
 
@@ -321,7 +318,8 @@ async def open_watch(*, channel: Caller, request: m.WatchCreateRequest, random: 
     """Create a watch on the server, and close it when the block exits."""
     watch = Watch(channel=channel, request=request, random=random)
     try:
-        await watch.start()
+        with channel.default_deadline():
+            await watch.start()
         yield watch
     finally:
         await watch.aclose()

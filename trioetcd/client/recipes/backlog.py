@@ -94,6 +94,31 @@ class Backlog:
         orphans = [] if items else [self._claims[0] + COUNTER + name for name in sorted(counted - claimed)]
         return Listing(items, min(map(revision_of, claims)), orphans)
 
+    async def count(self) -> int:
+        """Count the unclaimed items at one revision. Only the items of other producers are transferred."""
+        while True:
+            with suppress(Compacted):
+                return await self._count()
+
+    async def _count(self) -> int:
+        calls, (start, end) = self._calls, (self._items + one for one in _OURS)
+        ours = await calls.get(start, range_end=end, count_only=True)
+        revision = revision_of(ours)
+        scan = partial(calls.scan, revision=revision)
+        claimed = {
+            self._items + pair.key.removeprefix(prefix)
+            for prefix in self._claims
+            async for pair in scan(prefix, range_end=prefix + _OTHERS[1], keys_only=True)
+        }
+        # A claim can outlive its item, if another client deletes that.
+        reads = [
+            partial(calls.get, key, revision=revision, count_only=True) for key in sorted(claimed) if start <= key < end
+        ]
+        count = ours.count - sum(found.count for found in await _together(reads))
+        async for pair in scan(end, range_end=self._items + _OTHERS[1]):
+            count += not (pair.lease or pair.key in claimed) and bool(_ITEM_ID.fullmatch(pair.key, len(self._items)))
+        return count
+
     async def wait_available(self, revision: int, *, delay_seconds: float) -> None:
         """Wait until an item is added or released after `revision`, and still seems unclaimed after a delay.
 
@@ -143,8 +168,8 @@ class _Changes:
 
 async def _together(reads: Sequence[Callable[[], Awaitable[m.RangeResponse]]]) -> list[m.RangeResponse]:
     """Run reads concurrently, and return their responses in order."""
-    if len(reads) == 1:
-        return [await reads[0]()]
+    if len(reads) <= 1:
+        return [await read() for read in reads]
     responses: dict[int, m.RangeResponse] = {}
     done = trio.Event()
 

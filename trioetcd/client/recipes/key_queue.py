@@ -95,7 +95,7 @@ class KeyQueue:
         self.prefix = to_bytes(name) + b"/"
         self.name = to_bytes(name)
         self._start, self._end = self.prefix + b"-", self.prefix + b"g"  # the range of all possible waiters
-        self._channel = channel
+        self.channel = channel
         self._calls = Calls(channel=channel, random=random)
         self._random = random
 
@@ -179,10 +179,10 @@ class KeyQueue:
         return Place(key, found.kvs[0].create_revision, lease)
 
     async def _txn(self, request: m.TxnRequest) -> m.TxnResponse:
-        return await self._channel.call(request, m.TxnResponse)
+        return await self.channel.call(request, m.TxnResponse)
 
     async def _range(self, request: m.RangeRequest) -> m.RangeResponse:
-        return await self._channel.call(request, m.RangeResponse)
+        return await self.channel.call(request, m.RangeResponse)
 
     async def _repeat(self, call: Callable[[], Awaitable[T]]) -> T:
         """Retry until a server responds. The caller's timeout or lease bounds the wait."""

@@ -49,7 +49,8 @@ async def open_lock(
                 await trio.lowlevel.checkpoint()
             yield Lock(place=place, lease=kept)
     if acquiring.cancelled_caught:
-        raise Unavailable(Code.UNAVAILABLE, f"the cluster did not respond in time for a lock with timeout={timeout}")
+        message = f"the cluster did not respond in time for a lock with timeout={timeout}"
+        raise Unavailable(Code.UNAVAILABLE, f"{message}; {queue.channel.describe_endpoints()}")
 
 
 class SharedKeyQueue(KeyQueue):

@@ -13,23 +13,20 @@ others wait for it, and `release` raises RuntimeError, as does acquiring the obj
 A lost acquisition stays until it is released or a new one succeeds. If the new one belongs to another running caller,
 the earlier caller still sees its own, so that it can neither use nor release the lock of its successor.
 
-The callers' threads change the lists below, with operations that are atomic. Only the Trio thread changes `turn`.
+This module is the callers' side, and any thread may use it. `lock_attempt` is the side of the Trio thread.
 """
 
 from __future__ import annotations
 
-import math
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
-from typing import Any, Final, Literal
-
-import trio
+import threading
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from enum import Enum, auto
+from typing import Final, Generic, Literal, TypeVar
 
 from trioetcd.client.blocks import Actor
-from trioetcd.client.core.lease import Lease
-from trioetcd.client.errors import LockTimeout
-from trioetcd.client.recipes.key_queue import KeyQueue
-from trioetcd.client.recipes.lock import Lock, check_timeout, open_lock
+from trioetcd.client.recipes.lock_attempt import Attempt
 
 LockState = Literal["free", "waiting", "held", "lost", "releasing"]
 FindActor = Callable[[], Actor]
@@ -39,164 +36,125 @@ _HELD_BY_BLOCK: Final = "this lock is held by a `with` block, which releases it 
 _REENTERED: Final = "this lock is not reentrant, and the caller is already inside its `with` block"
 
 
-class Acquisitions:
-    """The acquisitions of one lock object, by state. One at a time has the `turn` to be in etcd's queue."""
+class Phase(Enum):
+    """An acquisition moves through these in order, and may end after any of them."""
+
+    WAITING = auto()
+    OWNED = auto()  # held or lost
+    RELEASING = auto()
+
+
+class Acquisition(ABC):
+    """The handle for one use of a lock object, from waiting to releasing. A subclass keeps `attempt.hold` entered."""
+
+    def __init__(self, attempt: Attempt, *, is_block: bool) -> None:
+        """`is_block` is True for a `with` block, and False for `acquire`."""
+        self.attempt: Final = attempt
+        self.is_block: Final = is_block
+        self.phase = Phase.WAITING
+        self._release = threading.Lock()  # never waited for: it only decides between threads that release together
+
+    @property
+    def is_lost(self) -> bool:
+        return self.attempt.is_lost
+
+    def begin_release(self) -> bool:
+        """Return False if another thread was faster."""
+        if is_first := self._release.acquire(blocking=False):
+            self.phase = Phase.RELEASING
+        return is_first
+
+    @abstractmethod
+    def encloses_caller(self) -> bool:
+        """Return True inside the acquisition's own `with` block."""
+
+    @abstractmethod
+    def end(self) -> None:
+        """Call `attempt.pass_turn` in the Trio thread."""
+
+
+A = TypeVar("A", bound=Acquisition)
+
+
+class Acquisitions(Generic[A]):
+    """The acquisitions of one lock object. Signal handlers and finalizers may use it, so it takes no lock."""
 
     def __init__(self) -> None:
-        self.turn = trio.Semaphore(1)
-        self.last_lease: Lease | None = None
-        self._waiting: list[Acquisition] = []
-        self._owned: list[Acquisition] = []  # oldest first; all but the last are lost
-        self._releasing: list[Acquisition] = []
+        self._all: list[A] = []  # changed only by single, atomic operations
 
     def state(self, actor: FindActor) -> LockState:
         if (owned := self.find(actor)) is not None:
             return "lost" if owned.is_lost else "held"
-        return "releasing" if self._releasing else "waiting" if self._waiting else "free"
+        phases = {one.phase for one in self._all.copy()}
+        return "releasing" if Phase.RELEASING in phases else "waiting" if phases else "free"
 
     @property
-    def newest(self) -> Acquisition | None:
-        return next(iter(self._owned[-1:]), None)
+    def newest(self) -> A | None:
+        return next(reversed(self._owned()), None)
 
-    def find(self, actor: FindActor) -> Acquisition | None:
+    def find(self, actor: FindActor) -> A | None:
         """Return the held or lost acquisition that the caller refers to."""
-        if not (owned := self._owned.copy()):
+        if not (owned := self._owned()):
             return None
         *older, newest = owned
         # A caller that has exited, such as the task of `asyncio.wait_for`, acquired the lock for another one.
-        if older and newest.actor.is_running():
-            return next((one for one in older if one.actor == actor()), newest)
+        if older and newest.attempt.actor.is_running():
+            return next((one for one in older if one.attempt.actor == actor()), newest)
         return newest
 
-    def owned(self, actor: FindActor) -> Acquisition:
+    def owned(self, actor: FindActor) -> A:
         if (owned := self.find(actor)) is None:
             raise RuntimeError(NOT_ACQUIRED)
         return owned
 
     @contextmanager
-    def acquiring(self, acquisition: Acquisition) -> Iterator[None]:
-        """The block enters `acquisition.hold()`. If it succeeds, the lock is held."""
+    def acquiring(self, acquisition: A) -> Iterator[None]:
+        """The block enters `attempt.hold`. If it succeeds, the lock is held."""
         if (newest := self.newest) is not None and newest.encloses_caller():
             raise RuntimeError(_REENTERED)
         try:
-            self._waiting.append(acquisition)
+            self._all.append(acquisition)
             yield
-            self._forget(lambda one: one.actor == acquisition.actor or not one.actor.is_running())
-            self._owned.append(acquisition)
+            acquisition.phase = Phase.OWNED
+            self._forget_earlier(
+                acquisition, lambda actor: actor == acquisition.attempt.actor or not actor.is_running()
+            )
         except BaseException:
-            self._forget(lambda one: one is acquisition)
-            acquisition.end()
+            self._end(acquisition)
             raise
-        finally:
-            self._waiting.remove(acquisition)
 
     @contextmanager
-    def releasing(self, actor: FindActor, *, is_block: bool) -> Iterator[Acquisition]:
-        """The block exits `acquisition.hold()`."""
+    def releasing(self, actor: FindActor, *, is_block: bool) -> Iterator[A]:
+        """The block exits `attempt.hold`."""
         acquisition = self.newest if is_block else self.find(actor)
-        if acquisition is None or acquisition.is_block != is_block:
-            raise RuntimeError(NOT_ACQUIRED if acquisition is None or is_block else _HELD_BY_BLOCK)
+        if acquisition is not None and acquisition.is_block and not is_block:
+            raise RuntimeError(_HELD_BY_BLOCK)
+        if acquisition is None or acquisition.is_block != is_block or not acquisition.begin_release():
+            raise RuntimeError(NOT_ACQUIRED)
         try:
-            self._owned.remove(acquisition)
-        except ValueError:  # another thread was faster
-            raise RuntimeError(NOT_ACQUIRED) from None
-        try:
-            self._releasing.append(acquisition)
-            self._forget(lambda one: one.is_lost and not one.is_block and one.actor == actor())
+            self._forget_earlier(acquisition, lambda earlier: earlier == actor())
             yield acquisition
         finally:
+            self._end(acquisition)
+
+    def _owned(self) -> list[A]:
+        """Return the owned acquisitions in the order of their turns, whenever their callers woke up.
+
+        All but the last are lost.
+        """
+        return sorted((one for one in self._all.copy() if one.phase is Phase.OWNED), key=lambda one: one.attempt.turn)
+
+    def _forget_earlier(self, acquisition: A, has_moved_on: Callable[[Actor], bool]) -> None:
+        for one in self._owned():
+            if one.attempt.turn < acquisition.attempt.turn and has_moved_on(one.attempt.actor):
+                self._remove(one)
+
+    def _end(self, acquisition: A) -> None:
+        try:
             acquisition.end()
-            self._releasing.remove(acquisition)
-
-    def _forget(self, is_over: Callable[[Acquisition], bool]) -> None:
-        for one in filter(is_over, self._owned.copy()):
-            with suppress(ValueError):  # its caller has just released it
-                self._owned.remove(one)
-
-
-class Acquisition:
-    """One caller's use of a lock object, from waiting to releasing. Its client sets the attributes.
-
-    Attributes:
-        is_block: True for a `with` block, and False for `acquire`.
-        driver: Whatever keeps `hold` entered. `release` gets it back.
-        encloses_caller: Returns True inside the acquisition's own `with` block.
-        schedule: Runs a function in the Trio thread.
-    """
-
-    def __init__(
-        self,
-        siblings: Acquisitions,
-        actor: Actor,
-        queue: KeyQueue,
-        open_lease: Callable[[], AbstractAsyncContextManager[Lease]],
-        timeout: float | None,
-    ) -> None:
-        check_timeout(timeout)
-        self.actor = actor
-        self.is_block = False
-        self.driver: Any = None
-        self.encloses_caller: Callable[[], bool] = lambda: False
-        self.schedule: Callable[[Callable[[], None]], None] = lambda function: function()
-        self._siblings = siblings
-        self._queue = queue
-        self._open_lease = open_lease
-        self._timeout = timeout
-        self._lock: Lock | None = None
-        self._has_turn = False
-        self._has_exited = False
-
-    @property
-    def lock(self) -> Lock:
-        assert self._lock is not None, "only an acquisition that has succeeded is owned"
-        return self._lock
-
-    @property
-    def is_lost(self) -> bool:
-        return self._has_exited or self.lock.lost
-
-    @asynccontextmanager
-    async def hold(self) -> AsyncIterator[Lock]:
-        deadline = trio.current_time() + (math.inf if self._timeout is None else self._timeout)
-        await self._take_turn(deadline)
-        try:
-            lease = self._replace_lease(self._siblings.last_lease)
-            async with open_lock(queue=self._queue, lease=lease, timeout=self._timeout, deadline=deadline) as lock:
-                self._lock = lock
-                try:
-                    yield lock
-                finally:
-                    self._has_exited = True
         finally:
-            if self._lock is None or not self.is_block:
-                self._pass_turn()
+            self._remove(acquisition)
 
-    def end(self) -> None:
-        """Pass the object to the next caller, if this acquisition has it."""
-        self.schedule(self._pass_turn)
-
-    def _pass_turn(self) -> None:
-        if self._has_turn:
-            self._has_turn = False
-            self._siblings.turn.release()
-
-    async def _take_turn(self, deadline: float) -> None:
-        if (newest := self._siblings.newest) is not None and newest.is_lost and not newest.is_block:
-            newest._pass_turn()  # noqa: SLF001 # the same class
-        try:
-            self._siblings.turn.acquire_nowait()
-        except trio.WouldBlock:
-            with trio.move_on_at(deadline) as waiting:
-                await self._siblings.turn.acquire()
-            if waiting.cancelled_caught:
-                raise LockTimeout(f"the lock {self._queue.name!r} is held by another user of this object") from None
-        self._has_turn = True
-
-    @asynccontextmanager
-    async def _replace_lease(self, previous: Lease | None) -> AsyncIterator[Lease]:
-        """After an outage, the key of the previous acquisition may still be at the front of the queue."""
-        async with self._open_lease() as lease:
-            if previous is not None:
-                await previous.hasten_revocation()
-            self._siblings.last_lease = lease
-            yield lease
+    def _remove(self, acquisition: A) -> None:
+        with suppress(ValueError):  # another thread has just done so
+            self._all.remove(acquisition)

@@ -15,7 +15,13 @@ from __future__ import annotations
 import math
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+)
 from functools import partial
 from random import Random
 from typing import Any, Final, Generic
@@ -37,10 +43,14 @@ from trioetcd.client.transport.contact import LOGGER
 Schedule = Callable[[Callable[[], None]], object]
 Probe = Callable[[int], Awaitable[m.RangeResponse]]
 """Counts the keys of the range, and returns at least one of those that were modified after a revision."""
+Deadline = Callable[[], AbstractContextManager[None]]
+"""Limits a block to the `timeout` of `connect`."""
 _Entry = tuple[m.KeyValue, Any]
 """A pair with its decoded value, or with an `InvalidValue`."""
 _Update = Mapping[bytes, _Entry | None]
 
+_STABLE_SECONDS: Final = 2.0
+"""After following for this long, a mirror reloads with the shortest delay."""
 _SYNC_SECONDS: Final = (0.05, 2.0)
 """The first and the longest wait for the watch, before `wait_synced` asks whether there is anything to wait for."""
 
@@ -127,8 +137,11 @@ class Contents(TextMapping[V]):
 class Mirror(Contents[V]):
     """A read-only mapping that follows a key range; created by `Client.mirror`. Keys may be given as text."""
 
-    def __init__(self, value_type: type[V] | None = None, probe: Probe | None = None) -> None:
+    def __init__(
+        self, value_type: type[V] | None = None, probe: Probe | None = None, deadline: Deadline = nullcontext
+    ) -> None:
         super().__init__()
+        self._deadline = deadline
         self._value_type = value_type
         self._probe = probe
         self._changed = trio.Event()
@@ -137,13 +150,13 @@ class Mirror(Contents[V]):
         self._rollbacks = 0
         self._rolled_back_from = 0
         self._end: Exception | None = None  # the error that stopped the mirror, or Closed
-        self._is_following = False
+        self._following: trio.CancelScope | None = None  # cancelling it reloads the range
         self._seconds_since_contact: Callable[[], float] = lambda: math.inf
 
     @property
     def is_stale(self) -> bool:
         """True while the mirror is not following the cluster: from a broken connection until it has reloaded."""
-        return not self._is_following
+        return self._following is None
 
     @property
     def seconds_since_contact(self) -> float:
@@ -187,7 +200,10 @@ class Mirror(Contents[V]):
         The write need not be in the range. Raises FutureRevision if the cluster has not reached `revision`, and
         RuntimeError if the mirror's block exits first.
         """
-        target = None if revision is None else to_int(revision, "revision")
+        with self._deadline():
+            await self._wait_synced(None if revision is None else to_int(revision, "revision"))
+
+    async def _wait_synced(self, target: int | None) -> None:
         seconds, seconds_max = _SYNC_SECONDS
         await trio.lowlevel.checkpoint()
         while target is None or self.is_stale or max(self.revision, self._equal_until) < target:
@@ -209,8 +225,11 @@ class Mirror(Contents[V]):
         The watch reports nothing for a write elsewhere. If no key is newer and none is missing, the contents are equal.
         """
         assert self._probe is not None, "`Client.mirror` provides it"
-        before = self._updates, self._loads
-        found = await self._probe(self.revision)
+        before, revision, following = (self._updates, self._loads), self.revision, self._following
+        found = await self._probe(revision)
+        if revision_of(found) < revision and following is not None and following is self._following:
+            self._following = None  # the cluster was restored, and the watch has not noticed yet
+            following.cancel()
         is_same = not found.kvs and found.count == len(self._entries) + len(self._invalid)
         if is_same and before == (self._updates, self._loads) and not self.is_stale:
             self._equal_until = max(self._equal_until, revision_of(found))
@@ -316,10 +335,10 @@ class Follower(Generic[V]):
         seconds_since_contact: Callable[[], float] = lambda: math.inf,
         value_type: type[V] | None = None,
         probe: Probe | None = None,
+        deadline: Deadline = nullcontext,
     ) -> None:
         check_value_type(value_type)
-        self._value_type = value_type
-        self._probe = probe
+        self._new_mirror = partial(Mirror[V], value_type, probe, deadline)
         self._read = read
         self._watch = watch
         self._backoff = Backoff(random)
@@ -328,7 +347,7 @@ class Follower(Generic[V]):
     @asynccontextmanager
     async def open(self) -> AsyncIterator[Mirror[V]]:
         """Enter the block once the range is loaded."""
-        mirror = Mirror(self._value_type, self._probe)
+        mirror = self._new_mirror()
         try:
             async with beside(partial(self._follow, mirror)):
                 yield mirror
@@ -338,7 +357,7 @@ class Follower(Generic[V]):
     @asynccontextmanager
     async def resume(self, parent: Mirror[V], seconds: float) -> AsyncIterator[Mirror[V]]:
         """Start with the contents that a forked child has inherited, and wait up to `seconds` for current ones."""
-        mirror, loaded = Mirror(self._value_type, self._probe), trio.Event()
+        mirror, loaded = self._new_mirror(), trio.Event()
         mirror._inherit(parent)
 
         async def follow() -> None:
@@ -367,7 +386,6 @@ class Follower(Generic[V]):
                         task_status = trio.TASK_STATUS_IGNORED
                         async for revision in events.revisions():
                             await _change(mirror, partial(mirror.apply, revision))
-                            self._backoff.reset()
             except (Compacted, FutureRevision):
                 continue  # the next read includes whatever was missed
             except (Unavailable, DeadlineExceeded):
@@ -380,13 +398,16 @@ class Follower(Generic[V]):
 
     @contextmanager
     def _following(self, mirror: Mirror[V]) -> Iterator[None]:
-        mirror._is_following, mirror._seconds_since_contact = True, self._seconds_since_contact
+        now = trio.lowlevel.current_clock().current_time
+        started_at, mirror._seconds_since_contact = now(), self._seconds_since_contact
         try:
-            yield
+            with trio.CancelScope() as mirror._following:
+                yield
         finally:
-            now = trio.lowlevel.current_clock().current_time
+            if now() - started_at >= _STABLE_SECONDS:
+                self._backoff.reset()
             contact_at = now() - self._seconds_since_contact()
-            mirror._is_following, mirror._seconds_since_contact = False, lambda: now() - contact_at
+            mirror._following, mirror._seconds_since_contact = None, lambda: now() - contact_at
 
 
 async def _change(mirror: Mirror[Any], change: Callable[[], None]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 from types import TracebackType
 from typing import Final
 
@@ -15,6 +16,7 @@ from trioetcd.client.core.lease import Lease
 from trioetcd.client.errors import LockTimeout
 from trioetcd.client.recipes.key_queue import KeyQueue
 from trioetcd.client.recipes.lock import Lock
+from trioetcd.client.recipes.lock_attempt import Attempt, Turns
 from trioetcd.client.recipes.lock_state import Acquisition, Acquisitions, LockState
 
 _CLOSED: Final = "this client is closed"
@@ -41,25 +43,26 @@ class NamedLock:
         self._open_lease = open_lease
         self._timeout = timeout
         self._tasks = tasks
-        self.acquisitions = Acquisitions()
+        self._turns = Turns(queue, open_lease)
+        self._acquisitions: Acquisitions[_WithBlock | _Keeper] = Acquisitions()
 
     def __repr__(self) -> str:
-        return f"<NamedLock {self._queue.name!r}, {self.state}>"
+        return self.describe(self.state)
+
+    def describe(self, state: LockState) -> str:
+        return f"<NamedLock {self._queue.name!r}, {state}>"
 
     async def __aenter__(self) -> Lock:
-        acquisition = self.attempt()
-        acquisition.is_block, acquisition.driver = True, acquisition.hold()
-        actor = acquisition.actor
-        acquisition.encloses_caller = lambda: _current_actor() == actor
-        with self.acquisitions.acquiring(acquisition):
-            await acquisition.driver.__aenter__()
-        return acquisition.lock
+        block = _WithBlock(self.attempt())
+        with self._acquisitions.acquiring(block):
+            return await block.context.__aenter__()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool | None:
-        with self.acquisitions.releasing(_current_actor, is_block=True) as acquisition:
-            return bool(await acquisition.driver.__aexit__(kind, error, traceback))
+        with self._acquisitions.releasing(_current_actor, is_block=True) as block:
+            assert isinstance(block, _WithBlock)
+            return bool(await block.context.__aexit__(kind, error, traceback))
 
     async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:  # noqa: FBT001, FBT002 # as in `threading`
         """Acquire the lock, and hold it until `release` or until the client is closed.
@@ -68,12 +71,11 @@ class NamedLock:
         False. The default timeout is the one that the lock was created with. Losing the lock interrupts nothing: check
         `lost`, and fence writes with `guard`. A lost lock can be acquired again without `release`.
         """
-        acquisition = self.attempt(blocking=blocking, timeout=timeout)
+        keeper = _Keeper(self.attempt(blocking=blocking, timeout=timeout))
         if self._tasks is None or self._tasks.is_over:
             raise RuntimeError("this client is closed, or was not created by `connect`")
-        keeper = acquisition.driver = _Keeper(acquisition)
         try:
-            with self.acquisitions.acquiring(acquisition):
+            with self._acquisitions.acquiring(keeper):
                 await keeper.start(self._tasks)
         except LockTimeout:
             return False
@@ -84,8 +86,9 @@ class NamedLock:
 
         Raises LeaseLost if the lock was lost in the meantime, and RuntimeError if it was not acquired.
         """
-        with self.acquisitions.releasing(_current_actor, is_block=False) as acquisition:
-            await acquisition.driver.stop()
+        with self._acquisitions.releasing(_current_actor, is_block=False) as keeper:
+            assert isinstance(keeper, _Keeper)
+            await keeper.stop()
 
     async def locked(self) -> bool:
         """Ask the cluster whether any client holds the lock. For this object, see `state`."""
@@ -94,7 +97,7 @@ class NamedLock:
     @property
     def state(self) -> LockState:
         """The state of this object: "free", "waiting", "held", "lost" or "releasing"."""
-        return self.acquisitions.state(_current_actor)
+        return self._acquisitions.state(_current_actor)
 
     @property
     def lost(self) -> bool:
@@ -121,14 +124,12 @@ class NamedLock:
         """A transaction comparison that succeeds only while the current acquisition lasts."""
         return self._lock.guard
 
-    def attempt(
-        self, *, blocking: bool = True, timeout: float | None = None, actor: Actor | None = None
-    ) -> Acquisition:
+    def attempt(self, *, blocking: bool = True, timeout: float | None = None, actor: Actor | None = None) -> Attempt:
         """Prepare an acquisition, for callers that hold the lock in their own task."""
         if not blocking and timeout is not None:
             raise ValueError("a non-blocking acquire cannot have a timeout")
         seconds = (self._timeout if timeout is None else timeout) if blocking else 0
-        return Acquisition(self.acquisitions, actor or _current_actor(), self._queue, self._open_lease, seconds)
+        return Attempt(self._turns, actor or _current_actor(), seconds)
 
     def copy(self) -> NamedLock:
         """Return another object for the same lock."""
@@ -142,19 +143,39 @@ class NamedLock:
 
     @property
     def _lock(self) -> Lock:
-        return self.acquisitions.owned(_current_actor).lock
+        return self._acquisitions.owned(_current_actor).attempt.lock
 
 
 def _current_actor() -> Actor:
     task = trio.lowlevel.current_task() if trio.lowlevel.in_trio_task() else None
-    return Actor(task, lambda: task is not None and getattr(task.coro, "cr_frame", task) is not None)
+    return Actor(task, partial(_is_running, task))
 
 
-class _Keeper:
-    """A task of the client that holds a lock between `acquire` and `release`."""
+def _is_running(task: trio.lowlevel.Task | None) -> bool:
+    return task is not None and task.parent_nursery is not None and task in task.parent_nursery.child_tasks
 
-    def __init__(self, acquisition: Acquisition) -> None:
-        self._acquisition = acquisition
+
+class _TrioAcquisition(Acquisition):
+    def encloses_caller(self) -> bool:
+        return self.is_block and self.attempt.actor == _current_actor()
+
+    def end(self) -> None:
+        self.attempt.pass_turn()
+
+
+class _WithBlock(_TrioAcquisition):
+    """An acquisition that the caller's own task holds, so that losing the lock cancels the caller's block."""
+
+    def __init__(self, attempt: Attempt) -> None:
+        super().__init__(attempt, is_block=True)
+        self.context: Final = attempt.hold(keeps_turn=True)
+
+
+class _Keeper(_TrioAcquisition):
+    """An acquisition that a task of the client holds between `acquire` and `release`."""
+
+    def __init__(self, attempt: Attempt) -> None:
+        super().__init__(attempt, is_block=False)
         self._scope = trio.CancelScope()
         self._settled = trio.Event()  # the lock was acquired, or the task has exited
         self._released = trio.Event()
@@ -185,7 +206,7 @@ class _Keeper:
     async def _run(self) -> None:
         try:
             with self._scope:
-                async with self._acquisition.hold() as lock:
+                async with self.attempt.hold(keeps_turn=False) as lock:
                     self._settled.set()
                     try:
                         await self._released.wait()

@@ -126,7 +126,22 @@ class Queue(Generic[V]):
 
     async def put(self, value: V | Text) -> None:
         """Append an item to the queue."""
-        encoded = encode_value(value)
+        await self._append(encode_value(value, self._value_type))
+
+    async def qsize(self) -> int:
+        """Return the number of items that wait for a consumer, which excludes those that workers have claimed."""
+
+        async def count(prefixes: Sequence[bytes]) -> int:
+            return await Backlog(self._calls, self._items, prefixes).count()
+
+        return await self._with_claim_prefixes(count)
+
+    async def _restore(self, key: bytes, value: bytes) -> None:
+        """A slow producer may have chosen the same key since the item was removed. The item then loses its place."""
+        if not await self._calls.put_if_absent(key, value):
+            await self._append(value)
+
+    async def _append(self, encoded: bytes) -> None:
         while True:
             revision = revision_of(await self._calls.get(self._items, count_only=True))
             key = item_key(self._name, revision, self._random.randrange(1, 1000))
@@ -153,7 +168,7 @@ class Queue(Generic[V]):
         return decode_value(item, self._value_type)
 
     def put_back(self, item: m.KeyValue) -> None:
-        self._returns.put_back(self._full_prefix, self._channel.tasks, item, self._calls.put_if_absent)
+        self._returns.put_back(self._full_prefix, self._channel.tasks, item, self._restore)
 
     @asynccontextmanager
     async def work(self, *, ttl: int = 10) -> AsyncIterator[V]:
@@ -289,7 +304,7 @@ class Queue(Generic[V]):
                 self._channel.tasks.start_cleanup(settled.wait)
             return response
 
-        return await self._returns.remove(self._full_prefix, self._channel.tasks, remove, self._calls.put_if_absent)
+        return await self._returns.remove(self._full_prefix, self._channel.tasks, remove, self._restore)
 
     async def _mark(self, lease: Lease, keys: _Keys, is_free: list[m.Compare], *, counts: bool) -> m.TxnResponse:
         read = get_op(keys.item)

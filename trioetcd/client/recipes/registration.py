@@ -9,7 +9,7 @@ from random import Random
 import trio
 
 from trioetcd.client.backoff import Backoff
-from trioetcd.client.blocks import Closed, background, beside
+from trioetcd.client.blocks import Closed, background
 from trioetcd.client.core.calls import Calls
 from trioetcd.client.core.keys import Text, to_bytes
 from trioetcd.client.core.lease import Lease
@@ -24,6 +24,7 @@ from trioetcd.client.errors import (
     Unavailable,
 )
 from trioetcd.client.recipes.deletions import revision_of, wait_deleted
+from trioetcd.client.transport.channel import Caller
 
 
 class Registration:
@@ -89,9 +90,11 @@ class Registration:
 
 
 @asynccontextmanager
-async def open_registration(registration: Registration) -> AsyncIterator[Registration]:
+async def open_registration(registration: Registration, channel: Caller) -> AsyncIterator[Registration]:
     """Create the key before entering the block, and delete it on exit."""
-    async with beside(registration.run):
+    async with background() as nursery:
+        with channel.default_deadline():
+            await nursery.start(registration.run)
         yield registration
     if (lease := registration._lease) is not None:  # noqa: SLF001 # the registration's own block
         await lease.wait_revoked()  # its task was cancelled, but this caller has time

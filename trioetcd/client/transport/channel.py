@@ -9,18 +9,28 @@ This module is the only place that decides which calls are retried:
                                             a write raises Unavailable, because it may have been applied
     no endpoint agrees on TLS or gRPC       raises Unavailable immediately, with the reasons
     the server returned UNAVAILABLE         reads are retried for `retry_seconds`; a write raises the server's error
-    the token is invalid or outdated        any call is sent once more with a new token, which all calls share (`login`)
+    a learner refused the call              any call moves to the next endpoint, if there is one
+    the token is invalid or outdated        any call is retried for `retry_seconds`, and at least once, each time with
+                                            a new token that all calls share (`login`)
     auth is disabled                        calls carry no token until a server requires one
     the client is closed                    a call in progress raises Unavailable; a new call raises RuntimeError
 
-After a failure, or when a caller gives up waiting for a response, later calls start at the next endpoint.
+After a failure, or when a caller gives up waiting for a response, later calls start at the next endpoint. If the
+endpoint has fallen silent, watches and lease renewals move too.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+)
 from functools import partial
 from random import Random
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
@@ -30,8 +40,8 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.client.backoff import Backoff
-from trioetcd.client.blocks import ENCLOSING_LEASES, Tasks
-from trioetcd.client.errors import EtcdError, Unavailable
+from trioetcd.client.blocks import ENCLOSING_LEASES, HAS_OWN_DEADLINE, Tasks
+from trioetcd.client.errors import DeadlineExceeded, EtcdError, Unavailable
 from trioetcd.client.transport import BROKEN, Messages, NoGrpc, Untouched, tracing
 from trioetcd.client.transport.endpoints import Endpoint, parse_endpoints
 from trioetcd.client.transport.link import CannotConnect, Link, Unresponsive, reason_of
@@ -54,6 +64,9 @@ STALE_TOKEN: Final = (
 """Errors after which the call succeeds with a new token."""
 
 _AUTH_IS_OFF: Final = ErrorKind.AUTH_NOT_ENABLED.message
+_LEARNER: Final = ErrorKind.NOT_SUPPORTED_FOR_LEARNER.message
+_WAITS: Final = (m.LockRequest, m.CampaignRequest)
+"""Unary requests that wait for another client, and therefore have no default deadline."""
 _CLOSED: Final = "this client is closed: its `async with` block has ended"
 
 
@@ -117,8 +130,19 @@ class Caller(Protocol):
         """The time since any endpoint was last known to be serving. Any thread may read it."""
         ...
 
-    def prefer_next(self) -> None:
-        """Fail over to the next endpoint."""
+    def describe_endpoints(self) -> str:
+        """Return the endpoints with their last errors, to explain a timeout. Any thread may call it."""
+        ...
+
+    def default_deadline(self) -> AbstractContextManager[None]:
+        """Limit a block to the `timeout` of `connect`, and raise DeadlineExceeded after it."""
+        ...
+
+    async def wait_or_fail_over(self, done: trio.Event, seconds: float) -> None:
+        """Wait for a request that another task has just sent, and leave its endpoint if that takes `seconds`.
+
+        It returns early if another request shows that the endpoint may be frozen.
+        """
 
 
 class AuthSession:
@@ -150,7 +174,9 @@ class Channel:
         retry_seconds: float,
         random: Random,
         methods: Mapping[type[Any], Method] = METHODS,
+        timeout: float | None = None,
     ) -> None:
+        self._timeout = timeout
         self._links = links
         self._session = session
         self._retry_seconds = retry_seconds
@@ -161,7 +187,11 @@ class Channel:
     def at(self, url: str) -> Channel:
         """Return a channel that uses only the given endpoint. Raises ValueError if the endpoint is unknown."""
         return Channel(
-            links=self._links.at(url), session=self._session, retry_seconds=self._retry_seconds, random=self._random
+            links=self._links.at(url),
+            session=self._session,
+            retry_seconds=self._retry_seconds,
+            random=self._random,
+            timeout=self._timeout,
         )
 
     def with_token(self, token: str) -> Channel:
@@ -176,6 +206,9 @@ class Channel:
             raise ClientClosed(_CLOSED)
         if tracing.API in sys.modules and tracing.needs_span():
             with tracing.span(self._methods[type(request)], lambda: self._links.preferred.endpoint):
+                return await self.call(request, response_type, repeatable=repeatable)
+        if self._timeout is not None and not (HAS_OWN_DEADLINE.get() or isinstance(request, _WAITS)):
+            with self.default_deadline():
                 return await self.call(request, response_type, repeatable=repeatable)
         for lease in ENCLOSING_LEASES.get():
             if lease.is_lost:
@@ -195,7 +228,7 @@ class Channel:
                     preferred.contact.served()
                     return response
                 except trio.Cancelled:
-                    self._note_cancelled(preferred, started_at)
+                    self._links.note_stall(preferred, started_at)
                     raise
                 except (Untouched, *BROKEN, EtcdError) as error:
                     preferred.note_error(error)
@@ -204,7 +237,33 @@ class Channel:
         except EtcdError as error:
             if not self._session.may_renew(token, error):
                 raise
-        return await self._call(request, response_type, await self._get_token(), repeatable=may_repeat)
+        return await self._with_new_token(partial(self._call, request, response_type, repeatable=may_repeat))
+
+    async def _with_new_token(self, send: Callable[[str], Awaitable[T]]) -> T:
+        """Repeat a request whose token was rejected. Each change to users or roles outdates a JWT again."""
+        backoff, deadline = Backoff(self._random), self.retry_deadline()
+        while True:
+            token = await self._get_token()
+            try:
+                return await send(token)
+            except EtcdError as error:
+                if not (self._session.may_renew(token, error) and await backoff.wait_until(deadline)):
+                    raise
+
+    @contextmanager
+    def default_deadline(self) -> Iterator[None]:
+        if self._timeout is None or HAS_OWN_DEADLINE.get():
+            yield
+            return
+        reset = HAS_OWN_DEADLINE.set(True)
+        try:
+            with trio.move_on_after(self._timeout) as scope:
+                yield
+        finally:
+            HAS_OWN_DEADLINE.reset(reset)
+        if scope.cancelled_caught:
+            message = f"no response within {self._timeout} s; {self.describe_endpoints()}"
+            raise DeadlineExceeded(Code.DEADLINE_EXCEEDED, message)
 
     def forwarding(self, token: str, method: Method, request_type: type[Any]) -> Channel:
         """Return a channel on which the gRPC proxy forwards one RPC with its client's metadata."""
@@ -271,7 +330,7 @@ class Channel:
             try:
                 response = await link.call(method, request, token, repeatable=repeatable)
             except trio.Cancelled:
-                self._note_cancelled(link, started_at)
+                self._links.note_stall(link, started_at)
                 raise
             except (CannotConnect, *BROKEN, EtcdError) as error:
                 self._record_or_raise(link, error, failures, repeatable=repeatable)
@@ -286,10 +345,6 @@ class Channel:
             raise _unavailable("no endpoint could serve the request", failures) from failures[-1]
         raise _AllEndpointsFailed(failures) from failures[-1]
 
-    def _note_cancelled(self, link: Link, started_at: float) -> None:
-        if len(self._links) > 1 and link.contact.abandoned(trio.current_time() - started_at):
-            self._links.avoid(link)
-
     def _record_or_raise(self, link: Link, error: Exception, failures: list[Exception], *, repeatable: bool) -> None:
         """Append `error` to `failures` if the call can move to another endpoint; otherwise raise."""
         if isinstance(error, CannotConnect | Untouched):
@@ -302,7 +357,7 @@ class Channel:
         elif isinstance(error, Unavailable):
             self._links.avoid(link)
             failures.append(error)
-            if not repeatable:
+            if not (repeatable or (error.message == _LEARNER and len(self._links) > 1)):
                 raise error
         else:
             self._links.preferred = link
@@ -320,19 +375,19 @@ class Channel:
         token = await self._get_token()
         try:
             async with AsyncExitStack() as stack:
-                messages = await self._open_stream(request, token, stack)
+                messages = await self._open_stream(request, stack, token)
                 if self._methods[type(request)].has_one_request:
-
-                    async def open_again() -> Messages:
-                        return await self._open_stream(request, await self._get_token(), stack)
-
-                    messages = _ReauthenticatingStream(messages, partial(self._session.may_renew, token), open_again)
+                    may_renew, reopen = (
+                        partial(self._session.may_renew, token),
+                        partial(self._open_stream, request, stack),
+                    )
+                    messages = _ReauthenticatingStream(messages, may_renew, reopen, self._with_new_token)
                 yield messages
         except EtcdError as error:
             self._session.may_renew(token, error)
             raise
 
-    async def _open_stream(self, request: object, token: str, stack: AsyncExitStack) -> Messages:
+    async def _open_stream(self, request: object, stack: AsyncExitStack, token: str) -> Messages:
         failures: list[Exception] = []
         for link in self._links.in_order():
             try:
@@ -347,17 +402,20 @@ class Channel:
     @asynccontextmanager
     async def _stream_at(self, link: Link, request: object, token: str) -> AsyncIterator[Messages]:
         started_at, is_open = trio.current_time(), False
+        method = self._methods[type(request)]
+        can_resume = isinstance(request, m.WatchRequest) and method.shares_stream
         try:
-            async with link.stream(self._methods[type(request)], request, token) as messages:
+            async with link.stream(method, request, token) as messages:
                 is_open = True
-                yield messages
+                with self._links.following(link, messages.leave) if can_resume else nullcontext():
+                    yield messages
         except (CannotConnect, Untouched, Unavailable, *BROKEN):
             self._links.avoid(link)
             raise
         except trio.Cancelled:
             # Cancellation is the normal end of a stream. `Watch` passes it on only while waiting to be created.
             if not is_open or isinstance(request, m.WatchRequest):
-                self._note_cancelled(link, started_at)
+                self._links.note_stall(link, started_at)
             raise
 
     async def sync_endpoints(self) -> None:
@@ -385,32 +443,54 @@ class Channel:
     def seconds_since_contact(self) -> float:
         return min(link.contact.seconds_since for link in self._links.in_order())
 
-    def prefer_next(self) -> None:
-        self._links.prefer_next()
+    def describe_endpoints(self) -> str:
+        return "; ".join(link.contact.describe() for link in self._links.in_order())
+
+    async def wait_or_fail_over(self, done: trio.Event, seconds: float) -> None:
+        link, started_at = self._links.preferred, trio.current_time()
+        with trio.move_on_after(seconds) as scope, self._links.following(link, scope.cancel):
+            await done.wait()
+        if not done.is_set():
+            self._links.note_stall(link, started_at)
 
 
 class _ReauthenticatingStream(Messages):
-    """A response stream that is reopened once if the server rejects its token."""
+    """A response stream that is reopened if the server rejects its token."""
 
     def __init__(
-        self, messages: Messages, may_renew: Callable[[EtcdError], bool], open_again: Callable[[], Awaitable[Messages]]
+        self,
+        messages: Messages,
+        may_renew: Callable[[EtcdError], bool],
+        reopen: Callable[[str], Awaitable[Messages]],
+        with_new_token: Callable[[Callable[[str], Awaitable[Any]]], Awaitable[Any]],
     ) -> None:
-        self._messages: Messages | None = messages
+        self._messages: Messages | None = messages  # None once its token was rejected
         self._may_renew = may_renew
-        self._open_again = open_again
-        self._may_repeat = True  # until the first response or the first retry
+        self._reopen = reopen
+        self._with_new_token = with_new_token
+        self._has_begun = False
 
     async def receive(self) -> Any:
-        if self._messages is None:
-            self._messages = await self._open_again()
+        if self._messages is not None:
+            try:
+                return await self._receive(self._messages)
+            except EtcdError as error:
+                if self._has_begun or not self._may_renew(error):
+                    raise
+                self._messages = None
+        return await self._with_new_token(self._receive_again)
+
+    async def _receive_again(self, token: str) -> Any:
+        self._messages = await self._reopen(token)
         try:
-            message = await self._messages.receive()
-        except EtcdError as error:
-            if not self._may_repeat or not self._may_renew(error):
-                raise
-            self._messages, self._may_repeat = None, False
-            return await self.receive()
-        self._may_repeat = False
+            return await self._receive(self._messages)
+        except EtcdError:
+            self._messages = None
+            raise
+
+    async def _receive(self, messages: Messages) -> Any:
+        message = await messages.receive()
+        self._has_begun = True
         return message
 
 

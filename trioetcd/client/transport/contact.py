@@ -18,7 +18,7 @@ _WASTED_SECONDS_MAX: Final = 0.04
 
 
 class Contact:
-    """The state of one endpoint. Other threads may read `seconds_since`."""
+    """The state of one endpoint. Other threads may read `seconds_since` and call `describe`."""
 
     def __init__(self, url: str) -> None:
         self._url = url
@@ -26,6 +26,7 @@ class Contact:
         self._is_serving: bool | None = None  # unknown until the first request
         self._at = -math.inf
         self._failed_at = -math.inf
+        self._error = ""  # the latest one
         self._wasted_seconds = 0.0  # by the calls that were cancelled since the last response
         self._abandoned_at = -math.inf
 
@@ -39,6 +40,14 @@ class Contact:
     def is_suspect(self) -> bool:
         """True if the endpoint has recently failed or stalled, and has not responded since."""
         return self._now() - self._failed_at < _SUSPECT_SECONDS
+
+    def describe(self) -> str:
+        """Return the endpoint's URL with its last error, or with the time of its last response."""
+        if self._is_serving is False:
+            return f"{self._url}: {self._error}"
+        if self._is_serving is None:
+            return f"{self._url}: no response yet"
+        return f"{self._url}: last responded {self.seconds_since:.1f} s ago"
 
     def served(self) -> None:
         """Record a response."""
@@ -62,7 +71,7 @@ class Contact:
         return max(seconds, self._wasted_seconds) >= _WASTED_SECONDS_MAX
 
     def failed(self, reason: str) -> None:
-        self._failed_at = self._now()
+        self._failed_at, self._error = self._now(), reason
         if self._is_serving is not False:
             LOGGER.warning("%s is unavailable: %r", self._url, reason)  # quoted, because a server wrote parts of it
             self._is_serving = False

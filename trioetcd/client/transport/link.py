@@ -26,7 +26,7 @@ from trioetcd.client.transport.scheme import WrongScheme, refuse_wrong_scheme
 from trioetcd.client.transport.silence import Expectation, SilenceWatch
 
 if TYPE_CHECKING:
-    from trioetcd.client.transport.grpc_watches import OpenMessages
+    from trioetcd.client.transport.grpc_watches import OneWatch, OpenMessages
     from trioetcd.client.transport.json_transport import JsonConnection
 
 Transport = Literal["auto", "grpc", "json"]
@@ -154,14 +154,14 @@ class Link:
             await self._put_back(connection)
 
     @asynccontextmanager
-    async def stream(self, method: Method, request: object, token: str | None) -> AsyncIterator[Messages]:
+    async def stream(self, method: Method, request: object, token: str | None) -> AsyncIterator[LinkStream]:
         """Open a response stream for the duration of the block. Over JSON, it uses a dedicated connection."""
         connection = None
         try:
             connection = await self._take_for_stream()
             silence = None if isinstance(connection, GrpcConnection) else self._silence
             async with connection.stream(method, request, token) as messages:
-                with closing(_Watched(messages, self.contact, silence)) as watched:
+                with closing(LinkStream(messages, self.contact, silence)) as watched:
                     yield watched
         except NoGrpc as error:
             self._note_no_grpc(error)
@@ -340,7 +340,7 @@ class Link:
             raise CannotConnect("this client was closed")
 
 
-class _Watched(Messages):
+class LinkStream(Messages):
     """A response stream that records contact. With `silence`, it fails if the server becomes unresponsive."""
 
     def __init__(self, messages: Messages, contact: Contact, silence: SilenceWatch | None) -> None:
@@ -360,6 +360,15 @@ class _Watched(Messages):
         if message is not None:
             self._contact.served()
         return message
+
+    def leave(self) -> None:
+        """Make a watch raise `Untouched` instead of waiting, so that it resumes at another endpoint."""
+        error = Untouched("the client has left this endpoint, because it did not respond to a call")
+        if self._silence is None:
+            cast("OneWatch", self._messages).end(error)
+        else:
+            self._expectation = self._expectation or self._silence.expect()
+            self._expectation.give_up(error)
 
     def close(self) -> None:
         """Stop expecting a message."""

@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import math
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final
+
+import trio
 
 from trioetcd.client.blocks import Tasks
 from trioetcd.client.transport.endpoints import Endpoint, split_credentials
 from trioetcd.client.transport.link import Link
+
+_MOVE_INTERVAL_SECONDS: Final = 5.0
+"""Moving a mirror reloads it. In an overloaded cluster, doing that after every timeout would add to the load."""
 
 
 class Links:
@@ -19,6 +27,8 @@ class Links:
         """The client's own tasks. Only simulated links have none."""
         self._make_link = make_link
         self._known: dict[Endpoint, Link] = {}
+        self._followers: dict[Callable[[], None], Link] = {}
+        self._moved_at = -math.inf
         self._active = self._find(endpoints)
         self.preferred = self._active[0]
         """The link that new calls try first."""
@@ -41,18 +51,35 @@ class Links:
         known = ", ".join(link.endpoint.url for link in self._active)
         raise ValueError(f"{url!r} is not an endpoint of this client: expected one of {known}")
 
-    def prefer_next(self) -> None:
-        """Fail over to the next endpoint, if possible to one that has not just failed itself.
-
-        Otherwise a few short timeouts on healthy members would lead back to a frozen one.
-        """
-        current, *others = self.in_order()
-        self.preferred = min(others, key=lambda link: link.contact.is_suspect, default=current)
-
     def avoid(self, link: Link) -> None:
-        """Stop preferring an endpoint that failed. Repeated failures of one endpoint cause only one failover."""
+        """Stop preferring an endpoint that failed. Repeated failures of one endpoint cause only one failover.
+
+        If possible, choose one that has not just failed itself. Otherwise a few short timeouts on healthy members would
+        lead back to a frozen one.
+        """
         if link is self.preferred:
-            self.prefer_next()
+            self.preferred = min(self.in_order()[1:], key=lambda other: other.contact.is_suspect, default=link)
+
+    def note_stall(self, link: Link, started_at: float) -> None:
+        """Record that a caller gave up on a request. If the endpoint has fallen silent, its followers leave too."""
+        now = trio.current_time()
+        if len(self._active) == 1 or not link.contact.abandoned(now - started_at):
+            return
+        self.avoid(link)
+        is_silent = link.contact.seconds_since >= (now - started_at) / 2
+        if is_silent and now >= self._moved_at + _MOVE_INTERVAL_SECONDS:
+            for leave in [leave for leave, followed in self._followers.items() if followed is link]:
+                self._moved_at = now
+                leave()
+
+    @contextmanager
+    def following(self, link: Link, leave: Callable[[], None]) -> Iterator[None]:
+        """During the block, call `leave` if another request shows that the endpoint may be frozen."""
+        self._followers[leave] = link
+        try:
+            yield
+        finally:
+            del self._followers[leave]
 
     def replace(self, endpoints: Sequence[Endpoint]) -> None:
         """Send new calls to these endpoints, which must not be empty. Calls in progress are not affected."""

@@ -51,7 +51,7 @@ class Logins:
         except trio.Cancelled:
             if trio.current_time() - login.started_at >= STALL_SECONDS:
                 login.has_stalled = True
-                self._links.avoid(login.link)
+                self._links.note_stall(login.link, login.started_at)
             raise
         finally:
             login.waiters -= 1

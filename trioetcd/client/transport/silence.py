@@ -24,21 +24,21 @@ class Expectation:
 
     def __init__(self) -> None:
         self.since = trio.current_time()
-        self._is_overdue = False
+        self._error: Exception | None = None
         self._scope = trio.CancelScope()
 
     @contextmanager
     def waiting(self) -> Iterator[None]:
-        """Cancel the block and raise `ServerSilent` if the server is unresponsive."""
+        """Cancel the block and raise the error of `give_up`, once that is called."""
         with trio.CancelScope() as self._scope:
-            if self._is_overdue:
+            if self._error is not None:
                 self._scope.cancel()
             yield
-        if self._scope.cancelled_caught:
-            raise ServerSilent("the server accepts connections but does not respond")
+        if self._scope.cancelled_caught and self._error is not None:
+            raise self._error
 
-    def give_up(self) -> None:
-        self._is_overdue = True
+    def give_up(self, error: Exception) -> None:
+        self._error = error
         self._scope.cancel()
 
 
@@ -83,6 +83,6 @@ class SilenceWatch:
                 if waiting and not await self._is_alive():
                     for expectation in waiting:
                         self.forget(expectation)
-                        expectation.give_up()
+                        expectation.give_up(ServerSilent("the server accepts connections but does not respond"))
         finally:
             self._is_running = False

@@ -15,7 +15,10 @@ from contextvars import ContextVar
 from functools import cache, lru_cache
 from typing import Any, Final
 
+import trio
+
 from trioetcd import __version__
+from trioetcd.api.errors import Code
 from trioetcd.client.errors import EtcdError
 from trioetcd.client.transport.endpoints import Endpoint
 from trioetcd.client.transport.methods import Method
@@ -23,6 +26,8 @@ from trioetcd.client.transport.methods import Method
 API: Final = "opentelemetry.trace"
 TRACEPARENT: Final[ContextVar[bytes | None]] = ContextVar("trioetcd.client.traceparent", default=None)
 """The header for the requests of the current call: None outside a span, and empty if the span belongs to no trace."""
+_UNANSWERED: Final = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED)
+"""After these, the client already prefers another endpoint, so a span names the one that the call tried first."""
 
 
 def needs_span() -> bool:
@@ -36,11 +41,19 @@ def needs_span() -> bool:
 
 @contextmanager
 def span(method: Method, endpoint: Callable[[], Endpoint]) -> Iterator[None]:
-    """Record one call, including its retries. `endpoint` returns the preferred endpoint, which served the call."""
+    """Record one call, including its retries. `endpoint` returns the preferred endpoint.
+
+    The attributes follow OpenTelemetry's semantic conventions for gRPC clients.
+    """
     trace, _ = _api()
     name = method.grpc_path.removeprefix("/")
-    service, _, rpc = name.partition("/")
-    attributes = {"db.system.name": "etcd", "db.operation.name": rpc, "rpc.service": service, "rpc.method": rpc}
+    attributes = {
+        "rpc.system.name": "grpc",
+        "rpc.method": name,
+        "db.system.name": "etcd",
+        "db.operation.name": name.partition("/")[2],
+    }
+    server, code = endpoint(), Code.OK
     started = _tracer(trace.get_tracer_provider()).start_span(name, kind=trace.SpanKind.CLIENT, attributes=attributes)
     ids = started.get_span_context()
     reset = TRACEPARENT.set(
@@ -48,17 +61,27 @@ def span(method: Method, endpoint: Callable[[], Endpoint]) -> Iterator[None]:
     )
     try:
         yield
-        served_by = endpoint()
-        started.set_attributes({"server.address": served_by.host, "server.port": served_by.port})
     except BaseException as error:
-        started.set_attribute("error.type", type(error).__name__)
         if isinstance(error, EtcdError):
-            started.set_attribute("db.response.status_code", error.code.name)
+            code = error.code
+            started.set_attributes({"error.type": _name_of(code), "db.response.status_code": _name_of(code)})
+        else:
+            code = Code.CANCELED if isinstance(error, trio.Cancelled) else Code.UNKNOWN
+            started.set_attribute("error.type", type(error).__name__)
         started.set_status(trace.Status(trace.StatusCode.ERROR))
         raise
     finally:
         TRACEPARENT.reset(reset)
+        if code not in _UNANSWERED:
+            server = endpoint()
+        started.set_attributes({"rpc.response.status_code": _name_of(code), "server.address": server.host})
+        if not server.is_path:
+            started.set_attribute("server.port", server.port)
         started.end()
+
+
+def _name_of(code: Code) -> str:
+    return "CANCELLED" if code is Code.CANCELED else code.name  # gRPC's spelling, not Go's
 
 
 def current_context() -> object:

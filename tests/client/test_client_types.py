@@ -1,0 +1,110 @@
+"""What a type checker accepts: the programs of 0.6.0's manual, and typed values."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests.harness.releases import RELEASES
+from tests.harness.servers import REPOSITORY
+from tests.harness.tiers import Unavailable
+from trioetcd.testing.server import MemoryServer
+
+pytestmark = [pytest.mark.slow, pytest.mark.process, pytest.mark.timeout(400)]
+
+ANNOTATED_FOR_0_6_0 = """
+from dataclasses import dataclass
+from typing import TypeVar
+
+from trioetcd.api.messages import KeyValue
+from trioetcd.client import Value, decode_value
+from trioetcd.client.blocking import Client, Mirror, Queue, Scan, connect
+
+T = TypeVar("T")
+
+@dataclass
+class Job:
+    name: str
+
+def load(client: Client, key: str, kind: type[T]) -> T | None:
+    return client.get_value(key, value_type=kind)
+
+def pairs(scan: Scan) -> list[KeyValue]:
+    return [*scan]
+
+def describe(mirror: Mirror, queue: Queue) -> bytes:
+    return mirror["job"] + queue.get()
+
+with connect("127.0.0.1:2379") as client, client.mirror("job") as mirror:
+    value: Value = Job("a")
+    client.put("job", value)
+    client.queue("jobs-of-0.6.0").put("item")
+    mirror.wait_synced()
+    assert [decode_value(pair, Job) for pair in pairs(client.scan("job"))] == [load(client, "job", Job)]
+    print(describe(mirror, client.queue("jobs-of-0.6.0")))
+"""
+TYPED_VALUES = """
+from typing import TypedDict, assert_type
+
+from pydantic import BaseModel
+
+from trioetcd import client as core
+from trioetcd.client import aio, blocking
+
+class User(BaseModel):
+    name: str
+
+class Row(TypedDict):
+    size: int
+
+async def use(one: core.Client, other: aio.Client) -> None:
+    async for pair in one.scan("k", value_type=User):
+        assert_type(pair.value, User)
+    async for row in other.scan("k", value_type=list[int]):
+        assert_type(row.value, list[int])
+
+with blocking.connect("127.0.0.1:2379", timeout=60) as client:
+    client.put("user", User(name="ann"))
+    client.put("row", Row(size=1))
+    client.put("number", 1)
+    assert_type(client.get_value("number", value_type=int), int | None)
+    assert_type(client.get_value("row", value_type=Row), Row | None)
+    assert_type(next(client.scan("user", value_type=User)), core.Pair[User])
+    print(assert_type(client.queue("q", value_type=set[int]).qsize(), int))
+
+def rejected() -> None:
+    client.put("k", None)  # type: ignore[arg-type]
+    client.put("k", {1, 2})  # type: ignore[arg-type]
+    client.put("k", {1: 2})  # type: ignore[dict-item]
+"""
+
+
+@pytest.fixture(scope="module")
+def programs():
+    pages = [f"{RELEASES['0.6.0']}:docs/{page}.md" for page in ("CLIENT", "RECIPES")]
+    shown = subprocess.run(["git", "-C", REPOSITORY, "show", *pages], capture_output=True, text=True, check=False)
+    if shown.returncode:
+        raise Unavailable("0.6.0 is not in the git history of this checkout")
+    found = re.findall(r"^```python\n(.*?)^```$", shown.stdout, re.MULTILINE | re.DOTALL)
+    assert len(found) > 40
+    return [*found, ANNOTATED_FOR_0_6_0, TYPED_VALUES]
+
+
+def test_the_programs_run(programs, capsys):
+    with MemoryServer() as etcd:
+        for program in programs:
+            code = program.replace("127.0.0.1:2379", f"{etcd.host}:{etcd.port}")
+            exec(compile(code, "<example>", "exec", dont_inherit=True), {"__name__": "__main__"})
+            assert capsys.readouterr().out, program
+
+
+def test_the_programs_pass_mypy_strict(programs, tmp_path):
+    files = [tmp_path / f"program_{number}.py" for number in range(len(programs))]
+    for file, program in zip(files, programs, strict=True):
+        file.write_text(program)
+    command = [sys.executable, "-m", "mypy", "--strict", "--config-file=", "--cache-dir", tmp_path, *files]
+    done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr

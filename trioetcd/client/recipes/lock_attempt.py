@@ -1,0 +1,109 @@
+"""The Trio thread's side of a lock object: its callers take turns to be in etcd's queue. See also `lock_state`."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import Final
+
+import trio
+
+from trioetcd.client.blocks import Actor
+from trioetcd.client.core.lease import Lease
+from trioetcd.client.errors import LockTimeout
+from trioetcd.client.recipes.key_queue import KeyQueue
+from trioetcd.client.recipes.lock import Lock, check_timeout, open_lock
+
+
+class Turns:
+    """What the attempts of one lock object share."""
+
+    def __init__(self, queue: KeyQueue, open_lease: Callable[[], AbstractAsyncContextManager[Lease]]) -> None:
+        self.queue = queue
+        self._open_lease = open_lease
+        self._turn = trio.Semaphore(1)
+        self._count = 0
+        self._holder: Attempt | None = None
+        self._last_lease: Lease | None = None
+
+    async def take(self, attempt: Attempt, deadline: float) -> int:
+        """Wait for the earlier callers, and return the number of this turn."""
+        if self._holder is not None and self._holder.has_forfeited:
+            self.give_up(self._holder)
+        try:
+            self._turn.acquire_nowait()
+        except trio.WouldBlock:
+            with trio.move_on_at(deadline) as waiting:
+                await self._turn.acquire()
+            if waiting.cancelled_caught:
+                raise LockTimeout(f"the lock {self.queue.name!r} is held by another user of this object") from None
+        self._holder = attempt
+        self._count += 1
+        return self._count
+
+    def give_up(self, attempt: Attempt) -> None:
+        if self._holder is attempt:
+            self._holder = None
+            self._turn.release()
+
+    @asynccontextmanager
+    async def replace_lease(self) -> AsyncIterator[Lease]:
+        """After an outage, the key of the previous attempt may still be at the front of the queue."""
+        previous = self._last_lease
+        async with self._open_lease() as lease:
+            if previous is not None:
+                await previous.hasten_revocation()
+            self._last_lease = lease
+            yield lease
+
+
+class Attempt:
+    """One caller's attempt to get and hold a lock. Other threads may read its attributes."""
+
+    def __init__(self, turns: Turns, actor: Actor, timeout: float | None) -> None:
+        check_timeout(timeout)
+        self.actor: Final = actor
+        self.turn = 0
+        """Orders the attempts of one object, once they have had their turns."""
+        self._turns = turns
+        self._timeout = timeout
+        self._lock: Lock | None = None
+        self._keeps_turn = False
+        self._has_exited = False
+
+    @property
+    def lock(self) -> Lock:
+        assert self._lock is not None, "only an attempt that has succeeded is owned"
+        return self._lock
+
+    @property
+    def is_lost(self) -> bool:
+        return self._has_exited or self.lock.lost
+
+    @property
+    def has_forfeited(self) -> bool:
+        """True if the next caller need not wait for this attempt to clean up."""
+        return self._lock is not None and self._lock.lost and not self._keeps_turn
+
+    @asynccontextmanager
+    async def hold(self, *, keeps_turn: bool) -> AsyncIterator[Lock]:
+        """Hold the lock during the block. With `keeps_turn`, a success makes other callers wait for `pass_turn`."""
+        turns, timeout = self._turns, self._timeout
+        deadline = trio.current_time() + (math.inf if timeout is None else timeout)
+        self.turn = await turns.take(self, deadline)
+        try:
+            lease = turns.replace_lease()
+            async with open_lock(queue=turns.queue, lease=lease, timeout=timeout, deadline=deadline) as lock:
+                self._keeps_turn, self._lock = keeps_turn, lock
+                try:
+                    yield lock
+                finally:
+                    self._has_exited = True
+        finally:
+            if not self._keeps_turn:
+                self.pass_turn()
+
+    def pass_turn(self) -> None:
+        """Pass the object to the next caller, if this attempt has it."""
+        self._turns.give_up(self)
