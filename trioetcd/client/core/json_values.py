@@ -14,11 +14,9 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
-from typing import Any, NamedTuple, get_args, get_origin, get_type_hints
+from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
 
 import msgspec
-
-from trioetcd.client.core.values import is_record, name_of
 
 
 class _Codec(NamedTuple):
@@ -26,19 +24,23 @@ class _Codec(NamedTuple):
     decode: Callable[[bytes], Any]
 
 
+_UNTYPED: Final = _Codec(msgspec.json.encode, msgspec.json.decode)
+
+
 def decoder(kind: Any) -> Callable[[bytes], Any]:
-    """Return a function that decodes and validates a `kind`. Raises TypeError if JSON cannot express that type."""
-    try:
-        return _codec(kind).decode
-    except (TypeError, NameError) as error:
-        raise TypeError(f"{name_of(kind)} cannot be a value_type: {error}") from error
+    """Return a function that decodes and validates a `kind`. Raises TypeError or NameError if there is none."""
+    return _codec(kind).decode
 
 
 def encode(value: object, kind: Any) -> bytes:
     """Encode a value that reads back equal as a `kind`, or as its own type if that is None."""
-    if kind is None and not is_record(type(value)):
-        value = _plain(value)
-        return _checked(value, _UNTYPED)
+    if kind is None and not _is_record(type(value)):
+        if not isinstance(value, Mapping | list | int | float):
+            raise TypeError(
+                "expected bytes or str for a value, or a dataclass, a msgspec.Struct, a Pydantic model, a dict, a list "
+                f"or a number, not {value!r:.60}"
+            )
+        return _checked(_plain(value), _UNTYPED)
     try:
         codec = _codec(kind or getattr(value, "__orig_class__", type(value)))
     except (TypeError, NameError):  # no `value_type` can read this record, but other programs can
@@ -46,7 +48,8 @@ def encode(value: object, kind: Any) -> bytes:
     return _checked(value, codec)
 
 
-_UNTYPED = _Codec(msgspec.json.encode, msgspec.json.decode)
+def _is_record(kind: object) -> bool:
+    return any(hasattr(kind, name) for name in ("__dataclass_fields__", "__struct_fields__", "__pydantic_validator__"))
 
 
 def _plain(value: object) -> object:
@@ -55,7 +58,7 @@ def _plain(value: object) -> object:
         return {key: _plain(item) for key, item in value.items()}
     if isinstance(value, list):
         return [*map(_plain, value)]
-    return msgspec.json.decode(encode(value, None)) if is_record(type(value)) else value
+    return msgspec.json.decode(encode(value, None)) if _is_record(type(value)) else value
 
 
 def _checked(value: object, codec: _Codec, *, tuples_are_lists: bool = False) -> bytes:
@@ -79,7 +82,7 @@ def _differences(before: Any, after: Any, path: str, lists: tuple[type, ...]) ->
     if before == after:
         return
     parts: tuple[Any, Any] | None = None
-    if type(before) is type(after) and is_record(type(before)):
+    if type(before) is type(after) and _is_record(type(before)):
         parts = _fields(before), _fields(after)
     elif isinstance(before, Mapping) and isinstance(after, Mapping):
         parts = before, after

@@ -65,18 +65,9 @@ def encode_value(value: object, value_type: object = None) -> bytes:
         return value.encode()
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
-    if value_type is not None and not _is_raw(value_type):
-        kind = value_type
-    elif isinstance(value, Mapping | list | int | float) or is_record(type(value)):
-        kind = None
-    else:
-        raise TypeError(
-            "expected bytes or str for a value, or a dataclass, a msgspec.Struct, a Pydantic model, a dict, a list or "
-            f"a number, not {value!r:.60}"
-        )
     from trioetcd.client.core import json_values
 
-    return json_values.encode(value, kind)
+    return json_values.encode(value, None if _is_raw(value_type) else value_type)
 
 
 def decode_value(pair: m.KeyValue, value_type: type[V] | None) -> V:
@@ -87,7 +78,7 @@ def decode_value(pair: m.KeyValue, value_type: type[V] | None) -> V:
     try:
         return decode(pair.value)
     except Exception as error:  # validators may raise anything
-        message = f"the value of {pair.key!r} is not a {name_of(value_type)}: {error}"
+        message = f"the value of {pair.key!r} is not a {_name_of(value_type)}: {error}"
         raise InvalidValue(message, pair.key, pair.value) from error
 
 
@@ -97,11 +88,7 @@ def check_value_type(value_type: object) -> None:
         _decoder(value_type)
 
 
-def is_record(kind: object) -> bool:
-    return any(hasattr(kind, name) for name in ("__dataclass_fields__", "__struct_fields__", "__pydantic_validator__"))
-
-
-def name_of(kind: object) -> str:
+def _name_of(kind: object) -> str:
     return kind.__name__ if isinstance(kind, type) else repr(kind)
 
 
@@ -125,4 +112,7 @@ def _decoder_of_class(kind: Any) -> Callable[[bytes], Any]:
         return (lambda data: kind(data.decode())) if issubclass(kind, str) else kind
     from trioetcd.client.core import json_values
 
-    return json_values.decoder(kind)
+    try:
+        return json_values.decoder(kind)
+    except (TypeError, NameError) as error:
+        raise TypeError(f"{_name_of(kind)} cannot be a value_type: {error}") from error

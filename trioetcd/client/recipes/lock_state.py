@@ -18,7 +18,6 @@ This module is the callers' side, and any thread may use it. `lock_attempt` is t
 
 from __future__ import annotations
 
-import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -52,7 +51,7 @@ class Acquisition(ABC):
         self.attempt: Final = attempt
         self.is_block: Final = is_block
         self.phase = Phase.WAITING
-        self._release = threading.Lock()  # never waited for: it only decides between threads that release together
+        self._tokens = [True]  # of the threads that release together, one can pop this
 
     @property
     def is_lost(self) -> bool:
@@ -60,9 +59,12 @@ class Acquisition(ABC):
 
     def begin_release(self) -> bool:
         """Return False if another thread was faster."""
-        if is_first := self._release.acquire(blocking=False):
-            self.phase = Phase.RELEASING
-        return is_first
+        try:
+            self._tokens.pop()
+        except IndexError:
+            return False
+        self.phase = Phase.RELEASING
+        return True
 
     @abstractmethod
     def encloses_caller(self) -> bool:
