@@ -15,7 +15,8 @@ import trio
 
 from tests.harness.certificates import Certificates
 from tests.harness.mistakes import at_address
-from tests.node.remedies import assert_is_voter, peer_url, replace_as_advised, run_replace, write_witness
+from tests.node.remedies import assert_is_voter, join, peer_url, replace_as_advised, run_replace, write_witness
+from tests.proxy.rig import PROXY_URL, proxied
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.cli.ctl import replace_member
@@ -23,9 +24,10 @@ from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.settings import Settings
 from trioetcd.client import Client, ProtocolError, Tls
 from trioetcd.client.errors import error_of
-from trioetcd.config import InitialMember, parse_url
+from trioetcd.config import InitialMember, StartRefused, parse_url
 from trioetcd.join.replace import replace_member as replace_with
 from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.testing.member import open_client
 
 CLUSTER_ID = 7
 
@@ -153,6 +155,15 @@ async def test_a_wrong_name_with_the_url_of_a_lost_member_is_not_reported_as_don
             await run_replace(cluster, leader, "mistyped", peer_url(old))
         await replace_as_advised(cluster, old, leader, str(refused.value.exceptions[0]))
         await assert_is_voter(cluster, old)
+
+
+async def test_a_grpc_proxy_is_refused_as_the_endpoint(autojump_clock):
+    async with MemoryCluster(3) as cluster, proxied(cluster), open_client(cluster.network, [PROXY_URL], None) as client:
+        proxy, member = SimpleNamespace(client=client, client_url=PROXY_URL), cluster.members[0]
+        with pytest.RaisesGroup(pytest.RaisesExc(Refusal, match="is a gRPC proxy")):
+            await run_replace(cluster, proxy, member.name, peer_url(member))
+        with pytest.RaisesGroup(pytest.RaisesExc(StartRefused, match="is a gRPC proxy"), allow_unwrapped=True):
+            await join(cluster, member, proxy, is_wiped=False)
 
 
 async def test_a_run_ends_when_the_learner_that_it_waits_for_is_removed(autojump_clock):

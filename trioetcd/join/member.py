@@ -14,7 +14,16 @@ from trioetcd.api.errors import ErrorKind
 from trioetcd.client import Client, EtcdError, Tls, connect
 from trioetcd.client.transport.endpoints import split_endpoints
 from trioetcd.config import InitialMember, MemberConfig, StartRefused, Url, parse_url
-from trioetcd.join.membership import RETRY_SECONDS, Added, ChangeRefused, add_learner, is_at, promote, remove
+from trioetcd.join.membership import (
+    RETRY_SECONDS,
+    Added,
+    ChangeRefused,
+    add_learner,
+    is_at,
+    list_members,
+    promote,
+    remove,
+)
 from trioetcd.log import Logger
 from trioetcd.parking import cancel_at
 from trioetcd.storage.vacancies import is_replacement
@@ -102,7 +111,7 @@ async def _add_unless_stopped(cluster: Cluster, config: MemberConfig, stop: trio
 
 
 async def _add(client: Client, config: MemberConfig, log: Logger) -> Added:
-    members = (await client.member_list(linearizable=False)).members  # there may be no quorum until this member starts
+    members = await list_members(client, linearizable=False)  # there may be no quorum until this member starts
     own = {str(url) for url in config.initial_advertise_peer_urls}
     for one in members:
         if one.name == config.name and not is_at(one, own):

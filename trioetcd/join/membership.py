@@ -76,7 +76,12 @@ def _comparable(url: str) -> object:
 
 
 async def list_members(cluster: Caller, *, linearizable: bool = True) -> tuple[m.Member, ...]:
-    return tuple((await cluster.call(m.MemberListRequest(linearizable=linearizable))).members)
+    members = tuple((await cluster.call(m.MemberListRequest(linearizable=linearizable))).members)
+    if not any(one.ID for one in members):
+        raise ChangeRefused(
+            "the endpoint is a gRPC proxy, which lists proxies instead of the members: pass a member's client URL"
+        )
+    return members
 
 
 async def add_learner(cluster: Caller, peer_urls: Sequence[str], report: Report) -> Added:
