@@ -230,13 +230,13 @@ def test_server_flags_without_a_subcommand_start_a_member(invoke: Any, monkeypat
 
 
 def test_all_invalid_flags_are_reported_together(invoke: Any) -> None:
-    result = invoke("--max-wals", "x", "--discovery", "http://a", "--snapshot-count=0", "--election-timeout=200")
+    result = invoke("--max-wals", "x", "--discovery", "http://a", "--snapshot-count=-1", "--election-timeout=200")
     assert result.exit_code == 2
     assert [line.partition(" ")[2][:20] for line in result.output.splitlines()[1:]] == [
         "--max-wals: 'x' is n",
         "--discovery=http://a",
         "--election-timeout[2",
-        "--snapshot-count=0 i",
+        "--snapshot-count=-1 ",
     ]
 
 

@@ -72,8 +72,8 @@ def test_a_too_short_watch_progress_notify_interval_is_raised_to_the_minimum(ser
 @pytest.mark.parametrize(
     ("flag", "named"),
     [
-        ("--snapshot-catchup-entries=0", "--snapshot-catchup-entries=0"),
-        ("--experimental-snapshot-catchup-entries=0", "--experimental-snapshot-catchup-entries=0"),
+        ("--snapshot-catchup-entries=-1", "--snapshot-catchup-entries=-1"),
+        ("--experimental-snapshot-catchup-entries=-1", "--experimental-snapshot-catchup-entries=-1"),
         ("--feature-gates=LeaseCheckpointPersist=true", "LeaseCheckpointPersist of --feature-gates"),
     ],
 )

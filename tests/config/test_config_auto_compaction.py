@@ -32,7 +32,7 @@ def test_valid_settings_are_accepted(mode: str, retention: str, what: AutoCompac
     assert member_config(settings).auto_compaction == what
 
 
-@pytest.mark.parametrize("retention", ["", "-1", "-1h", "x", "5 m", "1ns", "\u0665"])
+@pytest.mark.parametrize("retention", ["-1", "-1h", "x", "5 m", "1ns", "\u0665"])
 def test_invalid_settings_are_rejected(retention: str) -> None:
     with pytest.raises(ConfigError, match="--auto-compaction-retention="):
         parse_auto_compaction("periodic", retention)

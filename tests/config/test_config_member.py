@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -84,7 +85,7 @@ def test_flags_set_the_corresponding_config_fields() -> None:
         ({"election_timeout": "499"}, "at least as 5 times .* set it to 500 or more"),
         ({"election_timeout": "50001"}, "too long"),
         ({"heartbeat_interval": "0"}, "must be above 0"),
-        ({"snapshot_count": "0"}, "--snapshot-count=0 is too small"),
+        ({"snapshot_count": "-1"}, "--snapshot-count=-1 is too small"),
         ({"max_wals": "-1"}, "--max-wals=-1 is too small"),
         ({"max_request_bytes": "0"}, "--max-request-bytes=0 is too small"),
         ({"name": ""}, "--name is empty"),
@@ -101,6 +102,21 @@ def test_out_of_range_values_are_rejected(flags: dict[str, str], says: str) -> N
 
 def test_a_log_file_is_rotated_even_if_the_log_also_goes_to_stderr() -> None:
     assert build(log_outputs="stderr,a.log", enable_log_rotation="true").log.rotation is not None
+
+
+@pytest.mark.parametrize("flag", ["snapshot-count=0", "snapshot-catchup-entries=0", "bcrypt-cost=3", "bcrypt-cost=32"])
+def test_a_value_that_etcd_replaces_with_the_default_is_replaced_with_a_warning(flag: str) -> None:
+    settings = gather(dict([flag.split("=")]), {})
+    assert member_config(settings) == MemberConfig()
+    assert [flag in one for one in settings.warnings] == [True]
+
+
+def test_a_negative_duration_counts_as_zero_as_in_etcd() -> None:
+    assert build(grpc_keepalive_interval="-1s") == build(grpc_keepalive_interval="0")
+
+
+def test_a_discovery_dial_timeout_of_zero_means_none() -> None:
+    assert build(discovery_endpoints="a:1", discovery_token="t", discovery_dial_timeout="0").discovery.dial_seconds == inf
 
 
 def test_an_empty_retention_disables_auto_compaction_as_in_etcd() -> None:

@@ -86,8 +86,9 @@ REMEDIES = [
         "set --heartbeat-interval to 200 or less",
         "--heartbeat-interval=200",
     ),
-    ("--bcrypt-cost=1", "expected 4 or more", "--bcrypt-cost=4"),
-    ("--bcrypt-cost=99", "expected 31 or less", "--bcrypt-cost=31"),
+    ("--max-txn-ops=0", "expected 1 or more", "--max-txn-ops=1"),
+    ("--max-concurrent-streams=4294967296", "expected 4294967295 or less", "--max-concurrent-streams=4294967295"),
+    ("--auto-tls=true --self-signed-cert-validity=9000", "expected 1000 or less", "+--self-signed-cert-validity=1000"),
     (
         "--listen-peer-urls=http://a:1",
         "use an IP address or localhost",

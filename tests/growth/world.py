@@ -13,7 +13,7 @@ from tests.harness.grpc_channel import Call, Channel
 from tests.harness.work import Work, counting
 from trioetcd.api import messages as m
 from trioetcd.api.services import RPCS
-from trioetcd.config.member import BCRYPT_COST_MIN
+from trioetcd.config.sources import BCRYPT_COST_MIN
 from trioetcd.testing.cluster import MemoryCluster
 
 RPC_BY_NAME: Final = {rpc.name: rpc for rpc in RPCS}

@@ -54,6 +54,15 @@ def test_rotated_files_older_than_maxage_are_deleted(tmp_path: Path) -> None:
     assert sorted(one.name for one in tmp_path.iterdir()) == ["log", "log-2020-01-01T00-00-00.000"]
 
 
+def test_files_dated_in_the_future_do_not_displace_the_newest_log(tmp_path: Path) -> None:
+    (tmp_path / "log-2999-01-01T00-00-00.000").touch()
+    file = LogFile(tmp_path / "log", rotation=Rotation(maxsize=1, maxbackups=1))
+    for _ in range(2):
+        file.write(bytes(700_000))
+    file.tidy()
+    assert [one.stat().st_size for one in sorted(tmp_path.iterdir())] == [700_000, 700_000, 0]
+
+
 def test_a_maxage_longer_than_the_calendar_keeps_every_file(tmp_path: Path) -> None:
     (old := tmp_path / "log-2020-01-01T00-00-00.000").touch()
     LogFile(tmp_path / "log", rotation=Rotation(maxage=999_999)).tidy()

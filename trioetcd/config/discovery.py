@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ipaddress import ip_address
+from math import inf
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -83,7 +84,7 @@ def _key_discovery(settings: Settings) -> KeyDiscovery:
     return KeyDiscovery(
         endpoints=endpoints,
         token=text("discovery-token"),
-        dial_seconds=settings.value("discovery-dial-timeout"),
+        dial_seconds=settings.value("discovery-dial-timeout") or inf,
         request_seconds=settings.value("discovery-request-timeout"),
         credentials=(user, password) if user else None,
         authorities=settings.value("discovery-cacert"),

@@ -16,7 +16,7 @@ from trioetcd.config.errors import Problems
 from trioetcd.config.flags import FLAGS
 from trioetcd.config.layout import Layout
 from trioetcd.config.log_rotation import Rotation
-from trioetcd.config.sources import PROGRESS_INTERVAL_SECONDS_MIN, REQUEST_BYTES_MAX
+from trioetcd.config.sources import BCRYPT_COST_MAX, BCRYPT_COST_MIN, PROGRESS_INTERVAL_SECONDS_MIN, REQUEST_BYTES_MAX
 from trioetcd.config.tls import CLEAR_TEXT, CLEAR_TEXT_PEERS, TlsConfig
 from trioetcd.config.tracing import TracingConfig
 from trioetcd.config.url import Url, parse_url, parse_urls
@@ -31,8 +31,6 @@ ELECTION_TIMEOUT_MS_MAX: Final = 50_000
 ELECTION_TICKS_MIN: Final = 5
 PROGRESS_INTERVAL_SECONDS_DEFAULT: Final = 600.0
 LEASE_CHECKPOINT_INTERVAL_SECONDS: Final = 300.0
-BCRYPT_COST_MIN: Final = 4
-BCRYPT_COST_MAX: Final = 31
 QUOTA_BYTES_DEFAULT: Final = 2 << 30
 CONCURRENT_STREAMS_MAX: Final = 2**32 - 1
 

@@ -25,7 +25,27 @@ PREFIXES: Final = ("TRIOETCD_", "ETCD_")
 PROGRESS_INTERVAL_SECONDS_MIN: Final = 0.1
 REQUEST_BYTES_MAX: Final = 30_000_000
 """The upper bound for --max-request-bytes: a request must fit in a 32 MB WAL record. etcd warns above 10 MiB."""
+BCRYPT_COST_MIN: Final = 4
+BCRYPT_COST_MAX: Final = 31
 _DEFAULT: Final = "default"
+
+_REPLACED: Final[dict[str, tuple[Callable[[Any], bool], str | None, str]]] = {
+    "experimental-watch-progress-notify-interval": (
+        lambda seconds: 0 < seconds < PROGRESS_INTERVAL_SECONDS_MIN,
+        f"{PROGRESS_INTERVAL_SECONDS_MIN * 1000:g}ms",
+        "is below the minimum; using {}",
+    ),
+    "max-request-bytes": (
+        lambda size: size > REQUEST_BYTES_MAX,
+        str(REQUEST_BYTES_MAX),
+        "is above the maximum; requests over {} bytes are refused",
+    ),
+    "bcrypt-cost": (lambda cost: not BCRYPT_COST_MIN <= cost <= BCRYPT_COST_MAX, None, "is out of range; using {}"),
+    "snapshot-count": (lambda count: count == 0, None, "means the default; using {}"),
+    "experimental-snapshot-catchup-entries": (lambda count: count == 0, None, "means the default; using {}"),
+}
+"""Values with which etcd starts, but which a member cannot use: a test, the replacement or None for the default, and
+the warning."""
 
 _OF_KUBERNETES: Final = re.compile(r"(SERVICE_HOST|SERVICE_PORT|PORT)(_[A-Z0-9_]+)?")
 """Matches the suffixes of variables that Kubernetes injects for a service named `etcd` or `trioetcd`."""
@@ -109,8 +129,7 @@ def look_up(
     values = _settled(checked, warnings)
     problems.found += _refused(values)
     warnings += _ignored(values)
-    _clamp_progress_interval(values, warnings)
-    _clamp_request_bytes(values, warnings)
+    _replace_unusable(values, warnings)
     served = {name: values[name] for name, flag in FLAGS.items() if flag.support is Support.SERVED}
     return Settings(
         values=served,
@@ -188,21 +207,12 @@ def _shown(flag: Flag, setting: Setting) -> str:
     return f"{setting.origin}={hide_in_value(flag, setting.text)}"
 
 
-def _clamp_progress_interval(values: dict[str, Setting], warnings: list[str]) -> None:
-    """Raise an interval that is too short to the minimum, as etcd does."""
-    name, minimum = "experimental-watch-progress-notify-interval", f"{PROGRESS_INTERVAL_SECONDS_MIN * 1000:g}ms"
-    text, origin = values[name]
-    if 0 < duration_seconds(text) < PROGRESS_INTERVAL_SECONDS_MIN:
-        warnings.append(f"{origin}={text} is below the minimum; using {minimum}")
-        values[name] = Setting(minimum, origin)
-
-
-def _clamp_request_bytes(values: dict[str, Setting], warnings: list[str]) -> None:
-    """Lower a limit that etcd accepts to the maximum, so that only a larger request is refused."""
-    text, origin = values["max-request-bytes"]
-    if integer(text) > REQUEST_BYTES_MAX:
-        warnings.append(f"{origin}={text} is above the maximum; requests over {REQUEST_BYTES_MAX} bytes are refused")
-        values["max-request-bytes"] = Setting(str(REQUEST_BYTES_MAX), origin)
+def _replace_unusable(values: dict[str, Setting], warnings: list[str]) -> None:
+    for name, (is_unusable, replacement, reason) in _REPLACED.items():
+        if is_unusable(parse(FLAGS[name], values[name].text)):
+            text = replacement or FLAGS[name].default
+            warnings.append(f"{_shown(FLAGS[name], values[name])} {reason.format(text)}")
+            values[name] = values[name]._replace(text=text)
 
 
 def _support(name: str, setting: Setting) -> Support:

@@ -81,7 +81,8 @@ def parse(flag: Flag, text: str) -> Any:
         case Kind.BOOLEAN:
             return boolean(text)
         case Kind.DURATION:
-            return duration_seconds(text)
+            seconds = duration_seconds(text.removeprefix("-"))
+            return 0.0 if text.startswith("-") else seconds  # etcd treats a negative duration like zero
         case Kind.URLS:
             return parse_urls(text) if text or flag.default else ()
         case Kind.PATH:

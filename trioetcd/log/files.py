@@ -84,13 +84,16 @@ class LogFile:
         os.close(self._descriptor)
 
     def _rotate(self) -> None:
+        with suppress(FileNotFoundError):  # an operator or logrotate has removed it
+            self.path.rename(self._rotated_path())
+        self.reopen()
+        self.wants_tidying = True
+
+    def _rotated_path(self) -> Path:
         assert self._rotation is not None
         now = self._now().astimezone() if self._rotation.localtime else self._now()
         stamp = f"{now:{_STAMP}}.{now.microsecond // 1000:03}"
-        with suppress(FileNotFoundError):  # an operator or logrotate has removed it
-            self.path.rename(self.path.with_name(f"{self.path.stem}-{stamp}{self.path.suffix}"))
-        self.reopen()
-        self.wants_tidying = True
+        return self.path.with_name(f"{self.path.stem}-{stamp}{self.path.suffix}")
 
     def tidy(self) -> None:
         """Compress and delete rotated files as configured. This blocks, and is safe to run in a thread."""
@@ -98,9 +101,10 @@ class LogFile:
         self.wants_tidying = False
         if rotation is None:
             return
-        kept = self._old_files()
-        now = self._now().timestamp()
-        for number, path in enumerate(kept):
+        files, now = self._old_files(), self._now().timestamp()
+        # Files from a time when the clock was ahead must not displace the newest ones.
+        in_future = sum(path.name.removesuffix(_COMPRESSED) > self._rotated_path().name for path in files)
+        for number, path in enumerate(files, start=-in_future):
             is_aged = 0 < rotation.maxage * _DAY_SECONDS < now - path.stat().st_mtime
             if is_aged or (rotation.maxbackups and number >= rotation.maxbackups):
                 path.unlink()

@@ -19,7 +19,7 @@ from trio.testing import wait_all_tasks_blocked
 from trioetcd.api import messages as m
 from trioetcd.client import Client, Compacted, Endpoint, connect
 from trioetcd.config import LogConfig
-from trioetcd.config.member import BCRYPT_COST_MIN
+from trioetcd.config.sources import BCRYPT_COST_MIN
 from trioetcd.error_groups import sole_error
 from trioetcd.log import LogSink, make_logger
 from trioetcd.testing.cluster import MemoryCluster
