@@ -74,6 +74,23 @@ def test_salvage_replays_the_wal_up_to_the_damage_and_reports_the_loss(lagging, 
     assert "--bump-revision" in result.output
 
 
+@pytest.mark.parametrize(
+    "line", ["check {data} --wal-dir {wal}", "check --wal-dir {wal} {data}", "utl export --wal-dir {wal} {data} x"]
+)
+def test_the_remedy_names_a_wal_directory_inside_the_data_directory(lagging, line, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    flip(segments(lagging)[-2], 600)
+    wal = (lagging / "member/wal").rename(lagging / "wal")
+    _, *remedy = shlex.split(run(*line.format(data=lagging, wal=wal).split()).output.split("`")[-2])
+    assert run(*remedy).exit_code == 0
+    assert restored_keys(tmp_path / remedy[-1]) > KEYS // 2
+
+
+def test_salvage_points_out_a_missing_wal_dir_flag(lagging, tmp_path):
+    (lagging / "member/wal").rename(tmp_path / "wal")
+    assert "--wal-dir" in run("utl", "export", "--salvage", lagging, tmp_path / "rescued.snap").stderr
+
+
 def test_salvage_rebuilds_a_lost_database_from_a_complete_wal(data, tmp_path):
     (data / "member/db/CURRENT").unlink()
     result = run("utl", "export", "--salvage", data, tmp_path / "rescued.snap")

@@ -12,6 +12,11 @@ from trioetcd.cli.ctl.settings import CtlGroup
 class _CheckGroup(CtlGroup):
     """A group that also accepts a data directory in place of a subcommand."""
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Accept `--wal-dir` before the directory too."""
+        length = 2 if args[:1] == ["--wal-dir"] else int(bool(args) and args[0].startswith("--wal-dir="))
+        return super().parse_args(ctx, [*args[length:], *args[:length]])
+
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:

@@ -129,6 +129,8 @@ def salvage_files(paths: Sequence[Path], target: Path, *, wal_directory: Path | 
         saved = f"Saved the state after entry {log.last_index}, at revision {machine.store.revision}."
     for fault in log.faults:
         click.echo(f"Warning: {fault}", err=True)
+    if wal_directory is None and not log.last_seen:
+        click.echo("Warning: no WAL was found. If the member ran with --wal-dir, repeat this with that flag.", err=True)
     echo = partial(click.echo, err=is_stdout(target))
     if log.is_complete:
         echo(f"{saved} That is the end of this member's WAL.")

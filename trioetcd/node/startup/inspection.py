@@ -233,7 +233,7 @@ class StoppedMember:
 
     def how_to_salvage(self) -> str:
         """Return the advice for a damaged WAL."""
-        separate = [] if self._wal_dir.is_relative_to(self.data_dir) else ["--wal-dir", str(self._wal_dir)]
+        separate = [] if self._wal_dir == Layout(self.data_dir).wal else ["--wal-dir", str(self._wal_dir)]
         command = shlex.join(["trioetcd", "utl", "export", "--salvage", *separate, str(self.data_dir), "salvaged.snap"])
         return f"If no other member and no backup has this data, save what is still consistent: `{command}`"
 
