@@ -66,7 +66,7 @@ BANS = (
         ),
     ),
     Ban("os.urandom", "chance is passed in as a Random"),
-    Ban("secrets.", "chance is passed in as a Random", owners=("cli/cert/",)),
+    Ban("secrets.", "chance is passed in as a Random", owners=("cli/cert/", "cli/output_file.py")),
     Ban("uuid.", "chance is passed in as a Random"),
     Ban(
         "trio.to_thread.",
@@ -77,6 +77,7 @@ BANS = (
             "cli/process/log_control.py",
             "cli/replication/runtime.py",
             "cli/ctl/snapshot.py",
+            "cli/ctl/watch.py",
             "cli/backup/stopping.py",
         ),
     ),
@@ -90,7 +91,11 @@ BANS = (
     ),
     Ban("asyncio.", "there is one loop, and it is Trio's", owners=("client/aio_runner.py",)),
     Ban("open", "files are opened by the file system that is passed in"),
-    Ban("os.open", "files are opened by the file system that is passed in", owners=(*DISK, LIVE_FILES, "log/files.py")),
+    Ban(
+        "os.open",
+        "files are opened by the file system that is passed in",
+        owners=(*DISK, LIVE_FILES, "log/files.py", "cli/output_file.py"),
+    ),
     Ban(
         "os.environ",
         "the environment is read once, by the command",

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 import socket
 import subprocess
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from tests.harness.calls import wait_for
+from tests.harness.namespaces import require_namespaces
 from tests.harness.servers import free_ports, lone_member, running
 from tests.harness.wire import Connection
+from trioetcd.testing.server import MemoryServer
 
 pytestmark = pytest.mark.process
 
@@ -42,7 +46,7 @@ def test_a_member_started_as_etcd_has_that_name_in_the_process_list(tmp_path: Pa
     server.use_program([str(link)])
     with running(server):
         process = Path(f"/proc/{server.pid}")
-        assert (process / "cmdline").read_text().rstrip("\0").split("\0") == ["etcd", *server.command[1:]]
+        assert (process / "cmdline").read_text().split("\0") == ["etcd", *server.command[1:], ""]
         assert (process / "comm").read_text() == "etcd\n"
         assert "PATH=" in (process / "environ").read_text()
 
@@ -85,3 +89,32 @@ def test_a_member_that_waits_for_discovery_stops_at_the_first_signal(tmp_path: P
         wait_for(lambda: "discovery failed" in server.log_tail() or None, "the first attempt", seconds_max=60)
     finally:
         assert server.stop() == 0
+
+
+WAITING = {
+    "watch": "watch k --endpoints={endpoint} --rev=1",
+    "make-mirror": "make-mirror {endpoint} --endpoints={endpoint} --prefix=k --dest-prefix=copy",
+    "serve": "serve --config-file={pipe}",
+}
+
+
+@pytest.mark.parametrize("command", WAITING)
+def test_sigterm_stops_the_first_process_of_a_container(tmp_path: Path, command: str) -> None:
+    """The kernel does not apply a signal's default action to that process."""
+    require_namespaces()
+    os.mkfifo(pipe := tmp_path / "pipe")
+    with MemoryServer() as server, server.connect() as client, ExitStack() as stack:
+        client.put("k", "v")
+        words = WAITING[command].format(endpoint=server.endpoints[0], pipe=pipe).split()
+        line = ["unshare", "--pid", "--fork", "--kill-child", sys.executable, "-m", "trioetcd", *words]
+        container = stack.enter_context(subprocess.Popen(line, stdout=subprocess.PIPE))
+        stack.callback(container.kill)
+        if command == "watch":
+            container.stdout.readline()
+        elif command == "serve":
+            stack.enter_context(pipe.open("w"))
+        else:
+            wait_for(lambda: client.get_value("copy"), "the copy", seconds_max=60)
+        first = int(Path(f"/proc/{container.pid}/task/{container.pid}/children").read_text())
+        os.kill(first, signal.SIGTERM)
+        assert container.wait(20) == 128 + signal.SIGTERM

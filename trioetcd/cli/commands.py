@@ -18,6 +18,8 @@ import click
 from trioetcd import garbage
 from trioetcd.cli.ctl.exits import Exit
 from trioetcd.cli.leading import take_leading
+from trioetcd.cli.process.cleanup import obey_signals_as_first_process
+from trioetcd.cli.tokens import scan
 
 
 class CommandSpec(NamedTuple):
@@ -96,6 +98,7 @@ class Commands(click.Group):
         self, args: Sequence[str] | None = None, prog_name: str | None = None, **settings: Any
     ) -> Any:
         """Behave as `etcd` or `etcdutl` when invoked through a link with that name."""
+        obey_signals_as_first_process()
         args = sys.argv[1:] if args is None else args
         name = {"etcd": "serve", "etcdutl": "utl"}.get(prog_name or Path(sys.argv[0]).name)
         if name is None or (name == "serve" and args and args[0] in ("gateway", "grpc-proxy")):
@@ -133,7 +136,10 @@ class Commands(click.Group):
             try:
                 args = take_leading(ctx, [*args], OPTIONS)
             except click.NoSuchOption as error:
-                if named := [word for word in args if word in _SPECS]:
+                serve = self.get_command(ctx, "serve")
+                assert serve is not None
+                words = [args[one.start] for one in scan([*serve.params, *OPTIONS], args) if not one.flag]
+                if named := [word for word in words if word in _SPECS]:  # not a value, as in `--name standby`
                     if is_ctl(named[0]):
                         from trioetcd.cli.ctl.arguments import Unreadable  # noqa: PLC0415 # as above
 

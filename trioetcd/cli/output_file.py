@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import os
+import secrets
 import shutil
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from io import BufferedIOBase
 from pathlib import Path
+from typing import Final
 
+from trioetcd.cli.process.cleanup import removed_if_killed
 from trioetcd.storage.filesystem import OsFile, OsFileSystem
+
+_CREATE: Final = os.O_RDWR | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0)
 
 
 def require_new(path: Path) -> None:
-    """Raise FileExistsError if writing to `path` would replace something. A pipe or device is not replaced."""
-    if path.is_file() or path.is_dir():
+    """Raise FileExistsError if writing to `path` would replace something. A stream is not replaced."""
+    if path.is_dir() or (path.is_file() and not is_stdout(path)):
         raise FileExistsError(f"{path} already exists")
 
 
@@ -31,11 +36,13 @@ def is_stdout(path: Path) -> bool:
 def output_file(path: Path, *, keep_mode: bool = False, streams: bool = False) -> Iterator[BufferedIOBase]:
     """Yield a file that durably replaces `path` if the block succeeds. Otherwise `path` is unchanged.
 
-    Only its owner can read the new file, unless `keep_mode` copies the permissions of the file it replaces. Symlinks
-    are followed. A pipe or device gets the content once it is complete or, with `streams`, as it is written.
+    Only its owner can read the new file, unless `keep_mode` copies the owner and permissions of the file it
+    replaces. Symlinks are followed. Standard output, a pipe or a device gets the content once it is complete or, with
+    `streams`, as it is written.
     """
-    if path.exists() and not path.is_file():
-        with path.open("wb") as stream:
+    if is_stdout(path) or (path.exists() and not path.is_file()):
+        # Opening /dev/stdout again would truncate a file that the shell appends to.
+        with os.fdopen(os.dup(1), "wb") if is_stdout(path) else path.open("wb") as stream:
             if streams:
                 yield stream
                 return
@@ -45,16 +52,28 @@ def output_file(path: Path, *, keep_mode: bool = False, streams: bool = False) -
                 shutil.copyfileobj(staged, stream)
         return
     path = path.resolve()
-    descriptor, name = tempfile.mkstemp(dir=path.parent, prefix=f"{path.name}.", suffix=".part")
-    temporary = Path(name)
-    try:
-        with os.fdopen(descriptor, "w+b") as file:
+    # Unlike with mkstemp, the name is known before the file exists, so no signal can come too early to remove it.
+    temporary = path.with_name(f"{path.name}.{secrets.token_hex(4)}.part")
+    with removed_if_killed(temporary), os.fdopen(os.open(temporary, _CREATE, 0o600), "w+b") as file:
+        try:
             yield file
             file.flush()
-            OsFile(descriptor).sync()
-        if keep_mode and path.exists():
-            shutil.copymode(path, temporary)
-        temporary.replace(path)
-    finally:
-        temporary.unlink(missing_ok=True)
+            OsFile(file.fileno()).sync()
+            file.close()  # Windows cannot rename an open file
+            if keep_mode and path.exists():
+                _copy_access(path, temporary)
+            temporary.replace(path)
+        finally:
+            with suppress(OSError):  # flushing has already failed, and that error is the one to report
+                file.close()
+            temporary.unlink(missing_ok=True)
     OsFileSystem().sync_directory(path.parent)
+
+
+def _copy_access(source: Path, target: Path) -> None:
+    """After `sudo`, a file with mode 0600 would otherwise be unreadable for the service that owned it."""
+    if hasattr(os, "chown"):
+        status = source.stat()
+        with suppress(PermissionError):  # only root may give a file away
+            os.chown(target, status.st_uid, status.st_gid)
+    shutil.copymode(source, target)

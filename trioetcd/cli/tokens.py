@@ -34,6 +34,8 @@ def scan(params: Iterable[click.Parameter], args: Sequence[str]) -> Iterator[Tok
     while start < len(args) and args[start] != "--":
         name, equals, value = args[start].partition("=")
         option = options.get(name)
+        if option is None and _is_choice(options.get(name[:2]), name[2:]):  # -wjson
+            name, equals, value, option = name[:2], "=", name[2:], options[name[:2]]
         if name == "-" or not name.startswith("-"):
             token = Token(start, start + 1, "", None, None)
         elif not equals and option is not None and start + 1 < len(args) and _takes(option, args[start + 1]):
@@ -42,6 +44,11 @@ def scan(params: Iterable[click.Parameter], args: Sequence[str]) -> Iterator[Tok
             token = Token(start, start + 1, name, option, value if equals else None)
         yield token
         start = token.end
+
+
+def _is_choice(option: click.Option | None, word: str) -> bool:
+    """Only a choice may be attached to a short flag, because the server's `-wal-dir` is not `-w al-dir`."""
+    return option is not None and isinstance(option.type, click.Choice) and word in option.type.choices
 
 
 def _takes(option: click.Option, word: str) -> bool:

@@ -75,14 +75,14 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
         _require_descriptors(descriptor_limit())
         _require_unix()
         os.umask(UMASK)
+        title_warnings = _take_etcds_name()  # before the log's thread starts
         sink = open_sink(config.log.outputs, rotation=config.log.rotation, buffered=True)
         log = make_logger(config.log, sink=sink)
     except ConfigError as error:
         if settings.is_command_line_misread:
             return _refuse_command_line(error)
         return _refuse(*error.args)
-    _take_etcds_name(log)
-    _log_start(log, config, settings)
+    _log_start(log, config, replace(settings, warnings=(*settings.warnings, *title_warnings)))
     progress, failures = _Progress(), []
     try:
         _convert_etcd_directory(config, log)
@@ -96,13 +96,14 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
     return _refuse(*failures) if failures else 0
 
 
-def _take_etcds_name(log: Logger) -> None:
-    """If the program was started as `etcd`, show that name in the process list."""
+def _take_etcds_name() -> list[str]:
+    """If the program was started as `etcd`, show that name in the process list. Return any warning."""
     if sys.platform == "linux" and Path(sys.argv[0]).name == "etcd":
         try:
             set_title("etcd", sys.argv[1:])
         except OSError as error:
-            log.warning("the process could not be renamed, so `pgrep -f ^etcd` will not find it", error=str(error))
+            return [f"the process could not be renamed, so `pgrep -f ^etcd` will not find it: {error}"]
+    return []
 
 
 def _convert_etcd_directory(config: MemberConfig, log: Logger) -> None:

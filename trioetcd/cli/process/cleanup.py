@@ -1,13 +1,56 @@
-"""Lets a command that keeps data in temporary files remove them when a signal stops it."""
+"""Lets a signal stop a command, and lets the command remove its temporary files first."""
 
 from __future__ import annotations
 
+import os
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Final
 
 _SIGNALS: Final = [one for one in signal.Signals if one.name in ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT")]
+_FATAL: Final = [one for one in _SIGNALS if one is not signal.SIGINT]  # which raises KeyboardInterrupt
+
+
+def obey_signals_as_first_process() -> None:
+    """The kernel discards a signal to a container's first process, unless that process has a handler for it."""
+    if os.getpid() == 1:
+        for one in _FATAL:
+            if signal.getsignal(one) == signal.SIG_DFL:
+                signal.signal(one, _die)
+
+
+def _die(number: int, _: object) -> None:
+    """Take the signal's default action, or exit with the code that a shell would report for it."""
+    signal.signal(number, signal.SIG_DFL)
+    signal.raise_signal(number)
+    os._exit(128 + number)
+
+
+@contextmanager
+def removed_if_killed(path: Path) -> Iterator[None]:
+    """Remove `path` if a signal that the command does not handle kills the process during the block.
+
+    Unlike `exit_on_signals`, this is safe in an event loop, because it raises no exception at an arbitrary point.
+    """
+
+    def remove(number: int, frame: object) -> None:
+        try:
+            path.unlink(missing_ok=True)
+        finally:
+            _die(number, frame)
+
+    unhandled = [one for one in _FATAL if signal.getsignal(one) in (signal.SIG_DFL, _die)]
+    try:
+        previous = {one: signal.signal(one, remove) for one in unhandled}
+    except ValueError:  # only the main thread can set handlers
+        previous = {}
+    try:
+        yield
+    finally:
+        for one, handler in previous.items():
+            signal.signal(one, handler)
 
 
 @contextmanager
