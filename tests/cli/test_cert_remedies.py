@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 from collections.abc import Iterator
@@ -10,10 +11,14 @@ from pathlib import Path
 
 import pytest
 import trustme
+from cryptography.hazmat.primitives.serialization import pkcs12
 
 from tests.cli.cert_directory import cert, contents
+from tests.harness.tiers import Unavailable
 from trioetcd.cli.cert import issuing
 from trioetcd.cli.cert.directory import CertificateDirectory, load
+from trioetcd.cli.proxy.grpc_proxy import _reject_common_name
+from trioetcd.config import ConfigError
 
 FILES = CertificateDirectory(Path("other certs"))
 
@@ -177,3 +182,30 @@ def test_a_key_in_a_certificate_file_is_moved_to_a_separate_file() -> None:
     file.write_bytes(certificate)
     (FILES.path / "app-key.pem").write_bytes(key)
     assert there("renew").count("Renewed") == 2
+
+
+def test_a_browser_bundle_is_replaced_along_with_the_ca() -> None:
+    there("browser app")
+    there("rotate-ca")
+    renewed = there("renew")
+    assert f"{FILES.path}/app.p12" in there("retire-ca")
+    (password,) = re.findall("Password: (.*)", follow(renewed))
+    bundle = pkcs12.load_pkcs12((FILES.path / "app.p12").read_bytes(), password.encode())
+    bundle.cert.certificate.verify_directly_issued_by(*load(FILES.ca_file))
+
+
+def test_a_renewal_by_root_leaves_the_certificate_readable_for_its_owner() -> None:
+    if os.geteuid():
+        raise Unavailable("only root can replace another user's file")
+    os.chown(file := FILES.path / "app.pem", 1234, 1234)
+    there("renew app")
+    assert (file.stat().st_uid, file.stat().st_gid) == (1234, 1234)
+
+
+def test_the_grpc_proxy_accepts_the_certificate_that_it_suggests() -> None:
+    with pytest.raises(ConfigError, match="without a common name") as refused:
+        _reject_common_name(FILES.path / "app.pem")
+    (line,) = re.findall("`trioetcd cert (.*)`", str(refused.value))
+    there(line)
+    _reject_common_name(FILES.path / "proxy.pem")
+    assert "Renewed" in there("renew proxy")

@@ -126,6 +126,7 @@ def test_the_tutorial_works_as_written(reader: Session, tmp_path: Path, promethe
     before = rows(follow_until_the_program_runs(reader, steps))
     reader.run(next(steps))
     reader.repeat(next(steps), {})
+    assert "1 key unchanged" in reader.run(next(steps))
     reader.run(next(steps))
     reader.repeat(next(steps), {"=> 1": 4})
     killed = reader.run(next(steps))

@@ -125,11 +125,12 @@ def create_member(hosts: Sequence[str], name: str | None, directory: Certificate
 def create_client(user: str, name: str | None, directory: CertificateDirectory, period: Period) -> None:
     """Create a client's certificate and key.
 
-    If members run with --client-cert-auth and authentication is enabled, the client has the permissions of USER.
+    If members run with --client-cert-auth and authentication is enabled, the client has the permissions of USER. An
+    empty USER, with --name, gives a certificate without a user, as `grpc-proxy --cert` needs.
     """
     if user == MEMBER_NAME:
         raise click.UsageError(f"{MEMBER_NAME} is reserved for members; choose another user name")
-    if not user.isprintable() or not 0 < len(user.encode()) <= _COMMON_NAME_BYTES_MAX:
+    if not user.isprintable() or len(user.encode()) > _COMMON_NAME_BYTES_MAX or not (user or name):
         raise click.UsageError(f"invalid user {user!r}; expected 1 to {_COMMON_NAME_BYTES_MAX} bytes of printable text")
     name = _file_name(directory, user if name is None else name)
     key = new_key()
@@ -204,6 +205,8 @@ def renew(names: Sequence[str], directory: CertificateDirectory, period: Period)
         new = authority.renew(old, period)
         replace(file, [new])
         _report(directory, "Renewed", file, new, period)
+        if (bundle := file.with_suffix(".p12")).exists():
+            click.echo(escape_line(f"{bundle} still holds the old certificate; {_how_to_bundle(directory, bundle)}."))
 
 
 @cert.command("rotate-ca")
@@ -233,6 +236,14 @@ def retire_ca(directory: CertificateDirectory) -> None:
     for retired in directory.retire_authorities():
         click.echo(escape_line(f"Removed {_common_name(retired.subject)} from {directory.ca_file}."))
     click.echo(escape_line(f"Install {directory.ca_file} on every member and client."))
+    for bundle in sorted(directory.path.glob("*.p12")):  # its content is encrypted with a password that is not stored
+        click.echo(
+            escape_line(f"If {bundle} predates the renewal, it is invalid; {_how_to_bundle(directory, bundle)}.")
+        )
+
+
+def _how_to_bundle(directory: CertificateDirectory, bundle: Path) -> str:
+    return f"run {directory.command(f'browser {bundle.stem}')}, and import the new file into your browser"
 
 
 def _now() -> datetime:

@@ -152,6 +152,8 @@ def _complete(
 
 
 def _name(common_name: str) -> x509.Name:
+    if not common_name:  # a subject must not be empty
+        return x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "trioetcd")])
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
 
 

@@ -186,7 +186,7 @@ def _reject_common_name(certificate: Path) -> None:
     if names := subject.get_attributes_for_oid(NameOID.COMMON_NAME):
         raise ConfigError(
             f"--cert {certificate} has the common name {names[0].value!r}: with auth enabled, all clients would be "
-            "that user. Use a certificate without a common name"
+            "that user. Use a certificate without a common name, such as that of `trioetcd cert client '' --name proxy`"
         )
 
 
