@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import shutil
 import signal
 import socket
 import subprocess
@@ -135,6 +136,35 @@ def test_a_member_that_cannot_start_does_not_delay_the_others(tmp_path: Path) ->
             assert "not ready" not in output
 
 
+@pytest.mark.slow
+def test_a_copied_or_moved_folder_uses_its_own_data(tmp_path: Path) -> None:
+    original, copy, moved = (tmp_path / name for name in ("original", "copy", "moved"))
+    with ExitStack() as reserved:
+        (member,) = configure(1, original, {}, reserved)
+        with started(original, 1), connect([member.client_url]) as client:
+            client.put("a", "b")
+        shutil.copytree(original, copy)
+        with started(copy, 1), connect([member.client_url]) as client:
+            assert client.delete("a").deleted == 1
+        original.rename(moved)
+        with started(moved, 1), connect([member.client_url], retry_seconds=5) as client:
+            assert client.get_value("a") == b"b"
+            beside = CliRunner().invoke(main, ["cluster", "1", "--folder", str(copy)])
+            assert (beside.exit_code, beside.stdout) == (1, "")  # the endpoints would be those of the other folder
+            assert "already serves" in beside.stderr
+    assert not original.exists()
+
+
+def test_a_data_directory_that_was_configured_elsewhere_stays_there(tmp_path: Path) -> None:
+    with ExitStack() as reserved:
+        (member,) = configure(1, tmp_path / "folder", {}, reserved)
+        edited = member.file.read_text().replace(f'{tmp_path}/folder/m1"', f'{tmp_path}/fast/m1"')
+        member.file.write_text(edited)
+        configure(1, tmp_path / "folder", {}, reserved)
+    assert "fast/m1" in edited
+    assert member.file.read_text() == edited
+
+
 def test_clusters_that_start_concurrently_choose_different_ports(tmp_path: Path) -> None:
     with ExitStack() as reserved, ExitStack() as reserved_by_other:
         members = configure(2, tmp_path / "one", {}, reserved) + configure(2, tmp_path / "other", {}, reserved_by_other)
@@ -148,6 +178,7 @@ def test_clusters_that_start_concurrently_choose_different_ports(tmp_path: Path)
         (["3"], "has a 1-member cluster"),
         (["1", "--max-wals=3"], "was not created with --max-wals=3"),
         (["1", "--name=a"], "--name differs between members"),
+        (["1", "--listen-client-http-urls=http://127.0.0.1:1"], "differs between members"),
     ],
 )
 def test_arguments_that_conflict_with_the_existing_cluster_config_are_rejected(

@@ -3,6 +3,9 @@
 FOLDER/m1.yaml      the configuration, also usable with `trioetcd serve --config-file`
 FOLDER/m1.log       the log
 FOLDER/m1/          the data directory
+
+The configuration has absolute paths, so that it works from any directory. They are corrected when a copied or moved
+folder is run.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ import click
 import trio
 
 from trioetcd.cli.ctl.pages import UNREADABLE, fetch_page
+from trioetcd.cli.output_file import output_file
 from trioetcd.cli.process.signals import STOP_SIGNALS
 from trioetcd.config import ConfigError
 from trioetcd.config.build import member_config
@@ -42,6 +46,7 @@ _OWN: Final = frozenset(
         *("name", "data-dir", "wal-dir", "config-file", "log-outputs"),
         *("listen-client-urls", "advertise-client-urls", "listen-peer-urls", "initial-advertise-peer-urls"),
         *("initial-cluster", "initial-cluster-state", "listen-metrics-urls", "force-new-cluster"),
+        "listen-client-http-urls",
     }
 )
 """Flags that differ between members."""
@@ -82,6 +87,8 @@ def configure(size: int, folder: Path, flags: Mapping[str, str], reserved: ExitS
                 f"the cluster in {folder} was not created with --{changed[0]}={requested.given()[changed[0]]}: "
                 f"edit {file} and the other members' files, or use another --folder"
             )
+    for file in found:
+        _relocate(file)
     if not found:
         member_config(requested)  # rejects invalid flags before anything is written
         folder.mkdir(parents=True, exist_ok=True)
@@ -106,8 +113,25 @@ def _write_files(files: Mapping[str, Path], folder: Path, flags: Mapping[str, st
             "log-outputs": str(folder / f"{name}.log"),
             **flags,
         }
-        lines = [f"{flag}: {json.dumps(text, ensure_ascii=False)}\n" for flag, text in settings.items()]
+        lines = [f"{flag}: {_quoted(text)}\n" for flag, text in settings.items()]
         file.write_text("".join(lines), encoding="utf-8")
+
+
+def _relocate(file: Path) -> None:
+    """Replace the paths that `_write_files` wrote for another folder. A path that the user has edited stays."""
+    stored, name = gather({"config-file": str(file)}, {}), file.stem
+    former, folder = Path(stored.text("data-dir")).parent, file.parent.absolute()
+    is_generated = stored.text("log-outputs") == str(former / f"{name}.log") or (former / file.name).exists()
+    if is_generated and former.is_absolute() and former.resolve() != folder.resolve():
+        text = file.read_text(encoding="utf-8")
+        for path in (name, f"{name}.log"):
+            text = text.replace(_quoted(str(former / path)), _quoted(str(folder / path)))
+        with output_file(file, keep_mode=True) as output:
+            output.write(text.encode())
+
+
+def _quoted(text: str) -> str:
+    return json.dumps(text, ensure_ascii=False)
 
 
 def _read_member(file: Path) -> _Member:
@@ -146,6 +170,8 @@ def _hold(port: int, held: ExitStack, reserved: ExitStack) -> int:
 
 async def _run(members: Sequence[_Member]) -> int:
     """Run the members until a signal arrives. Return 1 if they all exit before that."""
+    for member in members:
+        await _require_stopped(member)
     hangup = () if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else (signal.SIGHUP,)  # nohup ignores it
     processes: dict[str, trio.Process] = {}
     is_stopped = False
@@ -164,6 +190,13 @@ async def _run(members: Sequence[_Member]) -> int:
         finally:  # printing fails once the terminal is closed
             await _stop(processes, signals)
     return 0 if is_stopped else 1
+
+
+async def _require_stopped(member: _Member) -> None:
+    """Another folder's member on this port would be reported as ready, and would receive this cluster's requests."""
+    with suppress(*UNREADABLE):
+        await fetch_page(None, member.client_url, "/version", seconds=_PROBE_SECONDS)
+        raise ConfigError(f"a member already serves {member.client_url}, which {member.file} uses; stop it first")
 
 
 async def _stop(processes: Mapping[str, trio.Process], signals: AsyncIterator[int]) -> None:
