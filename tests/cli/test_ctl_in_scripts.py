@@ -26,6 +26,7 @@ pytestmark = pytest.mark.process
 PROGRAM = [sys.executable, "-m", "trioetcd"]
 SECONDS_MAX = 60
 RESTORE_INPUT = "trioetcd utl snapshot restore /dev/stdin --data-dir restored"
+OWN_LEASE = "trioetcd lease timetolive ${ETCD_LOCK_KEY#z/}"
 BACK_UP = (
     "timeout 100 trioetcd backup run b & until trioetcd backup restore b s >&2; do kill -0 $!; sleep 1; done; "
     "kill $!; wait"
@@ -65,6 +66,16 @@ def server() -> Iterator[MemoryServer]:
         ("trioetcd lock l sh -c 'kill -KILL $$'", 137, ""),
         ("echo nonsense | trioetcd watch --interactive", 3, ""),
         ("trioetcd put k v > /dev/full", 6, ""),
+        ("trioetcd put p1 v; trioetcd del p --prefix --prefix=false", 0, "OK\n0\n"),
+        ("trioetcd put h v; ETCDCTL_HEX=true trioetcd get h --hex=false", 0, "OK\nh\nv\n"),
+        ("trioetcd put m v --dial-timeout=0; trioetcd get m --max-mod-rev=-1 --max-create-rev=-1", 0, "OK\nm\nv\n"),
+        (f"trioetcd lock --ttl=0 z sh -c '{OWN_LEASE}' | grep -o 'TTL(60s)'", 0, "TTL(60s)\n"),
+        ("trioetcd -wfields get missing | tail -1", 0, '"Count" : 0\n'),
+        ("""printf '{"key": "l", "value": "\\xe9"}' | LC_ALL=C trioetcd import""", 3, ""),
+        ("printf '\\nput t a\u3000b\\n\\n\\n' | trioetcd txn >&2; trioetcd get t", 0, "t\na\u3000b\n"),
+        ("echo first > f; trioetcd export --prefix=none /dev/stdout >> f; cat f", 0, "first\n"),
+        (f"trioetcd snapshot save s >&2; trioetcd utl export s /dev/stdout > t; {RESTORE_INPUT} < t", 0, ""),
+        ("timeout 30 trioetcd snapshot save s --every 0", 128, ""),
     ],
 )
 def test_client_commands(server: MemoryServer, tmp_path: Path, script: str, status: int, output: str) -> None:
@@ -187,3 +198,62 @@ def test_q_quits_top_and_restores_the_terminal(server: MemoryServer) -> None:
             top.kill()
             os.close(screen)
             os.close(terminal)
+
+
+def test_a_value_can_follow_the_password_on_standard_input(tmp_path: Path) -> None:
+    with MemoryServer(auth=True) as server, server.connect() as client:
+        user, password = server.credentials
+        (tmp_path / "input").write_text(f"{password}\n{'v' * 20_000}")
+        done = bash(f"trioetcd put k --user {user} < input", tmp_path, ETCDCTL_ENDPOINTS=server.endpoints[0])
+        assert done.stdout == "OK\n", done.stderr
+        assert client.get_value("k") == b"v" * 20_000
+
+
+def test_ctrl_c_ends_an_interactive_watch_that_waits_for_input(server: MemoryServer) -> None:
+    line = ["env", "--default-signal=INT", *PROGRAM, "watch", "-i", f"--endpoints={server.endpoints[0]}"]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with server.connect() as client, subprocess.Popen(line, text=True, **pipes) as process:
+        print(f"watch w --rev {client.put('w', 'v').header.revision}", file=process.stdin, flush=True)
+        assert process.stdout.readline() == "PUT\n"
+        process.send_signal(signal.SIGINT)
+        assert (process.wait(20), process.stderr.read()) == (5, "")
+
+
+@pytest.mark.parametrize("command", ["snapshot save", "export"])
+def test_sigterm_leaves_no_partial_file_behind(tmp_path: Path, command: str) -> None:
+    waits = (
+        "import sys, trio; from trioetcd.cli import main; from trioetcd.cli.ctl import export_import, snapshot; "
+        "export_import._export = snapshot._receive = lambda *_: trio.sleep_forever(); main(sys.argv[1:])"
+    )
+    with MemoryServer() as server:
+        line = [sys.executable, "-c", waits, *command.split(), tmp_path / "file", f"--endpoints={server.endpoints[0]}"]
+        with subprocess.Popen(line) as process:
+            try:
+                wait_for(lambda: [*tmp_path.iterdir()] or None, "the partial file", seconds_max=SECONDS_MAX)
+            finally:
+                process.terminate()
+    assert (process.returncode, [*tmp_path.iterdir()]) == (-signal.SIGTERM, [])
+
+
+def test_snapshots_dated_in_the_future_do_not_displace_new_ones(server: MemoryServer, tmp_path: Path) -> None:
+    past, future = ([tmp_path / f"a-{year}010{day}T000000Z.snap" for day in (1, 2)] for year in (2001, 2999))
+    for file in (*past, *future):
+        file.touch()
+    line = [*PROGRAM, "snapshot", "save", tmp_path / "a.snap", "--every=1h", "--keep=2"]
+    with subprocess.Popen([*line, f"--endpoints={server.endpoints[0]}"], stdout=subprocess.PIPE, text=True) as process:
+        try:
+            saved = Path(process.stdout.readline().split()[-1])
+            wait_for(lambda: not past[0].exists() or None, "the cleanup", seconds_max=SECONDS_MAX)
+        finally:
+            process.send_signal(signal.SIGTERM)
+    assert sorted(tmp_path.iterdir()) == [past[1], saved, *future]
+
+
+@pytest.mark.parametrize("flags", ["--cert=only", "--user=root"])
+def test_join_reports_wrong_connection_flags_without_a_traceback(tmp_path: Path, flags: str) -> None:
+    done = bash(f"trioetcd join http://127.0.0.1:1 {flags}", tmp_path)
+    assert (done.returncode, done.stderr.count("\n")) == (1, 1), done.stderr
+
+
+def test_a_server_flag_may_have_the_name_of_a_command_as_its_value() -> None:
+    assert "'x' is not a 64-bit integer" in CliRunner().invoke(main, ["--name", "standby", "--max-wals", "x"]).stderr

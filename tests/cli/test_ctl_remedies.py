@@ -136,9 +136,11 @@ def test_make_mirror_takes_either_prefix_flag(monkeypatch: pytest.MonkeyPatch, f
 def test_a_used_prefix_is_deleted_only_in_the_checked_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(datascale._SCALES, "s", datascale._SCALES["s"]._replace(keys=1, clients=1))
     succeeds("put 'a prefix/k' v")
-    with MemoryServer() as checked:
-        check = f"check datascale --prefix='a prefix/' --endpoints={checked.endpoints[0]}"
-        succeeds(f"put 'a prefix/k' v --endpoints={checked.endpoints[0]}")
+    with MemoryServer(tls="mutual") as checked:
+        tls = checked.tls
+        connection = f"--endpoints={checked.endpoints[0]} --cacert={tls.ca} --cert={tls.cert} --key={tls.key}"
+        check = f"check datascale --prefix='a prefix/' {connection}"
+        succeeds(f"put 'a prefix/k' v {connection}")
         (line,) = re.findall("has keys. Delete with .trioetcd (.*). first", run(check).stderr)
         assert succeeds(line) == "1\n"
         assert "Start data scale check" in run(check).stdout

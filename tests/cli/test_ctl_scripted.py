@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -17,7 +18,7 @@ from trioetcd import client as etcd
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.cli import main
-from trioetcd.cli.ctl import keys
+from trioetcd.cli.ctl import command, keys
 from trioetcd.testing.server import MemoryServer
 
 
@@ -103,3 +104,8 @@ def test_waiting_for_stdin_does_not_count_towards_the_command_timeout(server: Me
 
     found = run("put", "k", "--command-timeout=1s", f"--endpoints={server.endpoints[0]}", input=Slow(b"value"))
     assert (found.exit_code, found.stdout) == (0, "OK\n"), found.output
+
+
+async def test_a_timeout_at_a_learner_names_that_cause(server: MemoryServer) -> None:
+    learner = SimpleNamespace(status=AsyncMock(return_value=m.StatusResponse(leader=1, isLearner=True)))
+    assert "is a learner" in await command._cause(learner, SimpleNamespace(endpoints=server.endpoints, tls=None))

@@ -1,15 +1,20 @@
-"""`export` and `import` need a few round trips for many leases, not one per lease."""
+"""`export` and `import` with many leases, short leases and a server's limits."""
 
 from __future__ import annotations
 
 import json
 
+import pytest
 import trio
+from click.testing import CliRunner, Result
 from trio.testing import MockClock
 
 from tests.node.distance import distant_cluster
+from trioetcd.cli import main
 from trioetcd.cli.ctl import export_import
-from trioetcd.cli.ctl.json_lines import read_line
+from trioetcd.cli.ctl.json_lines import KeyLine, LeaseLine, LineError, read_line
+from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.testing.server import MemoryServer
 
 LEASES = 250
 
@@ -29,3 +34,34 @@ async def test_importing_or_exporting_many_leases_takes_few_round_trips(autojump
         with trio.fail_after(3):
             await export_import._export(cluster.client, b"", exported.append, count)
     assert [json.loads(line) for line in exported] == lines
+
+
+def run_import(server: MemoryServer, *lines: dict[str, object]) -> Result:
+    text = "".join(f"{json.dumps(line)}\n" for line in lines)
+    return CliRunner().invoke(main, ["import", f"--endpoints={server.endpoints[0]}"], input=text)
+
+
+def test_import_works_with_a_server_that_limits_transactions():
+    with MemoryServer(max_txn_ops=10) as server:
+        assert run_import(server, *({"key": str(one), "value": ""} for one in range(25))).output == "imported 25 keys\n"
+
+
+@pytest.mark.parametrize("fields", [{"key": ""}, {"lease": f"{2**64 + 5:x}"}, {"lease": f"{-(2**63) - 1:x}"}])
+def test_a_line_that_no_server_accepts_is_invalid(fields):
+    with pytest.raises(LineError):
+        read_line(json.dumps({"key": "k", "value": ""} | fields))
+
+
+async def test_a_lease_that_expires_during_a_long_import_is_granted_again(autojump_clock: MockClock):
+    class Slow:
+        def __getattr__(self, name):
+            return getattr(cluster.client, name)
+
+        async def txn(self, **operations):
+            await cluster.client.txn(**operations)
+            await trio.sleep(10)
+
+    lines = [LeaseLine(7, 5), *(KeyLine(b"%d" % one, b"", 0) for one in range(150)), KeyLine(b"last", b"", 7)]
+    async with MemoryCluster(1) as cluster:
+        await export_import._import(Slow(), lines, export_import._Count("imported"))
+        assert (await cluster.client.get("149")).count == 1

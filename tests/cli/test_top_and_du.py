@@ -8,13 +8,17 @@ import pty
 import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from click.testing import CliRunner
 
-from tests.harness.servers import REPOSITORY, cluster_of, running
+from tests.harness.servers import REPOSITORY, cluster_of, lone_member, running
 from tests.process.client import put
+from trioetcd.api.errors import Code
 from trioetcd.cli import main
+from trioetcd.client import Client, Unavailable
 from trioetcd.testing.server import MemoryServer
 
 
@@ -49,6 +53,29 @@ def test_top_fits_80_columns(survivor: str) -> None:
     assert {"MEMBER", "ROLE", "LAG", "PUT/s", "CPU", "DATABASE"} <= set(lines[0].split())
 
 
+@pytest.mark.process
+def test_a_member_with_a_separate_http_port_is_not_shown_as_down(tmp_path: Path) -> None:
+    member = lone_member("trioetcd", tmp_path)
+    member.separate_http_port()
+    endpoints = f"--endpoints={member.client_url}"
+    with running(member):
+        (row,) = json.loads(CliRunner().invoke(main, ["top", endpoints, "--interval=10ms", "-w=json"]).stdout)
+        assert row["role"] == "leader"
+        assert "--listen-client-http-urls" in row["errors"][0]
+        for line in ("endpoint health --http", "check datascale"):
+            assert "--listen-client-http-urls" in CliRunner().invoke(main, [*line.split(), endpoints]).output
+
+
+def test_a_member_that_refuses_its_status_is_not_shown_as_down(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A learner does that if the client needs to log in."""
+    monkeypatch.setattr(Client, "status", AsyncMock(side_effect=Unavailable(Code.UNAVAILABLE, "refused")))
+    with MemoryServer() as server:
+        line = ["top", f"--endpoints={server.endpoints[0]}", "--interval=10ms", "-w=json"]
+        (row,) = json.loads(CliRunner().invoke(main, line).stdout)
+    assert (row["role"], row["errors"]) == ("unknown", ["refused"])
+    assert "puts_per_second" in row
+
+
 def test_du_prints_json() -> None:
     with MemoryServer() as server:
         with server.connect() as client:
@@ -71,6 +98,6 @@ def test_du_reports_the_history_that_it_does_not_list() -> None:
             revision = client.put("churn/1", bytes(100_000)).header.revision
         note = CliRunner().invoke(main, du).stderr
         assert "about 1,000,430 bytes more" in note
-        assert f"`trioetcd compaction {revision}`" in note
+        assert f"`trioetcd compaction {revision} {du[1]}`" in note  # not that of the default endpoint
         assert CliRunner().invoke(main, ["compaction", "--physical", str(revision), du[1]]).exit_code == 0
         assert CliRunner().invoke(main, du).stderr == ""

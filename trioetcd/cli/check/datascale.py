@@ -73,8 +73,9 @@ async def _memory_bytes(call: Invocation, when: str) -> float:
     try:
         metrics = await read_metrics(call.settings, call.settings.endpoints[0])
         return metrics.values["process_resident_memory_bytes"]
-    except (*UNREADABLE, KeyError):
+    except (*UNREADABLE, KeyError) as error:
         click.echo(f"FAIL: Could not read process_resident_memory_bytes {when} the put operations.")
+        click.echo(escape_line(f"Error: {error!s}" if str(error) else "Error: timed out"), err=True)
         sys.exit(Exit.ERROR)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from typing import Final
 
 import trio
@@ -24,8 +23,7 @@ LOAD: Final = OneOf("unknown load option {}", tuple(LOAD_NAMES))
 async def refuse_used_prefix(call: Invocation, prefix: str) -> None:
     """Reject a prefix that already has keys, because cleanup would delete them."""
     if (await call.client.get(prefix, prefix=True, limit=1)).kvs:
-        # Without --endpoints, the command could delete the keys of another cluster.
-        command = shlex.join(["trioetcd", "del", "--prefix", prefix, "--endpoints", ",".join(call.settings.endpoints)])
+        command = call.settings.command_line("del", "--prefix", prefix)
         message = f"prefix {prefix!r} has keys. Delete with `{command}` first"
         raise Refusal(message, Exit.INVALID_INPUT)
 

@@ -80,25 +80,31 @@ class CtlCommand(click.Command):
         if ctx.resilient_parsing:  # shell completion
             return super().parse_args(ctx, args)
         try:
-            more = super().parse_args(ctx, self._with_plain_flags(ctx, args))
+            plain, switches = self._with_plain_flags(ctx, args)
+            more = super().parse_args(ctx, plain)
         except Refusal as refusal:
             raise Unreadable(str(refusal), refusal.code) from refusal
         except Unreadable:
             raise
         except click.UsageError as error:
             raise self._refusal_of(error, ctx) from error
+        ctx.params |= {name: False for name, is_on in switches.items() if not is_on and name in ctx.params}
         if more:
             click.echo(f"Warning: ignored: {' '.join(more)}", err=True)
         return []
 
-    def _with_plain_flags(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Rewrite Go-style flags in the form that click parses."""
+    def _with_plain_flags(self, ctx: click.Context, args: list[str]) -> tuple[list[str], dict[str, bool]]:
+        """Rewrite Go-style flags in the form that click parses. Also return the last value of each switch.
+
+        Click has no syntax that turns a switch off after an earlier word or an environment variable has turned it on.
+        """
         plain: list[str] = []
+        switches: dict[str, bool] = {}
         arguments = end = 0
         for start, end, flag, option, value in scan(self.get_params(ctx), args):
             if not flag:
                 if arguments == self._before_command:
-                    return [*plain, "--", *args[start:]]
+                    return [*plain, "--", *args[start:]], switches
                 arguments += 1
             if option is None:
                 plain += args[start:end]
@@ -109,9 +115,10 @@ class CtlCommand(click.Command):
                 raise Unreadable(message, Exit.ERROR, ctx)
             elif not option.is_flag:
                 plain.append(f"{flag}={boolean}")
-            elif boolean:
-                plain.append(flag)
-        return plain + args[end:]
+            else:
+                switches[str(option.name)] = boolean
+                plain += [flag] if boolean else []
+        return plain + args[end:], switches
 
     def _refusal_of(self, error: click.UsageError, ctx: click.Context) -> Unreadable:
         match error:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from dataclasses import replace
 
 import click
@@ -15,6 +14,7 @@ from trioetcd.cli.ctl.exits import Refusal, bad_arguments
 from trioetcd.cli.ctl.keys import key_range
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import CtlGroup, prompt_password
+from trioetcd.cli.ctl.stdin import read_line
 from trioetcd.client import EtcdError
 
 _NO_ROOT_ROLE = "etcdserver: root user does not have root role"
@@ -65,7 +65,7 @@ def user() -> None:
 def _prompt_password(call: Invocation, name: str, *, interactive: bool) -> str:
     with call.outside_timeout():
         if not interactive:
-            return sys.stdin.readline().strip()
+            return read_line().strip()
         first = prompt_password(f"Password of {name}")
         if first != prompt_password(f"Type password of {name} again for confirmation"):
             raise bad_arguments("given passwords are different")

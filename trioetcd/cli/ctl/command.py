@@ -195,7 +195,7 @@ async def _timeout_reason(client: Client, settings: Settings, seconds: float) ->
 
 
 async def _cause(client: Client, settings: Settings) -> str:
-    """Return the likely cause of a timeout: a failed connection, or a cluster without a leader."""
+    """Return the likely cause of a timeout: a failed connection, a learner, or a cluster without a leader."""
     with trio.move_on_after(_CAUSE_SECONDS):
         try:
             # The deadline may have interrupted a retry, so one attempt without retries recovers the connection error.
@@ -208,6 +208,8 @@ async def _cause(client: Client, settings: Settings) -> str:
             status = await client.status()
         except EtcdError:
             return ""
+        if status.isLearner:
+            return ": the endpoint is a learner, which serves only status and serializable reads; use a voter"
         if not status.leader:
             return ": the cluster has no leader; a majority of its members must be running and connected"
     return ""

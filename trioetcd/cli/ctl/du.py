@@ -56,9 +56,10 @@ async def _note_history(call: Invocation, live_bytes: int) -> None:
         return
     history_bytes = status.dbSizeInUse - live_bytes
     if status.header is not None and history_bytes > max(_HISTORY_BYTES_MIN, live_bytes // 10):
+        command = call.settings.command_line("compaction", str(status.header.revision))
         click.echo(
             f"The quota counts about {history_bytes:,} bytes more, mostly old versions and deleted keys. "
-            f"`trioetcd compaction {status.header.revision}` frees that history and deletes no current key.",
+            f"`{command}` frees that history and deletes no current key.",
             err=True,
         )
 

@@ -15,13 +15,14 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.cli.ctl.arguments import command
+from trioetcd.cli.ctl.batches import write_in_parts
 from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.json_lines import KeyLine, LeaseLine, LineError, key_line, lease_line, read_line
 from trioetcd.cli.ctl.progress import Progress
 from trioetcd.cli.input_file import InputFile
 from trioetcd.cli.output_file import output_file
-from trioetcd.client import Client, EtcdError, put_op
+from trioetcd.client import Client, EtcdError, LeaseNotFound, put_op
 
 _OPS_MAX: Final = 100
 _BATCH_BYTES_MAX: Final = 500_000
@@ -112,14 +113,13 @@ async def import_(call: Invocation, file: Path) -> None:
 
     FILE is validated before anything is written. Existing keys are overwritten, so an import can be repeated.
     """
-    is_stdin = str(file) == "-"
-    if not is_stdin:
+    if str(file) != "-":
         with file.open(encoding="utf-8-sig") as text:
             for _ in _numbered(text):
                 pass
     count = _Count("imported")
     try:
-        with nullcontext(sys.stdin) if is_stdin else file.open(encoding="utf-8-sig") as source:
+        with click.open_file(file, encoding="utf-8-sig") as source:
             await _import(call.client, _numbered(source), count)
     finally:
         count.end()
@@ -127,19 +127,32 @@ async def import_(call: Invocation, file: Path) -> None:
 
 async def _import(client: Client, lines: Iterable[LeaseLine | KeyLine], count: _Count) -> None:
     leases: dict[int, LeaseLine] = {}
-    batch: dict[bytes, m.RequestOp] = {}
+    new_leases: list[LeaseLine] = []
+    batch: dict[bytes, KeyLine] = {}
     size = 0
+
+    async def flush() -> None:
+        await _grant_all(client, new_leases)
+        try:
+            await _put_all(client, batch.values())
+        except LeaseNotFound:  # a short lease has expired since an earlier batch
+            await _grant_all(client, {leases[one.lease] for one in batch.values() if one.lease in leases})
+            await _put_all(client, batch.values())
+        count.add(len(batch))
+        new_leases.clear()
+        batch.clear()
+
     for line in lines:
-        is_full = max(len(leases), len(batch)) == _OPS_MAX
+        is_full = max(len(new_leases), len(batch)) == _OPS_MAX
         if is_full or (isinstance(line, KeyLine) and (line.key in batch or size + len(line.value) > _BATCH_BYTES_MAX)):
-            await _write(client, leases, batch, count)
+            await flush()
             size = 0
         if isinstance(line, LeaseLine):
-            leases.setdefault(line.id, line)
+            new_leases.append(leases.setdefault(line.id, line))
         else:
-            batch[line.key] = put_op(line.key, line.value, lease=line.lease)
+            batch[line.key] = line
             size += len(line.key) + len(line.value)
-    await _write(client, leases, batch, count)
+    await flush()
 
 
 def _numbered(text: IO[str]) -> Iterator[LeaseLine | KeyLine]:
@@ -163,13 +176,12 @@ async def _grant(client: Client, line: LeaseLine) -> None:
             raise
 
 
-async def _write(client: Client, leases: dict[int, LeaseLine], batch: dict[bytes, m.RequestOp], count: _Count) -> None:
-    """Grant the leases concurrently, then write the keys. Both collections are emptied."""
+async def _grant_all(client: Client, leases: Iterable[LeaseLine]) -> None:
     async with trio.open_nursery() as nursery:
-        for lease in leases.values():
+        for lease in leases:
             nursery.start_soon(_grant, client, lease)
-    leases.clear()
-    if batch:
-        await client.txn(success=list(batch.values()))
-        count.add(len(batch))
-        batch.clear()
+
+
+async def _put_all(client: Client, lines: Iterable[KeyLine]) -> None:
+    if puts := [put_op(line.key, line.value, lease=line.lease) for line in lines]:
+        await write_in_parts(lambda ops: client.txn(success=ops), puts)

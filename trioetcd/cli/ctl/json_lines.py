@@ -71,7 +71,9 @@ def read_line(text: str) -> LeaseLine | KeyLine:
         raise LineError(f"unknown field {unknown[0]!r}")
     lease = _lease_id(fields.get("lease", "0"))
     if not is_lease:
-        return KeyLine(_bytes_of(fields, "key"), _bytes_of(fields, "value"), lease)
+        if not (key := _bytes_of(fields, "key")):
+            raise LineError("the key is empty")
+        return KeyLine(key, _bytes_of(fields, "value"), lease)
     if not lease:
         raise LineError("a lease needs a nonzero ID")
     return LeaseLine(lease, _ttl(fields["ttl"]))
@@ -91,6 +93,8 @@ def _lease_id(text: Any) -> int:
         number = int(text, 16)
     except (TypeError, ValueError) as error:
         raise LineError(f"lease {text!r} is not a hexadecimal number") from error
+    if not -(2**63) <= number < 2**64:
+        raise LineError(f"lease {text!r} does not fit in 64 bits")
     return number - 2**64 if number >= 2**63 else number
 
 

@@ -67,10 +67,10 @@ def range_request(key: str, range_end: str | None, options: dict[str, Any]) -> m
         serializable=options["consistency"] == "s",
         keys_only=options["keys_only"],
         count_only=options["count_only"],
-        min_create_revision=options["min_create_rev"],
-        max_create_revision=options["max_create_rev"],
-        min_mod_revision=options["min_mod_rev"],
-        max_mod_revision=options["max_mod_rev"],
+        min_create_revision=max(options["min_create_rev"], 0),
+        max_create_revision=max(options["max_create_rev"], 0),
+        min_mod_revision=max(options["min_mod_rev"], 0),
+        max_mod_revision=max(options["max_mod_rev"], 0),
     )
 
 

@@ -17,7 +17,8 @@ from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.client import LeaseLost
 from trioetcd.client.blocks import background
 
-_ELECTION_TTL_SECONDS = 60
+_SESSION_TTL_SECONDS = 60
+"""The default of etcd's Go client, which etcdctl uses for elections and for a --ttl that is not positive."""
 
 
 async def _until_signal(hold: Callable[[], Awaitable[None]]) -> None:
@@ -50,7 +51,7 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int) 
 
     async def hold() -> None:
         nonlocal exit_code
-        async with call.client.lock(os.fsencode(name), ttl=ttl) as held:
+        async with call.client.lock(os.fsencode(name), ttl=ttl if ttl > 0 else _SESSION_TTL_SECONDS) as held:
             if command:
                 key = os.fsdecode(held.key)
                 environment = os.environ | {"ETCD_LOCK_KEY": key, "ETCD_LOCK_REV": str(held.revision)}
@@ -95,7 +96,7 @@ async def elect(call: Invocation, name: str, proposal: str | None, *, listen: bo
     elected = trio.Event()
 
     async def lead() -> None:
-        async with election.campaign(os.fsencode(proposal or ""), ttl=_ELECTION_TTL_SECONDS) as leadership:
+        async with election.campaign(os.fsencode(proposal or ""), ttl=_SESSION_TTL_SECONDS) as leadership:
             elected.set()
             call.display.show(await call.client.get(leadership.key))
             await trio.sleep_forever()

@@ -15,6 +15,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.cli.ctl.arguments import command
+from trioetcd.cli.ctl.batches import write_in_parts
 from trioetcd.cli.ctl.command import Invocation, open_client, unbounded
 from trioetcd.cli.ctl.exits import Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_text
@@ -24,7 +25,6 @@ from trioetcd.client import (
     Compacted,
     DeadlineExceeded,
     EtcdError,
-    InvalidArgument,
     NoSpace,
     PermissionDenied,
     Unavailable,
@@ -100,17 +100,7 @@ class Target:
     async def write(self, ops: Sequence[m.RequestOp]) -> None:
         """Apply the operations in order, batched into transactions. Raises EtcdError on a permanent error."""
         for start in range(0, len(ops), self.ops_max):
-            await self._write_together(ops[start : start + self.ops_max])
-
-    async def _write_together(self, ops: Sequence[m.RequestOp]) -> None:
-        try:
-            await self._write_with_retries(ops)
-        except InvalidArgument:  # the destination may have a lower size or operation limit
-            if len(ops) == 1:
-                raise
-            middle = len(ops) // 2
-            await self._write_together(ops[:middle])
-            await self._write_together(ops[middle:])
+            await write_in_parts(self._write_with_retries, ops[start : start + self.ops_max])
 
     async def _write_with_retries(self, ops: Sequence[m.RequestOp]) -> None:
         """Retry a transaction until it is acknowledged. Its operations are idempotent."""

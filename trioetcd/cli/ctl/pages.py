@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+from http import HTTPStatus
 from typing import Final
 
 import trio
@@ -20,6 +21,9 @@ async def fetch_page(tls: Tls | ssl.SSLContext | None, endpoint: str, path: str,
     with trio.fail_after(seconds):
         connection = ClientConnection(await network(tls, has_grpc=False)(place), host=place.authority)
         try:
-            return await connection.request("GET", path)
+            response = await connection.request("GET", path)
         finally:
             await connection.aclose()
+    if response.status == HTTPStatus.NOT_FOUND:
+        raise OSError(f"{path} returned HTTP 404; a member with --listen-client-http-urls serves it only there")
+    return response

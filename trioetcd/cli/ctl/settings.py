@@ -5,11 +5,13 @@ A flag overrides its `ETCDCTL_*` variable, whereas etcdctl rejects setting both.
 
 from __future__ import annotations
 
+import shlex
 import ssl
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from difflib import get_close_matches
+from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
@@ -18,6 +20,7 @@ from click.core import ParameterSource
 from trioetcd.cli.client_tls import client_tls
 from trioetcd.cli.ctl.arguments import CtlCommand, OneOf, Unreadable
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
+from trioetcd.cli.ctl.stdin import read_line
 from trioetcd.cli.leading import LeadingOption, take_leading
 from trioetcd.go_values import duration_seconds
 
@@ -62,6 +65,8 @@ class Settings:
     srv: tuple[str, str] | None = None
     """The domain and service name suffix for SRV discovery."""
     takes_insecure_srv: bool = True
+    login_flags: tuple[str, ...] = ()
+    """The TLS and user flags on the command line, without any password."""
 
     COMMAND_SECONDS = 5.0
 
@@ -69,6 +74,10 @@ class Settings:
     def short_command_seconds(self) -> float:
         """The value of --command-timeout, or its default."""
         return self.command_seconds or self.COMMAND_SECONDS
+
+    def command_line(self, *words: str) -> str:
+        """Format a command for a message. Without these connection flags, it could act on another cluster."""
+        return shlex.join(["trioetcd", *words, f"--endpoints={','.join(self.endpoints)}", *self.login_flags])
 
 
 def _option(*names: str, **settings: Any) -> LeadingOption:
@@ -89,7 +98,7 @@ OPTIONS: Final = (
     ),
     _option("--hex", is_flag=True, help="Print bytes as \\xNN and IDs in hexadecimal."),
     _option("--command-timeout", default="5s", type=Duration(), help="Timeout for short-running commands."),
-    _option("--dial-timeout", default="2s", type=Duration(), help="Connection timeout."),
+    _option("--dial-timeout", default="2s", type=Duration(), help="Connection timeout; 0 means none."),
     _option("--user", default="", help="NAME[:PASSWORD]. Prompts if no password is given."),
     _option("--password", default="", help="Password for --user."),
     _option("--auth-jwt-token", default="", help="Auth token to use instead of --user."),
@@ -140,14 +149,22 @@ def take_settings(arguments: dict[str, Any]) -> Settings:
     context = click.get_current_context()
     defaults = {name for name in given if context.get_parameter_source(_PREFIX + name) is ParameterSource.DEFAULT}
     endpoints, in_urls = _endpoints(given["endpoints"])
+    credentials = credentials_of(given["user"], given["password"]) or in_urls
+    typed = {
+        name: given[name]
+        for name in ("cacert", "cert", "key", "insecure_skip_tls_verify", "insecure_transport")
+        if context.get_parameter_source(_PREFIX + name) is ParameterSource.COMMANDLINE
+    }
+    if credentials is not None and context.get_parameter_source(f"{_PREFIX}user") is not ParameterSource.ENVIRONMENT:
+        typed["user"] = credentials[0]
     return Settings(
         endpoints=endpoints,
         command_seconds=None if "command_timeout" in defaults else given["command_timeout"],
-        dial_seconds=given["dial_timeout"],
+        dial_seconds=given["dial_timeout"] or inf,
         write_out=given["write_out"],
         is_write_out_default="write_out" in defaults,
         is_hex=given["hex"],
-        credentials=credentials_of(given["user"], given["password"]) or in_urls,
+        credentials=credentials,
         tls=tls_of(
             given["cacert"],
             given["cert"],
@@ -158,6 +175,7 @@ def take_settings(arguments: dict[str, Any]) -> Settings:
         token=given["auth_jwt_token"],
         srv=(given["discovery_srv"], given["discovery_srv_name"]) if given["discovery_srv"] else None,
         takes_insecure_srv=given["insecure_discovery"],
+        login_flags=tuple(f"--{name.replace('_', '-')}={value}" for name, value in typed.items()),
     )
 
 
@@ -176,7 +194,7 @@ def prompt_password(prompt: str) -> str:
     if sys.stdin.isatty():
         typed: str = click.prompt(prompt, hide_input=True, err=True)
         return typed
-    line = sys.stdin.readline()
+    line = read_line()
     if not line:
         raise bad_arguments(f"{prompt}: reached the end of standard input without reading a password")
     return line.rstrip("\r\n")

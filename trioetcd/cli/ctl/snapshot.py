@@ -48,6 +48,8 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
     """
     if every is None and keep is not None:
         raise bad_arguments("--keep requires --every")
+    if every == 0:
+        raise bad_arguments("--every must be longer than 0s")
     folder, name = posixpath.split(file) if is_url(file) else (str(Path(file).parent), Path(file).name)
     if is_url(file) and not (name and is_url(folder)):
         raise bad_arguments("the URL must name an object, as in s3://BUCKET/backup.snap")
@@ -62,27 +64,33 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
         return
     call.lift_timeout()
     stem, suffix, seconds = Path(name).stem, Path(name).suffix, call.settings.command_seconds or inf
+    pattern = re.compile(re.escape(stem) + r"-\d{8}T\d{6}Z" + re.escape(suffix))
     while True:
         started = trio.current_time()
-        stamp = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
+        newest = f"{stem}-{datetime.now(UTC):%Y%m%dT%H%M%SZ}{suffix}"
         try:
             with trio.move_on_after(seconds) as timeout, _refusing(file):
                 await call.client.member_list(linearizable=True)
-                await _save(call, store, f"{stem}-{stamp}{suffix}", encrypt)
+                await _save(call, store, newest, encrypt)
             if timeout.cancelled_caught:
                 click.echo(f"Error: no response within {seconds:g}s (--command-timeout)", err=True)
             elif keep:
                 with _refusing(file):
-                    await trio.to_thread.run_sync(_remove_old, store, stem, suffix, keep, abandon_on_cancel=True)
+                    await trio.to_thread.run_sync(_remove_old, store, pattern, newest, keep, abandon_on_cancel=True)
         except Refusal as error:
             click.echo(f"Error: {escape_text(str(error))}", err=True)
         await trio.sleep_until(started + every)
 
 
-def _remove_old(store: Store, stem: str, suffix: str, keep: int) -> None:
-    """Delete all but the newest `keep` snapshots that `--every` created."""
-    pattern = re.compile(re.escape(stem) + r"-\d{8}T\d{6}Z" + re.escape(suffix))
-    for name in sorted(filter(pattern.fullmatch, store.list()))[:-keep]:
+def _remove_old(store: Store, pattern: re.Pattern[str], newest: str, keep: int) -> None:
+    """Keep `newest` and the snapshots before it, `keep` in all.
+
+    A later date means that a clock was or is wrong. The age of such a snapshot is unknown, so it is left alone.
+    """
+    names = sorted(filter(pattern.fullmatch, store.list()))
+    if later := [name for name in names if name > newest]:
+        click.echo(f"Warning: --keep ignores snapshots dated in the future: {', '.join(later)}", err=True)
+    for name in [name for name in names if name <= newest][:-keep]:
         store.delete(name)
 
 

@@ -15,7 +15,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.ctl.command import Invocation, unbounded
+from trioetcd.cli.ctl.command import Invocation, open_client, unbounded
 from trioetcd.cli.ctl.keyboard import until_key
 from trioetcd.cli.ctl.member_metrics import Reading, rates, read_metrics
 from trioetcd.cli.ctl.output.tables import human_bytes
@@ -25,7 +25,7 @@ from trioetcd.cli.ctl.settings import Duration
 from trioetcd.client import EtcdError
 
 _Row = dict[str, Any]
-"""One member's values, as `-w json` prints them. A member that is down has only an ID, name, role and errors."""
+"""One member's values, as `-w json` prints them. Values that the member did not report are omitted."""
 
 _COLUMNS: Final[dict[str, tuple[str, Callable[[Any], str]]]] = {
     "MEMBER": ("name", escape_line),
@@ -61,6 +61,10 @@ class _Sample(NamedTuple):
     status: m.StatusResponse | None = None
     metrics: Reading | None = None
     error: str = ""
+
+    @property
+    def is_up(self) -> bool:
+        return self.status is not None or self.metrics is not None
 
 
 @command("top")
@@ -106,14 +110,9 @@ async def _sample(call: Invocation, members: Sequence[m.Member]) -> dict[int, _S
 
     async def poll(member: m.Member) -> None:
         for endpoint in member.clientURLs:
-            try:
-                metrics = await read_metrics(call.settings, endpoint)
-                with trio.fail_after(call.settings.short_command_seconds):
-                    async with call.at(endpoint) as client:
-                        samples[member.ID] = _Sample(await client.status(), metrics)
+            sample = samples[member.ID] = await _sample_at(call, endpoint)
+            if sample.is_up:
                 return
-            except (*UNREADABLE, EtcdError) as error:
-                samples[member.ID] = _Sample(error=str(error) or "timed out")
 
     async with trio.open_nursery() as nursery:
         for member in members:
@@ -121,32 +120,54 @@ async def _sample(call: Invocation, members: Sequence[m.Member]) -> dict[int, _S
     return samples
 
 
+async def _sample_at(call: Invocation, endpoint: str) -> _Sample:
+    """Either request can fail at a running member: a learner refuses logins, and a gRPC port may have no metrics."""
+    status = metrics = None
+    error = ""
+    try:
+        metrics = await read_metrics(call.settings, endpoint)
+    except trio.TooSlowError:
+        return _Sample(error="timed out")  # waiting for its status too would delay the table further
+    except UNREADABLE as failure:
+        error = str(failure) or type(failure).__name__
+    try:
+        with trio.fail_after(call.settings.short_command_seconds):
+            async with open_client(call.settings, [endpoint], retries=False) as client:
+                status = await client.status()
+    except (trio.TooSlowError, EtcdError) as failure:
+        error = error or str(failure) or "timed out"
+    return _Sample(status, metrics, error)
+
+
 def _row(member: m.Member, before: _Sample, after: _Sample, newest_index: int) -> _Row:
-    identity = {"id": f"{member.ID:x}", "name": member.name or f"{member.ID:x}"}
-    status, metrics = after.status, after.metrics
-    if status is None or metrics is None:
-        return {**identity, "role": "down", "errors": [after.error]}
-    since = rates(before.metrics or metrics._replace(at=metrics.at - 1), metrics)
-    return {
-        **identity,
-        "role": "learner" if status.isLearner else "leader" if status.leader == member.ID else "follower",
-        "term": status.raftTerm,
-        "raft_index": status.raftIndex,
-        "lag": newest_index - status.raftAppliedIndex,
-        "puts_per_second": since.puts,
-        "ranges_per_second": since.ranges,
-        "txns_per_second": since.txns,
-        "watchers": int(metrics.values.get("etcd_debugging_mvcc_watcher_total", 0)),
-        # JSON has no infinity, so the overflow bucket is reported as the highest finite bound.
-        "fsync_p99_seconds": min(since.sync_p99, max(filter(math.isfinite, metrics.syncs), default=0.0)),
-        "slow_per_second": since.slow,
-        "cpu_cores": since.cpu,
-        "memory_bytes": int(metrics.values.get("process_resident_memory_bytes", 0)),
-        "db_bytes": status.dbSize,
-        "db_in_use_bytes": status.dbSizeInUse,
-        "quota_bytes": status.dbSizeQuota if status.dbSizeQuota > 0 else None,
-        "errors": list(status.errors),
-    }
+    role = "down" if not after.is_up else "learner" if member.isLearner else "unknown"
+    row: _Row = {"id": f"{member.ID:x}", "name": member.name or f"{member.ID:x}", "role": role}
+    errors = [after.error] if after.error else []
+    if (status := after.status) is not None:
+        errors += status.errors
+        row |= {
+            "role": "learner" if status.isLearner else "leader" if status.leader == member.ID else "follower",
+            "term": status.raftTerm,
+            "raft_index": status.raftIndex,
+            "lag": newest_index - status.raftAppliedIndex,
+            "db_bytes": status.dbSize,
+            "db_in_use_bytes": status.dbSizeInUse,
+            "quota_bytes": status.dbSizeQuota if status.dbSizeQuota > 0 else None,
+        }
+    if (metrics := after.metrics) is not None:
+        since = rates(before.metrics or metrics._replace(at=metrics.at - 1), metrics)
+        row |= {
+            "puts_per_second": since.puts,
+            "ranges_per_second": since.ranges,
+            "txns_per_second": since.txns,
+            "watchers": int(metrics.values.get("etcd_debugging_mvcc_watcher_total", 0)),
+            # JSON has no infinity, so the overflow bucket is reported as the highest finite bound.
+            "fsync_p99_seconds": min(since.sync_p99, max(filter(math.isfinite, metrics.syncs), default=0.0)),
+            "slow_per_second": since.slow,
+            "cpu_cores": since.cpu,
+            "memory_bytes": int(metrics.values.get("process_resident_memory_bytes", 0)),
+        }
+    return row | {"errors": errors}
 
 
 def _lines(rows: Sequence[_Row], *, is_colored: bool) -> Iterator[str]:

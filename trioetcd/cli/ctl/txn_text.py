@@ -9,10 +9,11 @@ The comparisons, the success requests and the failure requests each end with an 
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from collections.abc import Iterator
-from typing import Any, Final, TextIO
+from typing import Any, BinaryIO, Final
 
 import click
 
@@ -23,7 +24,7 @@ from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal
 
 _COMPARE: Final = re.compile(r'(\w+)\(("(?:[^"\\]|\\.)*")\)\s*(=|!=|<|>)\s*("(?:[^"\\]|\\.)*")')
-_WORD: Final = re.compile(r'"(?:[^"\\]|\\.)*"|\'[^\']*\'|[^\'"\s]\S*')
+_WORD: Final = re.compile(r'"(?:[^"\\]|\\.)*"|\'[^\']*\'|[^\'"\s]\S*', re.ASCII)
 _ESCAPE: Final = re.compile(rb'\\(x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}|[0-7]{3}|[abfnrtv\\"\'])')
 _SHORT: Final = dict(zip(b"abfnrtv\\\"'", b"\a\b\f\n\r\t\v\\\"'", strict=True))
 _RESULTS: Final = {
@@ -67,20 +68,20 @@ async def txn(call: Invocation, *, interactive: bool) -> None:
 
     with call.outside_timeout():
         prompt("compares:")
-        compare = read_compares(sys.stdin)
+        compare = read_compares(sys.stdin.buffer)
         prompt("success requests (get, put, del):")
-        success = read_requests(sys.stdin)
+        success = read_requests(sys.stdin.buffer)
         prompt("failure requests (get, put, del):")
-        failure = read_requests(sys.stdin)
+        failure = read_requests(sys.stdin.buffer)
     call.display.show(await call.client.call(m.TxnRequest(compare=compare, success=success, failure=failure)))
 
 
-def read_compares(source: TextIO) -> list[m.Compare]:
+def read_compares(source: BinaryIO) -> list[m.Compare]:
     """Parse comparisons until an empty line."""
     return [parse_compare(line) for line in _part(source)]
 
 
-def read_requests(source: TextIO) -> list[m.RequestOp]:
+def read_requests(source: BinaryIO) -> list[m.RequestOp]:
     """Parse requests until an empty line."""
     return [parse_request(line) for line in _part(source)]
 
@@ -125,7 +126,7 @@ def split(line: str) -> list[str]:
     words = []
     for word in _WORD.findall(line):
         if word.startswith('"'):
-            words.append(unquote(word).decode("utf-8", "surrogateescape"))
+            words.append(os.fsdecode(unquote(word)))
         else:
             words.append(word[1:-1] if word.startswith("'") else word)
     return words
@@ -133,7 +134,7 @@ def split(line: str) -> list[str]:
 
 def unquote(text: str) -> bytes:
     """Decode a double-quoted Go string literal."""
-    return _ESCAPE.sub(_unescaped, text[1:-1].encode("utf-8", "surrogateescape"))
+    return _ESCAPE.sub(_unescaped, os.fsencode(text[1:-1]))
 
 
 def _unescaped(match: re.Match[bytes]) -> bytes:
@@ -153,9 +154,9 @@ def _parsed(command: click.Command, words: list[str]) -> dict[str, Any]:
     return arguments | {"options": options}
 
 
-def _part(source: TextIO) -> Iterator[str]:
+def _part(source: BinaryIO) -> Iterator[str]:
     while True:
-        line = source.readline()
+        line = os.fsdecode(source.readline())
         if not line:
             raise _invalid(
                 "unexpected end of input: each of the transaction's three sections must end with an empty line"

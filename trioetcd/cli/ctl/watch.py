@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Sequence
 from subprocess import CalledProcessError
 from typing import Any, Final
@@ -18,6 +17,7 @@ from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.key_completion import complete_key
 from trioetcd.cli.ctl.output.terminal import escape_text
+from trioetcd.cli.ctl.stdin import read_line
 from trioetcd.cli.ctl.txn_text import split
 from trioetcd.client import EtcdError, prefix_end
 
@@ -64,7 +64,7 @@ async def watch(call: Invocation, key: str | None, range_end: str | None, **opti
 
 async def _read_watches(call: Invocation) -> None:
     async with trio.open_nursery() as nursery:
-        async for line in trio.wrap_file(sys.stdin):
+        while line := await trio.to_thread.run_sync(read_line, abandon_on_cancel=True):
             words = split(line)
             if words[:1] != ["watch"]:
                 click.echo(f"Invalid command {line.strip()} (only support watch)", err=True)

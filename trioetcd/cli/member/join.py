@@ -7,8 +7,10 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
+import click
 import trio
 
+from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.settings import credentials_of, tls_of
 from trioetcd.cli.member.serve import run_production_member, serve_production
 from trioetcd.client import Tls
@@ -23,9 +25,12 @@ _LOGIN_HINT: Final = "use --user NAME:PASSWORD, or the --cacert, --cert and --ke
 def join_production(endpoints: Sequence[str], options: Mapping[str, Any], flags: Mapping[str, str]) -> int:
     """Run a joining member and return the exit code. `options` holds the global client options."""
     given = {name.removeprefix("global_"): value for name, value in options.items()}
-    tls = tls_of(given["cacert"], given["cert"], given["key"], skips_verify=given["insecure_skip_tls_verify"])
-    credentials = credentials_of(given["user"], given["password"])
-    is_secure = any(endpoint.startswith("https://") for endpoint in endpoints)
+    try:
+        tls = tls_of(given["cacert"], given["cert"], given["key"], skips_verify=given["insecure_skip_tls_verify"])
+        credentials = credentials_of(given["user"], given["password"])
+    except Refusal as refusal:
+        raise click.ClickException(str(refusal)) from refusal
+    is_secure = any(endpoint.startswith(("https://", "unixs://")) for endpoint in endpoints)
 
     async def run(config: MemberConfig, *, log: Logger, stop: trio.Event, task_status: trio.TaskStatus[object]) -> None:
         chosen = _own_tls(config) if tls is None and is_secure else tls
