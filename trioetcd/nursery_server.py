@@ -25,6 +25,7 @@ import trio
 
 from trioetcd.assembly.member import Assembly, make_hash_fetcher
 from trioetcd.config import MemberConfig, StartRefused, join_urls
+from trioetcd.error_groups import first_error
 from trioetcd.node.consensus.ticking import advance_first_election, tick_loop
 from trioetcd.node.environment import Environment, RunBlocking
 from trioetcd.node.maintenance.corruption import refuse_corrupt_start
@@ -84,10 +85,10 @@ async def run_member(
         try:
             await tree.run(stop, task_status)
         except* LogLost as group:
-            directory.mark(str(_first_of(group)), tree.last_index)
+            directory.mark(str(first_error(group)), tree.last_index)
             raise
         except* Yielded as group:
-            reason, is_proven = _first_of(group).args
+            reason, is_proven = first_error(group).args
             if is_proven:
                 directory.mark(reason, tree.last_index)
             if config.auto_replace and tree.is_blank:
@@ -112,10 +113,6 @@ async def _start(
         config, environment, cluster_id=cluster_id, members=members, former=former, stop=stop
     )
     return None if joining is None else directory.recover(joining)
-
-
-def _first_of(error: BaseException) -> BaseException:
-    return _first_of(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
 
 
 class _Tree:

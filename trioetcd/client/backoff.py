@@ -7,6 +7,8 @@ from typing import Final
 
 import trio
 
+from trioetcd.delays import DoublingDelay
+
 _SECONDS: Final = (0.05, 2.0)  # initial and maximum delay
 
 
@@ -15,11 +17,11 @@ class Backoff:
 
     def __init__(self, random: Random) -> None:
         self._random = random
-        self.reset()
+        self._delay = DoublingDelay(*_SECONDS)
 
     def reset(self) -> None:
         """Return to the initial delay."""
-        self._seconds, self._seconds_max = _SECONDS
+        self._delay.reset()
 
     async def wait_until(self, deadline: float) -> bool:
         """Sleep before the next attempt. Return False immediately if `deadline` (on Trio's clock) has passed."""
@@ -31,6 +33,4 @@ class Backoff:
 
     def next_seconds(self) -> float:
         """Return the time to wait before the next attempt."""
-        seconds = self._seconds * self._random.uniform(0.5, 1.0)
-        self._seconds = min(self._seconds * 2, self._seconds_max)
-        return seconds
+        return self._delay.next_seconds() * self._random.uniform(0.5, 1.0)

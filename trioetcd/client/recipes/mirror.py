@@ -39,6 +39,7 @@ from trioetcd.client.core.watch import Watch
 from trioetcd.client.errors import Compacted, DeadlineExceeded, FutureRevision, InvalidValue, Unavailable
 from trioetcd.client.recipes.deletions import revision_of
 from trioetcd.client.transport.contact import LOGGER
+from trioetcd.delays import DoublingDelay
 
 Schedule = Callable[[Callable[[], None]], object]
 Probe = Callable[[int], Awaitable[m.RangeResponse]]
@@ -204,7 +205,8 @@ class Mirror(Contents[V]):
             await self._wait_synced(None if revision is None else to_int(revision, "revision"))
 
     async def _wait_synced(self, target: int | None) -> None:
-        seconds, seconds_max = _SYNC_SECONDS
+        delay = DoublingDelay(*_SYNC_SECONDS)
+        seconds = delay.next_seconds()
         await trio.lowlevel.checkpoint()
         while target is None or self.is_stale or max(self.revision, self._equal_until) < target:
             if self._end is not None:
@@ -213,7 +215,7 @@ class Mirror(Contents[V]):
                 with trio.move_on_after(seconds):
                     await self._changed.wait()
                     continue
-                seconds = min(seconds * 2, seconds_max)
+                seconds = delay.next_seconds()
             if not self.is_stale:
                 current = await self._compare_with_cluster()
                 if (target := current if target is None else target) > current:
