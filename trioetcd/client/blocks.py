@@ -11,6 +11,8 @@ from typing import Final, Protocol, TypeVar
 
 import trio
 
+from trioetcd.error_groups import sole_error
+
 T = TypeVar("T")
 
 CLEANUP_SECONDS: Final = 0.5
@@ -225,9 +227,3 @@ class _Shielding:
     def started(self, value: None = None) -> None:
         self._scope.shield = True
         self._task_status.started(value)
-
-
-def sole_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """Return the first exception in the group, preferring real errors to the cancellations that they caused."""
-    errors = [error for error in group.exceptions if not isinstance(error, trio.Cancelled)]
-    return (errors or group.exceptions)[0]

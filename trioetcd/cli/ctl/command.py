@@ -27,8 +27,8 @@ from trioetcd.cli.ctl.output.display import Display
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import OPTIONS, Settings, take_settings
 from trioetcd.client import AuthFailed, Client, DeadlineExceeded, EtcdError, Unavailable, connect
-from trioetcd.client.blocks import sole_error
 from trioetcd.client.client import open_channel
+from trioetcd.error_groups import first_error
 
 T = TypeVar("T")
 
@@ -144,7 +144,7 @@ def connected(function: Callable[..., Awaitable[None]], *, has_deadline: bool = 
             try:
                 trio.run(partial(_run, settings, seconds, partial(function, **arguments)))
             except BaseExceptionGroup as group:  # from a command that runs several tasks
-                raise _first_error(group) from None
+                raise first_error(group) from None
         except Refusal as refusal:
             _end(str(refusal), refusal.code)
         except AuthFailed as error:
@@ -213,13 +213,6 @@ async def _cause(client: Client, settings: Settings) -> str:
         if not status.leader:
             return ": the cluster has no leader; a majority of its members must be running and connected"
     return ""
-
-
-def _first_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    error: BaseException = group
-    while isinstance(error, BaseExceptionGroup):
-        error = sole_error(error)
-    return error
 
 
 def _end(message: str, code: int) -> None:

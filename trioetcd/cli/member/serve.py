@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import sys
-from collections.abc import Awaitable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -26,6 +26,7 @@ from trioetcd.config import ConfigError, MemberConfig, StartRefused, how_to_repl
 from trioetcd.config.build import member_config
 from trioetcd.config.sources import Settings, look_up
 from trioetcd.config.version import SERVER_VERSION
+from trioetcd.error_groups import leaves
 from trioetcd.garbage import settle
 from trioetcd.log import Logger, make_logger, open_file, open_sink
 from trioetcd.log.files import LogFile
@@ -129,7 +130,7 @@ def _run_until_stopped(
     try:
         trio.run(_run_with_signals, config, log, files, run, progress, clock=PlainClock())
     except BaseException as error:
-        reasons = [_expected_failure(leaf, config, progress) for leaf in _leaves(error)]
+        reasons = [_expected_failure(leaf, config, progress) for leaf in leaves(error)]
         if not reasons or None in reasons:
             log.critical("the member failed", exc_info=error)
             raise
@@ -207,15 +208,6 @@ class _Progress:
 
         member = self._member
         return member.debug_tasks(as_json=False) if isinstance(member, MemberView) else render(as_json=False)
-
-
-def _leaves(error: BaseException) -> Iterator[BaseException]:
-    """Yield the leaf exceptions of nested exception groups."""
-    if isinstance(error, BaseExceptionGroup):
-        for inner in error.exceptions:
-            yield from _leaves(inner)
-    else:
-        yield error
 
 
 def _expected_failure(error: BaseException, config: MemberConfig, progress: _Progress) -> str | None:

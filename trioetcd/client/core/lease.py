@@ -30,12 +30,12 @@ from trioetcd.client.blocks import (
     HAS_OWN_DEADLINE,
     PATIENCE_SECONDS,
     background,
-    sole_error,
     wait_cleanup,
 )
 from trioetcd.client.errors import DeadlineExceeded, EtcdError, LeaseLost, Unavailable
 from trioetcd.client.transport.channel import Caller, ClientClosed
 from trioetcd.client.transport.contact import LOGGER
+from trioetcd.error_groups import sole_error
 
 _REVOKE_SECONDS: Final = (0.5, 5.0)
 """The shortest and the longest timeout of one attempt to revoke a lease. A frozen member costs one attempt."""

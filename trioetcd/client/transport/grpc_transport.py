@@ -27,6 +27,7 @@ from trioetcd.client.transport import Messages, NoGrpc, Untouched
 from trioetcd.client.transport.grpc_watches import SharedWatches
 from trioetcd.client.transport.methods import Method
 from trioetcd.client.transport.tracing import TRACEPARENT
+from trioetcd.error_groups import first_error
 from trioetcd.net.http2 import Block, ClientConnection, ClientStream, encode_block
 from trioetcd.net.sockets import InlineStream
 
@@ -355,7 +356,7 @@ class GrpcConnection:
                     self._failure = f"the server violated the protocol: {http.fault}"
                 nursery.cancel_scope.cancel()
         except* trio.BrokenResourceError as group:
-            self._failure = str(group.exceptions[0])
+            self._failure = str(first_error(group))
 
     async def _watch_silence(self, scope: trio.CancelScope) -> None:
         """Ping a silent server that owes a response, and cancel `scope` if it does not respond."""
