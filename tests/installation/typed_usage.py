@@ -36,7 +36,7 @@ async def with_asyncio() -> None:
         assert_type(await client.transact(read), bytes | None)
         client.put("k", "v")  # mistake
         len(client.get("k").kvs)  # mistake
-        await client.put("k", 1)  # mistake
+        await client.put("k", None)  # mistake
         await client.get("k", prefx=True)  # mistake
         await client.watch("k")  # mistake
         with client.lock("name"):  # mistake
@@ -114,7 +114,11 @@ async def with_typed_values(client: blocking.Client, async_client: aio.Client, t
     assert_type(client.get_value("k", value_type=Job), Job | None)
     assert_type(await async_client.queue("q", value_type=Job).get(), Job)
     await trio_client.put("k", Job("name"))
-    client.put("k", {"name": "not a record"})  # mistake
+    client.put("k", {"name": "a dictionary"})
+    client.put("k", {"a set"})  # mistake
+    assert_type(client.get_value("k", value_type=list[int]), list[int] | None)
+    assert_type(next(client.scan("k", value_type=Job)).value, Job)
+    assert_type([pair.value async for pair in trio_client.scan("k", value_type=int)], list[int])
     client.queue("q").put(Job("name"))  # mistake
     async with async_client.mirror("k", value_type=Job) as jobs, trio_client.mirror("k") as plain:
         untyped: core.Mirror = plain
