@@ -10,6 +10,7 @@ import re
 import subprocess
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, ExitStack, closing, contextmanager, suppress
 from functools import cache, partial
@@ -105,20 +106,22 @@ def _measure_step(subject: Subject, prepare: Prepare) -> dict[str, float]:
     stopped = [server for server in subject.servers if server.exit_code() is not None]
     pids = [server.pid for server in subject.servers if server not in stopped]
     wait_until_idle(pids)
-    before = Usage.of(*pids).cpu_seconds
+    before, sent_before = Usage.of(*pids).cpu_seconds, _sent_bytes(leader)
     seconds, slowest = trio.run(_beside_writes, _connect(leader, subject.certificates), step)
     cpu_seconds = Usage.of(*(server.pid for server in subject.servers)).cpu_seconds - before
     (subject.folder / "snapshot.db").unlink(missing_ok=True)
-    received_mb = sum(map(_received_bytes, stopped)) / 1e6
-    return {"seconds": seconds, "cpu_seconds": cpu_seconds, "slowest_write": slowest, "received_mb": received_mb}
+    sent = _sent_bytes(leader) - sent_before
+    sent_mb = sum(sent[int(status(server)["header"]["member_id"])] for server in stopped) / 1e6
+    return {"seconds": seconds, "cpu_seconds": cpu_seconds, "slowest_write": slowest, "sent_mb": sent_mb}
 
 
-def _received_bytes(server: Server) -> float:
-    """Return what a member has received from its peers since it started, including snapshots."""
+def _sent_bytes(server: Server) -> Counter[int]:
+    """Return what a member has sent to each peer, including snapshots."""
     with closing(http_connection(server.http_address, tls=server.tls, seconds_max=30)) as connection:
         connection.request("GET", "/metrics")
         text = connection.getresponse().read().decode()
-    return sum(map(float, re.findall(r"^etcd_network_peer_received_bytes_total\S* (\S+)$", text, re.MULTILINE)))
+    found = re.findall(r'^etcd_network_peer_sent_bytes_total\{To="(\w+)"\} (\S+)$', text, re.MULTILINE)
+    return Counter({int(peer, 16): int(float(value)) for peer, value in found})
 
 
 async def _beside_writes(connection: Connection, step: Callable[[], None]) -> tuple[float, float]:
@@ -250,11 +253,11 @@ def page(results: dict[str, Any]) -> str:
             f"{median(one['seconds'] for one in runs):.1f}",
             f"{median(one['cpu_seconds'] for one in runs):.1f}",
             f"{max(one['slowest_write'] for one in runs):.2f}",
-            f"{median(one['received_mb'] for one in runs):.1f}" if runs[0]["received_mb"] else "",
+            f"{median(one['sent_mb'] for one in runs):.1f}" if runs[0]["sent_mb"] else "",
         )
         for step, by_server in results["samples"].items()
         for name, runs in by_server.items()
     ]
     return table(
-        ("step", "server", "seconds", "members' CPU seconds", "slowest write, s", "follower received, MB"), rows
+        ("step", "server", "seconds", "members' CPU seconds", "slowest write, s", "sent to the follower, MB"), rows
     )

@@ -17,5 +17,5 @@ def test_the_maintenance_benchmark_measures_each_step_beside_a_writer() -> None:
         (figures,) = results["samples"][step]["trioetcd"]
         assert figures["seconds"] > 0
         assert figures["slowest_write"] > 0
-        assert (figures["received_mb"] > 0) == step.startswith("catch-up")
+        assert (figures["sent_mb"] > 0) == step.startswith("catch-up")
         assert step in maintenance.page(results)

@@ -234,6 +234,8 @@ class Scenario:
                 assert not index.has_entries_after(after), f"entry {after + 1} was served across a snapshot"
                 self.steps["gap refused"] += 1
                 return
+            if self.random.random() < 0.5:  # another follower gets whatever else the index has
+                after = next(filter(index.has_entries_after, range(max(after - 50, 1), after)), after)
             while after < anchor.index:
                 assert index.has_entries_after(after), f"entry {after + 1} is in the WAL, but not in the index"
                 page: list[Entry] = []

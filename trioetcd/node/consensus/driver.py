@@ -88,7 +88,7 @@ class RaftDriver:
         self._backlog = backlog
         self._log = log
         self._throttle = Throttle(interval_seconds=_LOG_INTERVAL_SECONDS, clock=trio.current_time)
-        self._is_log_full = False  # in the last round
+        self._awaits_room = False  # proposals found the log full
         self._rounds = 0
 
     # -- the loop
@@ -101,8 +101,9 @@ class RaftDriver:
         task_status.started()
         while True:
             await self._work.wait()
-            await self._proposals.gather()
-            self._propose_waiting()
+            if self._proposals.is_due or self._backlog.forwarded or self._reconfiguration.is_due:
+                await self._proposals.gather()
+                self._propose_waiting()
             self._handle_all()
             if self._wal_writer.pending is not None:
                 batch = await self._wal_writer.persist(run_in_wal_thread)
@@ -161,7 +162,8 @@ class RaftDriver:
         """Deliver the messages that waited for a WAL write or an apply."""
         self._deliver(responses)
         self.flush()
-        if self._is_log_full:
+        if self._awaits_room:
+            self._awaits_room = False
             self._work.set()
 
     def _deliver(self, messages: Iterable[Message]) -> None:
@@ -184,8 +186,9 @@ class RaftDriver:
         """Propose all waiting requests. They keep waiting during an election or a transfer, or if the log is full."""
         if not self._leadership.has_leader or self._raw_node.is_transferring:
             return
-        self._is_log_full = self._backlog.is_log_full()
-        if not self._is_log_full:
+        if self._backlog.is_log_full():
+            self._awaits_room = True
+        else:
             if self._backlog.forwarded:
                 self._step_forwarded()
             while (batch := self._proposals.take_batch(self._raw_node.term)) is not None:

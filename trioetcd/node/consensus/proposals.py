@@ -147,6 +147,11 @@ class Proposals:
                 self._waiting.append(one)
             after_bytes -= len(encoded)
 
+    @property
+    def is_due(self) -> bool:
+        """Whether `take_batch` may have an entry to return."""
+        return bool(self._waiting) or self._is_probe_due
+
     async def gather(self) -> None:
         """Wait for the current burst of requests to finish arriving."""
         await gather(self._waiting)
