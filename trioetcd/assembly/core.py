@@ -216,6 +216,7 @@ class AssembledComponents(Components):
             timeout_seconds=self._config.request_timeout_seconds,
             probe_seconds=self._config.election_timeout_ms / 1000,
             request_bytes_max=self._config.max_request_bytes,
+            check_known=self.known_requests.check,
             explain_timeout=TimeoutExplainer(
                 leadership=self.leadership,
                 transport=self._transport,

@@ -96,7 +96,6 @@ def make_services(
             check=components.reconfig_check,
             promotion=components.promotion,
             proposals=components.proposals,
-            known_requests=components.known_requests,
             max_learners=config.max_learners,
             leader_calls=leader_calls,
             forwarder=PromotionForwarder(transport=transport),

@@ -19,7 +19,7 @@ class Gate(Enum):
     """What keeps a request from a member of an earlier release, which stops at an entry that it cannot decode."""
 
     NONE = "every release has it, which is true only up to NEWEST_OF_FIRST_RELEASE"
-    ALL_MEMBERS = "`KnownRequests.check` refuses it until every member has advertised its number"
+    ALL_MEMBERS = "`Proposals.submit` refuses it until every member has advertised its number"
     PROPOSER = "its proposer decides, for the reason in its row"
 
 

@@ -10,7 +10,7 @@ Timeouts need no cancel scope per request: requests are kept in arrival order, a
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from operator import itemgetter
 from typing import Final, NamedTuple
 
@@ -24,6 +24,7 @@ from trioetcd.parking import Parked, Signal, Waiter
 from trioetcd.raft.types import NO_LIMIT, make
 from trioetcd.storage.growth import COPIES_MAX, copied_values
 from trioetcd.storage.internal_ops import TokenGranted
+from trioetcd.storage.request_kinds import KINDS, Gate
 from trioetcd.storage.requests import (
     PROPOSAL_BYTES_MAX,
     Proposal,
@@ -77,6 +78,7 @@ class Proposals:
         probe_seconds: float,
         request_bytes_max: int,
         explain_timeout: Callable[[float], ApiError],
+        check_known: Callable[[type], Awaitable[None]],
     ) -> None:
         self._next_id = next_id
         self._work = work  # wakes `RaftDriver.run`, which calls `take_batch`
@@ -86,6 +88,7 @@ class Proposals:
         self._request_bytes_max = request_bytes_max
         self._checked_bytes_min = request_bytes_max // 2
         self._explain_timeout = explain_timeout
+        self._check_known = check_known
         self._waiting: deque[_Waiting] = deque()
         self._waiting_max = WAITING_REQUESTS_MAX
         self._in_flight = InFlight()
@@ -100,14 +103,16 @@ class Proposals:
 
         Raises `ApiError` if the request fails to apply, is too large, exceeds the queue limit or times out. After a
         timeout or cancellation, the request may still be applied. Internal requests that must not starve under client
-        load pass `bounded=False` to bypass the queue limit.
+        load pass `bounded=False` to bypass the queue limit. A gated request fails unless every member supports it.
         """
+        if KINDS[type(request.op)].gate is Gate.ALL_MEMBERS:
+            await self._check_known(type(request.op))
         parked = Parked()
         self.enqueue(request, parked, bounded=bounded)
         return await parked.wait()
 
     def enqueue(self, request: RaftRequest, waiter: Waiter, bounded: bool = True) -> None:  # noqa: FBT001, FBT002 # positional is faster
-        """Like `submit`, but deliver the outcome to `waiter`. Immediate rejections are raised."""
+        """Like `submit` for a request without a gate, but deliver the outcome to `waiter`. Rejections are raised."""
         free = self._waiting_max - len(self._waiting)
         if free <= RESERVED_REQUESTS and bounded and (free <= 0 or waiter.concurrent_calls > RESERVED_REQUESTS):
             raise ApiError.of(ErrorKind.REQUEST_TOO_MANY_REQUESTS)

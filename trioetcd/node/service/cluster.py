@@ -9,7 +9,6 @@ from trioetcd.api import messages as m
 from trioetcd.node.calls import CallContext, peer_urls_of
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
-from trioetcd.node.known_requests import KnownRequests
 from trioetcd.node.leader_calls import LeaderCalls
 from trioetcd.node.protocols import PromotionForwarder
 from trioetcd.node.reconfig.changes import Admit, Reconfiguration
@@ -43,7 +42,6 @@ class ClusterService:
         forwarder: PromotionForwarder,
         wall_clock: Callable[[], float],
         proposals: Proposals,
-        known_requests: KnownRequests,
         max_learners: int,
     ) -> None:
         self._machine = machine
@@ -56,7 +54,6 @@ class ClusterService:
         self._forwarder = forwarder
         self._wall_clock = wall_clock
         self._proposals = proposals
-        self._known_requests = known_requests
         self._max_learners = max_learners
 
     async def member_list(self, request: m.MemberListRequest, _: CallContext) -> m.MemberListResponse:
@@ -81,7 +78,6 @@ class ClusterService:
             self._check.may_add(is_learner=member.is_learner)
 
         if member.is_learner and self._machine.members.learner_limit != self._max_learners:
-            await self._known_requests.check(LearnerLimitSet)
             await self._proposals.submit(RaftRequest(LearnerLimitSet(self._max_learners)))
         kind = ConfChangeType.ADD_LEARNER_NODE if member.is_learner else ConfChangeType.ADD_NODE
         return await self._reconfiguration.change(kind, member, admit=admit_all)
