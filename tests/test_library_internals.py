@@ -1,4 +1,5 @@
-"""Every undocumented part of a library that trioetcd uses. pyproject.toml has an upper bound for each library.
+"""Every undocumented part of a library that trioetcd uses. pyproject.toml has an upper bound for each library,
+except pyOpenSSL and cryptography.
 
 If one of these tests fails after an upgrade, adapt the module that it names before raising the bound.
 """
@@ -7,6 +8,7 @@ from __future__ import annotations
 
 import ast
 import re
+import tomllib
 from pathlib import Path
 
 import click
@@ -81,6 +83,12 @@ def test_pyopenssl_connections_expose_their_openssl_objects() -> None:
     assert lib.BIO_read(connection._from_ssl, buffer, 1) == 1
     assert buffer[0] == b"\x16", "expected OpenSSL's output to start with a TLS handshake record (0x16)"
     assert lib.BIO_write(connection._into_ssl, b"\x16", 1) == 1
+
+
+def test_no_upper_bound_keeps_security_fixes_of_openssl_out() -> None:
+    """They come with `cryptography`, and a new version of that needs a new pyOpenSSL."""
+    dependencies = tomllib.loads((SOURCE.parent / "pyproject.toml").read_text())["project"]["dependencies"]
+    assert ["<" in one for one in dependencies if one.startswith(("cryptography", "pyOpenSSL"))] == [False, False]
 
 
 def test_cryptography_binds_the_openssl_functions_that_we_call() -> None:

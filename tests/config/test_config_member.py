@@ -116,7 +116,9 @@ def test_a_negative_duration_counts_as_zero_as_in_etcd() -> None:
 
 
 def test_a_discovery_dial_timeout_of_zero_means_none() -> None:
-    assert build(discovery_endpoints="a:1", discovery_token="t", discovery_dial_timeout="0").discovery.dial_seconds == inf
+    assert (
+        build(discovery_endpoints="a:1", discovery_token="t", discovery_dial_timeout="0").discovery.dial_seconds == inf
+    )
 
 
 def test_an_empty_retention_disables_auto_compaction_as_in_etcd() -> None:

@@ -19,7 +19,7 @@ from trioetcd.config.flag import Flag, Support
 from trioetcd.config.flags import BY_NAME, FLAGS
 from trioetcd.config.passwords import hide_in_value
 from trioetcd.config.unserved import REFUSED_EVERYWHERE
-from trioetcd.config.values import as_typed, duration_seconds, integer, is_default, parse
+from trioetcd.config.values import as_typed, is_default, parse
 
 PREFIXES: Final = ("TRIOETCD_", "ETCD_")
 PROGRESS_INTERVAL_SECONDS_MIN: Final = 0.1

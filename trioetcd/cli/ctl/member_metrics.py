@@ -34,7 +34,9 @@ class Reading(NamedTuple):
 
 async def read_metrics(settings: Settings, endpoint: str) -> Reading:
     """Scrape an endpoint's `/metrics`. Raises `pages.UNREADABLE`."""
-    response = await fetch_page(settings.tls, endpoint, "/metrics", seconds=min(settings.dial_seconds, settings.short_command_seconds))
+    response = await fetch_page(
+        settings.tls, endpoint, "/metrics", seconds=min(settings.dial_seconds, settings.short_command_seconds)
+    )
     if response.status != 200:
         raise OSError(f"/metrics returned HTTP {response.status}")
     return _parse(response.body.decode(), trio.current_time())
