@@ -101,7 +101,11 @@ BUGS = [
     Bug("archive-reads-past-overwrite", "wal/index", "later[0].first_index - 1 if", "later[0].first_index if"),
     Bug("archive-ignores-snapshots", "wal/index", "not is_before and self._term(marker.index) != marker.term", "False"),
     Bug(
-        "archive-ignores-gaps", "wal/index", "first_index if first_index <= self._last_index + 1 else 0", "first_index"
+        "archive-ignores-gaps",
+        "wal/index",
+        "first_index if first_index <= self._last_index + 1 else 0",
+        "first_index",
+        "wal",
     ),
     Bug(
         "archive-keeps-overwritten-terms",
