@@ -54,6 +54,7 @@ nav:
   - Overview: README.md
   - Evaluating:
       - docs/GUARANTEES.md
+      - docs/IDENTITY.md
       - docs/DIFFERENCES.md
       - docs/SECURITY.md
       - bench/RESULTS.md

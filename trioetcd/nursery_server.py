@@ -17,9 +17,10 @@ The `assembly` package constructs the objects whose tasks run here.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from contextlib import closing, nullcontext
-from typing import Final
+from typing import Final, cast
 
 import trio
 
@@ -33,13 +34,13 @@ from trioetcd.node.monitoring.member_view import MemberView
 from trioetcd.node.standing.reports import Yielded
 from trioetcd.node.startup.decision import Refusal, Replacing
 from trioetcd.node.startup.directory import DataDirectory, Recovered, open_directory
+from trioetcd.node.startup.log_end import is_unused
 from trioetcd.node.startup.marks import explain_stop
 from trioetcd.node.startup.preflight import Listeners, check_environment, listening
 from trioetcd.node.supervisor import Role
 from trioetcd.parking import cancel_at
 from trioetcd.peer.bootstrapping import ask_peers, decide_start
 from trioetcd.raft import LogLost
-from trioetcd.storage.identity.claims import BOOTSTRAP_TERM
 
 __all__ = ["run_member"]
 
@@ -88,12 +89,12 @@ async def run_member(
             directory.mark(str(first_error(group)), tree.last_index)
             raise
         except* Yielded as group:
-            reason, is_proven = first_error(group).args
-            if is_proven:
-                directory.mark(reason, tree.last_index)
-            if config.auto_replace and tree.is_blank:
-                raise StartRefused(f"{reason}. Restart it, and it replaces its former self") from None
-            raise StartRefused(explain_stop(config, reason)) from None
+            verdict = cast("Yielded", first_error(group)).stop
+            if verdict.is_proven:
+                directory.mark(verdict.reason, tree.last_index)
+            if config.auto_replace and verdict.has_lost_directory and tree.is_unused:
+                raise StartRefused(f"{verdict.reason}. Restart it, and it replaces its former self") from None
+            raise StartRefused(explain_stop(config, verdict.reason)) from None
 
 
 async def _start(
@@ -128,10 +129,10 @@ class _Tree:
         self._supervisor = self._member.supervisor
 
     @property
-    def is_blank(self) -> bool:
-        """Whether the member has never received an entry from a leader."""
+    def is_unused(self) -> bool:
+        """Whether no client has ever changed this member's data."""
         log = self._recovered.raft_log
-        return not self._recovered.snapshot.index and log.term(log.last_index()) <= BOOTSTRAP_TERM
+        return not log.snapshot().metadata.index and is_unused(log.entries(1, log.last_index() + 1, sys.maxsize))
 
     @property
     def last_index(self) -> int:

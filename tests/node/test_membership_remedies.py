@@ -27,7 +27,7 @@ from trioetcd.api import messages as m
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.config import InitialMember, StartRefused
 from trioetcd.node.standing.reports import Standing
-from trioetcd.peer.statements import StatementFetcher
+from trioetcd.peer.fetching import StatementFetcher
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
 from trioetcd.testing.cluster import MemoryCluster
 
@@ -182,9 +182,7 @@ async def test_a_member_of_another_cluster(autojump_clock, remedy):
 
         assert logs.of(odd, "To add this member to it, run `trioetcd join` with a new --data-dir")
         assert logs.of(odd, "one of the two is using the wrong data directory or peer URL")
-        assert logs.of(
-            others[0], "`trioetcd member list` against each to find out which (a member that does not respond"
-        )
+        assert logs.of(others[0], "`trioetcd member list` against each to find out which. A member without a quorum")
         (listed,) = (one for one in (await others[0].client.member_list()).members if one.peerURLs == [peer_url(odd)])
         with trio.move_on_after(2) as waiting:
             await odd.client.member_list()

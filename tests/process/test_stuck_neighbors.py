@@ -13,7 +13,7 @@ import pytest
 
 from tests.harness.servers import free_ports, http_connection, lone_member, running
 from tests.process.client import put
-from trioetcd.peer.listener import CONNECTIONS_MAX
+from trioetcd.peer.server import CONNECTIONS_MAX
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

@@ -40,21 +40,27 @@ from trioetcd.node.startup.directory import Recovered
 from trioetcd.node.startup.preflight import Listeners
 from trioetcd.node.supervisor import Role, Run, Supervisor
 from trioetcd.node.v2.services import V2Services
-from trioetcd.peer.bootstrapping import make_statement_fetcher
+from trioetcd.peer.compatibility import statement_route
 from trioetcd.peer.duplicates import OwnAddress
+from trioetcd.peer.fetching import make_statement_fetcher
 from trioetcd.peer.hashes import HashFetcher
 from trioetcd.peer.headers import PeerIdentity
 from trioetcd.peer.leases import LeaseForwarder
 from trioetcd.peer.listener import PeerListener
+from trioetcd.peer.meetings import Meetings
 from trioetcd.peer.metrics import follower_stats, peer_metrics
 from trioetcd.peer.overviews import OverviewFetcher
-from trioetcd.peer.statements import statement_route
 from trioetcd.peer.timeouts import PeerTimeouts
 from trioetcd.peer.transport import Transport
 
 
 def make_hash_fetcher(config: MemberConfig, environment: Environment, recovered: Recovered) -> HashFetcher:
-    return HashFetcher(dialer=environment.dialer, cluster_id=recovered.cluster_id, timeouts=PeerTimeouts.of(config))
+    return HashFetcher(
+        dialer=environment.dialer,
+        cluster_id=recovered.cluster_id,
+        origin=lambda: recovered.machine.lineage.record.origin,
+        timeouts=PeerTimeouts.of(config),
+    )
 
 
 class Assembly:
@@ -130,6 +136,8 @@ class Assembly:
             directory_id=recovered.directory_id,
             peer_urls=self.transport.local.peer_urls,
         )
+        fetcher = make_statement_fetcher(config, environment, first)
+        self._meetings = Meetings(config, environment, process=self.transport.local.process, fetcher=fetcher)
         self.survey = Survey(
             machine=recovered.machine,
             standing=components.standing,
@@ -139,7 +147,9 @@ class Assembly:
             election_timeout_seconds=config.election_timeout_ms / 1000,
             first=first,
             replayed_index=recovered.hard_state.commit,
-            source=make_statement_fetcher(config, environment, first),
+            source=self._meetings,
+            cluster_token=config.initial_cluster_token,
+            wall_seconds=environment.wall_seconds,
         )
         self._announcer = Announcer(
             machine=recovered.machine,
@@ -155,7 +165,9 @@ class Assembly:
             config=config,
             machine=recovered.machine,
             local=self.transport.local,
+            directory_id=recovered.directory_id,
             dialer=environment.dialer,
+            fetcher=fetcher,
             log=environment.log,
         )
         self._descriptors = DescriptorMonitor(log=environment.log)
@@ -193,6 +205,14 @@ class Assembly:
         )
 
     def make_peer_listener(self, listeners: Listeners) -> PeerListener:
+        survey, transport = self.survey, self.transport
+        statements = statement_route(
+            survey.peer_urls,
+            survey.respond,
+            dialer=self._environment.dialer,
+            local=transport.local,
+            seconds=transport.timeouts.dial_seconds,
+        )
         return PeerListener(
             listeners=listeners,
             transport=self.transport,
@@ -201,7 +221,7 @@ class Assembly:
             log=self._environment.log,
             overview=self._overview.get,
             isolates_errors=self._environment.contains_defects,
-            more_routes=[statement_route(self.survey.respond), *self.self_healing.routes],
+            more_routes=[self._meetings.route(survey.peer_urls, survey.respond), statements, *self.self_healing.routes],
         )
 
     async def _wait_current(self) -> None:

@@ -11,8 +11,8 @@ from trioetcd.node.environment import Environment
 from trioetcd.node.service.registry import Services
 from trioetcd.node.service.replacement import ReplacementService
 from trioetcd.node.supervisor import Run
-from trioetcd.peer.listener import PeerRoute
 from trioetcd.peer.replacement import replacement_route
+from trioetcd.peer.server import PeerRoute
 from trioetcd.peer.transport import Transport
 
 

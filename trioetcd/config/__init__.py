@@ -8,7 +8,16 @@ from __future__ import annotations
 
 from trioetcd.config.errors import ConfigError, StartRefused, how_to_replace
 from trioetcd.config.member import HttpEngine, InitialMember, LogConfig, MemberConfig, parse_initial_cluster
-from trioetcd.config.url import SCHEMES_OF_PATHS, SCHEMES_OF_TLS, Url, join_urls, parse_url, parse_urls, same_urls
+from trioetcd.config.url import (
+    SCHEMES_OF_PATHS,
+    SCHEMES_OF_TLS,
+    Url,
+    join_urls,
+    parse_url,
+    parse_urls,
+    same_urls,
+    urls_overlap,
+)
 
 __all__ = [
     "SCHEMES_OF_PATHS",
@@ -26,4 +35,5 @@ __all__ = [
     "parse_url",
     "parse_urls",
     "same_urls",
+    "urls_overlap",
 ]

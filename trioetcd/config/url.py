@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
@@ -106,6 +106,11 @@ def parse_urls(text: str) -> tuple[Url, ...]:
 def join_urls(urls: tuple[Url, ...]) -> str:
     """Format URLs as a comma-separated list."""
     return ",".join(map(str, urls))
+
+
+def urls_overlap(left: Iterable[str], right: Iterable[str]) -> bool:
+    """Return True if two members' registered URLs have one in common. As in etcd, they are compared as text."""
+    return not set(left).isdisjoint(right)
 
 
 def same_urls(

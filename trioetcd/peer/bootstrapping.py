@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Final
+
+import trio
 
 from trioetcd.config import MemberConfig
-from trioetcd.config.version import MIN_CLUSTER_VERSION, SERVER_VERSION
-from trioetcd.net.sockets.steps import LOOKUP_SECONDS
 from trioetcd.node.environment import Environment
 from trioetcd.node.standing.statement import Statement
 from trioetcd.node.startup.decision import (
@@ -18,41 +17,36 @@ from trioetcd.node.startup.decision import (
     counts_as_empty,
     decide,
     is_conclusive,
+    needs_meeting,
     urls_to_ask,
 )
 from trioetcd.node.startup.initial_cluster import check_initial_cluster, resolve_hosts
 from trioetcd.node.startup.joining import hosts_to_resolve
-from trioetcd.peer.headers import PeerIdentity
-from trioetcd.peer.statements import StatementFetcher
-from trioetcd.peer.timeouts import PeerTimeouts
-
-_VERSIONS: Final = (SERVER_VERSION, MIN_CLUSTER_VERSION)
-
-
-def make_statement_fetcher(config: MemberConfig, environment: Environment, own: Statement | None) -> StatementFetcher:
-    """Peers may well be down, so each step gets only an election timeout, but no less than etcd's second.
-
-    A member without data can do nothing useful on its own, so it allows for slow name servers, and a joining one for
-    slow peers.
-    """
-    step_seconds = max(config.election_timeout_ms / 1000, 1.0)
-    if own is None and config.initial_cluster_state == "existing":
-        step_seconds = PeerTimeouts.of(config).response_seconds
-    return StatementFetcher(
-        dialer=environment.dialer,
-        identity=None if own is None else PeerIdentity(own.member_id, own.cluster_id, *_VERSIONS),
-        step_seconds=step_seconds,
-        lookup_seconds=LOOKUP_SECONDS if own is None else step_seconds,
-        log=environment.log,
-    )
+from trioetcd.peer.fetching import make_statement_fetcher
+from trioetcd.peer.meetings import visiting
 
 
 async def ask_peers(config: MemberConfig, environment: Environment, directory: Directory | None) -> list[Statement]:
     """Return the statements of the peers that respond in time. May raise `ConfigError` on a first start."""
     if directory is None:
         await check_initial_cluster(config, resolve=environment.resolve, log=environment.log)
-    fetcher = make_statement_fetcher(config, environment, directory and directory.own)
-    return await fetcher.fetch_all(urls_to_ask(config, directory), partial(is_conclusive, directory))
+    fetcher, urls = (
+        make_statement_fetcher(config, environment, directory and directory.own),
+        urls_to_ask(config, directory),
+    )
+    peers = await fetcher.fetch_all(urls, partial(is_conclusive, directory))
+    if directory is None or not any(needs_meeting(directory, one) for one in peers):
+        return peers
+
+    async def meet(place: int, url: str) -> None:
+        peers[place] = await meetings.meet(url, directory.own.peer_urls) or peers[place]
+
+    async with visiting(config, environment, directory.own) as meetings, trio.open_nursery() as nursery:
+        for place, peer in enumerate(peers):
+            url = next((one for one in peer.peer_urls if one in urls), None)
+            if url is not None and needs_meeting(directory, peer):
+                nursery.start_soon(meet, place, url)
+    return peers
 
 
 async def decide_start(

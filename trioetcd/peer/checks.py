@@ -61,8 +61,8 @@ def check_cluster(request: PeerHeaders, local: PeerIdentity, _: Membership) -> R
             412,
             CLUSTER_MISMATCH,
             f"the peer is in cluster {request.cluster_id:x}, not {local.cluster_id:x}: one of the two has another "
-            "cluster's data directory or peer URL; run `trioetcd member list` against each to find out which (a "
-            "member that does not respond has no quorum, and is probably the wrong one)",
+            "cluster's data directory or peer URL; run `trioetcd member list` against each to find out which. A "
+            "member without a quorum does not respond, but may have the only copy of the data",
         )
     return None
 

@@ -1,7 +1,8 @@
 """Detects a second process with this member's ID, as when a data directory or a virtual machine was copied.
 
 The process that answers at the member's registered peer URL is the one that the others connect to, so any other process
-must stop. It finds that out by connecting to that URL itself.
+must stop. It finds that out by connecting to that URL itself. If its own name is stale, it may reach a twin cluster's
+member with the same ID instead, so it also compares their statements.
 """
 
 from __future__ import annotations
@@ -10,15 +11,14 @@ from typing import Final
 
 import trio
 
-from trioetcd import json_text
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import Logger
-from trioetcd.net.http11 import Response
 from trioetcd.node.environment import Dialer
+from trioetcd.node.standing.statement import Statement
 from trioetcd.node.startup.own_record import check_name, check_peer_urls
 from trioetcd.peer.errors import NETWORK_ERRORS
+from trioetcd.peer.fetching import StatementFetcher
 from trioetcd.peer.headers import PeerIdentity, is_peer_url
-from trioetcd.peer.overviews import OVERVIEW_PATH
 from trioetcd.peer.requests import get
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import Member
@@ -32,12 +32,22 @@ class OwnAddress:
     """Checks a starting member against its registered name and peer URLs."""
 
     def __init__(
-        self, *, config: MemberConfig, machine: StateMachine, local: PeerIdentity, dialer: Dialer, log: Logger
+        self,
+        *,
+        config: MemberConfig,
+        machine: StateMachine,
+        local: PeerIdentity,
+        directory_id: int,
+        dialer: Dialer,
+        fetcher: StatementFetcher,
+        log: Logger,
     ) -> None:
         self._config = config
         self._machine = machine
         self._local = local
+        self._directory_id = directory_id
         self._dialer = dialer
+        self._fetcher = fetcher
         self._log = log
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -67,12 +77,12 @@ class OwnAddress:
         for url in filter(is_peer_url, () if own is None else own.peer_urls):
             try:
                 with trio.fail_after(TIMEOUT_SECONDS):
-                    response = await get(self._dialer, url, OVERVIEW_PATH)
+                    response = await get(self._dialer, url, "/version")
             except NETWORK_ERRORS:
                 continue  # the member has moved, or cannot reach its own address
             if response.headers.get(b"x-process") == b"%x" % self._local.process:
                 return True
-            if _is_from(self._local, response):
+            if (other := await self._fetcher.fetch(url)) is not None and self._is_original(other):
                 raise StartRefused(
                     f"member {self._local.member_id:x} is already running at {url}, so {self._config.data_dir} is a "
                     "copy of its data directory. To add a member, run `trioetcd join` with a new --data-dir (and "
@@ -80,11 +90,10 @@ class OwnAddress:
                 )
         return False
 
-
-def _is_from(local: PeerIdentity, response: Response) -> bool:
-    try:
-        overview = json_text.loads(response.body)
-    except ValueError:
-        return False
-    is_same_cluster = response.headers.get(b"x-etcd-cluster-id") == b"%x" % local.cluster_id
-    return is_same_cluster and isinstance(overview, dict) and overview.get("id") == f"{local.member_id:x}"
+    def _is_original(self, other: Statement) -> bool:
+        if (other.cluster_id, other.member_id) != (self._local.cluster_id, self._local.member_id):
+            return False
+        origin = self._machine.lineage.record.origin
+        if origin and other.claim.origin:  # a forced copy keeps the directory ID
+            return origin == other.claim.origin
+        return other.directory_id in (0, self._directory_id)

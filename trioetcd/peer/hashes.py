@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from http import HTTPStatus
 from typing import Any, Final
 
@@ -21,14 +21,23 @@ class HashFetcher:
     """Fetches hashes over dedicated connections, so it works before the transport starts.
 
     Responses from other clusters are ignored. While a cluster is being replaced in place, old members with different
-    data may still be listening at some addresses.
+    data may still be listening at some addresses. A twin behind a stale name has the same cluster ID, so X-Origin is
+    also compared with `origin`, which returns 0 if it is unknown. Earlier releases do not send that header.
     """
 
-    def __init__(self, *, dialer: Dialer, cluster_id: int, timeouts: PeerTimeouts = DEFAULT_TIMEOUTS) -> None:
+    def __init__(
+        self,
+        *,
+        dialer: Dialer,
+        cluster_id: int,
+        origin: Callable[[], int] = lambda: 0,
+        timeouts: PeerTimeouts = DEFAULT_TIMEOUTS,
+    ) -> None:
         self.response_seconds = timeouts.response_seconds
         self._connect_seconds = timeouts.io_seconds  # leaves time for another URL
         self._dialer = dialer
         self._cluster_id = cluster_id
+        self._origin = origin
 
     async def fetch(self, urls: Sequence[str], revision: int) -> PeerHash:
         """Return the hash at `revision` from the member at `urls`, or raise `HashUnavailable`.
@@ -48,7 +57,8 @@ class HashFetcher:
         response = await get(
             self._dialer, url, "/members/hashkv", _HEADERS, body, connect_seconds=self._connect_seconds
         )
-        if response.headers.get(b"x-etcd-cluster-id") != b"%x" % self._cluster_id:
+        origins = {b"%x" % self._origin(), response.headers.get(b"x-origin", b"0")} - {b"0"}
+        if response.headers.get(b"x-etcd-cluster-id") != b"%x" % self._cluster_id or len(origins) > 1:
             raise HashUnavailable("the response is from another cluster")
         if response.status != HTTPStatus.OK:
             raise HashUnavailable(response.body[:_REASON_BYTES_MAX].decode(errors="replace").strip())

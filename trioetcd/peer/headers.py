@@ -28,7 +28,7 @@ _OLDEST: Final = b"2.0.0"
 _NEWEST_REQUEST_BEFORE: Final = 51
 _REPORT_NUMBERS_MIN: Final = 6
 _REPORT_NUMBERS: Final = 9
-_PEER_URLS_MAX: Final = 16
+PEER_URLS_MAX: Final = 16
 _REQUEST_DIGITS_MAX: Final = 10
 
 
@@ -127,7 +127,7 @@ def read_version(value: bytes | str, what: str) -> Version:
 
 def _read_urls(value: bytes) -> tuple[str, ...]:
     """Return the valid URLs. The header is only a hint, so invalid URLs are skipped."""
-    urls = [url.strip() for url in value.decode("latin-1").split(",")[:_PEER_URLS_MAX]]
+    urls = [url.strip() for url in value.decode("latin-1").split(",")[:PEER_URLS_MAX]]
     return tuple(url for url in urls if is_peer_url(url))
 
 

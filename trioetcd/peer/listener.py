@@ -1,4 +1,4 @@
-"""The HTTP/1.1 server for peer traffic.
+"""The routes of the HTTP/1.1 server for peer traffic.
 
     POST /raft                              one frame of pipeline messages; returns 204
     GET  /raft/stream/{append,message}/ID   a WebSocket that carries messages to the requesting member
@@ -10,7 +10,8 @@
     POST /members/replace/STEP              only with --auto-replace (see `replacement`)
     GET  /members/hashkv                    the store's hash at the revision in the JSON body
     GET  /members/overview                  this member's status, for other members' dashboards
-    GET  /members/standing                  this member's statement; POST also judges the sender's (see `statements`)
+    GET  /members/standing                  this member's statement (see `statements`)
+    POST /members/meeting                   call the sender back, and exchange statements (see `meetings`)
     GET  /downgrade/enabled                 `true` or `false`
     POST /leases{,/internal,/batch}         keep-alives and TTL queries; leader only (see `leases`)
 
@@ -24,25 +25,15 @@ import json
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext
-from typing import Final, NamedTuple
+from typing import Final
 
 import trio
 
 from trioetcd.api.errors import ApiError
 from trioetcd.log import Logger
 from trioetcd.net.http11 import (
-    BadRequest,
-    BodyTooLarge,
-    HttpError,
-    Limits,
-    Phase,
     Request,
-    ServerConnection,
 )
-from trioetcd.net.sockets import accept
-from trioetcd.net.sockets.connection_limit import ConnectionLimit, Slot
-from trioetcd.net.tls.listener import TlsListener, open_accepted
-from trioetcd.node.errors import is_fatal
 from trioetcd.peer.checks import LEASE_RULES, MESSAGE_RULES, STREAM_RULES, Refusal, Rule, refusal_of
 from trioetcd.peer.errors import UPGRADE_DROPPED
 from trioetcd.peer.framing import FRAME_BYTES_MAX, DamagedFrame, decode_frame
@@ -64,54 +55,19 @@ from trioetcd.peer.overviews import OVERVIEW_PATH
 from trioetcd.peer.prober import probe_response
 from trioetcd.peer.promotion import PROMOTE_PATH, handle_promotion
 from trioetcd.peer.protocols import RaftHandler
+from trioetcd.peer.server import TEXT, Exchange, PeerRoute, PeerServer, Reply, Serve, text_reply
 from trioetcd.peer.snapshot import SnapshotReceiver
 from trioetcd.peer.stream import StreamKind
 from trioetcd.peer.transport import Transport
 
-IDLE_SECONDS: Final = 30.0
-"""Idle connection timeout. Probes arrive every 4 seconds."""
-
-CONNECTIONS_MAX: Final = 1024
-"""Connection limit, far above a cluster's needs."""
-
 DOWNGRADE_PATH: Final = "/downgrade/enabled"
 
 _JSON_BODY_BYTES_MAX: Final = 64 * 1024
-_TEXT: Final = (b"Content-Type", b"text/plain; charset=utf-8")
 _JSON: Final = (b"Content-Type", b"application/json")
 _PLAIN: Final = (b"Content-Type", b"text/plain")
 
 
-class Exchange(NamedTuple):
-    """A request and the connection it arrived on."""
-
-    request: Request
-    connection: ServerConnection
-    guard: GuardedStream  # the connection's underlying stream
-    rest: str  # the path segment after the route's prefix
-
-
-class Reply(NamedTuple):
-    """An HTTP response. A handler returns None instead if it took over the connection."""
-
-    status: int
-    body: bytes = b""
-    headers: tuple[tuple[bytes, bytes], ...] = ()
-
-
-Serve = Callable[[Exchange], Awaitable[Reply | None]]
-
-
-class PeerRoute(NamedTuple):
-    """A path, its methods as in an Allow header, and its handler. With `has_rest`, one variable segment follows."""
-
-    path: str
-    method: str
-    serve: Serve
-    has_rest: bool = False
-
-
-class PeerListener:
+class PeerListener(PeerServer):
     """Serves requests from the other members of the cluster."""
 
     def __init__(
@@ -126,30 +82,18 @@ class PeerListener:
         isolates_errors: bool = False,
         more_routes: Sequence[PeerRoute] = (),
     ) -> None:
-        """With `isolates_errors`, an unexpected exception is logged and closes only the affected connection."""
         self._overview = overview
-        self._listeners = listeners
         self._transport = transport
         self._local = transport.local
         self._handler = handler
         self._wall_clock = wall_clock
-        self._log = log
-        self._isolates_errors = isolates_errors
         self._snapshots = SnapshotReceiver(handler=handler, inbox=transport.inbox, log=log)
-        self._limits = Limits(idle_seconds=max(IDLE_SECONDS, transport.timeouts.response_seconds))
-        self._limit = ConnectionLimit(CONNECTIONS_MAX, listener="peer", log=log)
-        self.refused_requests = 0
-        self._own_headers = (
-            (b"X-Etcd-Cluster-Id", b"%x" % self._local.cluster_id),
-            (b"X-Server-Version", self._local.version.encode()),
-            (b"X-Process", b"%x" % self._local.process),
-        )
         streams = [
             PeerRoute(f"/raft/stream/{kind.value}", "GET", self._stream_of(kind), has_rest=True) for kind in StreamKind
         ]
-        self._routes = {
-            route.path: route
-            for route in (
+        super().__init__(
+            listeners=listeners,
+            routes=(
                 PeerRoute("/raft", "POST", self._post_messages),
                 *streams,
                 PeerRoute("/raft/snapshot", "POST", self._post_snapshot),
@@ -164,88 +108,17 @@ class PeerListener:
                 PeerRoute(INTERNAL_PATH, "POST", self._lease_route(handle_internal)),
                 PeerRoute(BATCH_PATH, "POST", self._lease_route(handle_batch, _JSON)),
                 *more_routes,
-            )
-        }
-
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Accept connections until cancelled, then close them all immediately."""
-        async with trio.open_nursery() as nursery:
-            for listener in self._listeners:
-                nursery.start_soon(self._accept, listener, nursery)
-            task_status.started()
-
-    # -- connections
-
-    async def _accept(self, listener: trio.abc.Listener[trio.abc.Stream], connections: trio.Nursery) -> None:
-        tls = listener if isinstance(listener, TlsListener) else None
-        async with listener:
-            while True:
-                stream = await accept(listener, report=self._note_not_accepted)
-                connections.start_soon(self._serve_connection, stream, tls, await self._limit.acquire(stream))
-
-    def _note_not_accepted(self, error: OSError) -> None:
-        if (held_back := self._transport.throttle.admit(("not accepted", error.errno))) is not None:
-            self._log.warning("failed to accept a peer connection; retrying", error=str(error), held_back=held_back)
-
-    async def _serve_connection(self, raw: trio.abc.Stream, tls: TlsListener | None, slot: Slot) -> None:
-        """Serve one connection. A misbehaving peer affects only this connection."""
-        try:
-            with slot.scope:
-                await self._serve_until_closed(await open_accepted(raw, listener=tls), slot)
-        except OSError as error:
-            self._log.debug("peer connection failed during setup", reason=str(error))
-        except Exception as error:
-            if not self._isolates_errors or is_fatal(error):
-                raise
-            self._log.error("closed a peer connection after an unexpected error", exc_info=error)
-            await trio.aclose_forcefully(raw)
-        finally:
-            self._limit.release(slot)
-
-    async def _serve_until_closed(self, stream: trio.abc.Stream, slot: Slot) -> None:
-        guard = GuardedStream(
-            stream, receive_seconds=self._limits.idle_seconds, send_seconds=self._transport.timeouts.io_seconds
+            ),
+            headers=(
+                (b"X-Etcd-Cluster-Id", b"%x" % self._local.cluster_id),
+                (b"X-Server-Version", self._local.version.encode()),
+                (b"X-Process", b"%x" % self._local.process),
+            ),
+            timeouts=transport.timeouts,
+            throttle=transport.throttle,
+            log=log,
+            isolates_errors=isolates_errors,
         )
-        try:
-            await self._serve_requests(guard, slot)
-        except (trio.BrokenResourceError, trio.ClosedResourceError, HttpError, OSError) as error:
-            self._log.debug("a connection from a peer closed", reason=guard.failure or str(error))
-        finally:
-            await trio.aclose_forcefully(stream)
-
-    async def _serve_requests(self, guard: GuardedStream, slot: Slot) -> None:
-        connection = ServerConnection(guard, limits=self._limits)
-        slot.activity = lambda: None if connection.phase is Phase.BUSY else connection.requests_served
-        try:
-            while (request := await connection.next_request()) is not None:
-                reply = await self._serve(request, connection, guard)
-                if reply is None:
-                    return
-                await connection.respond(reply.status, (*reply.headers, *self._own_headers), reply.body)
-        except BadRequest as error:
-            await connection.refuse(error)
-        await connection.aclose()  # a graceful close lets a peer that is still sending read the response
-
-    async def _serve(self, request: Request, connection: ServerConnection, guard: GuardedStream) -> Reply | None:
-        route, rest = self._find(request.path)
-        if route is None:
-            reason = b"invalid path\n" if request.path.startswith("/raft/stream/") else b"404 page not found\n"
-            return Reply(404, reason, (_TEXT, (b"X-Content-Type-Options", b"nosniff")))
-        if request.method not in route.method.split(", "):
-            return Reply(405, b"Method Not Allowed\n", (_TEXT, (b"Allow", route.method.encode())))
-        if b"origin" in request.headers:  # browsers add it to every POST, and members never send it
-            return self._refused(request, Refusal(403, "web pages may not send requests to a peer URL"), 0)
-        try:
-            return await route.serve(Exchange(request, connection, guard, rest))
-        except BodyTooLarge as error:
-            return _text(413, str(error))
-
-    def _find(self, path: str) -> tuple[PeerRoute | None, str]:
-        if (route := self._routes.get(path)) is not None and not route.has_rest:
-            return route, ""
-        parent, _, rest = path.rpartition("/")
-        route = self._routes.get(parent)
-        return (route, rest) if route is not None and route.has_rest and rest else (None, "")
 
     # -- checks
 
@@ -260,24 +133,6 @@ class PeerListener:
         if is_noted and is_ours:
             self._transport.note_sender(headers)
         return headers if refusal is None else self._refused(request, refusal, headers.from_)
-
-    def _refused(self, request: Request, refusal: Refusal, sender: int) -> Reply:
-        self._log_refusal(request.path, refusal, sender)
-        return _text(refusal.status, refusal.reason)
-
-    def _log_refusal(self, path: str, refusal: Refusal, sender: int) -> None:
-        self.refused_requests += 1
-        key = ("refused", sender, refusal.status, refusal.reason)
-        if (held_back := self._transport.throttle.admit(key)) is not None:
-            self._log.warning(
-                "rejected a peer request",
-                peer_id=f"{sender:x}",
-                path=path,
-                status=refusal.status,
-                reason=refusal.reason,
-                detail=refusal.detail,
-                held_back=held_back,
-            )
 
     # -- routes
 
@@ -309,7 +164,7 @@ class PeerListener:
         if not exchange.request.upgrade:
             refusal = Refusal(426, "this path requires a WebSocket upgrade", UPGRADE_DROPPED)
             reply = self._refused(exchange.request, refusal, headers.from_)
-            return reply._replace(headers=(_TEXT, (b"Upgrade", b"websocket")))
+            return reply._replace(headers=(TEXT, (b"Upgrade", b"websocket")))
         peer = self._transport.peer(headers.from_)
         if _id_or_none(exchange.rest) != headers.from_ or peer is None:
             refusal = Refusal(404, "invalid from", f"the path is for {exchange.rest[:20]}")
@@ -365,20 +220,21 @@ class PeerListener:
         reply = await handle_promotion(self._handler, exchange.rest)
         if reply.is_json:
             return Reply(reply.status, reply.body, (_JSON,))
-        return _text(reply.status, reply.body.decode())._replace(headers=(_TEXT, *reply.headers))
+        return text_reply(reply.status, reply.body.decode())._replace(headers=(TEXT, *reply.headers))
 
     async def _hash_kv(self, exchange: Exchange) -> Reply:
         body = await exchange.connection.read_body(_JSON_BODY_BYTES_MAX)
         revision = _revision_of(body)
         if revision is None:
-            return _text(400, "error unmarshalling request")
+            return text_reply(400, "error unmarshalling request")
         try:
             reply = await self._handler.hash_kv(revision)
         except ApiError as error:
-            return _text(400, error.message)
+            return text_reply(400, error.message)
         header = {"revision": reply.header.revision if reply.header is not None else 0}
         fields = {"header": header, "hash": reply.hash, "compact_revision": reply.compact_revision}
-        return Reply(200, json.dumps(fields, separators=(",", ":")).encode(), (_JSON,))
+        origin = b"X-Origin", b"%x" % self._handler.report_history(0).claim.origin
+        return Reply(200, json.dumps(fields, separators=(",", ":")).encode(), (_JSON, origin))
 
     async def _own_overview(self, _: Exchange) -> Reply:
         return Reply(200, json.dumps(self._overview()).encode(), (_JSON,))
@@ -387,7 +243,7 @@ class PeerListener:
         try:
             enabled = await self._handler.is_downgrade_enabled()
         except ApiError as error:
-            return _text(500, f"failed to fetch downgrade info: {error.message}")
+            return text_reply(500, f"failed to fetch downgrade info: {error.message}")
         return Reply(200, b"true" if enabled else b"false", (_PLAIN,))
 
     def _lease_route(
@@ -400,7 +256,7 @@ class PeerListener:
             if isinstance(headers, Reply):
                 return headers
             status, body = await reply(self._handler, await exchange.connection.read_body(BODY_BYTES_MAX))
-            return Reply(status, body, (content,)) if status == 200 else _text(status, body.decode())
+            return Reply(status, body, (content,)) if status == 200 else text_reply(status, body.decode())
 
         return serve
 
@@ -416,10 +272,6 @@ def _detached(exchange: Exchange) -> GuardedStream:
     guard.receive_seconds = math.inf
     detached = exchange.connection.detach()
     return GuardedStream(detached, receive_seconds=math.inf, send_seconds=guard.send_seconds, send_through=guard.below)
-
-
-def _text(status: int, text: str) -> Reply:
-    return Reply(status, text.encode() + b"\n", (_TEXT,))
 
 
 def _id_or_none(text: str) -> int | None:

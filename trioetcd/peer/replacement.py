@@ -26,8 +26,8 @@ from trioetcd.node.service.replacement import ReplacementService
 from trioetcd.peer.checks import CLUSTER_MISMATCH
 from trioetcd.peer.errors import NETWORK_ERRORS, PeerFailure, PeerRefused, describe
 from trioetcd.peer.headers import BadHeader, read_headers
-from trioetcd.peer.listener import Exchange, PeerRoute, Reply
 from trioetcd.peer.requests import send
+from trioetcd.peer.server import Exchange, PeerRoute, Reply
 from trioetcd.peer.timeouts import PeerTimeouts
 
 REPLACE_PATH: Final = "/members/replace"

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -11,8 +13,8 @@ from trioetcd.net.http11 import ClientConnection, HeaderList, Response
 from trioetcd.net.sockets import begin_step
 from trioetcd.node.environment import Dialer
 from trioetcd.node.protocols import ForwardFailed
-from trioetcd.peer.errors import PeerFailure
-from trioetcd.peer.headers import host_header
+from trioetcd.peer.errors import NETWORK_ERRORS, PeerFailure
+from trioetcd.peer.headers import PEER_URLS_MAX, host_header, is_peer_url
 from trioetcd.peer.transport import Transport
 
 _CLOSE: Final = (b"Connection", b"close")
@@ -42,6 +44,24 @@ async def send(
         return await connection.request(method, path, [*headers, _CLOSE], body)
     finally:
         await connection.aclose()
+
+
+async def find_at(urls: Sequence[str], check: Callable[[str], Awaitable[bool]], seconds: float) -> bool:
+    """Return whether `check` succeeds within `seconds` at any of a member's URLs. It may raise `NETWORK_ERRORS`."""
+    is_found = False
+
+    async def attempt(url: str) -> None:
+        nonlocal is_found
+        with suppress(*NETWORK_ERRORS):  # another URL may work, and the caller reports that none did
+            if await check(url):
+                is_found = True
+                nursery.cancel_scope.cancel()
+
+    with trio.move_on_after(seconds):
+        async with trio.open_nursery() as nursery:
+            for url in filter(is_peer_url, urls[:PEER_URLS_MAX]):
+                nursery.start_soon(attempt, url)
+    return is_found
 
 
 async def forward(

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
 from trioetcd.config import InitialMember, MemberConfig, parse_url
 from trioetcd.node.standing.rules import Stop, judge
-from trioetcd.node.standing.statement import Statement
+from trioetcd.node.standing.statement import Meeting, Statement
 from trioetcd.node.startup.decision import Refusal, decide
 from trioetcd.node.startup.joining import Joining
 from trioetcd.storage.identity.claims import Claim
@@ -19,7 +20,8 @@ SECOND = Member(2, "", ("http://second:2380",))
 
 def statement_of(member, *, origin, **fields):
     claim = Claim(origin=origin, term=2, applied=10)
-    return Statement(member_id=member.id, cluster_id=7, peer_urls=member.peer_urls, claim=claim, revision=1, **fields)
+    fields |= {"claim": claim, "revision": 1, "meeting": Meeting.MUTUAL}
+    return Statement(member_id=member.id, cluster_id=7, peer_urls=member.peer_urls, **fields)
 
 
 def test_an_evicted_member_does_not_yield_while_its_log_may_hold_writes_of_its_own():
@@ -29,16 +31,33 @@ def test_an_evicted_member_does_not_yield_while_its_log_may_hold_writes_of_its_o
     assert isinstance(judge(replace(evicted, is_replayed=True), forced), Stop)
 
 
-def test_an_empty_member_does_not_join_under_an_id_that_has_run_but_never_published_its_name():
+def config_of_second(state="existing"):
     first, second = ((parse_url(one.peer_urls[0]),) for one in (FIRST, SECOND))
-    config = MemberConfig(
+    return MemberConfig(
         name="second",
         initial_cluster=(InitialMember("first", first), InitialMember("second", second)),
         initial_advertise_peer_urls=second,
-        initial_cluster_state="existing",
+        initial_cluster_state=state,
     )
+
+
+@pytest.mark.parametrize("evidence", ["directory", "client URLs"])
+def test_an_empty_member_does_not_join_under_an_id_that_has_run_according_to_any_peer(evidence):
+    config = config_of_second()
     lagging = statement_of(FIRST, origin=1, members=(FIRST, SECOND))
     assert isinstance(decide(config, None, [lagging], {}), Joining)
-    refusal = decide(config, None, [lagging, replace(lagging, lineage=Record(directories={SECOND.id: 5}))], {})
+    witness = replace(lagging, lineage=Record(directories={SECOND.id: 5}))
+    if evidence == "client URLs":
+        witness = replace(lagging, members=(FIRST, SECOND._replace(client_urls=("http://second:2379",))))
+    refusal = decide(config, None, [lagging, witness], {})
     assert isinstance(refusal, Refusal)
     assert "has run before" in refusal.message
+
+
+@pytest.mark.parametrize("state", ["new", "existing"])
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_peer_that_still_lists_the_former_member_does_not_keep_its_successor_from_joining(state, order):
+    former = Member(3, "second", SECOND.peer_urls, ("http://second:2379",))
+    lagging = statement_of(FIRST, origin=1, members=(FIRST, former))
+    current = replace(lagging, members=(FIRST, SECOND), claim=lagging.claim._replace(applied=12))
+    assert decide(config_of_second(state), None, [lagging, current][::order], {}).own == SECOND

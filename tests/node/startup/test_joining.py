@@ -70,7 +70,6 @@ def test_a_running_cluster_is_matched_to_the_configured_cluster_by_peer_urls() -
         ((OLD._replace(peer_urls=("https://c:1",)), NEW), "no match found"),
         ((OLD, NEW._replace(peer_urls=("http://b:1",))), r"8 \(not started\) http://b:1"),
         ((OLD, OLD), "none of them is this member"),
-        ((OLD, NEW._replace(client_urls=("http://b:3",))), "has run before"),
     ],
 )
 def test_joining_fails_if_the_member_list_does_not_match_the_configuration(

@@ -28,7 +28,7 @@ from tests.node.startup.observing import Logs, follower_of, is_serving, write
 from trioetcd.config import InitialMember
 from trioetcd.node.standing.reports import OWN_MISPLACED, PEER_MISPLACED
 from trioetcd.peer.duplicates import OwnAddress
-from trioetcd.peer.statements import StatementFetcher
+from trioetcd.peer.meetings import Meetings
 from trioetcd.storage.identity.claims import BLANK, Report
 from trioetcd.testing.cluster import MemoryCluster
 
@@ -279,11 +279,11 @@ async def test_the_side_without_a_write_of_its_own_yields_when_they_meet(autojum
 async def test_a_side_that_accepts_its_first_write_while_it_questions_the_other_does_not_yield(
     autojump_clock, monkeypatch
 ):
-    fetch, is_questioned, is_written = StatementFetcher.fetch, trio.Event(), trio.Event()
+    fetch, is_questioned, is_written = Meetings.exchange, trio.Event(), trio.Event()
 
-    async def fetch_slowly(self, url, own=None):
+    async def fetch_slowly(self, url, own):
         other = await fetch(self, url, own)
-        if own is not None and other is not None:
+        if other is not None:
             is_questioned.set()
             await is_written.wait()
         return other
@@ -298,7 +298,7 @@ async def test_a_side_that_accepts_its_first_write_while_it_questions_the_other_
         await write(forced)
         for member in cluster.members:
             member.may_fail = True
-        monkeypatch.setattr(StatementFetcher, "fetch", fetch_slowly)
+        monkeypatch.setattr(Meetings, "exchange", fetch_slowly)
         cluster.heal()
         with trio.fail_after(30):
             await is_questioned.wait()

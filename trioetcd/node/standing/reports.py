@@ -43,7 +43,11 @@ _VOTES: Final = frozenset({MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP})
 
 
 class Yielded(Exception):
-    """The member must stop. The arguments are the fields of a `Stop`."""
+    """The member must stop, because of a verdict."""
+
+    def __init__(self, stop: Stop) -> None:
+        super().__init__(stop.reason)
+        self.stop = stop
 
 
 class Standing:
@@ -90,7 +94,7 @@ class Standing:
         raise self._verdict
 
     def stop(self, stop: Stop) -> None:
-        self._end(Yielded(*stop))
+        self._end(Yielded(stop))
 
     @property
     def is_stopping(self) -> bool:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from enum import Enum
 from typing import Protocol
 
 import msgspec
 
+from trioetcd.config import urls_overlap
 from trioetcd.storage.identity.claims import BLANK, Claim
 from trioetcd.storage.identity.history import History
 from trioetcd.storage.identity.lineage import Record
-from trioetcd.storage.members import Member
+from trioetcd.storage.members import Member, compute_member_id
 
 
 class Program(Enum):
@@ -18,6 +20,15 @@ class Program(Enum):
     EARLIER = "earlier"
     """A release without statements. Its statement is pieced together from other routes, and has no identity."""
     ETCD = "etcd"
+
+
+class Meeting(Enum):
+    """Whether two members have met: each one's peer URL, dialed by the other, reaches that very process."""
+
+    NONE = "none"
+    ONE_WAY = "one-way"
+    """The peer is at its own URL, but runs a release that cannot call back. It is trusted as that release would be."""
+    MUTUAL = "mutual"
 
 
 class Statement(msgspec.Struct, frozen=True, kw_only=True):
@@ -37,6 +48,10 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     has_quorum: bool = False
     """Whether a ReadIndex has just succeeded. The revision then includes every acknowledged write of this side."""
     program: Program = Program.CURRENT
+    is_founder: bool = False
+    """Whether the member's ID follows from its flags and its address, as it would with an empty directory."""
+    meeting: Meeting = Meeting.NONE
+    """Whether the member has met the reader of this statement. See `peer/meetings.py`."""
 
     @property
     def history(self) -> History:
@@ -47,14 +62,19 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
         """Names the member in messages."""
         return f"the member at {','.join(self.peer_urls) or 'an unknown address'}"
 
-    def member_at(self, urls: tuple[str, ...]) -> Member | None:
+    def member_at(self, urls: Collection[str]) -> Member | None:
         """Return the member that this one has registered at any of `urls`."""
-        return next((one for one in self.members if not set(one.peer_urls).isdisjoint(urls)), None)
+        return next((one for one in self.members if urls_overlap(one.peer_urls, urls)), None)
+
+
+def is_founder(member_id: int, peer_urls: Collection[str], cluster_token: str) -> bool:
+    """Return `Statement.is_founder`. It is false for a member that was added or has moved."""
+    return member_id == compute_member_id(peer_urls, cluster_token)
 
 
 class StatementSource(Protocol):
-    """Fetches other members' statements. Implemented by `peer.statements.StatementFetcher`."""
+    """Exchanges statements with other members. Implemented by `peer.meetings.Meetings`."""
 
-    async def fetch(self, url: str, own: Statement | None = None) -> Statement | None:
-        """Return the statement of the member at a peer URL, or None if it gives none. That member judges `own`."""
+    async def exchange(self, url: str, own: Statement) -> Statement | None:
+        """Return the statement of the member at a peer URL, or None if it gives none. If they meet, it judges `own`."""
         ...

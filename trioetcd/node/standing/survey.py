@@ -1,15 +1,15 @@
 """Exchanges statements with the peers that are on another side, and acts on the verdicts (`rules.py`).
 
 A healthy cluster exchanges nothing. A refused connection makes its peer a suspect, and a suspect is sent this member's
-statement and responds with its own. So a member judges only processes that are at an address that it lists, or that
-list its own address. A copy at a new address is neither.
+statement and responds with its own. Each judges the other only if they meet (`peer/meetings.py`).
 
-A forced side also polls the addresses of its former members, because two forced members do not connect to each other.
-Those addresses may have new owners, so it sends its statement only to a former member that has lost its directory.
+For a week after a forced start, the members also poll the addresses of the former members. Those may know none of the
+current members, or may have been forced too, and then no connection would ever be refused.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -20,8 +20,8 @@ from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.membership import MembershipView
 from trioetcd.node.standing.reports import Standing
-from trioetcd.node.standing.rules import Conflict, Stop, is_former_member, judge, loses_by_directory
-from trioetcd.node.standing.statement import Statement, StatementSource
+from trioetcd.node.standing.rules import Conflict, Stop, judge
+from trioetcd.node.standing.statement import Statement, StatementSource, is_founder
 from trioetcd.storage.machine import StateMachine
 
 PAUSE_SECONDS: Final = 1.0
@@ -42,6 +42,8 @@ class Survey:
         first: Statement,
         replayed_index: int,
         source: StatementSource,
+        cluster_token: str,
+        wall_seconds: Callable[[], float],
         election_timeout_seconds: float,
     ) -> None:
         self._machine = machine
@@ -52,22 +54,25 @@ class Survey:
         self._first = first
         self._replayed_index = replayed_index
         self._source = source
+        self._questioning: set[str] = set()
+        self._cluster_token = cluster_token
+        self._wall_seconds = wall_seconds
         # Peers wait at least one election timeout for the response.
         self._confirm_seconds = election_timeout_seconds / 2
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Question suspects and former members until cancelled."""
         task_status.started()
-        while True:
-            suspects, machine = self._standing.take_suspects(), self._machine
-            current = {url for one in machine.members.members() for url in one.peer_urls}
-            listed = [url for one in self._membership.peers() if one.id in suspects for url in one.urls]
-            former = [url for url in machine.lineage.record.former_urls if url not in current]
-            if listed or former:
-                await self._question(listed, former)
-                await trio.sleep(PAUSE_SECONDS)
-            with trio.move_on_after(POLL_SECONDS):
-                await self._standing.has_suspects.wait()
+        async with trio.open_nursery() as nursery:
+            while True:
+                if urls := self._take_urls():
+                    for url in urls:
+                        if url not in self._questioning:  # an address that does not respond must not delay the others
+                            self._questioning.add(url)
+                            nursery.start_soon(self._question, url)
+                    await trio.sleep(PAUSE_SECONDS)
+                with trio.move_on_after(POLL_SECONDS):
+                    await self._standing.has_suspects.wait()
 
     async def respond(self, other: Statement | None) -> Statement:
         """Return this member's statement, and judge the requester's if it sent one."""
@@ -76,26 +81,22 @@ class Survey:
             self._judge(own, other)
         return own
 
-    async def _question(self, listed: list[str], former: list[str]) -> None:
-        async def exchange(url: str) -> None:
-            own = await self.respond(None)
-            if (other := await self._source.fetch(url, own)) is not None:
-                self._judge(self._describe(has_quorum=own.has_quorum), other)  # a write may have arrived meanwhile
+    def peer_urls(self) -> tuple[str, ...]:
+        """Return the peer URLs that the cluster has registered for this member, or else those in its flags."""
+        own = self._machine.members.get(self._first.member_id)
+        return self._first.peer_urls if own is None else own.peer_urls
 
-        async def poll(url: str) -> None:
-            if (other := await self._source.fetch(url)) is None:
-                return
-            own = await self.respond(None)
-            if loses_by_directory(other, own):
-                await self._source.fetch(url, own)
-            elif is_former_member(own, other):
-                self._judge(own, other)
+    def _take_urls(self) -> list[str]:
+        suspects, machine = self._standing.take_suspects(), self._machine
+        current = {url for one in machine.members.members() for url in one.peer_urls}
+        listed = [url for one in self._membership.peers() if one.id in suspects for url in one.urls]
+        return listed + [url for url in machine.lineage.record.guarded_urls(self._wall_seconds()) if url not in current]
 
-        async with trio.open_nursery() as nursery:
-            for url in listed:
-                nursery.start_soon(exchange, url)
-            for url in former:
-                nursery.start_soon(poll, url)
+    async def _question(self, url: str) -> None:
+        own = await self.respond(None)
+        if (other := await self._source.exchange(url, own)) is not None:
+            self._judge(self._describe(has_quorum=own.has_quorum), other)  # a write may have arrived meanwhile
+        self._questioning.remove(url)
 
     def _judge(self, own: Statement, other: Statement) -> None:
         match judge(own, other):
@@ -113,16 +114,16 @@ class Survey:
 
     def _describe(self, *, has_quorum: bool) -> Statement:
         machine, first = self._machine, self._first
-        own = machine.members.get(first.member_id)
         return Statement(
             member_id=first.member_id,
             cluster_id=first.cluster_id,
             directory_id=first.directory_id,
-            peer_urls=first.peer_urls if own is None else own.peer_urls,
+            peer_urls=self.peer_urls(),
             members=machine.members.members(),
             claim=machine.read_claim(first.member_id),
             lineage=machine.lineage.record,
             revision=machine.store.revision,
             is_replayed=machine.applied.index >= self._replayed_index,
             has_quorum=has_quorum,
+            is_founder=is_founder(first.member_id, self.peer_urls(), self._cluster_token),
         )

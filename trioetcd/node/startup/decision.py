@@ -1,6 +1,6 @@
 """Decides how a member starts, from its directory, its flags and its peers' statements. These functions are pure.
 
-The table of decisions and the safety argument are in docs/ARCHITECTURE.md, under "Starting a member".
+The table of decisions and the safety argument are in docs/IDENTITY.md, under "Starting a member".
 
 Peers that do not respond are missing from the input. If they show up later, `node/standing/survey.py` judges them.
 """
@@ -13,18 +13,20 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from trioetcd.config import MemberConfig, StartRefused, how_to_replace
-from trioetcd.node.standing.rules import difference, is_misplaced, judge_start, occupied, stops_force
+from trioetcd.node.standing.addresses import Occupant, Presence, who_is_at
+from trioetcd.node.standing.rules import judge_start, occupied, stops_force
+from trioetcd.node.standing.sides import difference, is_misplaced
 from trioetcd.node.standing.statement import Program, Statement
 from trioetcd.node.startup.force_new_cluster import has_moved
 from trioetcd.node.startup.initial_cluster import initial_members, own_member
 from trioetcd.node.startup.joining import (
     ClusterMismatch,
     Joining,
-    find_successor,
     has_same_addresses,
     lost,
     match_cluster,
     peer_urls_to_query,
+    removed,
 )
 from trioetcd.node.startup.marks import explain_stop
 from trioetcd.node.startup.own_record import owner_of_flags
@@ -43,6 +45,8 @@ class Directory(NamedTuple):
     has_joined: bool = False
     is_blank: bool = False
     """Whether the log has only bootstrap entries, so that nothing is lost with it."""
+    is_unused: bool = False
+    """Whether the log has only the members' own bookkeeping, as after empty members have elected a leader."""
     is_forced: bool = False
     """Whether --force-new-cluster is set, and has not been used yet."""
     mark: str | None = None
@@ -94,11 +98,16 @@ def is_conclusive(directory: Directory | None, peer: Statement) -> bool:
     return peer.has_quorum and peer.program is Program.CURRENT and is_own_side
 
 
+def needs_meeting(directory: Directory, peer: Statement) -> bool:
+    """Return whether a peer's statement could refuse this start, if they meet. A healthy restart meets nobody."""
+    return (directory.is_forced and peer.has_quorum) or difference(directory.own, peer) is not None
+
+
 def counts_as_empty(config: MemberConfig, directory: Directory | None, peers: Sequence[Statement]) -> bool:
     """Return whether the flags decide, because there is no directory, or it is blank and the peers do not expect it."""
     if directory is None:
         return True
-    if not directory.is_blank or all(one.name != config.own_initial_name for one in config.initial_members):
+    if not (directory.is_blank and _is_in_flags(config)):
         return False
     own = directory.own
 
@@ -114,7 +123,7 @@ def decide(
 ) -> Decision:
     """`addresses` is needed only for an empty directory whose flags spell a peer URL differently than the cluster."""
     if directory is not None and not counts_as_empty(config, directory, peers):
-        return _decide_with_data(config, directory, peers)
+        return _replace_unused(config, directory, peers) or _decide_with_data(config, directory, peers)
     try:
         decision = _decide_without_data(config, [one for one in peers if one.members], addresses)
     except StartRefused as refusal:
@@ -122,6 +131,22 @@ def decide(
     cluster_id = compute_cluster_id(one.id for one in initial_members(config))
     is_founded = decision is Action.FOUND and directory is not None and directory.own.cluster_id == cluster_id
     return Action.RESTART if is_founded else decision
+
+
+def _replace_unused(
+    config: MemberConfig, directory: Directory, peers: Sequence[Statement]
+) -> Joining | Replacing | None:
+    """Give up a directory that no client has used, if a peer proves that it is an accident and it can be replaced."""
+    if not (config.auto_replace and directory.is_unused and _is_in_flags(config)) or directory.is_forced:
+        return None
+    witnesses = [one for one in peers if (stop := judge_start(directory.own, one)) and stop.has_lost_directory]
+    if not witnesses:
+        return None
+    occupant = who_is_at(directory.own.peer_urls, witnesses)
+    cluster_id, members = occupant.witness.cluster_id, occupant.witness.members
+    if occupant.member is None or _needs_replacing(occupant):
+        return Replacing(cluster_id, members, occupant.member)
+    return Joining(cluster_id=cluster_id, own=occupant.member, members=members)
 
 
 def _decide_with_data(config: MemberConfig, directory: Directory, peers: Sequence[Statement]) -> Decision:
@@ -174,14 +199,15 @@ def _decide_without_data(config: MemberConfig, peers: Sequence[Statement], addre
                 f"{peer.peer_urls[0]} is a member of an etcd cluster, which trioetcd cannot join: create a new cluster "
                 "instead"
             )
-    if config.auto_replace and (replacing := _find_former_self(own, kin)) is not None:
-        return replacing
+    if kin and config.auto_replace:
+        occupant = who_is_at(own.peer_urls, [one for one in kin if one.has_quorum] or kin)
+        if _needs_replacing(occupant):
+            return Replacing(occupant.witness.cluster_id, occupant.witness.members, occupant.member)
     if not is_new:
         return _find_cluster(config, peers, addresses)
-    if kin:  # any one of them may lag behind the change that matters
-        joining = find_successor(config, own, kin[0].cluster_id, [peer.members for peer in kin])
-        _require_unrecorded(config, own if joining is None else joining.own, kin)
-        return joining or Action.FOUND
+    if kin:
+        joining = _take_place(config, own, kin)
+        return Action.FOUND if joining.own.id == own.id else joining
     cluster_id = compute_cluster_id(one.id for one in configured)
     for peer in peers:
         if peer.has_quorum and peer.cluster_id != cluster_id:
@@ -189,18 +215,13 @@ def _decide_without_data(config: MemberConfig, peers: Sequence[Statement], addre
     return Action.FOUND
 
 
-def _find_former_self(own: Member, kin: Sequence[Statement]) -> Replacing | None:
-    for peer in sorted(kin, key=lambda one: not one.has_quorum):
-        former = peer.member_at(own.peer_urls)
-        if former is None or former.client_urls or former.id in peer.lineage.directories or is_replacement(former.id):
-            return Replacing(peer.cluster_id, peer.members, former)
-        if peer.has_quorum:
-            break
-    return None
+def _needs_replacing(occupant: Occupant) -> bool:
+    """A replacement may have acknowledged entries before it was recorded, from a directory that is lost too."""
+    return occupant.member is None or occupant.presence is Presence.HAS_RUN or is_replacement(occupant.member.id)
 
 
 def _find_cluster(config: MemberConfig, peers: Sequence[Statement], addresses: Addresses) -> Joining:
-    """Join the first cluster whose member list matches. A lagging peer may not know this member yet."""
+    """Join the first cluster in which a member list matches the flags. A lagging peer may not know this member yet."""
     refusal = StartRefused(
         "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs "
         f"({', '.join(peer_urls_to_query(config)) or 'no other members listed'}); check that --initial-cluster lists a "
@@ -208,18 +229,26 @@ def _find_cluster(config: MemberConfig, peers: Sequence[Statement], addresses: A
     )
     for peer in peers:
         try:
-            joining = match_cluster(config, cluster_id=peer.cluster_id, members=peer.members, addresses=addresses)
+            own = match_cluster(config, cluster_id=peer.cluster_id, members=peer.members, addresses=addresses).own
         except ClusterMismatch as mismatch:
             refusal = mismatch
         else:
-            _require_unrecorded(config, joining.own, [one for one in peers if one.cluster_id == peer.cluster_id])
-            return joining
+            return _take_place(config, own, [one for one in peers if one.cluster_id == peer.cluster_id])
     raise refusal
 
 
-def _require_unrecorded(config: MemberConfig, member: Member, peers: Sequence[Statement]) -> None:
-    if any(member.id in peer.lineage.directories for peer in peers):
+def _take_place(config: MemberConfig, own: Member, peers: Sequence[Statement]) -> Joining:
+    """Start as the member at the address of `own`, or raise `StartRefused` unless that one has never run."""
+    presence, member, witness = who_is_at(own.peer_urls, peers)
+    if member is None:
+        raise removed(config, own, witness.members)
+    if presence is Presence.HAS_RUN:
         raise lost(config, member)
+    return Joining(cluster_id=witness.cluster_id, own=member, members=witness.members)
+
+
+def _is_in_flags(config: MemberConfig) -> bool:
+    return any(one.name == config.own_initial_name for one in config.initial_members)
 
 
 def _has_started(peer: Statement) -> bool:

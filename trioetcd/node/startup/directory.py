@@ -15,12 +15,13 @@ from pathlib import Path
 from typing import NamedTuple, NoReturn
 
 import msgpack
+import msgspec
 
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.node.environment import Environment
 from trioetcd.node.protocols import PeerInfo
 from trioetcd.node.standing.announcer import draw_id
-from trioetcd.node.standing.statement import Statement
+from trioetcd.node.standing.statement import Statement, is_founder
 from trioetcd.node.startup.bootstrap import (
     check_position,
     first_members,
@@ -35,8 +36,9 @@ from trioetcd.node.startup.bootstrap import (
 from trioetcd.node.startup.decision import Action, Directory, Refusal
 from trioetcd.node.startup.force_new_cluster import must_remove_others, remove_others, write_note
 from trioetcd.node.startup.joining import Joining
-from trioetcd.node.startup.log_end import read_log_end
+from trioetcd.node.startup.log_end import is_unused, read_log_end
 from trioetcd.node.startup.marks import clear_mark, read_directory_id, read_mark, write_directory_id, write_mark
+from trioetcd.node.startup.own_record import chosen_peer_urls
 from trioetcd.node.startup.ownership import check_not_truncated_by_etcd, check_owner, lock_out_etcd, write_owner
 from trioetcd.raft import decode_conf_change
 from trioetcd.raft.storage import MemoryStorage
@@ -195,10 +197,12 @@ class DataDirectory:
         )
         self._files = files = _Files(wal, contents, snapshot, machine, directory_id)
         self._identity_index = end.identity_index
+        own = end.statement(member_id=member_id, cluster_id=cluster_id, directory_id=directory_id)
         self.found = Directory(
-            own=end.statement(member_id=member_id, cluster_id=cluster_id, directory_id=directory_id),
+            own=_as_started(config, own, is_forced=is_forced),
             has_joined=has_joined,
             is_blank=not snapshot.index and all(map(_names_first_member, contents.entries)),
+            is_unused=not snapshot.index and is_unused(contents.entries),
             is_forced=is_forced,
             mark=read_mark(filesystem, config.data_dir, _last_index(files)),
         )
@@ -215,9 +219,9 @@ class DataDirectory:
         return directory_id
 
     def _discard_blank(self, files: _Files) -> None:
-        """Remove bootstrap entries. The database goes first, because it may not be ahead of the WAL after a crash."""
+        """Remove a log without data. The database goes first, because it may not be ahead of the WAL after a crash."""
         assert self.found is not None
-        assert self.found.is_blank, "only a directory without data may be discarded"
+        assert self.found.is_unused, "only a directory without data may be discarded"
         engine, directory = files.machine.engine, self._config.wal_directory
         engine.write([(key, None) for key, _ in engine.range(b"", None)], sync=True)
         self._open_files.close()
@@ -266,6 +270,7 @@ class DataDirectory:
                 member_id=member_id,
                 directory_id=directory_id,
                 origin=origin,
+                now_seconds=environment.wall_seconds(),
                 log=log,
             )
             write_note(config, self._filesystem)
@@ -307,6 +312,14 @@ def _explained(config: MemberConfig) -> Iterator[None]:
         raise unusable_directory(config, error) from error
     except (DirectoryInUse, DiskFailure, EngineDamage, MalformedContext, MalformedProposal, WalDamage) as error:
         raise StartRefused(str(error)) from error
+
+
+def _as_started(config: MemberConfig, own: Statement, *, is_forced: bool) -> Statement:
+    """Add what follows from the flags. They give the address of a member that is forced, or not yet in its own log."""
+    urls = (chosen_peer_urls(config) if is_forced else ()) or own.peer_urls
+    urls = urls or tuple(map(str, config.initial_advertise_peer_urls))
+    founded = is_founder(own.member_id, urls, config.initial_cluster_token)
+    return msgspec.structs.replace(own, peer_urls=urls, is_founder=founded)
 
 
 def _last_index(files: _Files) -> int:

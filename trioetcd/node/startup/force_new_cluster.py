@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from trioetcd.config import MemberConfig, StartRefused
+from trioetcd.config import MemberConfig, StartRefused, urls_overlap
 from trioetcd.log import Logger
 from trioetcd.node.startup.log_end import read_log_end
 from trioetcd.node.startup.own_record import chosen_peer_urls
@@ -33,7 +33,7 @@ from trioetcd.storage.wal import WalContents, WriteAheadLog
 def has_moved(config: MemberConfig, members: Sequence[Member]) -> bool:
     """Return whether the flags give this member an address that no member had, as for a copy in a test."""
     urls = chosen_peer_urls(config)
-    return bool(urls) and all(set(urls).isdisjoint(one.peer_urls) for one in members)
+    return bool(urls) and not any(urls_overlap(urls, one.peer_urls) for one in members)
 
 
 def must_remove_others(config: MemberConfig, filesystem: FileSystem, log: Logger) -> bool:
@@ -69,6 +69,7 @@ def remove_others(
     member_id: int,
     directory_id: int,
     origin: int,
+    now_seconds: float,
     log: Logger,
 ) -> WalContents:
     """Durably append entries that remove all other members, and return the updated WAL contents.
@@ -93,7 +94,7 @@ def remove_others(
     if peer_urls and set(peer_urls) != set(own.peer_urls):
         moved = encode_member_context(own._replace(peer_urls=peer_urls))
         changes.append(ConfChange(ConfChangeType.UPDATE_NODE, own.id, moved))
-    known = {url for one in members for url in one.peer_urls}.union(end.lineage.former_urls)
+    known = {url for one in members for url in one.peer_urls}.union(end.lineage.guarded_urls(now_seconds))
     announcement = Announcement(
         term,
         origin,
@@ -101,6 +102,7 @@ def remove_others(
         evicted=tuple(one.id for one in others),
         directory=(member_id, directory_id),
         former_urls=() if has_moved(config, members) else tuple(sorted(known.difference(peer_urls or own.peer_urls))),
+        forced_at=int(now_seconds),
     )
     announced = encode_proposal(Proposal(0, (RaftRequest(announcement.as_request()),)))
     entries = [Entry(term, last_index + 1, EntryType.NORMAL, announced)] + [

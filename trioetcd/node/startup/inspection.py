@@ -14,7 +14,7 @@ import msgpack
 from trioetcd.config import StartRefused
 from trioetcd.config.layout import Layout
 from trioetcd.log import Logger
-from trioetcd.node.standing.rules import difference
+from trioetcd.node.standing.sides import difference
 from trioetcd.node.standing.statement import Statement
 from trioetcd.node.startup.log_end import read_log_end
 from trioetcd.node.startup.marks import read_directory_id, read_mark

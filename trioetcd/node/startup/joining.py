@@ -9,11 +9,19 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import chain
 from types import MappingProxyType
 from urllib.parse import urlsplit
 
-from trioetcd.config import ConfigError, MemberConfig, StartRefused, Url, how_to_replace, parse_url, same_urls
+from trioetcd.config import (
+    ConfigError,
+    MemberConfig,
+    StartRefused,
+    Url,
+    how_to_replace,
+    parse_url,
+    same_urls,
+    urls_overlap,
+)
 from trioetcd.storage.members import Member
 
 
@@ -44,7 +52,7 @@ def match_cluster(
 ) -> Joining:
     """Match a discovered cluster against `config`. `addresses` maps host names to resolved addresses.
 
-    Raises `ClusterMismatch` if they differ, or `StartRefused` if this member has run in the cluster before.
+    Raises `ClusterMismatch` if they differ.
     """
     configured = {one.name: one.peer_urls for one in config.initial_members}
     if len(members) != len(configured):
@@ -55,41 +63,7 @@ def match_cluster(
     own = next((one for one in members if _same(one, configured[config.own_initial_name], addresses)), None)
     if own is None:
         raise _mismatch(members, f"none of them is this member, {config.name}")
-    if own.client_urls:
-        raise lost(config, own)
     return Joining(cluster_id=cluster_id, own=own, members=tuple(members))
-
-
-def find_successor(
-    config: MemberConfig, former: Member, cluster_id: int, member_lists: Sequence[Sequence[Member]]
-) -> Joining | None:
-    """Join as the member that replaced `former` at its address, or return None if `former` has yet to start.
-
-    Each of `member_lists` comes from one peer, and may be out of date. Raises `StartRefused` if the member at that
-    address has run before, or was removed and not replaced.
-    """
-    without_former = [members for members in member_lists if all(one.id != former.id for one in members)]
-    successors = [
-        Joining(cluster_id=cluster_id, own=member, members=tuple(members))
-        for members in without_former
-        for member in members
-        if set(member.peer_urls).intersection(former.peer_urls)
-    ]
-    for successor in successors:
-        if successor.own.client_urls:
-            raise lost(config, successor.own)
-    if successors:
-        return successors[0]
-    if without_former:
-        raise StartRefused(
-            f"member {former.id:x} ({config.name}) was removed from its cluster "
-            f"[{', '.join(map(_describe, without_former[0]))}]: to add it again, start it with `trioetcd join` instead "
-            "of `trioetcd serve`"
-        )
-    for member in chain.from_iterable(member_lists):
-        if member.id == former.id and member.client_urls:
-            raise lost(config, member)
-    return None
 
 
 def has_same_addresses(own: Member, configured: Sequence[Member], members: Sequence[Member]) -> bool:
@@ -98,8 +72,8 @@ def has_same_addresses(own: Member, configured: Sequence[Member], members: Seque
     IDs cannot identify a cluster that was created from a snapshot: they depend on the token that it was restored with,
     and `standby init` adds the snapshot's hash to that token.
     """
-    urls = {url for member in members for url in member.peer_urls}
-    absent = [one for one in configured if urls.isdisjoint(one.peer_urls)]
+    urls = [url for member in members for url in member.peer_urls]
+    absent = [one for one in configured if not urls_overlap(urls, one.peer_urls)]
     return own not in absent or absent == [own]
 
 
@@ -109,6 +83,14 @@ def lost(config: MemberConfig, member: Member) -> StartRefused:
         f"member {member.id:x} ({config.name}) has run before, but there is no write-ahead log in "
         f"{config.wal_directory}: restore its files to --data-dir and --wal-dir; or, "
         f"{how_to_replace(f'{member.id:x}', member.peer_urls)}"
+    )
+
+
+def removed(config: MemberConfig, former: Member, members: Sequence[Member]) -> StartRefused:
+    """Build the error for a founder at whose address the cluster has no member any more."""
+    return StartRefused(
+        f"member {former.id:x} ({config.name}) was removed from its cluster [{', '.join(map(_describe, members))}]: to "
+        "add it again, start it with `trioetcd join` instead of `trioetcd serve`"
     )
 
 

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from trioetcd.node.standing.statement import Statement
 from trioetcd.raft import decode_conf_change
-from trioetcd.raft.types import EntryType
-from trioetcd.storage.identity.claims import BLANK, claim_of
+from trioetcd.raft.types import Entry, EntryType
+from trioetcd.storage.identity.claims import BLANK, BOOTSTRAP_TERM, claim_of
 from trioetcd.storage.identity.lineage import ANNOUNCEMENT_START, ANNOUNCER, Lineage, Record
-from trioetcd.storage.internal_ops import MemberAttributes
+from trioetcd.storage.internal_ops import ClusterVersionSet, MemberAttributes
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import Member, Membership
 from trioetcd.storage.requests import decode_proposal
@@ -45,6 +46,18 @@ class LogEnd(NamedTuple):
             claim=claim_of(self.lineage, term=self.term, applied=self.commit) if is_added else BLANK,
             lineage=self.lineage,
         )
+
+
+def is_unused(entries: Iterable[Entry]) -> bool:
+    """Return whether a whole log has only what members propose by themselves, and no change by a client."""
+
+    def is_bookkeeping(entry: Entry) -> bool:
+        if entry.type in _CHANGES:
+            return entry.term == BOOTSTRAP_TERM
+        requests = decode_proposal(entry.data).requests if entry.data else ()
+        return all(isinstance(request.op, MemberAttributes | ClusterVersionSet) for request in requests)
+
+    return all(map(is_bookkeeping, entries))
 
 
 def read_log_end(contents: WalContents, machine: StateMachine, *, is_exact: bool = True) -> LogEnd:

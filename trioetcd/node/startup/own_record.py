@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 
-from trioetcd.config import MemberConfig
+from trioetcd.config import MemberConfig, urls_overlap
 from trioetcd.config.member import DEFAULT_PEER_URL
 from trioetcd.log import Logger
 from trioetcd.storage.members import Member
@@ -19,10 +19,10 @@ def chosen_peer_urls(config: MemberConfig) -> tuple[str, ...]:
 
 def owner_of_flags(config: MemberConfig, member_id: int, members: Sequence[Member]) -> Member | None:
     """Return the other member that has both the configured name and a configured peer URL, if any."""
-    own, urls = next((one for one in members if one.id == member_id), None), set(chosen_peer_urls(config))
+    own, urls = next((one for one in members if one.id == member_id), None), chosen_peer_urls(config)
     if own is None or own.name in ("", config.name):
         return None
-    return next((one for one in members if one.name == config.name and not urls.isdisjoint(one.peer_urls)), None)
+    return next((one for one in members if one.name == config.name and urls_overlap(urls, one.peer_urls)), None)
 
 
 def check_name(config: MemberConfig, own: Member, log: Logger) -> None:
@@ -40,7 +40,7 @@ def check_name(config: MemberConfig, own: Member, log: Logger) -> None:
 def check_peer_urls(config: MemberConfig, own: Member, log: Logger) -> None:
     """Warn if the cluster has registered none of the advertised peer URLs."""
     urls = chosen_peer_urls(config)
-    if urls and set(urls).isdisjoint(own.peer_urls):
+    if urls and not urls_overlap(urls, own.peer_urls):
         log.warning(
             "--initial-advertise-peer-urls differs from the peer URLs that other members connect to",
             registered=list(own.peer_urls),

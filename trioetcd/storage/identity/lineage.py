@@ -26,6 +26,9 @@ ANNOUNCER: Final = 0
 ANNOUNCEMENT_START: Final = b'{"term":'
 """Every entry with an announcement contains these bytes."""
 
+GUARD_SECONDS: Final = 7 * 24 * 3600
+"""For this long after a forced start, the cluster polls the peer URLs of its former members."""
+
 
 class Announcement(msgspec.Struct, frozen=True, omit_defaults=True):
     """Sets the origin, opens a branch or makes the seed optional. That takes effect only in `term`.
@@ -41,6 +44,7 @@ class Announcement(msgspec.Struct, frozen=True, omit_defaults=True):
     is_seed_optional: bool = False
     directory: tuple[int, int] | None = None
     former_urls: tuple[str, ...] = ()
+    forced_at: int = 0
 
     def as_request(self) -> MemberAttributes:
         return MemberAttributes(member_id=ANNOUNCER, name=msgspec.json.encode(self).decode())
@@ -65,6 +69,12 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     """The ID of each member's data directory. The first one stays, even after a removal. Replaced, never modified."""
     former_urls: tuple[str, ...] = ()
     """The peer URLs of the evicted members, unless the forced member had moved to a new address."""
+    forced_at: int = 0
+    """The Unix time of the last forced start, or 0 if an earlier release made it."""
+
+    def guarded_urls(self, now_seconds: float) -> tuple[str, ...]:
+        """Return the former URLs at which a member may still start by mistake. Later they may have new owners."""
+        return self.former_urls if abs(now_seconds - self.forced_at) < GUARD_SECONDS else ()
 
     def accepts(self, member_id: int, directory_id: int) -> bool:
         """Any directory counts until one is recorded, and so does a release that sends none."""
@@ -120,7 +130,9 @@ class Lineage(Component):
         if announced.cause is Cause.FORCE:
             self.end_branch(term=term, revision=revision)
             evicted = (*self.record.evicted, *announced.evicted)
-            self.record = replace(self.record, evicted=evicted, former_urls=announced.former_urls)
+            self.record = replace(
+                self.record, evicted=evicted, former_urls=announced.former_urls, forced_at=announced.forced_at
+            )
             self._store(*self.record.branches, Branch(0, Cause.FORCE, revision, revision))
         elif announced.branch and all(one.id != announced.branch for one in self.record.branches):
             self.end_branch(term=term, revision=revision)
