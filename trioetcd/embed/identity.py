@@ -6,7 +6,7 @@ cluster of one, which would then keep serving, and granting locks, beside the cl
 
 from __future__ import annotations
 
-from trioetcd.config import MemberConfig, StartRefused
+from trioetcd.config import MemberConfig, StartRefused, urls_overlap
 from trioetcd.node.startup.directory import Recovered
 from trioetcd.node.startup.initial_cluster import initial_members
 from trioetcd.storage.members import compute_cluster_id
@@ -37,7 +37,7 @@ def check_identity(config: MemberConfig, recovered: Recovered, *, joins: bool, h
         return  # the original settings, however the membership has changed since
     names = {config.name, *(one.name for one in others)}
     urls = {url for one in others for url in one.peer_urls}
-    strangers = sorted(one.name for one in listed if one.name not in names and urls.isdisjoint(one.peer_urls))
+    strangers = sorted(one.name for one in listed if one.name not in names and not urls_overlap(urls, one.peer_urls))
     if 2 * len(strangers) >= len(listed):  # a minority may be members that were added or removed recently
         raise StartRefused(
             f"{config.data_dir} belongs to a different cluster than initial_cluster describes: its members do not "

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 import msgpack
 
 from trioetcd.api.errors import ApiError, Code, ErrorKind
+from trioetcd.config import urls_overlap
 from trioetcd.raft.types import ConfChange, ConfChangeType, ConfChangeV2
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import ClusterVersionSet, LearnerLimitSet
@@ -204,7 +205,7 @@ class Membership(Component):
 
     def _has_url(self, urls: Iterable[str], *, but: int) -> bool:
         taken = {url for one in self._members.values() if one.id != but for url in one.peer_urls}
-        return not taken.isdisjoint(urls)
+        return urls_overlap(taken, urls)
 
     def _voters_but(self, member_id: int) -> list[Member]:
         return [one for one in self._members.values() if not one.is_learner and one.id != member_id]

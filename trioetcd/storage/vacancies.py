@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from trioetcd.config import urls_overlap
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.schema import META_VACANCIES
 from trioetcd.storage.writes import PendingWrites
@@ -63,7 +64,7 @@ class Vacancies:
 
     def at(self, peer_urls: Iterable[str]) -> Vacancy | None:
         urls = set(peer_urls)
-        return next((one for one in self._open if urls.intersection(one.peer_urls)), None)
+        return next((one for one in self._open if urls_overlap(urls, one.peer_urls)), None)
 
     def add(self, vacancy: Vacancy, *, changed_at: int) -> None:
         self._store((*self._open, vacancy), changed_at)
@@ -71,7 +72,7 @@ class Vacancies:
     def fill(self, peer_urls: Iterable[str], *, changed_at: int) -> None:
         """End the vacancies at the URLs that members now have, and keep the others valid."""
         taken = set(peer_urls)
-        self._store(tuple(one for one in self._open if taken.isdisjoint(one.peer_urls)), changed_at)
+        self._store(tuple(one for one in self._open if not urls_overlap(taken, one.peer_urls)), changed_at)
 
     def cancel(self, former_id: int, *, changed_at: int) -> None:
         self._store(tuple(one for one in self._open if one.former_id != former_id), changed_at)

@@ -14,7 +14,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
-from trioetcd.config import MemberConfig
+from trioetcd.config import MemberConfig, urls_overlap
 from trioetcd.log import Logger
 from trioetcd.node.components import Components
 from trioetcd.node.service.cluster import ClusterService, member_message
@@ -96,7 +96,7 @@ class ReplacementService:
         return m.MemberAddResponse(member=member_message(added), members=members)
 
     def _at(self, peer_urls: Sequence[str]) -> Member | None:
-        return next((one for one in self._members.members() if set(one.peer_urls).intersection(peer_urls)), None)
+        return next((one for one in self._members.members() if urls_overlap(one.peer_urls, peer_urls)), None)
 
     def _removable(self, member_id: int, peer_urls: Sequence[str]) -> Member:
         members, check = self._members, self._components.reconfig_check

@@ -13,6 +13,7 @@ from typing import Final
 import trio
 
 from trioetcd.api.errors import ApiError
+from trioetcd.delays import DoublingDelay
 from trioetcd.log import Logger
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
@@ -53,7 +54,7 @@ class SeedCheck:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Compare hashes whenever that is needed and possible, until cancelled."""
         task_status.started()
-        pause_seconds = _PAUSE_SECONDS_MIN
+        pause = DoublingDelay(_PAUSE_SECONDS_MIN, _PAUSE_SECONDS_MAX)
         while True:
             await trio.sleep(_POLL_SECONDS)
             if self._is_due():
@@ -61,8 +62,7 @@ class SeedCheck:
                     await self._check()
                 except ApiError as error:
                     self._log.info("failed to compare the restored data; retrying", error=error.message)
-                await trio.sleep(pause_seconds)
-                pause_seconds = min(2 * pause_seconds, _PAUSE_SECONDS_MAX)
+                await trio.sleep(pause.next_seconds())
 
     def _is_due(self) -> bool:
         record = self._machine.lineage.record
