@@ -110,7 +110,7 @@ def expected_from(theirs: Outcome, state: str, line: str) -> Outcome:
     if (state, line) == ("no_quorum", SAVE):
         return theirs._replace(stderr=["Warning: the member has no leader, so it may lack the latest writes"])
     if (state, line) == ("expired_token", MIRROR):  # etcdctl prints "Error: <nil>"
-        return theirs._replace(stderr=["Error: etcdserver: invalid auth token"])
+        return theirs._replace(stderr=["Error: etcdserver: user name is empty"])  # the destination gets no token
     if line == PASSWD and theirs.status == 0:
         reason = "etcdserver: authentication is not enabled"
         warning = f"Warning: the password was not tested ({reason}). It has no effect on a --no-password user."
