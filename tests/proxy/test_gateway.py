@@ -93,12 +93,64 @@ async def test_a_down_member_is_skipped_until_the_retry_delay_has_passed(autojum
         await nursery.start(under_test.run, [])
         members.down = {"a", "b"}
         assert {(await talk(under_test))[:1] for _ in range(4)} == {b"c"}
-        members.down = {"a", "b", "c"}
-        assert await talk(under_test) == b""
         members.down = set()
-        assert await talk(under_test) == b"", "members marked as down must not be retried before the retry delay"
+        assert {(await talk(under_test))[:1] for _ in range(4)} == {b"c"}
         await trio.sleep(61)
         assert {(await talk(under_test))[:1] for _ in range(6)} == {b"a", b"b", b"c"}
+        nursery.cancel_scope.cancel()
+
+
+async def test_clients_are_served_throughout_a_rolling_restart(autojump_clock: MockClock) -> None:
+    async with trio.open_nursery() as nursery:
+        members = Members(nursery)
+        under_test = gateway(members)
+        for name in "abc":
+            members.down = {name}
+            assert all([await talk(under_test) for _ in range(4)])
+        members.down = {"a", "b", "c"}
+        assert await talk(under_test) == b""
+        members.down = {"a", "c"}
+        assert (await talk(under_test))[:1] == b"b"
+
+
+async def test_both_sides_of_a_relayed_connection_detect_a_host_that_has_vanished() -> None:
+    (member,), (listener,) = [await trio.open_tcp_listeners(0, host="127.0.0.1") for _ in range(2)]
+    sides: list[trio.SocketStream] = []
+
+    async def dial(host: str, port: int) -> trio.SocketStream:
+        sides.append(await trio.open_tcp_stream(host, port))
+        return sides[-1]
+
+    async def accept(original=listener.accept) -> trio.SocketStream:
+        sides.append(await original())
+        return sides[-1]
+
+    listener.accept = accept
+    endpoints = [Endpoint(*member.socket.getsockname())]
+    under_test = Gateway(endpoints=endpoints, dial=dial, retry_seconds=60, random=Random(1), log=null_logger())
+    async with member, trio.open_nursery() as nursery:
+        await nursery.start(under_test.run, [listener])
+        async with await trio.open_tcp_stream(*listener.socket.getsockname()) as client, await member.accept() as far:
+            await client.send_all(b"x")
+            assert await far.receive_some() == b"x"
+            assert [bool(side.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)) for side in sides] == [True, True]
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_retry_delay_of_zero_is_no_busy_loop(autojump_clock: MockClock) -> None:
+    dials = []
+
+    async def dial(host: str, port: int) -> trio.abc.HalfCloseableStream:
+        dials.append(host)
+        assert len(dials) < 100
+        return await _nobody(host, port)
+
+    under_test = Gateway(endpoints=ENDPOINTS[:1], dial=dial, retry_seconds=0, random=Random(1), log=null_logger())
+    async with trio.open_nursery() as nursery:
+        await nursery.start(under_test.run, [])
+        assert await talk(under_test) == b""
+        await trio.sleep(301)
+        assert len(dials) == 2
         nursery.cancel_scope.cancel()
 
 
@@ -200,6 +252,11 @@ def test_the_gateway_command_starts_exits_on_sigterm_and_rejects_invalid_endpoin
         assert b"ready to proxy client requests" in process.stderr.readline()
         process.send_signal(signal.SIGTERM)
         assert process.wait(60) == 0
-    for wrong, reason in (("--endpoints=x", "--endpoints=x: expected HOST:PORT"), ("--endpoints=", "is empty")):
-        refused = subprocess.run([*command, wrong], capture_output=True, text=True, check=False)
+    for wrong, reason in (
+        ("--endpoints=x", "--endpoints=x: expected HOST:PORT"),
+        ("--endpoints=", "is empty"),
+        (f"--endpoints=127.0.0.1:1,localhost:{port}", "is the gateway's own address"),
+    ):
+        arguments = [*command, "--insecure-discovery=false", wrong]
+        refused = subprocess.run(arguments, capture_output=True, text=True, check=False, timeout=60)
         assert (refused.returncode, reason in refused.stderr) == (1, True)

@@ -1,7 +1,8 @@
 """The TCP gateway: accepts connections on one address and forwards each to a reachable member.
 
 The gateway does not inspect the traffic, so TLS passes through. An unreachable member is skipped, and probed every
-`retry_seconds` until it accepts connections again.
+`retry_seconds` until it accepts connections again. Before a client is turned away, the skipped members are tried too,
+because a rolling restart makes each of them unreachable in turn.
 
 The kernel accepts connections even for a frozen process, so the gateway also checks that each member responds. It
 connects and immediately sends EOF, after which a running server closes the connection. This needs no certificate.
@@ -9,7 +10,7 @@ connects and immediately sends EOF, after which a running server closes the conn
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from random import Random
 from typing import Final, NamedTuple
@@ -17,10 +18,13 @@ from typing import Final, NamedTuple
 import trio
 
 from trioetcd.log import Logger
-from trioetcd.net.sockets import step_timeout
+from trioetcd.net.sockets import accept, step_timeout
+from trioetcd.net.sockets.stream import enable_keepalive
 
 _CHUNK_BYTES: Final = 65_536
 _DIAL_SECONDS: Final = 5.0
+_RETRY_SECONDS_DEFAULT: Final = 300.0
+"""What a retry delay of zero means in etcd."""
 _CHECK_INTERVAL_SECONDS: Final = 1.0
 _CHECK_SECONDS: Final = 1.5
 _MISSES_MAX: Final = 2
@@ -63,7 +67,7 @@ class Gateway:
     ) -> None:
         self._endpoints = list(endpoints)
         self._dial = dial
-        self._retry_seconds = retry_seconds
+        self._retry_seconds = retry_seconds or _RETRY_SECONDS_DEFAULT
         self._random = random
         self._log = log
         self._failed: set[Endpoint] = set()
@@ -82,13 +86,23 @@ class Gateway:
             if len(self._traffic) > 1:  # otherwise clients have no other member to go to
                 nursery.start_soon(self._detect_frozen)
             for listener in listeners:
-                nursery.start_soon(trio.serve_listeners, self._serve, [listener])
+                nursery.start_soon(self._accept, listener, nursery)
             self._log.info("ready to proxy client requests", endpoints=[str(one) for one in self._endpoints])
             task_status.started()
 
+    async def _accept(self, listener: trio.abc.Listener[trio.abc.HalfCloseableStream], nursery: trio.Nursery) -> None:
+        def report(error: OSError) -> None:
+            self._log.warning("failed to accept a client connection; retrying", error=str(error))
+
+        async with listener:
+            while True:
+                nursery.start_soon(self._serve, await accept(listener, report=report))
+
     async def _serve(self, client: trio.abc.HalfCloseableStream) -> None:
+        tried: set[Endpoint] = set()
         async with client:
-            while (endpoint := self.pick()) is not None:
+            while (endpoint := self.pick(tried)) is not None:
+                tried.add(endpoint)
                 member = await self._connect(endpoint)
                 if member is not None:
                     async with member:
@@ -96,10 +110,11 @@ class Gateway:
                     return
             self._log.warning("closed a connection because no endpoint is reachable")
 
-    def pick(self) -> Endpoint | None:
-        """Choose the endpoint for the next connection; return None if all are unreachable."""
-        alive = [one for one in self._endpoints if one not in self._failed]
-        alive = [one for one in alive if not self._traffic[one].is_frozen] or alive
+    def pick(self, tried: Collection[Endpoint] = ()) -> Endpoint | None:
+        """Choose the endpoint for the next connection; return None if all have been tried."""
+        untried = [one for one in self._endpoints if one not in tried]
+        responsive = [one for one in untried if not self._traffic[one].is_frozen]
+        alive = [one for one in responsive if one not in self._failed] or responsive or untried
         best = min((one.priority for one in alive), default=0)
         weighted = [one for one in alive if one.priority == best and one.weight]
         unweighted = [one for one in alive if one.priority == best and not one.weight]
@@ -193,6 +208,10 @@ async def _relay(client: trio.abc.HalfCloseableStream, member: trio.abc.HalfClos
         except trio.BrokenResourceError:
             scope.cancel()
 
+    for stream in (client, member):
+        if isinstance(stream, trio.SocketStream):  # each side's own keepalives reach only the gateway
+            with suppress(OSError):  # the connection is broken, which `copy` finds out
+                enable_keepalive(stream.socket)
     traffic.relays.add(scope := trio.CancelScope())
     try:
         with scope:

@@ -23,6 +23,7 @@ from trioetcd.log import Logger
 from trioetcd.metrics import CONTENT_TYPE, UNKNOWN_VERSION, RpcCalls
 from trioetcd.metrics.rpcs import RpcCounters
 from trioetcd.node.background.certificates import CertificateMonitor
+from trioetcd.node.background.file_descriptors import client_connections_max, descriptor_limit
 from trioetcd.node.calls import CallContext
 from trioetcd.node.diagnostics import task_tree
 from trioetcd.node.diagnostics.profiling import SampleStacks
@@ -182,6 +183,7 @@ async def run_proxy(
                 routes=Routes(_proxy_pages(view, upstream, Cors(())), cors=Cors(()), has_gateway=False),
                 log=log,
                 connections_max=METRICS_CONNECTIONS_MAX,
+                name="metrics",
                 isolates_errors=settings.isolates_errors,
             )
             await background.start(metrics_listener.run)
@@ -194,6 +196,7 @@ async def run_proxy(
                 streams_max=settings.streams_max,
             ),
             log=log,
+            connections_max=max(client_connections_max(descriptor_limit()), 1),
             isolates_errors=settings.isolates_errors,
         )
         async with trio.open_nursery() as clients:

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 import click
 import trio
@@ -20,8 +21,12 @@ from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import NamedFile
 from trioetcd.log import Logger, make_logger, open_sink
 from trioetcd.net.sockets import connect
+from trioetcd.node.background.file_descriptors import raise_descriptor_limit
 from trioetcd.production.tcp import TcpNetwork
 from trioetcd.proxy.gateway import Endpoint, Gateway
+
+_LOOPBACK: Final = ("localhost", "127.0.0.1")
+_ANY_HOST: Final = ("0.0.0.0", "::")  # noqa: S104 # only compared
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -39,6 +44,7 @@ class GatewayOptions:
 
 def run_gateway(options: GatewayOptions) -> int:
     """Run until a signal arrives and return the exit code. Startup errors are printed to stderr."""
+    raise_descriptor_limit()
     log = make_logger(LogConfig(), sink=open_sink(["stderr"], buffered=True))
     try:
         trio.run(partial(_run, options, log=log))
@@ -56,6 +62,8 @@ async def _run(options: GatewayOptions, *, log: Logger) -> None:
         endpoints = [_address(one, "--endpoints") for one in listed_endpoints(options.endpoints)]
     if not endpoints:
         raise ConfigError("--endpoints is empty; expected HOST:PORT,...")
+    if any(_is_same(one, listen) for one in endpoints):
+        raise ConfigError(f"the endpoint {listen} is the gateway's own address; pass the members in --endpoints")
     gateway = Gateway(
         endpoints=endpoints,
         dial=connect,
@@ -76,6 +84,12 @@ def _address(text: str, option: str) -> Endpoint:
     if not colon or not port.isdigit() or int(port) > 65_535:
         raise ConfigError(f"{option}={text}: expected HOST:PORT")
     return Endpoint(host.strip("[]"), int(port))
+
+
+def _is_same(endpoint: Endpoint, listen: Endpoint) -> bool:
+    """Return True if the gateway would connect to itself, over and over."""
+    is_local = endpoint.host in _LOOPBACK and listen.host in {*_LOOPBACK, *_ANY_HOST}
+    return endpoint.port == listen.port and (endpoint.host == listen.host or is_local)
 
 
 async def _discovered(options: GatewayOptions, *, log: Logger) -> Sequence[Endpoint]:

@@ -25,7 +25,14 @@ def gateway() -> None:
 )
 @click.option("--discovery-srv", default="", help="Discover members from the SRV records of this domain.")
 @click.option("--discovery-srv-name", default="", help="Suffix of the SRV service name.")
-@click.option("--insecure-discovery", is_flag=True, help="Accept SRV records of members that do not use TLS.")
+@click.option(
+    "--insecure-discovery",
+    is_flag=False,  # Go also accepts --insecure-discovery=false
+    flag_value="true",
+    default=False,
+    type=bool,
+    help="Accept SRV records of members that do not use TLS.",
+)
 @click.option("--trusted-ca-file", default="", help="CA bundle for verifying discovered members.")
 @click.pass_context
 def start(context: click.Context, /, **options: object) -> None:

@@ -32,6 +32,7 @@ from trioetcd.net.tls.files import read_certificates
 from trioetcd.net.tls.reloading import Reloaded
 from trioetcd.net.tls.server import TlsServer
 from trioetcd.node.background.certificates import CertificateMonitor
+from trioetcd.node.background.file_descriptors import raise_descriptor_limit
 from trioetcd.production.certificates import CertificateGenerator
 from trioetcd.production.profiler import Profiler
 from trioetcd.production.tcp import TcpNetwork
@@ -47,6 +48,7 @@ _RETRY_SECONDS: Final = 5.0
 
 def run_grpc_proxy(options: Mapping[str, Any]) -> int:
     """Run until a signal arrives and return the exit code. Startup errors are printed to stderr."""
+    raise_descriptor_limit()
     logs_calls = options["debug"] or options["experimental_enable_grpc_logging"]
     log = make_logger(LogConfig(level="debug" if logs_calls else "info"), sink=open_sink(["stderr"], buffered=True))
     settings = ProxySettings(

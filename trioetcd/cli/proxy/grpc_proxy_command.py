@@ -11,6 +11,8 @@ from trioetcd.cli.ctl.settings import Duration
 from trioetcd.cli.leading import FlagsAnywhere
 from trioetcd.config.tls import TLS_VERSIONS
 
+_SEND_BYTES: Final = 1_572_864
+_STREAMS: Final = 2**32 - 1
 _TEXTS: Final = (
     ("endpoints", "127.0.0.1:2379", "Comma-separated member addresses (HOST:PORT or URL)."),
     ("listen-addr", "127.0.0.1:23790", "Address to listen on for clients."),
@@ -42,11 +44,11 @@ _SWITCHES: Final = (
     ("debug", "Enable debug logging, which includes every call."),
     ("experimental-enable-grpc-logging", "Same as --debug."),
 )
-_NUMBERS: Final = (
-    ("resolver-ttl", 0, "TTL of the --resolver-prefix registration, in seconds."),
-    ("self-signed-cert-validity", 1, "Validity of the --auto-tls certificate, in years."),
-    ("max-send-bytes", 1_572_864, "Maximum request size in bytes."),
-    ("max-concurrent-streams", 2**32 - 1, "Maximum concurrent streams per client connection."),
+_NUMBERS: Final = (  # the name, the default and the maximum
+    ("resolver-ttl", 0, 9_000_000_000, "TTL of the --resolver-prefix registration, in seconds."),
+    ("self-signed-cert-validity", 1, 1_000, "Validity of the --auto-tls certificate, in years."),
+    ("max-send-bytes", _SEND_BYTES, 2**31 - 1, "Maximum request size in bytes; 0 selects the default."),
+    ("max-concurrent-streams", _STREAMS, _STREAMS, "Maximum concurrent streams per client connection; 0 is unlimited."),
 )
 _DURATIONS: Final = (
     ("endpoints-auto-sync-interval", "0s", "Interval for refreshing endpoints from the member list; 0 disables it."),
@@ -71,8 +73,9 @@ def _options(command: Callable[..., Any]) -> Callable[..., Any]:
         command = click.option(f"--{name}", is_flag=False, flag_value="true", default="", hidden=True)(command)
     for name, default, text in reversed(_DURATIONS):
         command = click.option(f"--{name}", default=default, type=Duration(), show_default=True, help=text)(command)
-    for name, number, text in reversed(_NUMBERS):
-        command = click.option(f"--{name}", default=number, type=int, show_default=bool(number), help=text)(command)
+    for name, number, maximum, text in reversed(_NUMBERS):
+        kind = click.IntRange(0, maximum)
+        command = click.option(f"--{name}", default=number, type=kind, show_default=bool(number), help=text)(command)
     for name, text in reversed(_SWITCHES):  # Go also accepts --auto-tls=true
         command = click.option(f"--{name}", is_flag=False, flag_value="true", default=False, type=bool, help=text)(
             command
@@ -99,6 +102,7 @@ def start(context: click.Context, /, **options: Any) -> None:
     up to one second.
     """
     _check(options)
+    _fill_defaults(options)
     from trioetcd.cli.proxy.grpc_proxy import run_grpc_proxy  # noqa: PLC0415 # keeps --help fast
 
     context.exit(run_grpc_proxy(options))
@@ -114,6 +118,14 @@ def _check(options: dict[str, Any]) -> None:
     for name, reason in _WITHOUT_EFFECT.items():
         if options.pop(_attribute(name)):
             click.echo(f"Warning: --{name} has no effect: {reason}", err=True)
+
+
+def _fill_defaults(options: dict[str, Any]) -> None:
+    """Give zeros and an empty host the meaning that they have in Go."""
+    options["max_send_bytes"] = options["max_send_bytes"] or _SEND_BYTES
+    options["max_concurrent_streams"] = options["max_concurrent_streams"] or _STREAMS
+    if options["listen_addr"].startswith(":"):
+        options["listen_addr"] = f"0.0.0.0{options['listen_addr']}"  # noqa: S104 # the user asked for it
 
 
 def _attribute(name: str) -> str:

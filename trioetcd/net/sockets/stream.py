@@ -318,14 +318,15 @@ def take_socket(stream: trio.SocketStream) -> socket.socket:
         raise
     try:
         sock.setblocking(False)
-        _enable_keepalive(sock)
+        enable_keepalive(sock)
     except OSError:
         sock.close()
         raise
     return sock
 
 
-def _enable_keepalive(sock: socket.socket) -> None:
+def enable_keepalive(sock: socket.socket | trio.socket.SocketType) -> None:
+    """Let the kernel break the connection if the remote host vanishes. Raises `OSError`."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     if sock.family in (socket.AF_INET, socket.AF_INET6):
         for name in ("TCP_KEEPIDLE", "TCP_KEEPINTVL"):
