@@ -312,10 +312,32 @@ async def test_the_ui_shows_alarms_and_the_trio_task_tree(cluster: list[Server],
         assert page.problems == []
 
 
-async def test_a_user_can_log_in_and_cannot_edit_read_only_keys(cluster: list[Server], tmp_path) -> None:
+async def test_an_open_key_shows_the_changes_made_while_it_was_not_watched(cluster: list[Server], tmp_path) -> None:
     server = cluster[0]
-    put(server, "app/name", "shop")
-    put(server, "secret", "no")
+    put(server, "unwatched", "old")
+    async with browsing(chromium(), tmp_path) as page:
+        await page.look()
+        await page.open(f"http://127.0.0.1:{server.client_port}/ui/#/keys?key=unwatched")
+        await page.wait("document.querySelector('#value').value === 'old'")
+        await page.click(link("Cluster"))
+        await page.wait("document.querySelector('.members')")
+        put(server, "unwatched", "new")
+        await page.value("history.back()")
+        await page.wait("document.querySelector('#value').value === 'new'")
+        assert page.problems == []
+
+
+async def log_in(page: Page, name: str, password: str) -> None:
+    await page.click("document.querySelector('#user')")
+    await page.write(name)
+    await page.press("Tab")
+    await page.write(password)
+    await page.press("Enter")
+    await page.wait(f"document.querySelector('#logout:not([hidden])').textContent === 'Log out {name}'")
+
+
+def enable_auth(server: Server) -> None:
+    """Create root, and ann, who may read `app/`."""
     for path, body in (
         ("user/add", {"name": "root", "password": "r"}),
         ("user/add", {"name": "ann", "password": "a"}),
@@ -326,6 +348,49 @@ async def test_a_user_can_log_in_and_cannot_edit_read_only_keys(cluster: list[Se
         ("enable", {}),
     ):
         call(server, f"/v3/auth/{path}", body)
+
+
+@pytest.fixture
+def secured(tmp_path) -> Iterator[list[Server]]:
+    chromium()
+    servers = cluster_of("trioetcd", tmp_path, count=2, extra=["--enable-ui", "--bcrypt-cost=4"])
+    with running(*servers):
+        put(servers[0], "secret", "hidden")
+        enable_auth(servers[0])
+        yield servers
+
+
+async def test_a_user_sees_nothing_that_the_previous_user_had_open(secured: list[Server], tmp_path) -> None:
+    async with browsing(chromium(), tmp_path / "profile") as page:
+        await page.look()
+        await page.open(f"http://127.0.0.1:{secured[0].client_port}/ui/#/keys?key=secret")
+        await log_in(page, "root", "r")
+        await page.wait("document.querySelector('#value').value === 'hidden'")
+        await page.click("document.querySelector('#logout')")
+        await log_in(page, "ann", "a")
+        await page.wait("document.querySelector('.problem:not([hidden])')")
+        assert "hidden" not in await page.value("document.querySelector('#value').value + document.body.innerText")
+
+
+async def test_a_page_loaded_without_quorum_allows_edits_once_it_returns(secured: list[Server], tmp_path) -> None:
+    async with browsing(chromium(), tmp_path / "profile") as page:
+        await page.look()
+        await page.open(f"http://127.0.0.1:{secured[0].client_port}/ui/#/keys?key=secret")
+        await log_in(page, "root", "r")
+        secured[1].kill()
+        await page.value("location.reload()")
+        requests = "performance.getEntriesByType('resource').filter((one) => one.name.endsWith('user/get'))"
+        await page.wait(f"{requests}.some((one) => one.responseStatus >= 400)")
+        secured[1].spawn()
+        await page.wait("document.querySelector('#value').value === 'hidden'")
+        await page.wait("!document.querySelector('#value').readOnly")
+
+
+async def test_a_user_can_log_in_and_cannot_edit_read_only_keys(cluster: list[Server], tmp_path) -> None:
+    server = cluster[0]
+    put(server, "app/name", "shop")
+    put(server, "secret", "no")
+    enable_auth(server)
     async with browsing(chromium(), tmp_path) as page:
         await page.look()
         await page.open(f"http://127.0.0.1:{server.client_port}/ui/#/keys")

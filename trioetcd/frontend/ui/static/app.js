@@ -123,6 +123,13 @@ function askToLogIn() {
       setText(failure, error.message);
       return;
     }
+    const previous = views.keys.cluster?.user;
+    if (previous && previous !== name.value) {
+      views.keys.pane.leave();
+      views.keys.pane.drafts.clear();
+      location.reload(); // the views still hold what the previous user could read
+      return;
+    }
     isAsking = false;
     begin();
   } },

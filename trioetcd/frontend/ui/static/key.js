@@ -78,6 +78,15 @@ export class KeyPane {
     if (kv) await this.loadOlder();
   }
 
+  /** Open the key again if it changed while it was not being watched, or could not be read. */
+  async catchUp() {
+    const key = this.key;
+    const reply = key && await this.read({});
+    if (!reply || this.key !== key || reply.kvs?.[0].mod_revision === this.kv?.mod_revision) return;
+    this.leave();
+    await this.show(key.slice()); // a copy, so that an earlier `show` that is still reading gives up
+  }
+
   /** Restore this key's unsaved edit, if there is one. */
   takeDraft() {
     const draft = this.drafts.get(showKey(this.key));

@@ -68,8 +68,12 @@ export class KeysView {
   async update(cluster) {
     const isOther = this.cluster?.user !== cluster.user || this.cluster?.auth !== cluster.auth;
     this.cluster = cluster;
-    if (!isOther) return;
-    this.access = await accessOf(cluster).catch(() => ({ mayWrite: () => false, readable: [] }));
+    if (!isOther && !this.mustAskAgain) return;
+    this.mustAskAgain = false;
+    this.access = await accessOf(cluster).catch((error) => {
+      this.mustAskAgain = error.status !== 403; // as without quorum, so the next overview asks again
+      return { mayWrite: () => false, readable: [] };
+    });
     this.pane.setAccess(this.access);
   }
 
@@ -133,7 +137,7 @@ export class KeysView {
   async follow(prefix, signal) {
     if (this.search) setText(this.found, "Searching…");
     const listing = this.search ? searchFolder(prefix, this.search, this.limit, signal) : listFolder(prefix, this.limit, signal);
-    const { rows, total = 0, next, revision } = await listing;
+    const { rows, total = 0, next, revision } = await listing.finally(() => void this.pane.catchUp());
     Object.assign(this, { rows, total, next });
     this.problem.hidden = true;
     this.draw();
