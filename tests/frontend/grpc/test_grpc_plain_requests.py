@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -69,3 +70,32 @@ async def test_a_json_watch_over_http2_ends_when_the_listener_stops(tcp: bool) -
         server.listener.stop(grace_seconds=60)  # the watch must end without waiting for the grace period
         with trio.fail_after(5):
             await client.until(lambda: answer.has_ended or answer.reset is not None)
+
+
+@pytest.mark.parametrize(("timeout", "status"), [("1S", "504"), ("0S", "200"), ("000000009S", "200"), ("x", "400")])
+async def test_a_json_timeout_means_the_same_over_http2(autojump_clock: object, timeout: str, status: str) -> None:
+    member = FakeMember()
+    member.services.kv.ranging = partial(trio.sleep, 5)
+    async with serving(member) as server:
+        client = await server.client()  # its first request goes through the header cache, which extracts the timeout
+        answer = await client.exchange("POST", "/v3/kv/range", b'{"key":"aw=="}', grpc_timeout=timeout)
+        assert (answer.headers[":status"], answer.headers["content-type"]) == (status, "application/json")
+
+
+async def test_a_client_that_is_still_uploading_can_read_an_error_before_the_reset(autojump_clock: object) -> None:
+    """curl 7.88 discards a response that arrives together with a reset."""
+    async with serving(FakeMember()) as server:
+        client = await server.client()
+        polite, silent = (client.request("POST", "/nope", end=False) for _ in range(2))
+        await client.flush()
+        await client.until(lambda: client.answers[polite].data and client.answers[silent].data)
+        await trio.sleep(0.1)
+        assert client.answers[polite].reset is None
+        client.h2.end_stream(polite)
+        await client.flush()
+        await client.until(lambda: client.answers[silent].reset is not None)
+        answers = [client.answers[one] for one in (polite, silent)]
+        assert [(one.headers[":status"], one.has_ended, one.reset) for one in answers] == [
+            ("404", True, None),
+            ("404", True, 0),
+        ]

@@ -51,7 +51,7 @@ class Methods:
     def find(self, head: RequestHeaders) -> GrpcRoute:
         """Return the route for requests with these headers."""
         if not _is_grpc(head.first(b"content-type") or b""):
-            return GrpcRoute(PlainRequests())
+            return GrpcRoute(PlainRequests(), is_grpc=False)
         if head.method != b"POST":
             text = f'Received a HEADERS frame with :method "{head.method.decode("latin-1")}" which should be POST'
             return GrpcRoute(Refusal(internal(text), http_status=405))

@@ -8,14 +8,16 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
+from http import HTTPStatus
 from typing import Final
 
 import trio
 
 from trioetcd.frontend.connection import Session
 from trioetcd.frontend.grpc.call_tasks import TaskCall
+from trioetcd.frontend.grpc.metadata import TIMEOUT
 from trioetcd.frontend.grpc.session import GrpcSession, MakeSession, Method
-from trioetcd.net.http2 import NO_TRAILERS, ErrorCode, RequestHeaders, Stream, encode_block
+from trioetcd.net.http2 import NO_TRAILERS, ErrorCode, RequestHeaders, Stream, decode_string, encode_block
 from trioetcd.net.http11 import ClientConnection, ClientExchange, HttpError
 from trioetcd.net.sockets.pipe import open_pipe
 from trioetcd.node.calls import CallContext
@@ -27,6 +29,8 @@ _NAME: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9a-z]+")
 _VALUE: Final = re.compile(rb"[\t -~\x80-\xff]*")
 _HOP_BY_HOP: Final = frozenset({b"connection", b"keep-alive", b"transfer-encoding", b"upgrade"})
 _NOT_FORWARDED: Final = frozenset({b"host", b"te", b"content-length", b"expect"})
+_LINGER_SECONDS: Final = 0.5
+"""How long a client that is still sending has to read an error. curl 7.88 discards one that arrives with the reset."""
 
 
 class PlainRequests(Method):
@@ -34,7 +38,7 @@ class PlainRequests(Method):
 
     def begin(self, session: GrpcSession, stream: Stream, _: CallContext) -> None:
         """Start a task that serves the request."""
-        if not _fits_http1(stream.head):
+        if not _fits_http1(stream):
             session.connection.refuse(stream, encode_block((), status=400))
             session.flush()
             return
@@ -43,13 +47,20 @@ class PlainRequests(Method):
         session.tasks.start(call.run)
 
 
-def _fits_http1(head: RequestHeaders) -> bool:
+def _fields_of(stream: Stream) -> list[tuple[bytes, bytes]]:
+    """Return the regular header fields, including the timeout that the header cache has extracted."""
+    fields = [(name, value) for name, value in stream.head.fields if name[:1] != b":"]
+    return fields if stream.encoded_varying is None else [(TIMEOUT, decode_string(stream.encoded_varying)), *fields]
+
+
+def _fits_http1(stream: Stream) -> bool:
     """True if the request can be written as HTTP/1.1."""
+    head = stream.head
     return (
         _METHOD.fullmatch(head.method) is not None
         and _TARGET.fullmatch(head.path) is not None
         and _TARGET.fullmatch(_host_of(head) or b"-") is not None
-        and all(_NAME.fullmatch(name) and _VALUE.fullmatch(value) for name, value in head.fields if name[:1] != b":")
+        and all(_NAME.fullmatch(name) and _VALUE.fullmatch(value) for name, value in _fields_of(stream))
     )
 
 
@@ -90,11 +101,7 @@ class _PlainCall(TaskCall):
 
     async def _exchange(self, connection: ClientConnection) -> None:
         head = self._stream.head
-        fields = [
-            (name, value.strip(b" \t"))
-            for name, value in head.fields
-            if name[:1] != b":" and name not in _NOT_FORWARDED
-        ]
+        fields = [(name, value.strip(b" \t")) for name, value in _fields_of(self._stream) if name not in _NOT_FORWARDED]
         body = b"".join(self._pieces) if self._has_ended else None
         async with (
             connection.stream(head.method.decode(), head.path.decode(), fields, body) as exchange,
@@ -103,11 +110,22 @@ class _PlainCall(TaskCall):
             if body is None:
                 nursery.start_soon(self._send_body, exchange)
             try:
-                await self._respond(exchange)
+                is_error = await self._respond(exchange) >= HTTPStatus.MULTIPLE_CHOICES
             except (HttpError, trio.BrokenResourceError):  # an interrupted stream or a malformed request
+                is_error = False
                 self._session.connection.reset(self._stream, ErrorCode.INTERNAL_ERROR)
-                self._session.flush()
             nursery.cancel_scope.cancel()
+        with trio.move_on_after(_LINGER_SECONDS):
+            while is_error and not self._has_ended:
+                self._pieces.clear()
+                await self._receive_more()
+        self._session.connection.end(self._stream, NO_TRAILERS)  # no effect after a reset
+        self._session.flush()
+
+    async def _receive_more(self) -> None:
+        self._session.connection.take(self._stream)
+        self._session.flush()
+        await self._received.wait()
 
     async def _send_body(self, exchange: ClientExchange) -> None:
         with suppress(trio.BrokenResourceError):  # the handler responded without reading the entire body
@@ -117,12 +135,11 @@ class _PlainCall(TaskCall):
                     await exchange.send(data)
                 if has_ended:
                     break
-                self._session.connection.take(self._stream)
-                self._session.flush()
-                await self._received.wait()
+                await self._receive_more()
             await exchange.end()
 
-    async def _respond(self, exchange: ClientExchange) -> None:
+    async def _respond(self, exchange: ClientExchange) -> int:
+        """Relay the response without ending the stream, and return its status."""
         session, stream = self._session, self._stream
         status, headers = await exchange.receive_head()
         forwarded = [(name, value) for name, value in headers.items() if name not in _HOP_BY_HOP]
@@ -133,5 +150,4 @@ class _PlainCall(TaskCall):
             session.flush()
             await self.wait_drained(stream)
             await session.wait_sent()
-        session.connection.end(stream, NO_TRAILERS)
-        session.flush()
+        return status

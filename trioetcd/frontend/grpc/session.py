@@ -90,9 +90,10 @@ class Method(Protocol):
 class GrpcRoute:
     """The method and call context for a set of request headers, cached with those headers."""
 
-    __slots__ = ("context", "method")
+    __slots__ = ("context", "is_grpc", "method")
 
-    def __init__(self, method: Method, context: CallContext = ANYONE) -> None:
+    def __init__(self, method: Method, context: CallContext = ANYONE, *, is_grpc: bool = True) -> None:
+        self.is_grpc = is_grpc
         self.method = method
         self.context = context
 
@@ -357,8 +358,9 @@ class GrpcSession(Session, InlineReceiver):
                 if is_expired(timeout_seconds(stream)):
                     raise deadline_exceeded()
             except ApiError as error:
-                self.refuse(stream, error)
-                return
+                if route.is_grpc:  # the JSON gateway has its own rules for a timeout
+                    self.refuse(stream, error)
+                    return
         route.method.begin(self, stream, context)
 
     def _handle(self, event: Event) -> None:
