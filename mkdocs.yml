@@ -73,6 +73,7 @@ nav:
       - docs/TROUBLESHOOTING.md
       - docs/COMMANDS.md
       - docs/MONITORING.md
+      - docs/BUFFERS.md
       - docs/UPGRADING.md
       - docs/BACKUP.md
       - docs/STANDBY.md

@@ -3,19 +3,28 @@
 from __future__ import annotations
 
 from collections import deque
+from itertools import islice
+from typing import Final
 
 import trio
 
 from trioetcd.peer.framing import message_size
 from trioetcd.raft.types import Message
 
+BYTES_MAX: Final = 128 << 20
+"""Twice a leader's window, so it drops only what Raft has given up on or sent again, as behind a slow link."""
+
 
 class Mailbox:
-    """Holds up to `capacity` messages. A sender wakes once for all messages queued before it runs."""
+    """Holds up to `capacity` messages, with up to `BYTES_MAX` of entries.
+
+    A sender wakes once for all messages queued before it runs.
+    """
 
     def __init__(self, *, capacity: int) -> None:
         self._capacity = capacity
         self.waiting: deque[Message] = deque()  # read-only outside this class
+        self._behind_bytes = 0  # of the messages with entries, except for the first message
         self._senders: trio.lowlevel.ParkingLot | None = None  # created on first use
 
     def __len__(self) -> int:
@@ -30,6 +39,10 @@ class Mailbox:
         if len(waiting) >= self._capacity:
             return False
         if waiting:
+            if message.entries:
+                if self._behind_bytes >= BYTES_MAX:
+                    return False
+                self._behind_bytes += message_size(message)
             last = waiting[-1]
             if last.type is message.type and last.term == message.term and last.may_wait:
                 waiting.pop()
@@ -59,10 +72,13 @@ class Mailbox:
         size = message_size(batch[0])
         while waiting and (size := size + message_size(waiting[0])) <= bytes_target:
             batch.append(waiting.popleft())
+        if self._behind_bytes:
+            self._behind_bytes -= sum(message_size(one) for one in (*batch[1:], *islice(waiting, 1)) if one.entries)
         return batch
 
     def clear(self) -> int:
         """Drop all queued messages and return their count."""
         count = len(self.waiting)
         self.waiting.clear()
+        self._behind_bytes = 0
         return count

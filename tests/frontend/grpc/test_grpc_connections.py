@@ -235,6 +235,18 @@ async def test_postponed_requests_are_limited_even_if_their_bodies_arrive_later(
         assert set(statuses) == {(8, "too many requests with unread responses")}
 
 
+async def test_unread_responses_count_with_their_streams_however_small_they_are(autojump_clock, monkeypatch) -> None:
+    monkeypatch.setattr("trioetcd.frontend.grpc.backpressure.UNREAD_BYTES_MAX", 50_000)
+    member = FakeMember()
+    async with serving(member) as server:
+        client = await server.client(takes_data=False)
+        client.h2.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 0})
+        for _ in range(100):
+            await client.start(PUT, m.PutRequest(key=b"k"), end=True)
+            await trio.sleep(0.01)
+        assert 40 < len(member.services.kv.calls) < 60
+
+
 class StoredKvs:
     """A large range that counts how often it is encoded."""
 

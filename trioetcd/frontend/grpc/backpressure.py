@@ -20,8 +20,8 @@ UNREAD_BYTES_MAX: Final = 256 << 20
 """The per-connection limit on output blocked by flow control. Above it, new requests and large responses wait."""
 _POSTPONED_BYTES_MAX: Final = 64 << 20
 """The limit on memory used by postponed requests. Further requests are rejected."""
-_POSTPONED_BYTES: Final = 1_000
-"""The approximate memory use of a postponed request, excluding its body."""
+_STREAM_BYTES: Final = 1_000
+"""The approximate memory use of a stream, excluding its request and its response."""
 _OUTGOING_BYTES_MAX: Final = 1 << 20
 """New requests are postponed while this much output is queued, so that a burst of large reads cannot starve other
 connections.
@@ -61,7 +61,10 @@ class Backpressure:
         if self._connection.outgoing_bytes > _OUTGOING_BYTES_MAX:
             return False
         unread = self.unread_bytes
-        return not unread or (unread <= UNREAD_BYTES_MAX and not self._memory.is_memory_short)
+        if not unread:
+            return True
+        streams = len(self._connection.streams) - len(self.postponed)  # their responses may be tiny
+        return unread + streams * _STREAM_BYTES <= UNREAD_BYTES_MAX and not self._memory.is_memory_short
 
     @cached_property
     def large_responses(self) -> trio.Lock:
@@ -128,7 +131,7 @@ class _Postponed(StreamOwner):
         self._begin = begin
         self._stream = stream
         self._bytes = 0
-        self._hold(_POSTPONED_BYTES + len(stream.body))
+        self._hold(_STREAM_BYTES + len(stream.body))
 
     def _hold(self, size: int) -> None:
         self._backpressure.postponed_bytes += size - self._bytes
@@ -145,7 +148,7 @@ class _Postponed(StreamOwner):
     def abandon(self) -> None:
         """Release the body. The entry stays queued until `begin` discards it."""
         self._stream.body = b""
-        self._hold(_POSTPONED_BYTES)
+        self._hold(_STREAM_BYTES)
 
     def begin(self) -> None:
         """Serve the request, unless it has been canceled."""

@@ -33,6 +33,7 @@ class MessageMethod(Method):
         if stream.ended and int.from_bytes(body[:PREFIX_BYTES]) == size <= self.message_bytes_max:  # not compressed
             self.serve(session, stream, context, body[PREFIX_BYTES:])
         else:
+            stream.body = b""  # the reader has its own copy
             stream.owner = _PartialRequest(self, session, stream, context)
             stream.owner.data_received(body, ended=stream.ended)
 

@@ -117,7 +117,7 @@ class Responses:
             stream.credit -= size
             return
         if stream.unsent is None:
-            stream.unsent = deque()
+            stream.unsent, stream.body = deque(), b""  # a stalled response must not keep its request in memory
         stream.unsent.append(memoryview(data))
         stream.unsent_bytes += len(data)
         self.unsent_bytes += len(data)

@@ -1,0 +1,121 @@
+"""The rows of docs/BUFFERS.md, each with the source's limit and the modules that hold its queue.
+
+A new queue needs a row here and on that page, or an entry in `BOUNDED_BY_OTHER_ROWS`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from importlib import import_module
+from typing import NamedTuple
+
+from trioetcd.config import MemberConfig
+from trioetcd.frontend.errors import message_bytes_max
+from trioetcd.net.http11 import Limits
+
+DEFAULTS = MemberConfig()
+
+
+def constant(path: str) -> int:
+    module, _, name = path.rpartition(".")
+    return getattr(import_module(f"trioetcd.{module}"), name)
+
+
+class Row(NamedTuple):
+    """`source` is a constant's dotted path below `trioetcd`, or a function of the member's configuration."""
+
+    source: str | Callable[[MemberConfig], int]
+    modules: tuple[str, ...] = ()
+    copies: int = 1
+
+    def limit(self, config: MemberConfig = DEFAULTS) -> int:
+        return constant(self.source) if isinstance(self.source, str) else self.source(config)
+
+
+BUDGET = "Cache and Raft log (`--memory-budget-bytes`)"
+TRANSFER_LOG = "Log entries kept for a follower that receives a snapshot"
+WAITING = "Writes waiting to be proposed"
+PROPOSED = "Writes proposed by this member, and not applied"
+FORWARDED = "Writes that followers have forwarded to the leader"
+UNAPPLIED = "The leader's entries that are not applied"
+UNACKNOWLEDGED = "A follower's entries that it has not acknowledged"
+UNWRITTEN = "Applied changes that are not in the database yet"
+V2_HISTORY = "Past v2 events, with their values"
+MAILBOX = "Entries and writes in those messages"
+UNCONSUMED = "Request data that its call has not consumed"
+PARTIAL = "Partially received unary gRPC requests"
+UNREAD = "gRPC responses that the client has not read"
+POSTPONED = "gRPC calls that wait for that reason"
+WATCH_QUEUE = "Events queued for a watch stream, a lock or an election"
+V2_QUEUE = "Events queued for a v2 watch"
+PIECE = "The piece of a large watch response that is being sent"
+
+ROWS = {
+    BUDGET: Row(lambda config: config.memory_budget_bytes),
+    TRANSFER_LOG: Row(
+        lambda config: constant("node.consensus.snapshotting._TRANSFER_LOG_FACTOR") * config.raft_log_bytes
+    ),
+    WAITING: Row("node.consensus.backlog.WAITING_BYTES_MAX", ("node/consensus/proposals.py",), copies=3),
+    PROPOSED: Row("node.consensus.backlog.PROPOSED_BYTES_MAX", copies=3),
+    FORWARDED: Row("node.consensus.backlog.FORWARDED_BYTES_MAX", ("node/consensus/backlog.py",)),
+    UNAPPLIED: Row("node.consensus.backlog.PROPOSED_BYTES_MAX", ("node/consensus/applier.py", "raft/log.py")),
+    UNACKNOWLEDGED: Row("assembly.core._INFLIGHT_BYTES_MAX", ("raft/inflights.py",)),
+    UNWRITTEN: Row("node.consensus.write_behind.BUFFER_BYTES_MAX"),
+    "Applied changes that wait for a large deletion": Row("node.consensus.write_behind.HELD_BYTES_MAX"),
+    "LevelDB's write buffers and cache": Row(
+        lambda _: (
+            3 * constant("storage.engine.leveldb.WRITE_BUFFER_BYTES") + constant("storage.engine.leveldb._CACHE_BYTES")
+        ),
+        ("storage/engine/leveldb.py",),
+    ),
+    "Lines for each log output": Row("log.background.BUFFER_BYTES_MAX", ("log/background.py",)),
+    "Trace spans": Row("node.monitoring.traces.SPANS_MAX", ("node/monitoring/traces.py",)),
+    V2_HISTORY: Row("storage.v2.events.HISTORY_MAX", ("storage/v2/events.py",)),
+    "Cached HTTP/2 request headers": Row(lambda _: 2 * constant("net.http2.headers._CACHED_HEADS_MAX")),
+    "Cached HTTP/1.1 request headers": Row("net.http11.header_cache.HEADS_MAX"),
+    "TLS handshakes in progress": Row("net.tls.server.HANDSHAKES_MAX"),
+    "Large requests being decoded": Row("frontend.large_requests.CONCURRENCY_MAX"),
+    "gRPC responses that all clients together have not read": Row("frontend.grpc.server.ALL_UNREAD_BYTES_MAX"),
+    "Messages waiting for each connection to the peer": Row("peer.stream.STREAM_QUEUE_CAPACITY"),
+    MAILBOX: Row("peer.mailbox.BYTES_MAX", ("peer/mailbox.py",)),
+    "A frame being received": Row("peer.framing.FRAME_BYTES_MAX"),
+    "A slice of a snapshot being received": Row("storage.engine.transfer.SLICE_BYTES_MAX"),
+    UNCONSUMED: Row("net.http2.connection.HELD_BYTES_MAX"),
+    PARTIAL: Row("frontend.grpc.message_method._PARTIAL_BYTES_MAX"),
+    UNREAD: Row("frontend.grpc.backpressure.UNREAD_BYTES_MAX", ("net/http2/responses.py",)),
+    POSTPONED: Row("frontend.grpc.backpressure._POSTPONED_BYTES_MAX", ("frontend/grpc/backpressure.py",)),
+    "Canceled calls that are still running": Row("frontend.grpc.session._CANCELED_TASKS_MAX"),
+    "HTTP/1.1 request headers": Row(lambda _: Limits().head_bytes_max),
+    "Encrypted data that the socket has not accepted": Row("net.tls.secure_socket._UNSENT_BYTES_MAX"),
+    "A gRPC request (`--max-request-bytes` plus 512 KiB)": Row(
+        lambda config: message_bytes_max(config.max_request_bytes)
+    ),
+    "A JSON request body": Row("frontend.v3_http.OVERSIZED_BODY_BYTES_MAX"),
+    "A v2 request body": Row("frontend.v2.responses.BODY_BYTES_MAX"),
+    "Further requests on an HTTP/2 stream": Row("net.http2.connection.STREAM_WINDOW", ("frontend/grpc/streaming.py",)),
+    "Unanswered renewals on a keep-alive stream": Row(
+        "frontend.stream_calls._REQUESTS_AHEAD_MAX", ("frontend/stream_calls.py",)
+    ),
+    "The keys of a response being built": Row("storage.mvcc.reader.HELD_BYTES_MAX"),
+    "The encoded part of a large gRPC response": Row("api.large_responses.KEPT_BYTES_MAX"),
+    WATCH_QUEUE: Row(
+        "storage.mvcc.watch_stream.BYTES_MAX", ("storage/mvcc/watch_stream.py", "node/service/concurrency.py")
+    ),
+    "The previous values of one watched revision": Row("storage.mvcc.watch_hub.PREVIOUS_BYTES_MAX"),
+    V2_QUEUE: Row("storage.v2.watchers.WAITING_BYTES_MAX", ("storage/v2/watchers.py",)),
+    PIECE: Row("net.sockets.pieces.PIECE_BYTES", ("net/sockets/pipe.py",), copies=8),
+}
+
+BOUNDED_BY_OTHER_ROWS = {
+    "frontend/v3_stream.py": "the requests of one read",
+    "net/http2/client.py": "one export of trace spans",
+    "net/sockets/accepting.py": "one burst of 64 connections",
+    "net/sockets/pacing.py": "a callback for each connection or call, drained in every event loop iteration",
+    "node/background/revision_times.py": "a fixed number of samples",
+    "node/consensus/reads.py": "one item for each call, until the request timeout",
+    "node/reconfig/changes.py": "one item for each call",
+    "node/v2/keys.py": "one wake-up for each queued v2 event",
+    "production/wal_thread.py": "one job at a time",
+    "storage/mvcc/compaction.py": "the revisions of one key, which have left the index",
+}
+"""Modules whose queue holds nothing beyond what the page already accounts for."""

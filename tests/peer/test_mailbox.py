@@ -1,0 +1,24 @@
+"""A mailbox limits the size of the entries that wait in it."""
+
+from __future__ import annotations
+
+import pytest
+
+from trioetcd.peer.mailbox import Mailbox
+from trioetcd.raft.types import Entry, Message, MessageType
+
+PROPOSAL = Message(MessageType.PROP, entries=(Entry(term=0, index=0, data=bytes(1_000)),))
+HEARTBEAT = Message(MessageType.HEARTBEAT)
+
+
+@pytest.mark.parametrize("bytes_target", [0, 2_500, 100_000])
+def test_entries_are_dropped_while_it_is_full_and_admitted_again_later(monkeypatch, bytes_target: int) -> None:
+    monkeypatch.setattr("trioetcd.peer.mailbox.BYTES_MAX", 4_000)
+    mailbox = Mailbox(capacity=100)
+    for _ in range(3):
+        assert [mailbox.put(PROPOSAL) for _ in range(6)] == [True] * 5 + [False]
+        assert mailbox.put(HEARTBEAT)
+        mailbox.take_nowait(bytes_target=bytes_target)
+        assert mailbox.put(PROPOSAL)
+        while mailbox.take_nowait(bytes_target=bytes_target):
+            continue
