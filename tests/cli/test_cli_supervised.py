@@ -118,3 +118,10 @@ def test_sigterm_stops_the_first_process_of_a_container(tmp_path: Path, command:
         first = int(Path(f"/proc/{container.pid}/task/{container.pid}/children").read_text())
         os.kill(first, signal.SIGTERM)
         assert container.wait(20) == 128 + signal.SIGTERM
+
+
+def test_the_log_cannot_go_to_another_file_if_standard_error_is_closed(tmp_path: Path) -> None:
+    server = lone_member("trioetcd", tmp_path)
+    server.wrapper = ["sh", "-c", 'exec "$@" <&- >&- 2>&-', "sh"]
+    with running(server):
+        assert {Path(f"/proc/{server.pid}/fd/{number}").readlink() for number in range(3)} == {Path(os.devnull)}

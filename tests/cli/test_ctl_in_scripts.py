@@ -70,6 +70,8 @@ def server() -> Iterator[MemoryServer]:
         ("trioetcd put h v; ETCDCTL_HEX=true trioetcd get h --hex=false", 0, "OK\nh\nv\n"),
         ("trioetcd put m v --dial-timeout=0; trioetcd get m --max-mod-rev=-1 --max-create-rev=-1", 0, "OK\nm\nv\n"),
         (f"trioetcd lock --ttl=0 z sh -c '{OWN_LEASE}' | grep -o 'TTL(60s)'", 0, "TTL(60s)\n"),
+        ("trioetcd put closed v >&-; trioetcd get closed", 0, "closed\nv\n"),
+        ("trioetcd txn <&-", 3, ""),
         ("trioetcd -wfields get missing | tail -1", 0, '"Count" : 0\n'),
         ("""printf '{"key": "l", "value": "\\xe9"}' | LC_ALL=C trioetcd import""", 3, ""),
         ("printf '\\nput t a\u3000b\\n\\n\\n' | trioetcd txn >&2; trioetcd get t", 0, "t\na\u3000b\n"),

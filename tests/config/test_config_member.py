@@ -92,6 +92,9 @@ def test_flags_set_the_corresponding_config_fields() -> None:
         ({"name": "a=b"}, "--name='a=b'"),
         ({"log_outputs": "stderr", "enable_log_rotation": "true"}, "requires a single file in --log-outputs"),
         ({"log_outputs": "a.log,b.log", "enable_log_rotation": "true"}, "requires a single file in --log-outputs"),
+        ({"name": "m\udcff"}, "is not valid UTF-8"),
+        ({"data_dir": "d\udcff"}, "is not valid UTF-8"),
+        ({"discovery_srv": "a.b", "discovery_srv_nameserver": "127.0.0.1:99999"}, "expected the IP address"),
         ({"cors": "http://[::1"}, "is not an origin"),
     ],
 )

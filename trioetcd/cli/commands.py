@@ -19,6 +19,7 @@ from trioetcd import garbage
 from trioetcd.cli.ctl.exits import Exit
 from trioetcd.cli.leading import take_leading
 from trioetcd.cli.process.cleanup import obey_signals_as_first_process
+from trioetcd.cli.process.streams import open_closed_streams
 from trioetcd.cli.tokens import scan
 
 
@@ -98,6 +99,7 @@ class Commands(click.Group):
         self, args: Sequence[str] | None = None, prog_name: str | None = None, **settings: Any
     ) -> Any:
         """Behave as `etcd` or `etcdutl` when invoked through a link with that name."""
+        open_closed_streams()
         obey_signals_as_first_process()
         args = sys.argv[1:] if args is None else args
         name = {"etcd": "serve", "etcdutl": "utl"}.get(prog_name or Path(sys.argv[0]).name)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from ipaddress import ip_address
 from math import inf
 from pathlib import Path
@@ -101,9 +102,7 @@ def _nameserver(text: str) -> Nameserver | None:
     host, port = text, str(_DNS_PORT)
     if "]:" in text or text.count(":") == 1:
         host, _, port = text.rpartition(":")
-    try:
-        return Nameserver(str(ip_address(host.strip("[]"))), int(port))
-    except ValueError as error:
-        raise ConfigError(
-            f"--discovery-srv-nameserver={text}: expected the IP address of a DNS server, or IP:PORT"
-        ) from error
+    with suppress(ValueError):
+        if 0 < int(port) < 1 << 16:
+            return Nameserver(str(ip_address(host.strip("[]"))), int(port))
+    raise ConfigError(f"--discovery-srv-nameserver={text}: expected the IP address of a DNS server, or IP:PORT")

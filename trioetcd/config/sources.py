@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from trioetcd.config.errors import ConfigError, Problems
 from trioetcd.config.feature_gates import flags_of_gates
-from trioetcd.config.flag import Flag, Support
+from trioetcd.config.flag import Flag, Kind, Support
 from trioetcd.config.flags import BY_NAME, FLAGS
 from trioetcd.config.passwords import hide_in_value
 from trioetcd.config.unserved import REFUSED_EVERYWHERE
@@ -47,6 +47,8 @@ _REPLACED: Final[dict[str, tuple[Callable[[Any], bool], str | None, str]]] = {
 """Values with which etcd starts, but which a member cannot use: a test, the replacement or None for the default, and
 the warning."""
 
+_UNDECODED: Final = re.compile("[\udc80-\udcff]")
+"""Python represents bytes of an argument that it cannot decode with these surrogates."""
 _OF_KUBERNETES: Final = re.compile(r"(SERVICE_HOST|SERVICE_PORT|PORT)(_[A-Z0-9_]+)?")
 """Matches the suffixes of variables that Kubernetes injects for a service named `etcd` or `trioetcd`."""
 
@@ -179,6 +181,9 @@ def _of_file(
 
 def _checked(flag: Flag, text: str) -> str:
     text = as_typed(flag, text)
+    # Names and URLs are stored as UTF-8, and the LevelDB binding takes no other path.
+    if (flag.kind is not Kind.PATH or flag.name == "data-dir") and _UNDECODED.search(text):
+        raise ConfigError("the value is not valid UTF-8")
     parse(flag, text)
     return text
 
