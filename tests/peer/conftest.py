@@ -21,7 +21,7 @@ from trioetcd.peer.listener import PeerListener
 from trioetcd.peer.transport import Transport
 from trioetcd.raft.types import Entry, Message, MessageType, Snapshot, SnapshotMetadata
 from trioetcd.storage.engine.transfer import TransferDamage
-from trioetcd.storage.identity.claims import BLANK, Report
+from trioetcd.storage.identity.claims import BLANK, ClaimHeader
 from trioetcd.storage.members import Member
 from trioetcd.testing.network import MemoryNetwork
 
@@ -120,9 +120,9 @@ class Handler:
         return member_id in self.members
 
     def report_history(self, member_id):
-        return Report(BLANK)
+        return ClaimHeader(BLANK)
 
-    def judge_history(self, member_id, report):
+    def judge_history(self, member_id, header):
         return None
 
     def refused_by(self, member_id):

@@ -12,7 +12,7 @@ from trioetcd.node.standing.statement import Statement
 from trioetcd.peer.meetings import MEETING_PATH, Visit
 from trioetcd.peer.requests import send
 from trioetcd.peer.statements import STATEMENT_PATH, decode
-from trioetcd.storage.identity.lineage import Record
+from trioetcd.storage.identity.lineage import Lineage
 from trioetcd.testing.cluster import MemoryCluster
 
 
@@ -24,7 +24,7 @@ async def test_only_a_statement_that_is_not_from_a_web_page_can_stop_a_member(au
         dialer, url = cluster.network.host("laptop"), str(member.config.initial_advertise_peer_urls[0])
         found = await send(dialer, "GET", url, STATEMENT_PATH, (), b"", connect_seconds=1)
         own, process = decode(found.body, Statement), int(found.headers[b"x-process"], 16)
-        forged = replace(own, member_id=1, lineage=Record(directories={own.member_id: own.directory_id ^ 1}))
+        forged = replace(own, member_id=1, lineage=Lineage(directories={own.member_id: own.directory_id ^ 1}))
         headers = [(b"Content-Type", b"text/plain"), *([] if origin is None else [(b"Origin", origin)])]
         visit = msgspec.msgpack.encode(Visit(dialed_url=url, peer_urls=(url,), process=process, statement=forged))
         response = await send(dialer, "POST", url, MEETING_PATH, headers, visit, connect_seconds=1)

@@ -735,5 +735,5 @@ BUGS = [
         "    place = ranges.index((request.key, request.range_end))\n"
         "    grants = role.grants[:place] + role.grants[place + 1 :]\n",
     ),
-    Bug("forced-start-ignores-learner-limit", "log_end", "(is_exact or ANNOUNCEMENT_START in data)", "False"),
+    Bug("forced-start-ignores-learner-limit", "log_end", "(is_exact or CHANGE_START in data)", "False"),
 ]

@@ -22,7 +22,7 @@ from trioetcd.storage.identity.history import (
     encode_history,
     shared_revision,
 )
-from trioetcd.storage.identity.lineage import Record
+from trioetcd.storage.identity.lineage import Lineage
 from trioetcd.testing.cluster import MemoryCluster
 
 
@@ -112,7 +112,7 @@ def test_missing_evidence_proves_nothing(copy, source):
 
 
 def test_a_branch_whose_end_an_earlier_release_applied_covers_only_its_start():
-    record = Record(1, (Branch(7, Cause.ELECTION, 5, None, term=2, index=9),))
+    record = Lineage(1, (Branch(7, Cause.ELECTION, 5, None, term=2, index=9),))
     copy = record.history(term=2, revision=50)
     assert compare(copy, 50, record.history(term=2, revision=90)) is Relation.CONTINUES
     assert compare(copy, 50, record.history(term=3, revision=90)) is Relation.UNKNOWN

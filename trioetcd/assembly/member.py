@@ -33,7 +33,7 @@ from trioetcd.node.peer_handler import PeerHandler
 from trioetcd.node.space.quota_compaction import QuotaCompactor
 from trioetcd.node.space.quota_monitor import QuotaMonitor
 from trioetcd.node.standing.announcer import Announcer, draw_id
-from trioetcd.node.standing.seed_check import SeedCheck
+from trioetcd.node.standing.compatibility import SeedCheck
 from trioetcd.node.standing.statement import Statement
 from trioetcd.node.standing.survey import Survey
 from trioetcd.node.startup.directory import Recovered

@@ -15,7 +15,7 @@ from trioetcd.node.supervisor import Supervisor
 from trioetcd.raft.types import Message
 from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.engine.transfer import TransferDamage
-from trioetcd.storage.identity.claims import Report
+from trioetcd.storage.identity.claims import ClaimHeader
 from trioetcd.storage.members import Member
 
 _STOPPING: Final = "the member is stopping after a storage failure"
@@ -83,11 +83,11 @@ class PeerHandler:
     def knows(self, member_id: int) -> bool:
         return self._member.components.membership.knows(member_id)
 
-    def report_history(self, member_id: int) -> Report:
-        return self._member.components.standing.report_for(member_id)
+    def report_history(self, member_id: int) -> ClaimHeader:
+        return self._member.components.standing.claim_for(member_id)
 
-    def judge_history(self, member_id: int, report: Report | None) -> str | None:
-        return self._member.components.standing.judge(member_id, report)
+    def judge_history(self, member_id: int, header: ClaimHeader | None) -> str | None:
+        return self._member.components.standing.judge(member_id, header)
 
     def removed_by(self, member_id: int) -> None:
         self._member.components.standing.note_removal(member_id)

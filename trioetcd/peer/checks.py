@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
 from trioetcd.peer.headers import PeerHeaders, PeerIdentity, read_version
-from trioetcd.storage.identity.claims import Report
+from trioetcd.storage.identity.claims import ClaimHeader
 
 
 class Refusal(NamedTuple):
@@ -28,7 +28,7 @@ class Membership(Protocol):
 
     def knows(self, member_id: int) -> bool: ...
 
-    def judge_history(self, member_id: int, report: Report | None) -> str | None: ...
+    def judge_history(self, member_id: int, header: ClaimHeader | None) -> str | None: ...
 
 
 INCOMPATIBLE_VERSION: Final = "incompatible version"
@@ -88,12 +88,12 @@ def check_to(request: PeerHeaders, local: PeerIdentity, _: Membership) -> Refusa
 
 def check_history(request: PeerHeaders, _: PeerIdentity, members: Membership) -> Refusal | None:
     """Reject a member that has this cluster's ID but another history. It must not be told that it was removed."""
-    reason = members.judge_history(request.from_, request.report)
+    reason = members.judge_history(request.from_, request.claim)
     return None if reason is None else Refusal(412, HISTORY_MISMATCH, reason)
 
 
 def check_history_given(request: PeerHeaders, local: PeerIdentity, members: Membership) -> Refusal | None:
-    return None if request.report is None else check_history(request, local, members)
+    return None if request.claim is None else check_history(request, local, members)
 
 
 def check_stream_sender(request: PeerHeaders, _: PeerIdentity, members: Membership) -> Refusal | None:

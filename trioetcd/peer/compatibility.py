@@ -23,14 +23,14 @@ from trioetcd.node.standing.rules import judge
 from trioetcd.node.standing.statement import Meeting, Program, Statement
 from trioetcd.peer.checks import HISTORY_MISMATCH
 from trioetcd.peer.errors import describe
-from trioetcd.peer.headers import BadHeader, PeerIdentity, host_header, read_id, read_report, write_headers
+from trioetcd.peer.headers import BadHeader, PeerIdentity, host_header, read_claim, read_id, write_headers
 from trioetcd.peer.listener import DOWNGRADE_PATH
 from trioetcd.peer.overviews import OVERVIEW_PATH
 from trioetcd.peer.remote import fetch_members
 from trioetcd.peer.requests import find_at, get, send
 from trioetcd.peer.server import Exchange, PeerRoute, Reply, text_reply
 from trioetcd.peer.statements import STATEMENT_BYTES_MAX, STATEMENT_PATH, BadStatement, decode, statement_reply
-from trioetcd.storage.identity.lineage import Record
+from trioetcd.storage.identity.lineage import Lineage
 
 # -- 0.6.0
 
@@ -67,10 +67,10 @@ def statement_route(
         """Its statement has no process ID, but the response to a probe has its directory ID."""
         headers = write_headers(local._replace(cluster_id=visitor.cluster_id), to=visitor.member_id)
         try:
-            report = read_report((await get(dialer, url, "/raft/probing", headers)).headers)
+            header = read_claim((await get(dialer, url, "/raft/probing", headers)).headers)
         except BadHeader:
             return False
-        return report is not None and report.directory_id == visitor.directory_id
+        return header is not None and header.directory_id == visitor.directory_id
 
     async def serve(exchange: Exchange) -> Reply:
         body = await exchange.connection.read_body(STATEMENT_BYTES_MAX)
@@ -109,7 +109,7 @@ async def piece_together(
     except (ValueError, LookupError, TypeError, AttributeError) as error:
         log.debug("a peer has no overview", url=url, reason=describe(error))
     evicted = await _ask_if_evicted(dialer, url, own, found)
-    return replace(found, program=Program.EARLIER, lineage=Record(evicted=evicted))
+    return replace(found, program=Program.EARLIER, lineage=Lineage(evicted=evicted))
 
 
 async def _confirm_quorum(dialer: Dialer, url: str, seconds: float) -> bool:

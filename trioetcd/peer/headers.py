@@ -6,7 +6,7 @@
     X-Server-Version       sender's version (default 2.0.0, which predates this header)
     X-Min-Cluster-Version  oldest version that the sender supports (default 2.0.0)
     X-PeerURLs             sender's peer URLs, comma-separated
-    X-History              sender's `Report` (`storage/identity/claims.py`) as hexadecimal numbers
+    X-History              sender's `ClaimHeader` (`storage/identity/claims.py`) as hexadecimal numbers
 
 A member that accepts a stream responds with X-Server-Version and X-Newest-Request, the highest request type number that
 it can apply (`storage/requests.py`). Versions without that header support types up to 51. It also sends
@@ -19,7 +19,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
-from trioetcd.storage.identity.claims import Claim, Report
+from trioetcd.storage.identity.claims import Claim, ClaimHeader
 
 Version = tuple[int, int]
 """Major and minor version, which compatibility depends on."""
@@ -57,7 +57,7 @@ class PeerHeaders(NamedTuple):
     version_text: str
     min_cluster_version: Version
     peer_urls: tuple[str, ...]
-    report: Report | None = None
+    claim: ClaimHeader | None = None
 
 
 def write_headers(identity: PeerIdentity, *, to: int) -> list[tuple[bytes, bytes]]:
@@ -83,23 +83,23 @@ def read_headers(fields: Mapping[bytes, bytes]) -> PeerHeaders:
         version_text=version.decode("latin-1"),
         min_cluster_version=read_version(fields.get(b"x-min-cluster-version", _OLDEST), "X-Min-Cluster-Version"),
         peer_urls=_read_urls(fields.get(b"x-peerurls", b"")),
-        report=read_report(fields),
+        claim=read_claim(fields),
     )
 
 
-def write_report(report: Report) -> tuple[bytes, bytes]:
-    numbers = (report.witnessed, *report.claim, report.directory_id, report.recorded)
+def write_claim(header: ClaimHeader) -> tuple[bytes, bytes]:
+    numbers = (header.witnessed, *header.claim, header.directory_id, header.recorded)
     return b"X-History", b" ".join(b"%x" % number for number in numbers)
 
 
-def read_report(fields: Mapping[bytes, bytes]) -> Report | None:
+def read_claim(fields: Mapping[bytes, bytes]) -> ClaimHeader | None:
     """Parse the X-History header, or raise `BadHeader`. Later releases may append numbers."""
     if (value := fields.get(b"x-history")) is None:
         return None
     numbers = [read_id(part, "X-History") for part in value.split()[:_REPORT_NUMBERS]]
     if len(numbers) < _REPORT_NUMBERS_MIN:
         raise BadHeader(f"X-History: expected {_REPORT_NUMBERS_MIN} numbers, got {value[:40]!r}")
-    return Report(Claim(*numbers[1:7]), numbers[0], *numbers[7:])
+    return ClaimHeader(Claim(*numbers[1:7]), numbers[0], *numbers[7:])
 
 
 def read_newest_request(fields: Mapping[bytes, bytes]) -> int:

@@ -21,10 +21,10 @@ from trioetcd.peer.headers import (
     PeerIdentity,
     host_header,
     is_peer_url,
+    read_claim,
     read_newest_request,
-    read_report,
+    write_claim,
     write_headers,
-    write_report,
 )
 from trioetcd.peer.inbox import Inbox
 from trioetcd.peer.protocols import RaftHandler
@@ -100,7 +100,7 @@ class Link:
 
     @property
     def history_header(self) -> tuple[bytes, bytes]:
-        return write_report(self.handler.report_history(self.peer_id))
+        return write_claim(self.handler.report_history(self.peer_id))
 
     async def connect(self, *, io_seconds: float | None = None) -> tuple[GuardedStream, str]:
         """Connect to the peer and return the stream and its Host header.
@@ -223,22 +223,22 @@ class Link:
             self.newest_request = read_newest_request(headers)
 
     def note_history(self, headers: Headers) -> None:
-        """Judge the report in a response from the peer. Raises `PeerFailure` if it is invalid or contradictory."""
+        """Judge the claim in a response from the peer. Raises `PeerFailure` if it is invalid or contradictory."""
         if (reason := self._judge(headers)) is not None:
             raise PeerFailure(f"{HISTORY_MISMATCH}: {reason}")
 
     def note_probe(self, headers: Headers) -> None:
-        """Record the report in the response to a probe. Without one, another member may be at the peer's address."""
+        """Record the claim in the response to a probe. Without one, another member may be at the peer's address."""
         if b"x-history" in headers:
             self._judge(headers)
 
     def _judge(self, headers: Headers) -> str | None:
         try:
-            report = read_report(headers)
+            header = read_claim(headers)
         except BadHeader as error:
             raise PeerFailure(str(error)) from error
-        self.claim = None if report is None else report.claim
-        return self.handler.judge_history(self.peer_id, report)
+        self.claim = None if header is None else header.claim
+        return self.handler.judge_history(self.peer_id, header)
 
     def lost(self, count: int) -> None:
         """Count `count` lost messages and report the peer as unreachable."""

@@ -38,7 +38,7 @@ from trioetcd.peer.checks import LEASE_RULES, MESSAGE_RULES, STREAM_RULES, Refus
 from trioetcd.peer.errors import UPGRADE_DROPPED
 from trioetcd.peer.framing import FRAME_BYTES_MAX, DamagedFrame, decode_frame
 from trioetcd.peer.guarded import GuardedStream
-from trioetcd.peer.headers import BadHeader, PeerHeaders, read_headers, read_id, write_report
+from trioetcd.peer.headers import BadHeader, PeerHeaders, read_headers, read_id, write_claim
 from trioetcd.peer.leases import (
     BATCH_PATH,
     BODY_BYTES_MAX,
@@ -194,17 +194,17 @@ class PeerListener(PeerServer):
         except BadHeader as error:
             return Reply(400, f"{error}\n".encode())
         body = probe_response(self._wall_clock(), None if peer is None else peer.link)
-        return Reply(200, body, (_JSON, *self._report_for(exchange.request)))
+        return Reply(200, body, (_JSON, *self._claim_for(exchange.request)))
 
-    def _report_for(self, request: Request) -> list[tuple[bytes, bytes]]:
-        """Return this member's report as a header, if the request is addressed to it."""
+    def _claim_for(self, request: Request) -> list[tuple[bytes, bytes]]:
+        """Return this member's claim as a header, if the request is addressed to it."""
         try:
             headers = read_headers(request.headers)
         except BadHeader:
             return []
         if (headers.to, headers.cluster_id) != (self._local.member_id, self._local.cluster_id):
             return []
-        return [write_report(self._handler.report_history(headers.from_))]
+        return [write_claim(self._handler.report_history(headers.from_))]
 
     async def _version(self, _: Exchange) -> Reply:
         versions = {"etcdserver": self._local.version, "etcdcluster": self._handler.cluster_version() or "not_decided"}

@@ -7,7 +7,7 @@ from typing import Protocol
 
 from trioetcd.api import messages as m
 from trioetcd.raft.types import Message
-from trioetcd.storage.identity.claims import Report
+from trioetcd.storage.identity.claims import ClaimHeader
 from trioetcd.storage.members import Member
 
 
@@ -65,12 +65,12 @@ class RaftHandler(Protocol):
         """Return whether this ID is in the local member list."""
         ...
 
-    def report_history(self, member_id: int) -> Report:
-        """Return the local member's report for a peer."""
+    def report_history(self, member_id: int) -> ClaimHeader:
+        """Return the local member's claim for a peer."""
         ...
 
-    def judge_history(self, member_id: int, report: Report | None) -> str | None:
-        """Record a peer's report, and return the reason for refusing that peer, if any."""
+    def judge_history(self, member_id: int, header: ClaimHeader | None) -> str | None:
+        """Record a peer's claim, and return the reason for refusing that peer, if any."""
         ...
 
     def removed_by(self, member_id: int) -> None:

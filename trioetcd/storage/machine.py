@@ -29,8 +29,9 @@ from trioetcd.storage.engine import Engine, Reader, View
 from trioetcd.storage.engine.buffered import BufferedEngine, WriteSlices
 from trioetcd.storage.growth import COPIES_MAX, LEASE_BYTES, copied_values, is_refused_when_full
 from trioetcd.storage.identity.claims import BLANK, Claim, claim_of
+from trioetcd.storage.identity.compatibility import decode_change
 from trioetcd.storage.identity.history import History
-from trioetcd.storage.identity.lineage import ANNOUNCER, Lineage
+from trioetcd.storage.identity.lineage import LineageStore
 from trioetcd.storage.internal_ops import (
     HistoryExpired,
     LeaseExpired,
@@ -123,7 +124,7 @@ class StateMachine:
     downgrade: Downgrade
     v2: V2Store
     standby: Standby
-    lineage: Lineage
+    lineage: LineageStore
 
     def __init__(
         self, *, engine: Engine, slice_size: SliceSize = SLICE_SIZE, cache_bytes: int = CACHE_BYTES_DEFAULT
@@ -462,10 +463,10 @@ class StateMachine:
         return response
 
     def _set_attributes(self, request: MemberAttributes) -> None:
-        if request.member_id == ANNOUNCER:
-            index, term, _ = self.applied
+        index, term, _ = self.applied
+        if (change := decode_change(request, index)) is not None:
             origin = self.lineage.record.origin
-            self.lineage.announce(request, term=term, index=index, revision=self.store.revision)
+            self.lineage.apply(change, term=term, index=index, revision=self.store.revision)
             if origin not in (0, self.lineage.record.origin):
                 self.standby.end_origin(origin)
         else:

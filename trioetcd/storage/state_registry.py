@@ -13,7 +13,7 @@ from trioetcd.storage.alarms import Alarms
 from trioetcd.storage.auth.store import AuthStore
 from trioetcd.storage.downgrade import Downgrade
 from trioetcd.storage.engine import Reader
-from trioetcd.storage.identity.lineage import Lineage
+from trioetcd.storage.identity.lineage import LineageStore
 from trioetcd.storage.leases import Leases
 from trioetcd.storage.members import Membership
 from trioetcd.storage.standby import Standby
@@ -37,5 +37,5 @@ COMPONENTS: Final[dict[str, Callable[[ComponentContext], Component]]] = {
     "downgrade": lambda of: Downgrade(engine=of.engine, writes=of.writes),
     "v2": lambda of: V2Store(engine=of.engine, writes=of.writes),
     "standby": lambda of: Standby(engine=of.engine, writes=of.writes),
-    "lineage": lambda of: Lineage(engine=of.engine, writes=of.writes),
+    "lineage": lambda of: LineageStore(engine=of.engine, writes=of.writes),
 }

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from trioetcd.node.standing.statement import Statement, is_founder
 from trioetcd.storage.identity.claims import claim_of
 from trioetcd.storage.identity.history import Branch, Cause
-from trioetcd.storage.identity.lineage import Record
+from trioetcd.storage.identity.lineage import Lineage
 from trioetcd.storage.members import Member, compute_cluster_id, compute_member_id
 
 SHARED_REVISION = 5
@@ -47,7 +47,7 @@ class Side(NamedTuple):
         start = 1 if self.begins_with is None else SHARED_REVISION
         own_id, disks = member_id(address, self.token), self.disks or self.origin or 99
         recorded = self.running + self.evicted if self.origin else ""
-        lineage = Record(
+        lineage = Lineage(
             origin=self.origin,
             branches=self._branches(start),
             seed=7 if self.begins_with is Cause.RESTORE else 0,

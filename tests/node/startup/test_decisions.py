@@ -11,7 +11,7 @@ from trioetcd.node.standing.statement import Meeting, Statement
 from trioetcd.node.startup.decision import Refusal, decide
 from trioetcd.node.startup.joining import Joining
 from trioetcd.storage.identity.claims import Claim
-from trioetcd.storage.identity.lineage import Record
+from trioetcd.storage.identity.lineage import Lineage
 from trioetcd.storage.members import Member
 
 FIRST = Member(1, "first", ("http://first:2380",), ("http://first:2379",))
@@ -25,7 +25,7 @@ def statement_of(member, *, origin, **fields):
 
 
 def test_an_evicted_member_does_not_yield_while_its_log_may_hold_writes_of_its_own():
-    forced = statement_of(FIRST, origin=2, members=(FIRST,), lineage=Record(evicted=(SECOND.id,)), has_quorum=True)
+    forced = statement_of(FIRST, origin=2, members=(FIRST,), lineage=Lineage(evicted=(SECOND.id,)), has_quorum=True)
     evicted = statement_of(SECOND, origin=1, members=(FIRST, SECOND))
     assert judge(evicted, forced) is None
     assert isinstance(judge(replace(evicted, is_replayed=True), forced), Stop)
@@ -46,7 +46,7 @@ def test_an_empty_member_does_not_join_under_an_id_that_has_run_according_to_any
     config = config_of_second()
     lagging = statement_of(FIRST, origin=1, members=(FIRST, SECOND))
     assert isinstance(decide(config, None, [lagging], {}), Joining)
-    witness = replace(lagging, lineage=Record(directories={SECOND.id: 5}))
+    witness = replace(lagging, lineage=Lineage(directories={SECOND.id: 5}))
     if evidence == "client URLs":
         witness = replace(lagging, members=(FIRST, SECOND._replace(client_urls=("http://second:2379",))))
     refusal = decide(config, None, [lagging, witness], {})

@@ -29,7 +29,7 @@ from trioetcd.config import InitialMember
 from trioetcd.node.standing.reports import OWN_MISPLACED, PEER_MISPLACED
 from trioetcd.peer.duplicates import OwnAddress
 from trioetcd.peer.meetings import Meetings
-from trioetcd.storage.identity.claims import BLANK, Report
+from trioetcd.storage.identity.claims import BLANK, ClaimHeader
 from trioetcd.testing.cluster import MemoryCluster
 
 ID_FILE, MARK_FILE = Path("/data/member/id"), Path("/data/member/stopped")
@@ -163,8 +163,8 @@ async def test_reports_from_a_wrong_directory_do_not_cut_off_the_real_member(aut
         leader = cluster.leader()
         for _ in range(30):
             for member in cluster.others(leader):
-                assert leader.parts.standing.judge(member.id, Report(BLANK, directory_id=1)) == PEER_MISPLACED
-            leader.parts.standing.judge(1, Report(BLANK))  # any other report makes it review those that it has kept
+                assert leader.parts.standing.judge(member.id, ClaimHeader(BLANK, directory_id=1)) == PEER_MISPLACED
+            leader.parts.standing.judge(1, ClaimHeader(BLANK))  # any other claim makes it review those it has kept
             with trio.fail_after(0.05):
                 await write(leader, 1)
             await trio.sleep(0.1)
@@ -174,9 +174,9 @@ async def test_a_member_refuses_a_peer_that_has_recorded_another_directory_for_i
     async with MemoryCluster(3) as cluster:
         member, peer, _ = cluster.members
         await write_witness(cluster)
-        report = peer.parts.standing.report_for(member.id)
-        assert member.parts.standing.judge(peer.id, report) is None
-        assert member.parts.standing.judge(peer.id, report._replace(recorded=1)) == OWN_MISPLACED
+        header = peer.parts.standing.claim_for(member.id)
+        assert member.parts.standing.judge(peer.id, header) is None
+        assert member.parts.standing.judge(peer.id, header._replace(recorded=1)) == OWN_MISPLACED
 
 
 async def test_members_upgrade_and_roll_back_one_by_one_and_then_know_every_directory(autojump_clock):

@@ -31,7 +31,7 @@ from trioetcd.storage.etcd_files.state import engine_pairs, position
 from trioetcd.storage.etcd_files.state_writer import database_pages
 from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.identity.claims import claim_of, contradiction
-from trioetcd.storage.identity.lineage import Record
+from trioetcd.storage.identity.lineage import Lineage
 from trioetcd.storage.legacy_snapshots import BackupSummary, is_former, read_pairs, summarize
 from trioetcd.storage.machine import StateMachine
 
@@ -85,9 +85,9 @@ def _require_one_history(sources: Mapping[Path, Source]) -> None:
         listed = ", ".join(f"{path} ({one.log.cluster_id:x})" for path, one in sources.items())
         raise click.ClickException(f"the data directories belong to different clusters: {listed}")
     applied = {path: position(one.database) for path, one in sources.items()}
-    claims = {path: claim_of(Record(), term=one.term, applied=one.index) for path, one in applied.items()}
+    claims = {path: claim_of(Lineage(), term=one.term, applied=one.index) for path, one in applied.items()}
     for one, other in combinations(claims, 2):
-        if (reason := contradiction(claims[one], Record(), claims[other])) is not None:
+        if (reason := contradiction(claims[one], Lineage(), claims[other])) is not None:
             raise click.ClickException(f"{one} and {other} have different histories, so import only one: {reason}")
 
 

@@ -20,8 +20,9 @@ from trioetcd.node.leadership import Leadership
 from trioetcd.node.protocols import Transport
 from trioetcd.node.standing.reports import Standing
 from trioetcd.storage.identity.claims import BLANK, contradiction
+from trioetcd.storage.identity.compatibility import encode_change
 from trioetcd.storage.identity.history import Cause
-from trioetcd.storage.identity.lineage import Announcement
+from trioetcd.storage.identity.lineage import LineageChange
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import RaftRequest
 
@@ -58,7 +59,7 @@ class Announcer:
         self._log = log
         # Installing a snapshot replaces this component, and the entries that it covers were applied elsewhere.
         self._complete = machine.lineage if machine.applied.index == machine.lineage.record.seed_index else None
-        self._drawn = Announcement(term=0)  # repeated until it is applied, since an earlier attempt may still commit
+        self._drawn = LineageChange(term=0)  # repeated until it is applied, since an earlier attempt may still commit
         self._opened_term = 0
         self._recorded_index = 0  # an applied index at which this member's directory was recorded
 
@@ -67,13 +68,13 @@ class Announcer:
         task_status.started()
         while True:
             changed = self._leadership.changed
-            announcement = self._next() if self._leadership.has_leader else None
-            if announcement is not None and await self._propose(announcement):
+            change = self._next() if self._leadership.has_leader else None
+            if change is not None and await self._propose(change):
                 continue
             with trio.move_on_after(INTERVAL_SECONDS):
                 await changed.wait()
 
-    def _next(self) -> Announcement | None:
+    def _next(self) -> LineageChange | None:
         term, lineage = self._leadership.term, self._machine.lineage
         if self._drawn.term == term:
             return self._drawn
@@ -81,10 +82,10 @@ class Announcer:
         if self._leadership.is_leader and lineage.record.open_branch(term) is None:
             cause = Cause.RESYNC if self._opened_term == term else Cause.ELECTION
             self._opened_term = term
-            return Announcement(term, origin, draw_id(self._secrets), cause, directory=self._directory)
+            return LineageChange(term, origin, draw_id(self._secrets), cause, directory=self._directory)
         if origin != lineage.record.origin:
-            return Announcement(term, origin)
-        return Announcement(term, directory=self._directory) if self._is_directory_missing() else None
+            return LineageChange(term, origin)
+        return LineageChange(term, directory=self._directory) if self._is_directory_missing() else None
 
     def _is_directory_missing(self) -> bool:
         if self._leadership.member_id not in self._machine.lineage.record.directories:
@@ -108,15 +109,15 @@ class Announcer:
         is_first = have_none or self._complete is machine.lineage
         return draw_id(self._secrets) if leadership.is_leader and is_first else 0
 
-    async def _propose(self, announcement: Announcement) -> bool:
-        self._drawn, before = announcement, self._machine.lineage.record.origin
+    async def _propose(self, change: LineageChange) -> bool:
+        self._drawn, before = change, self._machine.lineage.record.origin
         try:
-            await self._proposals.submit(RaftRequest(announcement.as_request()), bounded=False)
+            await self._proposals.submit(RaftRequest(encode_change(change)), bounded=False)
         except ApiError as error:
             self._log.info("failed to announce the cluster's history; retrying", error=error.message)
             return False
-        self._drawn = Announcement(term=0)
-        if announcement.directory is not None:
+        self._drawn = LineageChange(term=0)
+        if change.directory is not None:
             self._recorded_index = self._machine.applied.index
         if (origin := self._machine.lineage.record.origin) != before:
             self._log.info("set the identity of the cluster's history", history=f"{origin:x}")

@@ -1,7 +1,7 @@
 """Judges what peers report about their history, about this member's log, and about its removal.
 
 Raft assumes that all members descend from one bootstrap and never lose an entry that they acknowledged. Operators can
-break both assumptions, and Raft then diverges silently. Members therefore exchange a `Report` whenever they connect,
+break both assumptions, and Raft then diverges silently. Members therefore exchange claims whenever they connect,
 and every few seconds afterward:
 
 - A peer is refused if its claim contradicts this member's (`storage/identity/claims.py`), or if either member is on
@@ -29,7 +29,7 @@ from trioetcd.parking import Signal
 from trioetcd.raft import LogLost, RawNode
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import Message, MessageType
-from trioetcd.storage.identity.claims import BLANK, Claim, Report, contradiction
+from trioetcd.storage.identity.claims import BLANK, Claim, ClaimHeader, contradiction
 from trioetcd.storage.machine import StateMachine
 
 LEADERLESS_TIMEOUTS: Final = 10
@@ -76,9 +76,9 @@ class Standing:
         self.conflicts = Conflicts(log)
         self.has_suspects = Signal()
         self._suspects: set[int] = set()
-        self._reports: dict[int, Report] = {}  # each known peer's latest
+        self._headers: dict[int, ClaimHeader] = {}  # each known peer's latest
         self._witnessed: dict[int, int] = {}  # the highest committed index that each peer is known to have stored
-        self._foreign: set[int] = set()  # the peers whose report contradicts `_judged`
+        self._foreign: set[int] = set()  # the peers whose claim contradicts `_judged`
         self._misplaced: dict[int, int] = {}  # the last unrecorded directory that was logged for each peer
         self._judged = machine.lineage.record
         self._furthest = 0  # the highest index that a peer of this history claims to have applied
@@ -114,62 +114,62 @@ class Standing:
         suspects, self._suspects = self._suspects, set()
         return suspects
 
-    # -- reports
+    # -- claims
 
-    def report_for(self, peer_id: int) -> Report:
+    def claim_for(self, peer_id: int) -> ClaimHeader:
         own, recorded = self._own_claim(), self._machine.lineage.record.directories.get(peer_id, 0)
-        return Report(own, 0 if own == BLANK else self._witnessed.get(peer_id, 0), self._directory_id, recorded)
+        return ClaimHeader(own, 0 if own == BLANK else self._witnessed.get(peer_id, 0), self._directory_id, recorded)
 
     def refuses(self, peer_id: int) -> bool:
         return peer_id in self._foreign
 
     def is_unrecorded_by_a_peer(self, index: int) -> bool:
         """Return whether a peer lacks this member's directory ID, although it has applied the entry at `index`."""
-        reports = (report for peer_id, report in self._reports.items() if peer_id not in self._foreign)
-        return any(one.directory_id and not one.recorded and one.claim.applied >= index for one in reports)
+        headers = (header for peer_id, header in self._headers.items() if peer_id not in self._foreign)
+        return any(one.directory_id and not one.recorded and one.claim.applied >= index for one in headers)
 
-    def judge(self, peer_id: int, report: Report | None) -> str | None:
-        """Record a peer's report, and return the reason for refusing that peer, if any. Earlier releases send none."""
+    def judge(self, peer_id: int, header: ClaimHeader | None) -> str | None:
+        """Record a peer's claim, and return the reason for refusing that peer, if any. Earlier releases send none."""
         record = self._machine.lineage.record
         if peer_id in record.evicted:
             return EVICTED
-        if report is None:
-            self._reports.pop(peer_id, None)
-        elif not record.accepts(peer_id, report.directory_id):
-            # The report is not kept, because the real member may be connected too.
-            why = contradiction(self._own_claim(), record, report.claim) or PEER_MISPLACED
-            if self._misplaced.get(peer_id) != report.directory_id:
-                self._misplaced[peer_id] = report.directory_id
+        if header is None:
+            self._headers.pop(peer_id, None)
+        elif not record.accepts(peer_id, header.directory_id):
+            # The claim is not kept, because the real member may be connected too.
+            why = contradiction(self._own_claim(), record, header.claim) or PEER_MISPLACED
+            if self._misplaced.get(peer_id) != header.directory_id:
+                self._misplaced[peer_id] = header.directory_id
                 self._log_refusal(peer_id, why)
             self.suspect(peer_id)
             return why
         elif self._membership.knows(peer_id):
-            self._reports[peer_id] = report
+            self._headers[peer_id] = header
         self._judge_all()
-        if report is None:
+        if header is None:
             return None
-        if (reason := self._contradiction(peer_id, report)) is not None:
+        if (reason := self._contradiction(peer_id, header)) is not None:
             self.suspect(peer_id)
             return reason
-        if peer_id in self._reports:
-            self._witness(peer_id, report.claim.applied)
-        if report.witnessed > self.last_index():
+        if peer_id in self._headers:
+            self._witness(peer_id, header.claim.applied)
+        if header.witnessed > self.last_index():
             self._end(
                 LogLost(
-                    f"member {peer_id:x} has seen entry {report.witnessed} in this member's log, which now ends at "
+                    f"member {peer_id:x} has seen entry {header.witnessed} in this member's log, which now ends at "
                     f"{self.last_index()}. The log is missing acknowledged entries: it was corrupted, truncated, or "
                     "restored from an old copy"
                 )
             )
         return None
 
-    def _contradiction(self, peer_id: int, report: Report) -> str | None:
+    def _contradiction(self, peer_id: int, header: ClaimHeader) -> str | None:
         record = self._machine.lineage.record
-        if (reason := contradiction(self._own_claim(), record, report.claim)) is not None:
+        if (reason := contradiction(self._own_claim(), record, header.claim)) is not None:
             return reason
-        if report.recorded not in (0, self._directory_id):
+        if header.recorded not in (0, self._directory_id):
             return OWN_MISPLACED
-        return None if record.accepts(peer_id, report.directory_id) else PEER_MISPLACED
+        return None if record.accepts(peer_id, header.directory_id) else PEER_MISPLACED
 
     def note_progress(self, peer_id: int) -> None:
         """Remember how much a follower has stored. The core forgets that when this member stops leading."""
@@ -186,14 +186,14 @@ class Standing:
         return max(self._raft_log.last_index(), self._machine.applied.index)
 
     def _judge_all(self) -> None:
-        self._reports = {one: report for one, report in self._reports.items() if self._membership.knows(one)}
-        reasons = {one: why for one, report in self._reports.items() if (why := self._contradiction(one, report))}
+        self._headers = {one: header for one, header in self._headers.items() if self._membership.knows(one)}
+        reasons = {one: why for one, header in self._headers.items() if (why := self._contradiction(one, header))}
         for peer_id in sorted(reasons.keys() - self._foreign):
             self._log_refusal(peer_id, reasons[peer_id])
             self.suspect(peer_id)
         self._judged, self._foreign = self._machine.lineage.record, set(reasons)
         # A restored member is expected to lack the entries of a peer that was not restored with it.
-        claims = [report.claim for one, report in self._reports.items() if one not in reasons]
+        claims = [header.claim for one, header in self._headers.items() if one not in reasons]
         self._furthest = max((one.applied for one in claims if self._judged.seed in (0, one.seed)), default=0)
 
     def _log_refusal(self, peer_id: int, reason: str) -> None:
@@ -204,7 +204,7 @@ class Standing:
     # -- messages
 
     def admit(self, messages: Sequence[Message]) -> Sequence[Message]:
-        """Return the messages that the core may see. Connections outlast the reports that they were accepted with."""
+        """Return the messages that the core may see. Connections outlast the claims that they were accepted with."""
         if self._judged is not self._machine.lineage.record:
             self._judge_all()
         if self._verdict is not None:

@@ -11,7 +11,7 @@ import msgspec
 from trioetcd.config import urls_overlap
 from trioetcd.storage.identity.claims import BLANK, Claim
 from trioetcd.storage.identity.history import History
-from trioetcd.storage.identity.lineage import Record
+from trioetcd.storage.identity.lineage import Lineage
 from trioetcd.storage.members import Member, compute_member_id
 
 
@@ -40,7 +40,7 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     peer_urls: tuple[str, ...] = ()
     members: tuple[Member, ...] = ()
     claim: Claim = BLANK
-    lineage: Record = msgspec.field(default_factory=Record)
+    lineage: Lineage = msgspec.field(default_factory=Lineage)
     revision: int = 0
     """The applied revision. It may be too low, unless `is_replayed`."""
     is_replayed: bool = False

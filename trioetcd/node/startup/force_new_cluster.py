@@ -22,8 +22,9 @@ from trioetcd.node.startup.own_record import chosen_peer_urls
 from trioetcd.raft import encode_conf_change
 from trioetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, HardState
 from trioetcd.storage.filesystem import FileSystem
+from trioetcd.storage.identity.compatibility import encode_change
 from trioetcd.storage.identity.history import Cause
-from trioetcd.storage.identity.lineage import Announcement
+from trioetcd.storage.identity.lineage import LineageChange
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import Member, encode_member_context
 from trioetcd.storage.requests import Proposal, RaftRequest, encode_proposal
@@ -95,7 +96,7 @@ def remove_others(
         moved = encode_member_context(own._replace(peer_urls=peer_urls))
         changes.append(ConfChange(ConfChangeType.UPDATE_NODE, own.id, moved))
     known = {url for one in members for url in one.peer_urls}.union(end.lineage.guarded_urls(now_seconds))
-    announcement = Announcement(
+    announcement = LineageChange(
         term,
         origin,
         cause=Cause.FORCE,
@@ -104,7 +105,7 @@ def remove_others(
         former_urls=() if has_moved(config, members) else tuple(sorted(known.difference(peer_urls or own.peer_urls))),
         forced_at=int(now_seconds),
     )
-    announced = encode_proposal(Proposal(0, (RaftRequest(announcement.as_request()),)))
+    announced = encode_proposal(Proposal(0, (RaftRequest(encode_change(announcement)),)))
     entries = [Entry(term, last_index + 1, EntryType.NORMAL, announced)] + [
         Entry(term, index, EntryType.CONF_CHANGE, encode_conf_change(change))
         for index, change in enumerate(changes, last_index + 2)

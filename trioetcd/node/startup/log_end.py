@@ -9,7 +9,8 @@ from trioetcd.node.standing.statement import Statement
 from trioetcd.raft import decode_conf_change
 from trioetcd.raft.types import Entry, EntryType
 from trioetcd.storage.identity.claims import BLANK, BOOTSTRAP_TERM, claim_of
-from trioetcd.storage.identity.lineage import ANNOUNCEMENT_START, ANNOUNCER, Lineage, Record
+from trioetcd.storage.identity.compatibility import CHANGE_START, decode_change
+from trioetcd.storage.identity.lineage import Lineage, LineageStore
 from trioetcd.storage.internal_ops import ClusterVersionSet, MemberAttributes
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import Member, Membership
@@ -28,7 +29,7 @@ class LogEnd(NamedTuple):
 
     members: tuple[Member, ...]
     removed: frozenset[int]
-    lineage: Record
+    lineage: Lineage
     term: int
     commit: int
     identity_index: int
@@ -64,7 +65,7 @@ def read_log_end(contents: WalContents, machine: StateMachine, *, is_exact: bool
     """Without `is_exact`, most entries are not decoded, so names and the learner limit may be out of date."""
     engine = machine.engine
     membership = Membership(engine=engine, writes=PendingWrites(engine))  # neither is ever flushed
-    lineage = Lineage(engine=engine, writes=PendingWrites(engine))
+    lineage = LineageStore(engine=engine, writes=PendingWrites(engine))
     commit, commit_term, identity_index = machine.applied.index, machine.applied.term, 0
     for entry in contents.entries:
         term, index, kind, data = entry
@@ -77,16 +78,16 @@ def read_log_end(contents: WalContents, machine: StateMachine, *, is_exact: bool
             change = decode_conf_change(data)
             if membership.check(change) is None:
                 membership.apply(change, index=index)
-        elif data and (is_exact or ANNOUNCEMENT_START in data):
+        elif data and (is_exact or CHANGE_START in data):
             for op, _, _ in decode_proposal(data).requests:
                 if not isinstance(op, MemberAttributes):
                     # A request can change the learner limit, which decides whether later changes are valid.
                     if (apply := membership.changes.get(type(op))) is not None:
                         apply(op)
-                elif op.member_id != ANNOUNCER:
+                elif (announced := decode_change(op, index)) is None:
                     membership.set_attributes(op.member_id, op.name, op.client_urls)
                 elif is_committed:
-                    lineage.announce(op, term=term, index=index, revision=0)
+                    lineage.apply(announced, term=term, index=index, revision=0)
         if is_committed and (kind in _CHANGES or lineage.record.directories is not directories):
             identity_index = index
     return LogEnd(membership.members(), membership.removed(), lineage.record, commit_term, commit, identity_index)

@@ -26,7 +26,7 @@ from trioetcd.storage.auth.records import encode_record as encode_auth_record
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.raft_messages import StoredLease
 from trioetcd.storage.identity.history import NO_HISTORY, History, cut, decode_history
-from trioetcd.storage.identity.lineage import Record, encode_lineage
+from trioetcd.storage.identity.lineage import Lineage, encode_lineage
 from trioetcd.storage.mvcc.records import encode_record, encode_tombstone
 from trioetcd.storage.mvcc.revision import record_key, revision
 from trioetcd.storage.schema import (
@@ -143,7 +143,7 @@ def _meta(database: BoltReader) -> Iterator[tuple[bytes, bytes]]:
     if finished:
         yield META_COMPACT_FINISHED, main_revision(finished).to_bytes(8, "big", signed=True)
     if history := history_of(database):  # closed, because the caller may change the data outside any log
-        yield META_HISTORY, encode_lineage(Record(branches=cut(history.branches, history.revision)))
+        yield META_HISTORY, encode_lineage(Lineage(branches=cut(history.branches, history.revision)))
     index, term = position(database)
     yield POSITION, msgpack.packb((index, term)) + msgpack.packb(ConfState())
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from trioetcd.storage.identity.history import Cause
-from trioetcd.storage.identity.lineage import Record
+from trioetcd.storage.identity.lineage import Lineage
 
 BOOTSTRAP_TERM: Final = 1
 """As in etcd, the initial membership entries have term 1, and the first election starts term 2."""
@@ -32,8 +32,8 @@ class Claim(NamedTuple):
 BLANK: Final = Claim()
 
 
-class Report(NamedTuple):
-    """A member's claim and directory ID, and what it knows about the recipient. A field is 0 if it is unknown."""
+class ClaimHeader(NamedTuple):
+    """A claim as it is sent to one peer, with the sender's directory ID and what it knows of that peer, or 0."""
 
     claim: Claim
     witnessed: int = 0
@@ -43,7 +43,7 @@ class Report(NamedTuple):
     """The recipient's directory ID, as recorded in the sender's state."""
 
 
-def claim_of(record: Record, *, term: int, applied: int) -> Claim:
+def claim_of(record: Lineage, *, term: int, applied: int) -> Claim:
     """Return the claim of a member whose last applied entry has the index `applied` and belongs to `term`."""
     if term <= BOOTSTRAP_TERM and not (record.seed or record.origin):
         return BLANK
@@ -52,14 +52,14 @@ def claim_of(record: Record, *, term: int, applied: int) -> Claim:
     return Claim(record.origin, record.seed, term, applied, elected, int(record.is_seed_optional))
 
 
-def seeds_differ(*members: Claim | Record) -> bool:
+def seeds_differ(*members: Claim | Lineage) -> bool:
     seeds = {one.seed for one in members}
     if any(one.seed and one.is_seed_optional for one in members):
         seeds.discard(0)
     return len(seeds) > 1
 
 
-def contradiction(own: Claim, record: Record, theirs: Claim) -> str | None:
+def contradiction(own: Claim, record: Lineage, theirs: Claim) -> str | None:
     """Explain why a peer's history cannot be this member's, or return None if it can."""
     if BLANK in (own, theirs):
         return None

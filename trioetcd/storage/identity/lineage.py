@@ -1,8 +1,7 @@
 """Maintains the identity of the history (`history.py`) as part of the replicated state.
 
-Earlier releases must be able to replay the log, so an `Announcement` is not a new type of entry. It travels as the
-attributes of member 0, which they ignore. A member that ran such a release therefore lacks some announcements. For that
-reason, this state is excluded from the members' hashes and never affects the result of a request.
+A member that ran an earlier release has skipped some changes (`compatibility.py`). For that reason, this state is
+excluded from the members' hashes and never affects the result of a request.
 """
 
 from __future__ import annotations
@@ -14,23 +13,15 @@ from msgspec.structs import replace
 
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.identity.history import BRANCHES_MAX, Branch, Cause, History, cut
-from trioetcd.storage.internal_ops import MemberAttributes
-from trioetcd.storage.requests import MalformedProposal
 from trioetcd.storage.schema import META_HISTORY
 from trioetcd.storage.state_component import Component
 from trioetcd.storage.writes import PendingWrites
-
-ANNOUNCER: Final = 0
-"""The member ID in the `MemberAttributes` that carry an announcement. No member has it."""
-
-ANNOUNCEMENT_START: Final = b'{"term":'
-"""Every entry with an announcement contains these bytes."""
 
 GUARD_SECONDS: Final = 7 * 24 * 3600
 """For this long after a forced start, the cluster polls the peer URLs of its former members."""
 
 
-class Announcement(msgspec.Struct, frozen=True, omit_defaults=True):
+class LineageChange(msgspec.Struct, frozen=True, omit_defaults=True):
     """Sets the origin, opens a branch or makes the seed optional. That takes effect only in `term`.
 
     `directory` is the proposer's member ID and directory ID, and is recorded in any term.
@@ -46,11 +37,8 @@ class Announcement(msgspec.Struct, frozen=True, omit_defaults=True):
     former_urls: tuple[str, ...] = ()
     forced_at: int = 0
 
-    def as_request(self) -> MemberAttributes:
-        return MemberAttributes(member_id=ANNOUNCER, name=msgspec.json.encode(self).decode())
 
-
-class Record(msgspec.Struct, frozen=True, array_like=True):
+class Lineage(msgspec.Struct, frozen=True, array_like=True):
     """The stored state. An earlier release drops the fields that it does not know, which resets them."""
 
     origin: int = 0
@@ -62,7 +50,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     evicted: tuple[int, ...] = ()
     """The members that forced starts have removed. They may still be running as a cluster."""
     is_seed_optional: bool = False
-    """Whether members without a seed were found to have the same data (`node/standing/seed_check.py`)."""
+    """Whether members without a seed were found to have the same data (`node/standing/compatibility.py`)."""
     seed_revision: int = 0
     """The revision with which this Raft group was restored, including any bump."""
     directories: dict[int, int] = msgspec.field(default_factory=dict)
@@ -94,15 +82,15 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
         return History(self.origin, revision, branches)
 
 
-def encode_lineage(record: Record) -> bytes:
+def encode_lineage(record: Lineage) -> bytes:
     return msgspec.msgpack.encode(record)
 
 
-def decode_lineage(data: bytes | None) -> Record:
-    return msgspec.msgpack.decode(data, type=Record) if data else Record()
+def decode_lineage(data: bytes | None) -> Lineage:
+    return msgspec.msgpack.decode(data, type=Lineage) if data else Lineage()
 
 
-class Lineage(Component):
+class LineageStore(Component):
     """The origin and the branches. `StateMachine.read_history` returns them as a `History`."""
 
     def __init__(self, *, engine: Reader, writes: PendingWrites) -> None:
@@ -111,33 +99,30 @@ class Lineage(Component):
         self.changes = {}
         self._term_start = (0, 0)  # the term and index of the first entry of a term, if this process applied it
 
-    def announce(self, request: MemberAttributes, *, term: int, index: int, revision: int) -> None:
-        try:
-            announced = msgspec.json.decode(request.name, type=Announcement)
-        except msgspec.DecodeError as error:
-            raise MalformedProposal(f"entry {index} has an invalid announcement: {error}") from error
-        if announced.directory is not None:
-            member_id, directory_id = announced.directory
-            if member_id not in self.record.directories or announced.cause is Cause.FORCE:
+    def apply(self, change: LineageChange, *, term: int, index: int, revision: int) -> None:
+        """Apply a change from the entry at `term` and `index`."""
+        if change.directory is not None:
+            member_id, directory_id = change.directory
+            if member_id not in self.record.directories or change.cause is Cause.FORCE:
                 self.record = replace(self.record, directories=self.record.directories | {member_id: directory_id})
                 self._store(*self.record.branches)
-        if announced.term != term:  # its proposer is no longer the leader, or acted on outdated information
+        if change.term != term:  # its proposer is no longer the leader, or acted on outdated information
             return
-        if announced.origin:
-            self.record = replace(self.record, origin=announced.origin)
-        if announced.is_seed_optional:
+        if change.origin:
+            self.record = replace(self.record, origin=change.origin)
+        if change.is_seed_optional:
             self.record = replace(self.record, is_seed_optional=True)
-        if announced.cause is Cause.FORCE:
+        if change.cause is Cause.FORCE:
             self.end_branch(term=term, revision=revision)
-            evicted = (*self.record.evicted, *announced.evicted)
+            evicted = (*self.record.evicted, *change.evicted)
             self.record = replace(
-                self.record, evicted=evicted, former_urls=announced.former_urls, forced_at=announced.forced_at
+                self.record, evicted=evicted, former_urls=change.former_urls, forced_at=change.forced_at
             )
             self._store(*self.record.branches, Branch(0, Cause.FORCE, revision, revision))
-        elif announced.branch and all(one.id != announced.branch for one in self.record.branches):
+        elif change.branch and all(one.id != change.branch for one in self.record.branches):
             self.end_branch(term=term, revision=revision)
             first = self._term_start[1] if self._term_start[0] == term else index
-            self._store(*self.record.branches, Branch(announced.branch, announced.cause, revision, None, term, first))
+            self._store(*self.record.branches, Branch(change.branch, change.cause, revision, None, term, first))
         else:
             self._store(*self.record.branches)
 
@@ -153,7 +138,7 @@ class Lineage(Component):
 
     def restart(self, parent: History, *, seed: int, index: int, revision: int, is_seed_optional: bool) -> None:
         """Begin a new Raft group at `index` and `revision`, with the data of `parent`."""
-        self.record = Record(seed=seed, seed_index=index, is_seed_optional=is_seed_optional, seed_revision=revision)
+        self.record = Lineage(seed=seed, seed_index=index, is_seed_optional=is_seed_optional, seed_revision=revision)
         self._store(*cut(parent.branches, parent.revision), Branch(0, Cause.RESTORE, parent.revision, parent.revision))
 
     def promote(self, source: History, revision: int) -> None:

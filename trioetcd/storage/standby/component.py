@@ -29,7 +29,7 @@ from trioetcd.storage.changes import Diverged, apply_changes, decode_changes, re
 from trioetcd.storage.changes import State as Data
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.identity.history import History, encode_history
-from trioetcd.storage.identity.lineage import Lineage
+from trioetcd.storage.identity.lineage import LineageStore
 from trioetcd.storage.internal_ops import StandbyReset, StandbyUpdated
 from trioetcd.storage.leases import Leases
 from trioetcd.storage.members import Membership
@@ -65,7 +65,7 @@ _FORMER_ORIGINS_MAX: Final = 16
 class ClusterState(Data, Protocol):
     alarms: Alarms
     members: Membership
-    lineage: Lineage
+    lineage: LineageStore
 
 
 def reset_remaining_ttls(leases: Leases) -> None:

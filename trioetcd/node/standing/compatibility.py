@@ -21,7 +21,8 @@ from trioetcd.node.leadership import Leadership
 from trioetcd.node.maintenance.corruption import collect_hashes, compare_members
 from trioetcd.node.protocols import HashSource, Transport
 from trioetcd.node.standing.conflicts import HOW_TO_CHOOSE
-from trioetcd.storage.identity.lineage import Announcement
+from trioetcd.storage.identity.compatibility import encode_change
+from trioetcd.storage.identity.lineage import LineageChange
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import RaftRequest
 
@@ -83,7 +84,7 @@ class SeedCheck:
                 remedy=f"if this repeats, {HOW_TO_CHOOSE}",
             )
             return
-        announcement = Announcement(self._leadership.term, is_seed_optional=True)
-        await self._proposals.submit(RaftRequest(announcement.as_request()), bounded=False)
-        if self._machine.lineage.record.is_seed_optional:  # an election would have voided the announcement
+        change = LineageChange(self._leadership.term, is_seed_optional=True)
+        await self._proposals.submit(RaftRequest(encode_change(change)), bounded=False)
+        if self._machine.lineage.record.is_seed_optional:  # an election would have voided the change
             self._log.info("the members of an earlier release have the same restored data", revision=found.revision)

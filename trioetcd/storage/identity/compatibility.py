@@ -1,0 +1,34 @@
+"""Carries a `LineageChange` through the log in a form that earlier releases can replay.
+
+They would stop at a new type of entry. So a change travels as the attributes of member 0, which no member is and which
+they ignore, with its JSON in the place of the name.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from trioetcd.storage.identity.lineage import LineageChange
+from trioetcd.storage.internal_ops import MemberAttributes
+from trioetcd.storage.requests import MalformedProposal
+
+_NO_MEMBER: Final = 0
+
+CHANGE_START: Final = b'{"term":'
+"""Every entry with a change contains these bytes."""
+
+
+def encode_change(change: LineageChange) -> MemberAttributes:
+    return MemberAttributes(member_id=_NO_MEMBER, name=msgspec.json.encode(change).decode())
+
+
+def decode_change(request: MemberAttributes, index: int) -> LineageChange | None:
+    """Return None for a real member's attributes. Raises `MalformedProposal`, which names the entry's `index`."""
+    if request.member_id != _NO_MEMBER:
+        return None
+    try:
+        return msgspec.json.decode(request.name, type=LineageChange)
+    except msgspec.DecodeError as error:
+        raise MalformedProposal(f"entry {index} has an invalid announcement: {error}") from error
