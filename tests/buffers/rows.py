@@ -41,7 +41,7 @@ UNAPPLIED = "The leader's entries that are not applied"
 UNACKNOWLEDGED = "A follower's entries that it has not acknowledged"
 UNWRITTEN = "Applied changes that are not in the database yet"
 V2_HISTORY = "Past v2 events, with their values"
-MAILBOX = "Entries and writes in those messages"
+MAILBOX = "Entries and writes in those messages, after the first four"
 UNCONSUMED = "Request data that its call has not consumed"
 PARTIAL = "Partially received unary gRPC requests"
 UNREAD = "gRPC responses that the client has not read"
@@ -64,7 +64,7 @@ ROWS = {
     "Applied changes that wait for a large deletion": Row("node.consensus.write_behind.HELD_BYTES_MAX"),
     "LevelDB's write buffers and cache": Row(
         lambda _: (
-            3 * constant("storage.engine.leveldb.WRITE_BUFFER_BYTES") + constant("storage.engine.leveldb._CACHE_BYTES")
+            2 * constant("storage.engine.leveldb.WRITE_BUFFER_BYTES") + constant("storage.engine.leveldb._CACHE_BYTES")
         ),
         ("storage/engine/leveldb.py",),
     ),

@@ -16,7 +16,7 @@ def test_entries_are_dropped_while_it_is_full_and_admitted_again_later(monkeypat
     monkeypatch.setattr("trioetcd.peer.mailbox.BYTES_MAX", 4_000)
     mailbox = Mailbox(capacity=100)
     for _ in range(3):
-        assert [mailbox.put(PROPOSAL) for _ in range(6)] == [True] * 5 + [False]
+        assert [mailbox.put(PROPOSAL) for _ in range(9)] == [True] * 8 + [False]
         assert mailbox.put(HEARTBEAT)
         mailbox.take_nowait(bytes_target=bytes_target)
         assert mailbox.put(PROPOSAL)

@@ -13,6 +13,8 @@ from trioetcd.raft.types import Message
 
 BYTES_MAX: Final = 128 << 20
 """Twice a leader's window, so it drops only what Raft has given up on or sent again, as behind a slow link."""
+_UNMEASURED: Final = 4
+"""The first messages do not count toward `BYTES_MAX`, so a mailbox that is being emptied measures nothing."""
 
 
 class Mailbox:
@@ -23,8 +25,9 @@ class Mailbox:
 
     def __init__(self, *, capacity: int) -> None:
         self._capacity = capacity
+        self._checked_from = min(capacity, _UNMEASURED)
         self.waiting: deque[Message] = deque()  # read-only outside this class
-        self._behind_bytes = 0  # of the messages with entries, except for the first message
+        self._behind_bytes = 0  # of the messages with entries, except for the first `_UNMEASURED`
         self._senders: trio.lowlevel.ParkingLot | None = None  # created on first use
 
     def __len__(self) -> int:
@@ -36,13 +39,11 @@ class Mailbox:
         If the last queued message is non-urgent and has the same type and term, the new message replaces it.
         """
         waiting = self.waiting
-        if len(waiting) >= self._capacity:
-            return False
+        if len(waiting) >= self._checked_from:
+            if len(waiting) >= self._capacity or (message.entries and self._behind_bytes >= BYTES_MAX):
+                return False
+            self._behind_bytes += message_size(message) if message.entries else 0
         if waiting:
-            if message.entries:
-                if self._behind_bytes >= BYTES_MAX:
-                    return False
-                self._behind_bytes += message_size(message)
             last = waiting[-1]
             if last.type is message.type and last.term == message.term and last.may_wait:
                 waiting.pop()
@@ -73,7 +74,8 @@ class Mailbox:
         while waiting and (size := size + message_size(waiting[0])) <= bytes_target:
             batch.append(waiting.popleft())
         if self._behind_bytes:
-            self._behind_bytes -= sum(message_size(one) for one in (*batch[1:], *islice(waiting, 1)) if one.entries)
+            advanced = (*batch, *islice(waiting, _UNMEASURED))[_UNMEASURED:]
+            self._behind_bytes -= sum(message_size(message) for message in advanced if message.entries)
         return batch
 
     def clear(self) -> int:
