@@ -109,6 +109,7 @@ async def _start(
         return directory.recover(decision).with_members_from(peers)
     from trioetcd.join.auto_replace import replace_former_self  # noqa: PLC0415 # it loads the client
 
+    directory.check_creatable()  # a process that cannot take the former member's place must not remove it
     cluster_id, members, former = decision
     joining = await replace_former_self(
         config, environment, cluster_id=cluster_id, members=members, former=former, stop=stop

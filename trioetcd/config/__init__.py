@@ -6,7 +6,7 @@ strings to a `MemberConfig`, which `member` defines and validates. `url` and `va
 
 from __future__ import annotations
 
-from trioetcd.config.errors import ConfigError, StartRefused, how_to_replace
+from trioetcd.config.errors import ConfigError, StartRefused, how_to_rejoin, how_to_replace
 from trioetcd.config.member import HttpEngine, InitialMember, LogConfig, MemberConfig, parse_initial_cluster
 from trioetcd.config.url import (
     SCHEMES_OF_PATHS,
@@ -29,6 +29,7 @@ __all__ = [
     "MemberConfig",
     "StartRefused",
     "Url",
+    "how_to_rejoin",
     "how_to_replace",
     "join_urls",
     "parse_initial_cluster",

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import shlex
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
 
@@ -20,9 +21,26 @@ class StartRefused(Exception):
 def how_to_replace(member: str, peer_urls: Iterable[str] = ("PEER-URL",)) -> str:
     """Return instructions for replacing a member whose data is lost or corrupt, without deleting anything."""
     return (
-        "if other members have the data: move its data directory aside (and its --wal-dir, if any), "
-        f"run `trioetcd member replace {member} {','.join(peer_urls)} --endpoints OTHER-MEMBER-URL`, and follow its "
-        "instructions (if they have no quorum, stop them and run `trioetcd recover` on their data directories instead)"
+        f"if other members have the data: {_replacing(member, peer_urls)} (if they have no quorum, stop them and run "
+        "`trioetcd recover` on their data directories instead)"
+    )
+
+
+def how_to_rejoin(member: str, peer_urls: Sequence[str] = ()) -> str:
+    """Return instructions for bringing a member into a side that serves, which may or may not list it."""
+    peer_urls = peer_urls or ("PEER-URL",)
+    add = shlex.join(["trioetcd", "member", "add", member, "--learner", "--peer-urls", ",".join(peer_urls)])
+    return (
+        f"{_replacing(member, peer_urls)} (if the others no longer list it, as after a force, first run "
+        f"`{add} --endpoints OTHER-MEMBER-URL`)"
+    )
+
+
+def _replacing(member: str, peer_urls: Iterable[str]) -> str:
+    command = shlex.join(["trioetcd", "member", "replace", member, ",".join(peer_urls)])
+    return (
+        f"move its data directory aside (and its --wal-dir, if any), run `{command} --endpoints OTHER-MEMBER-URL`, and "
+        "follow its instructions"
     )
 
 

@@ -14,13 +14,16 @@ of step 3 permits step 4 (`storage/vacancies.py`). If it finds a successor alrea
 the successor may have acknowledged entries from a directory that is also lost. After step 5, its ID shows that it is to
 be promoted.
 
+Before each request, the member meets the peer (`peer/meetings.py`). A stale name could otherwise lead it to a twin
+cluster, where it would remove the member that has the same peer URL.
+
 The empty directory never votes or acknowledges under an ID that has done so before, so Raft's guarantees hold.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from http import HTTPStatus
 from typing import Any
 
@@ -45,23 +48,18 @@ from trioetcd.join.replace import remove_if_down
 from trioetcd.log import Logger, Throttle, null_logger
 from trioetcd.node.environment import Environment
 from trioetcd.node.service.cluster import ClusterService
-from trioetcd.node.startup.bootstrap import make_engine
-from trioetcd.node.startup.directory import unusable_directory
-from trioetcd.node.startup.joining import Joining
-from trioetcd.node.startup.ownership import check_owner
-from trioetcd.node.startup.preflight import listening
+from trioetcd.node.standing.statement import Meeting, Statement
+from trioetcd.node.startup.joining import Joining, how_to_join
 from trioetcd.parking import cancel_at
 from trioetcd.peer.errors import PeerFailure, PeerRefused
+from trioetcd.peer.meetings import Meetings, visiting
 from trioetcd.peer.remote import fetch_cluster
 from trioetcd.peer.replacement import ReplacementClient
 from trioetcd.peer.status import REPEAT_SECONDS
 from trioetcd.peer.timeouts import PeerTimeouts
-from trioetcd.storage.engine import EngineDamage
-from trioetcd.storage.filesystem import DirectoryInUse, DiskFailure
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import Member
 from trioetcd.storage.vacancies import is_replacement, replaces_voter
-from trioetcd.storage.wal import WalDamage, WriteAheadLog
 
 
 async def replace_former_self(
@@ -80,10 +78,15 @@ async def replace_former_self(
     running, if the operator has removed it, or if no peer has the flag.
     """
     result: Joining | StartRefused | None = None
-    async with answering_probes(config, environment), trio.open_nursery() as nursery:
+    async with (
+        answering_probes(config, environment),
+        visiting(config, environment) as meetings,
+        trio.open_nursery() as nursery,
+    ):
         nursery.start_soon(cancel_at, stop, nursery.cancel_scope)
+        peers = _Peers(config, environment, meetings, cluster_id=cluster_id, members=members, former=former)
         try:
-            result = await _replace(config, environment, cluster_id, members, former)
+            result = _joining(cluster_id, await _replace(config, peers, former, environment.log))
         except StartRefused as refusal:  # raised outside the nursery, to avoid an ExceptionGroup
             result = refusal
         nursery.cancel_scope.cancel()
@@ -92,34 +95,29 @@ async def replace_former_self(
     return result
 
 
-async def _replace(
-    config: MemberConfig, environment: Environment, cluster_id: int, members: Sequence[Member], former: Member | None
-) -> Joining:
-    async with listening(environment.peer_network or environment.network, config.listen_peer_urls):
-        pass  # a process that cannot take the former member's place must not remove it
-    _require_usable_directory(config, environment)
-    urls = _own_urls(config, former)
-    report = _reporter(environment.log)
-    peers = _Peers(config, environment, cluster_id, members, own_urls=urls, report=report)
+async def _replace(config: MemberConfig, peers: _Peers, former: Member | None, log: Logger) -> Added:
+    urls, report = peers.own_urls, peers.report
     report("this member has no data; asking the other members to replace it")
     try:
         current = await list_members(peers)
         old = next((one for one in current if is_at(one, urls)), None)
         # Any other member at this URL was added by the operator, and is waiting for its first start.
         if old is not None and (old.name or is_replacement(old.ID) or (former is not None and former.id == old.ID)):
-            await remove_if_down(peers, old, current, urls, is_running=peers.require_down, report=report)
+            await remove_if_down(
+                peers, old, current, urls, is_running=lambda one: peers.require_down(one.ID), report=report
+            )
         added = await add_learner(peers, urls, report)
     except MemberNotFound as error:
         raise StartRefused(
             f"{config.name} was removed from its cluster or never added, because no member has {','.join(urls)}: to "
-            "add it, start it with `trioetcd join` instead of `trioetcd serve`"
+            f"add it, {how_to_join(config)}"
         ) from error
     except (ChangeRefused, EtcdError) as error:
         raise StartRefused(
             f"{config.name} has no data in {config.data_dir}, and cannot be replaced: {error}"
         ) from error
-    environment.log.warning("this member was replaced; rejoining the cluster", member_id=f"{added.member.ID:x}")
-    return _joining(cluster_id, added)
+    log.warning("this member was replaced; rejoining the cluster", member_id=f"{added.member.ID:x}")
+    return added
 
 
 def _own_urls(config: MemberConfig, former: Member | None) -> list[str]:
@@ -128,23 +126,6 @@ def _own_urls(config: MemberConfig, former: Member | None) -> list[str]:
         return list(former.peer_urls)
     listed = dict(config.initial_members).get(config.own_initial_name, ())
     return list(dict.fromkeys(map(str, (*listed, *config.initial_advertise_peer_urls))))
-
-
-def _require_usable_directory(config: MemberConfig, environment: Environment) -> None:
-    """Raise `StartRefused` if the learner could not be created, as when only the WAL is missing. Creates no data."""
-    filesystem = environment.filesystem
-    try:
-        if WriteAheadLog.exists(filesystem, config.wal_directory):
-            return  # it has only bootstrap entries, and is already checked and locked
-        check_owner(filesystem, config.data_dir, null_logger())
-        filesystem.make_directory(config.data_dir)
-        with filesystem.lock(config.data_dir), ExitStack() as stack:
-            if filesystem.exists(config.layout.database):
-                make_engine(config, environment, stack)
-    except OSError as error:
-        raise unusable_directory(config, error) from error
-    except (DirectoryInUse, DiskFailure, EngineDamage, WalDamage) as error:
-        raise StartRefused(str(error)) from error
 
 
 def _joining(cluster_id: int, added: Added) -> Joining:
@@ -165,6 +146,14 @@ def _reporter(log: Logger) -> Report:
     return report
 
 
+def _why_not(peer: Statement | None) -> str:
+    if peer is None:
+        return "it does not respond"
+    if peer.meeting is Meeting.NONE:
+        return "it does not reach this process at this member's peer URL"
+    return f"it is in cluster {peer.cluster_id:x}"
+
+
 class _Peers:
     """The other members, as a `Caller` that tries them in turn until one has a quorum."""
 
@@ -172,40 +161,48 @@ class _Peers:
         self,
         config: MemberConfig,
         environment: Environment,
+        meetings: Meetings,
+        *,
         cluster_id: int,
         members: Sequence[Member],
-        *,
-        own_urls: Sequence[str],
-        report: Report,
+        former: Member | None,
     ) -> None:
         self._config = config
         self._environment = environment
-        self._report = report
-        self._own_urls = own_urls
+        self._meetings = meetings
+        self._cluster_id = cluster_id
+        self._former = former
+        self.report = _reporter(environment.log)
+        self.own_urls = _own_urls(config, former)
         self._timeouts = PeerTimeouts.of(config)
         self._client = ReplacementClient(
-            dialer=environment.dialer, cluster_id=cluster_id, peer_urls=self._own_urls, timeouts=self._timeouts
+            dialer=environment.dialer, cluster_id=cluster_id, peer_urls=self.own_urls, timeouts=self._timeouts
         )
         self._urls = self._of_others([one.peer_urls for one in members])
 
     def _of_others(self, members: Sequence[Sequence[str]]) -> list[str]:
-        return [url for urls in members if set(urls).isdisjoint(self._own_urls) for url in urls]
+        return [url for urls in members if set(urls).isdisjoint(self.own_urls) for url in urls]
 
     async def call(self, request: object) -> Any:
         while True:
-            unsupported = 0
+            unsupported, unmet = 0, []
             for url in self._urls:
+                peer = await self._meetings.meet(url, self.own_urls)
+                if peer is None or peer.meeting is Meeting.NONE or peer.cluster_id != self._cluster_id:
+                    self.report(f"cannot ask {url} for the replacement ({_why_not(peer)})")
+                    unmet += [peer] if peer else []
+                    continue
                 try:
                     response = await self._client.call(url, request)
                 except ApiError as error:
                     if error.code is not Code.UNAVAILABLE:
                         raise error_of(error.code, error.message) from error
-                    self._report(f"waiting for the other members to have a stable quorum ({url}: {error.message})")
+                    self.report(f"waiting for the other members to have a stable quorum ({url}: {error.message})")
                 except PeerFailure as failure:
                     if isinstance(failure, PeerRefused) and failure.status == HTTPStatus.NOT_FOUND:
                         unsupported += 1
                     else:
-                        self._report(f"cannot ask {url} for the replacement ({failure})")
+                        self.report(f"cannot ask {url} for the replacement ({failure})")
                 else:
                     if isinstance(response, m.MemberListResponse):
                         self._urls = self._of_others([one.peerURLs for one in response.members])
@@ -214,11 +211,23 @@ class _Peers:
             if unsupported == len(self._urls):
                 raise ChangeRefused(
                     "no other member runs with --auto-replace. Restart one with that flag; or, "
-                    f"{how_to_replace(self._config.name, self._own_urls)}"
+                    f"{how_to_replace(self._config.name, self.own_urls)}"
                 )
+            await self._check_unmet(unmet)
             await trio.sleep(RETRY_SECONDS)
 
-    async def require_down(self, former: m.Member) -> bool:
+    async def _check_unmet(self, peers: Sequence[Statement]) -> None:
+        """Raise `ChangeRefused` if these peers, which respond but cannot be asked, show that waiting will not help."""
+        for peer in peers:
+            if peer.meeting is not Meeting.NONE and peer.has_quorum:
+                raise ChangeRefused(
+                    f"{peer.label} is in cluster {peer.cluster_id:x}, but the first peer to respond was in "
+                    f"{self._cluster_id:x}. Check that the members' names resolve correctly, and start this one again"
+                )
+        if peers and self._former is not None:  # their calls may be reaching the former member
+            await self.require_down(self._former.id)
+
+    async def require_down(self, former_id: int) -> bool:
         """Return False once nobody sees the former member running, or raise `ChangeRefused`.
 
         Peers notice the loss of a host only after a timeout. Waiting longer than that would let a second process, which
@@ -228,7 +237,7 @@ class _Peers:
         while witnesses := await self._find_witnesses():
             if trio.current_time() > deadline:
                 raise ChangeRefused(
-                    f"member {former.ID:x} is still running, according to {witnesses[0]}. To add a member, run "
+                    f"member {former_id:x} is still running, according to {witnesses[0]}. To add a member, run "
                     "`trioetcd join` with another name and peer URL; to discard that member's data, stop it first"
                 )
             await trio.sleep(RETRY_SECONDS)
@@ -249,8 +258,8 @@ class _Peers:
                     witnesses.append(url)
 
         async with trio.open_nursery() as nursery:
-            for url in (*self._own_urls, *self._urls):
-                nursery.start_soon(ask_own if url in self._own_urls else ask_peer, url)
+            for url in (*self.own_urls, *self._urls):
+                nursery.start_soon(ask_own if url in self.own_urls else ask_peer, url)
         return sorted(witnesses)
 
 

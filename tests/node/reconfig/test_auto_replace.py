@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from tests.harness import earlier_members
 from tests.harness.mistakes import at_address, copy_disk, failure_of, set_disk, try_start
 from tests.node.remedies import (
     WITNESS,
@@ -22,6 +23,7 @@ from tests.node.remedies import (
     replace_as_advised,
     write_witness,
 )
+from tests.node.standing.twins import stale_name
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.client import EtcdError
@@ -199,6 +201,17 @@ async def test_the_advertised_url_may_be_spelled_differently_than_the_registered
             await peer_client(cluster, own).call(through, m.MemberRemoveRequest(ID=member.id))
         await member.start()
         await assert_is_voter(cluster, member)
+
+
+@pytest.mark.parametrize("earlier", [("m0", "m1"), ("m2",)], ids=["the peers", "the empty member"])
+async def test_a_replacement_works_beside_0_6_0(autojump_clock, monkeypatch, earlier):
+    monkeypatch.setattr(earlier_members, "_SHARED_SETTINGS", (*earlier_members._SHARED_SETTINGS, "auto_replace"))
+    with earlier_members.running_releases(dict.fromkeys(earlier, "0.6.0")):
+        async with healing_cluster() as cluster:
+            await lose_disk(member := cluster.members[2])
+            await member.start()
+            await wait_healed(cluster)
+            await assert_is_voter(cluster, member)
 
 
 async def test_no_credentials_are_needed(autojump_clock):
@@ -448,6 +461,42 @@ async def test_a_former_self_that_still_runs_is_not_replaced(autojump_clock, see
         await lose_disk(member)
         await member.start()
         await wait_healed(cluster)
+
+
+@pytest.mark.parametrize("token", ["etcd-cluster", "another"])
+@pytest.mark.parametrize("own_peers", ["run", "start later"])
+async def test_an_empty_member_with_a_stale_name_leaves_a_twin_cluster_alone(autojump_clock, token, own_peers):
+    async def restart_always():
+        while True:
+            await try_start(member)
+            await member.wait_ended()
+            await trio.sleep(1)
+
+    async with (
+        healing_cluster() as cluster,
+        healing_cluster(seed=1, initial_cluster_token=token) as twin,
+        trio.open_nursery() as nursery,
+    ):
+        misnamed, other, member = cluster.members
+        stranger, _, restarting = twin.members
+        before = listed(stranger)
+        await restarting.stop()
+        for one in (misnamed, other) if own_peers == "start later" else ():
+            await one.stop()
+        await lose_disk(member)
+        await trio.sleep(10)
+        with stale_name(cluster, peer_url(misnamed), stranger):
+            nursery.start_soon(restart_always)
+            await trio.sleep(30)
+        assert listed(stranger) == before
+
+        await restarting.start()
+        await assert_is_voter(twin, restarting)
+        for one in (misnamed, other) if own_peers == "start later" else ():
+            await one.start()
+        await wait_healed(cluster)
+        await assert_is_voter(cluster, member)
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_refused_join_does_not_remove_the_former_self(autojump_clock):

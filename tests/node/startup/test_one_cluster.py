@@ -232,7 +232,7 @@ async def test_former_members_do_not_serve_beside_a_forced_one(autojump_clock, a
         for member in former:
             configure(member, force_new_cluster=are_forced_too)
         await start_together(*former)
-        reason = "run `trioetcd join`" if are_forced_too else "was started with --force-new-cluster"
+        reason = "would create a second cluster" if are_forced_too else "was started with --force-new-cluster"
         assert all(reason in str(failure_of(one)) for one in former)
         await survivor.stop()
         await start_together(*former)

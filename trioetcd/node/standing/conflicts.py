@@ -6,10 +6,10 @@ from typing import Final
 
 import trio
 
-from trioetcd.config import how_to_replace
+from trioetcd.config import how_to_rejoin
 from trioetcd.log import Logger
 
-HOW_TO_CHOOSE: Final = f"choose the history to keep, and stop each member of the other; then, {how_to_replace('NAME')}"
+HOW_TO_CHOOSE: Final = f"choose the history to keep, and stop each member of the other; then, {how_to_rejoin('NAME')}"
 
 EXPIRY_SECONDS: Final = 15.0
 """A conflict is confirmed every few seconds while both sides run."""

@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping, Sequence
 from enum import Enum, auto
 from typing import NamedTuple
 
-from trioetcd.config import MemberConfig, StartRefused, how_to_replace
+from trioetcd.config import MemberConfig, StartRefused, how_to_rejoin, how_to_replace
 from trioetcd.node.standing.addresses import Occupant, Presence, who_is_at
 from trioetcd.node.standing.rules import judge_start, occupied, stops_force
 from trioetcd.node.standing.sides import difference, is_misplaced
@@ -29,7 +29,7 @@ from trioetcd.node.startup.joining import (
     removed,
 )
 from trioetcd.node.startup.marks import explain_stop
-from trioetcd.node.startup.own_record import owner_of_flags
+from trioetcd.node.startup.own_record import chosen_peer_urls, owner_of_flags
 from trioetcd.storage.identity.claims import BLANK
 from trioetcd.storage.members import Member, compute_cluster_id
 from trioetcd.storage.vacancies import is_replacement
@@ -177,7 +177,7 @@ def _refuse_force(config: MemberConfig, own: Statement, serving: Statement) -> R
     mark = stop.reason if stop is not None and stop.is_proven else None
     otherwise = "Remove the flag to restart as before"
     if stop is not None:
-        otherwise = "To rejoin, move the data directory aside (and its --wal-dir, if any), and run `trioetcd join`"
+        otherwise = f"To rejoin, {how_to_rejoin(config.name, chosen_peer_urls(config))}"
     command = shlex.join(["rm", str(config.layout.force_note)])
     message = (
         f"--force-new-cluster would create a second cluster, because {serving.label} has a quorum. {otherwise}. To "

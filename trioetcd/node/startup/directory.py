@@ -147,6 +147,14 @@ class DataDirectory:
         with _explained(self._config):
             return self._recover(start)
 
+    def check_creatable(self) -> None:
+        """Raise `StartRefused` if `recover` could not create a member, as when only the WAL is missing."""
+        if self._files is None:
+            with _explained(self._config), ExitStack() as stack:
+                self._acquire(stack)
+                if self._filesystem.exists(self._config.layout.database):
+                    make_engine(self._config, self._environment, stack)
+
     def refuse(self, refusal: Refusal) -> NoReturn:
         if refusal.mark is not None and self._files is not None:
             self.mark(refusal.mark, _last_index(self._files))
@@ -160,11 +168,15 @@ class DataDirectory:
         with _explained(self._config):
             write_mark(self._filesystem, self._config.data_dir, last_index, reason)
 
-    def _lock(self) -> None:
+    def _acquire(self, stack: ExitStack) -> None:
         config, filesystem = self._config, self._filesystem
         check_owner(filesystem, config.data_dir, self._environment.log)
         filesystem.make_directory(config.data_dir)
-        self._stack.enter_context(filesystem.lock(config.data_dir))
+        stack.enter_context(filesystem.lock(config.data_dir))
+
+    def _lock(self) -> None:
+        config, filesystem = self._config, self._filesystem
+        self._acquire(self._stack)
         self._open_files = self._stack.enter_context(ExitStack())
         write_owner(filesystem, config.data_dir)
         lock_out_etcd(filesystem, config.data_dir)

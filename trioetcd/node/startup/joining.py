@@ -90,7 +90,15 @@ def removed(config: MemberConfig, former: Member, members: Sequence[Member]) -> 
     """Build the error for a founder at whose address the cluster has no member any more."""
     return StartRefused(
         f"member {former.id:x} ({config.name}) was removed from its cluster [{', '.join(map(_describe, members))}]: to "
-        "add it again, start it with `trioetcd join` instead of `trioetcd serve`"
+        f"add it again, {how_to_join(config)}"
+    )
+
+
+def how_to_join(config: MemberConfig) -> str:
+    """`join` only restarts a member that has a WAL, even one with nothing but bootstrap entries."""
+    return (
+        f"move {config.data_dir} aside if it is not empty (and its --wal-dir, if any), and start it with "
+        "`trioetcd join` instead of `trioetcd serve`"
     )
 
 

@@ -11,8 +11,9 @@ import shlex
 from pathlib import Path
 from typing import Final
 
-from trioetcd.config import MemberConfig, how_to_replace
+from trioetcd.config import MemberConfig, how_to_rejoin
 from trioetcd.config.layout import Layout
+from trioetcd.node.startup.own_record import chosen_peer_urls
 from trioetcd.storage.filesystem import FileSystem, read_file, replace_file
 
 _BYTES_MAX: Final = 4096
@@ -53,7 +54,7 @@ def explain_stop(config: MemberConfig, reason: str) -> str:
     """Add the remedies to the reason for which a member may not serve."""
     return (
         f"{reason}. This member keeps its data, but does not serve it. To rejoin, "
-        f"{how_to_replace(config.name, map(str, config.initial_advertise_peer_urls))}. To keep this data instead, stop "
+        f"{how_to_rejoin(config.name, chosen_peer_urls(config))}. To keep this data instead, stop "
         f"the other members and run `{shlex.join(['trioetcd', 'recover', str(config.data_dir)])}`"
     )
 
