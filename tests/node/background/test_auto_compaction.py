@@ -20,7 +20,7 @@ from trioetcd.storage.internal_ops import HistoryExpired
 from trioetcd.storage.requests import RaftRequest
 from trioetcd.testing.cluster import MemoryCluster
 
-MINUTE, HOUR = 60.0, 3600.0
+MINUTE, HOUR, DAY = 60.0, 3600.0, 86400.0
 
 
 class Rig:
@@ -180,6 +180,14 @@ async def test_restarts_more_frequent_than_the_retention_do_not_prevent_compacti
             assert trio.current_time() - written_at.get(compacted, -HOUR) >= 100
         await cluster.wait_converged()
         assert max(written_at) - cluster.members[0].parts.machine.store.compact_revision <= 4
+
+
+async def test_daily_restarts_do_not_prevent_compaction_with_a_retention_of_a_month(autojump_clock: MockClock) -> None:
+    rig = Rig(PeriodicCompaction(30 * DAY))
+    for _ in range(32):
+        with trio.move_on_after(DAY):
+            await rig.compactor.run()  # which begins with the stored samples
+    assert 2 * DAY - 2 * HOUR < rig.store.compact_revision <= 2 * DAY
 
 
 async def restart(cluster: MemoryCluster, down_seconds: float = 0.0) -> None:

@@ -28,6 +28,7 @@ from trioetcd.storage.requests import RaftRequest
 REVISION_POLL_SECONDS: Final = 300.0
 INTERVAL_SECONDS_MAX: Final = 3600.0
 POLLS_PER_INTERVAL: Final = 10
+SAMPLES_MAX: Final = 1000  # per retention period, which bounds the work of saving them
 
 
 class AutoCompactor:
@@ -61,7 +62,8 @@ class AutoCompactor:
     async def _run_periodic(self, period_seconds: float) -> None:
         interval_seconds = min(period_seconds, INTERVAL_SECONDS_MAX)
         sample_seconds = interval_seconds / POLLS_PER_INTERVAL
-        times = RevisionTimes(self._machine, wall_seconds=self._wall_seconds, spacing_seconds=sample_seconds / 2)
+        spacing_seconds = max(sample_seconds / 2, period_seconds / SAMPLES_MAX)
+        times = RevisionTimes(self._machine, wall_seconds=self._wall_seconds, spacing_seconds=spacing_seconds)
         times.sample()
         await self._wait_for_leader(sample_seconds)
         samples_until_due = 0

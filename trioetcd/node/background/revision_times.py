@@ -20,8 +20,6 @@ import trio
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.schema import META_REVISION_TIMES
 
-_SAVED_MAX: Final = 1000
-"""A long retention has more samples than this. Saving only some of them bounds the work of each save."""
 _ROUNDING_SECONDS: Final = 1e-7
 
 
@@ -47,8 +45,7 @@ class RevisionTimes:
                 return
         self._samples.append((now, revision))
         offset = self._wall_seconds() - now
-        saved = [*self._samples][:: -(len(self._samples) // _SAVED_MAX + 1)]
-        packed = msgpack.packb([(at + offset, revision) for at, revision in reversed(saved)])
+        packed = msgpack.packb([(at + offset, revision) for at, revision in self._samples])
         self._machine.engine.write([(META_REVISION_TIMES, packed)])
 
     def take_expired(self, age_seconds: float) -> int:
