@@ -382,6 +382,7 @@ class AssembledComponents(Components):
             machine=self.machine,
             log_bytes_max=self._config.raft_log_bytes,
             election_ticks=self._config.election_ticks,
+            tick_seconds=self._config.tick_seconds,
             log=self._environment.log,
         )
 

@@ -124,6 +124,19 @@ async def test_heavy_load_on_all_members_is_served_without_a_refusal(autojump_cl
     assert [outcomes[member.name] for member in targets] == [{"ok": 180}] * len(targets)
 
 
+async def test_a_short_election_timeout_does_not_turn_a_slow_fsync_into_refusals(autojump_clock):
+    outcomes = Counter()
+    async with MemoryCluster(1, heartbeat_interval_ms=20, election_timeout_ms=200) as cluster:
+        (member,) = cluster.members
+        member.stall_disk()
+        async with trio.open_nursery() as nursery:
+            for _ in range(40):
+                nursery.start_soon(put, member, outcomes)
+                await trio.sleep(0.05)
+            member.release_disk()
+    assert outcomes == {"ok": 40}
+
+
 async def test_a_follower_whose_database_stalls_stops_accepting_entries(autojump_clock, monkeypatch):
     monkeypatch.setattr(write_behind, "BUFFER_BYTES_MAX", 1000)
     monkeypatch.setattr("trioetcd.assembly.core._INFLIGHT_BYTES_MAX", LIMIT)

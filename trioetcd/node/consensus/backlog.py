@@ -39,7 +39,8 @@ FORWARDED_BYTES_MAX: Final = 128 << 20
 FORWARDED_MAX: Final = 4096
 
 STALL_ELECTIONS: Final = 3
-"""After this many election timeouts, a wait is no longer an ordinary failover or a slow fsync."""
+STALL_SECONDS_MIN: Final = 3.0
+"""A wait that is longer than both is no longer an ordinary failover or a slow fsync."""
 
 _LOG_INTERVAL_SECONDS: Final = 10.0
 
@@ -58,6 +59,7 @@ class Backlog:
         machine: StateMachine,
         log_bytes_max: int,
         election_ticks: int,
+        tick_seconds: float,
         log: Logger,
     ) -> None:
         self._raw_node = raw_node
@@ -67,7 +69,7 @@ class Backlog:
         self._applier = applier
         self._machine = machine
         self.log_bytes_max = log_bytes_max
-        self._stall_ticks = STALL_ELECTIONS * election_ticks
+        self._stall_ticks = max(STALL_ELECTIONS * election_ticks, round(STALL_SECONDS_MIN / tick_seconds))
         self._log = log
         self._throttle = Throttle(interval_seconds=_LOG_INTERVAL_SECONDS, clock=trio.current_time)
         proposals.in_flight_bytes_max = PROPOSED_BYTES_MAX
