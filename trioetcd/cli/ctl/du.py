@@ -58,8 +58,8 @@ async def _note_history(call: Invocation, live_bytes: int) -> None:
     if status.header is not None and history_bytes > max(_HISTORY_BYTES_MIN, live_bytes // 10):
         command = call.settings.command_line("compaction", str(status.header.revision))
         click.echo(
-            f"The quota counts about {history_bytes:,} bytes more, mostly old versions and deleted keys. "
-            f"`{command}` frees that history and deletes no current key.",
+            f"The quota counts about {history_bytes:,} bytes more, in old versions, deleted keys, leases and v2 keys. "
+            f"`{command}` frees the old versions and deleted keys, and deletes no current key.",
             err=True,
         )
 
