@@ -6,6 +6,8 @@ import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
+_WITHOUT_QUORUM = "if they have no quorum, stop them and run `trioetcd recover` on their data directories instead"
+
 
 class ConfigError(Exception):
     """The configuration is invalid. Each argument is a one-line description of a problem and how to fix it."""
@@ -20,19 +22,16 @@ class StartRefused(Exception):
 
 def how_to_replace(member: str, peer_urls: Iterable[str] = ("PEER-URL",)) -> str:
     """Return instructions for replacing a member whose data is lost or corrupt, without deleting anything."""
-    return (
-        f"if other members have the data: {_replacing(member, peer_urls)} (if they have no quorum, stop them and run "
-        "`trioetcd recover` on their data directories instead)"
-    )
+    return f"if other members have the data: {_replacing(member, peer_urls)} ({_WITHOUT_QUORUM})"
 
 
 def how_to_rejoin(member: str, peer_urls: Sequence[str] = ()) -> str:
-    """Return instructions for bringing a member into a side that serves, which may or may not list it."""
+    """Return instructions for bringing a member into another side of its cluster, which may or may not list it."""
     peer_urls = peer_urls or ("PEER-URL",)
     add = shlex.join(["trioetcd", "member", "add", member, "--learner", "--peer-urls", ",".join(peer_urls)])
     return (
         f"{_replacing(member, peer_urls)} (if the others no longer list it, as after a force, first run "
-        f"`{add} --endpoints OTHER-MEMBER-URL`)"
+        f"`{add} --endpoints OTHER-MEMBER-URL`; {_WITHOUT_QUORUM})"
     )
 
 
