@@ -84,7 +84,10 @@ class Pod:
             files={f"/etc/{name}": self._folder / name for name in files},
         )
         image, fields = dockerfile(), {"metadata.name": self.name, "metadata.namespace": "default"}
-        own = {one["name"]: fields[one["valueFrom"]["fieldRef"]["fieldPath"]] for one in CONTAINER["env"]}
+        own = {
+            one["name"]: one["value"] if "value" in one else fields[one["valueFrom"]["fieldRef"]["fieldPath"]]
+            for one in CONTAINER["env"]
+        }
         variables = [*image["ENV"], *(f"{name}={value}" for name, value in own.items()), f"PYTHONPATH={REPOSITORY}"]
         self._program = [*self._network.attach(address), *user, "env", "-i", "-C/", *variables, sys.executable, "-m"]
         arguments = [re.sub(r"\$\((\w+)\)", lambda found: own[found[1]], one) for one in CONTAINER["args"]]
