@@ -19,6 +19,17 @@ async def test_a_snapshot_is_fully_received_before_it_is_delivered_to_raft(autoj
     assert [c.snapshots_received for c in two.transport.counters()] == [1]
 
 
+async def test_a_snapshot_counts_as_bytes_sent_and_received(autojump_clock, cluster, make) -> None:
+    one, two = await cluster.pair()
+    one.handler.state = (bytes(100_000), b"end")
+    sent, received = one.transport.counters()[0].sent_bytes, two.transport.counters()[0].received_bytes
+    one.transport.send([make.snap()])
+    await two.handler.wait_received(1)
+    await trio.testing.wait_all_tasks_blocked()
+    assert one.transport.counters()[0].sent_bytes - sent == 100_003
+    assert two.transport.counters()[0].received_bytes - received == 100_003
+
+
 async def test_a_corrupt_snapshot_is_discarded_and_the_sender_reports_failure(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     one.handler.state = (b"state", b"damage", b"end")

@@ -87,7 +87,9 @@ class PeerListener(PeerServer):
         self._local = transport.local
         self._handler = handler
         self._wall_clock = wall_clock
-        self._snapshots = SnapshotReceiver(handler=handler, inbox=transport.inbox, log=log)
+        self._snapshots = SnapshotReceiver(
+            handler=handler, inbox=transport.inbox, count_received=self._count_received, log=log
+        )
         streams = [
             PeerRoute(f"/raft/stream/{kind.value}", "GET", self._stream_of(kind), has_rest=True) for kind in StreamKind
         ]

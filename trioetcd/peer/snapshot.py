@@ -12,6 +12,7 @@ with 204 only after verifying all of it. On any failure, the staged data is disc
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -148,11 +149,14 @@ async def _read_response(exchange: ClientExchange) -> Response:
 
 
 class SnapshotReceiver:
-    """Receives snapshots from the leader."""
+    """Receives snapshots from the leader. `count_received` is called with the sender and the size of each chunk."""
 
-    def __init__(self, *, handler: RaftHandler, inbox: Inbox, log: Logger) -> None:
+    def __init__(
+        self, *, handler: RaftHandler, inbox: Inbox, count_received: Callable[[int, int], None], log: Logger
+    ) -> None:
         self._handler = handler
         self._inbox = inbox
+        self._count_received = count_received
         self._log = log
         self._slots = SnapshotSlots()
 
@@ -184,16 +188,17 @@ class SnapshotReceiver:
         index = _index_of(message)
         self._log.info("receiving a snapshot", peer_id=f"{sender:x}", snapshot_index=index)
         receiver = self._handler.receive_snapshot(message)
-        size = await self._fill(receiver, body)
+        size = await self._fill(receiver, body, sender)
         self._log.info("received a snapshot", peer_id=f"{sender:x}", snapshot_index=index, bytes=size)
         self._inbox.deliver_snapshot(message)
         return None
 
-    async def _fill(self, receiver: SnapshotSink, body: _Body) -> int:
+    async def _fill(self, receiver: SnapshotSink, body: _Body, sender: int) -> int:
         is_complete = False
         size = 0
         try:
             while data := await body.chunk():
+                self._count_received(sender, len(data))
                 await receiver.feed(data)
                 size += len(data)
             await receiver.finish()
