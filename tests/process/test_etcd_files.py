@@ -136,6 +136,40 @@ def test_keys_of_the_v2_api_are_imported(tmp_path: Path, capfd: pytest.CaptureFi
     assert "ü" in str(found)
 
 
+@pytest.mark.parametrize("snapshot_count", [5, 100_000])
+def test_imported_v2_keys_match_etcd_after_quorum_reads_and_membership_changes(
+    snapshot_count: int, tmp_path: Path
+) -> None:
+    """etcd logs quorum reads, and its membership changes advance the index that `prevIndex` compares."""
+    flags = ["--enable-v2", f"--snapshot-count={snapshot_count}", "--strict-reconfig-check=false"]
+    etcd = lone_member("etcd", tmp_path / "etcd", extra=flags)
+
+    def change(action: str, **fields: object) -> Any:
+        v2(etcd, "queue", f"value={action}", method="POST")  # etcd 3.5.1 may drop a change that follows another
+        return call(etcd, f"/v3/cluster/member/{action}", fields)
+
+    with running(etcd):
+        v2(etcd, "read", "value=kept", method="PUT")
+        added = change("add", peerURLs=["http://127.0.0.1:1"], isLearner=True)["member"]["ID"]
+        with pytest.raises(Refused, match="too many learner"):
+            change("add", peerURLs=["http://127.0.0.1:2"], isLearner=True)
+        change("update", ID=added, peerURLs=["http://127.0.0.1:3"])
+        with pytest.raises(Refused, match="Peer URLs already exists"):
+            change("add", peerURLs=["http://127.0.0.1:3"], isLearner=True)
+        change("remove", ID=added)
+        with pytest.raises(Refused, match="not found"):
+            change("remove", ID=added)
+        index = v2(etcd, "swapped", "value=old", method="PUT")["node"]["modifiedIndex"]
+        v2(etcd, f"swapped?prevIndex={index}", "value=new", method="PUT")
+        v2(etcd, "read?quorum=true")
+        expected = v2(etcd, V2_READS[0])
+        etcd.kill_after_wal_writes()
+    member = lone_member("trioetcd", tmp_path / "member", extra=["--enable-v2"])
+    assert CliRunner().invoke(main, ["utl", "import", str(etcd.data_dir), *new_member(member)]).exit_code == 0
+    with running(member):
+        assert v2(member, V2_READS[0]) == expected
+
+
 V2_READS = ("?recursive=true&sorted=true", "n/3?wait=true&waitIndex=5", "n?recursive=true&wait=true&waitIndex=34")
 
 

@@ -12,7 +12,9 @@ from trioetcd.api import messages as m
 from trioetcd.api.proto_codec import encode
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.etcd_files.raft_messages import (
+    CONF_CHANGE,
     InternalRaftRequest,
+    RaftConfChange,
     RaftEntry,
     RaftSnapshot,
     RaftSnapshotMetadata,
@@ -90,3 +92,40 @@ def test_wal_replay_skips_entries_that_the_v2_or_v3_store_has_already_applied() 
     assert machine.v2.find(b"/1/log").value == b'{"3"}'
     assert machine.store.revision == 2
     assert machine.applied.index == 9
+
+
+def logged(index: int, request: V2Request) -> RaftEntry:
+    return RaftEntry(0, 1, index, b"\x08\x07" + encode(request))
+
+
+def test_one_logged_sync_expires_all_nodes_that_are_due() -> None:
+    machine = StateMachine.open(engine=MemoryEngine())
+    keys: dict[str, object] = {str(number): node(7, end="2026-01-01T00:00:00Z") for number in range(1001)}
+    replay(machine, [logged(1, V2Request("SYNC", b"/", time=2**62))], V2Snapshot(0, state_with(keys)))
+    assert not has_keys(machine.v2)
+
+
+def test_membership_changes_advance_the_v2_index_only_if_etcd_accepted_them() -> None:
+    def change(kind: int, member: int, **context: object) -> RaftConfChange:
+        return RaftConfChange(kind, json.dumps(context).encode(), member)
+
+    add, remove, add_learner = 0, 1, 3
+    steps: list[tuple[RaftConfChange | V2Request, int]] = [
+        (change(add, 10, peerURLs=["a"]), 1),
+        (V2Request("PUT", b"/0/members/a/attributes", b"{}"), 1),
+        (change(add_learner, 11, peerURLs=["b"], isLearner=True), 1),
+        (change(add_learner, 11, peerURLs=["c"], isLearner=True), 0),
+        (change(add, 11, peerURLs=None, isPromote=True), 1),
+        (change(add, 11, peerURLs=None, isPromote=True), 0),
+        (change(add, 12, peerURLs=["b"]), 0),
+        (change(remove, 11), 2),
+        (V2Request("PUT", b"/0/members/b/attributes", b"{}"), 0),
+    ]
+    entries = [
+        logged(index, step) if isinstance(step, V2Request) else RaftEntry(CONF_CHANGE, 1, index, encode(step))
+        for index, (step, _) in enumerate(steps, 1)
+    ]
+    for count in range(2, len(steps) + 1):
+        machine = StateMachine.open(engine=MemoryEngine())
+        replay(machine, entries[:count], V2Snapshot(0, {}))
+        assert machine.v2.index == sum(writes for _, writes in steps[:count]), steps[count - 1]

@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import json
-from typing import Final
 
 from trioetcd.api.proto_codec import ProtoError, decode
 from trioetcd.storage.etcd_files.raft_log import read_log
-from trioetcd.storage.etcd_files.raft_messages import RaftConfChange
+from trioetcd.storage.etcd_files.raft_messages import CONF_CHANGE, REMOVE_NODE, RaftConfChange
 from trioetcd.storage.etcd_files.source import Source
 from trioetcd.storage.etcd_files.state import StateDamage, position
 from trioetcd.storage.members import Member
-
-_CONF_CHANGE: Final = 1
-_REMOVE_NODE: Final = 1
 
 
 def never_had_leader(source: Source) -> bool:
@@ -34,8 +30,8 @@ def members_of(source: Source) -> list[Member]:
         applied = position(source.database).index
         entries = [entry for entry in source.log.entries if entry.Index > applied]
     try:
-        changes = [decode(RaftConfChange, entry.Data) for entry in entries if entry.Type == _CONF_CHANGE]
-        records += [change.context for change in changes if change.type != _REMOVE_NODE]
+        changes = [decode(RaftConfChange, entry.Data) for entry in entries if entry.Type == CONF_CHANGE]
+        records += [change.context for change in changes if change.type != REMOVE_NODE]
         members = {
             one["id"]: Member(one["id"], one.get("name", ""), tuple(one["peerURLs"]))
             for one in map(json.loads, records)

@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from trioetcd.api import messages as m
 from trioetcd.api.schema import bytes_, int64, message, nested, string, uint32, uint64
+
+CONF_CHANGE: Final = 1  # a `RaftEntry.Type`
+REMOVE_NODE: Final = 1  # a `RaftConfChange.type`
+UPDATE_NODE: Final = 2
 
 
 @message("walpb.Record")
@@ -25,6 +31,7 @@ class RaftConfChange:
 
     type: int = uint64(2)
     context: bytes = bytes_(4)
+    node_id: int = uint64(3)
 
 
 @message("raftpb.Entry")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Final
 
 import bcrypt
@@ -15,7 +15,8 @@ from trioetcd.storage.auth.access import AuthInfo
 from trioetcd.storage.auth.records import ROOT_USER
 from trioetcd.storage.etcd_files.apply_rules import UnknownOutcome, was_permitted
 from trioetcd.storage.etcd_files.raft_messages import InternalRaftRequest, RaftEntry, RequestHeader
-from trioetcd.storage.etcd_files.v2_store import V2Snapshot, restore_v2, v2_request
+from trioetcd.storage.etcd_files.v2_replay import replay_v2
+from trioetcd.storage.etcd_files.v2_store import V2Snapshot, v2_request
 from trioetcd.storage.internal_ops import LeasesRemaining
 from trioetcd.storage.machine import Committed, StateMachine
 from trioetcd.storage.requests import Proposal, RaftRequest
@@ -28,19 +29,16 @@ class EntryDamage(Exception):
     """A WAL entry cannot be replayed."""
 
 
-def replay(machine: StateMachine, entries: Iterable[RaftEntry], v2: V2Snapshot) -> None:
+def replay(machine: StateMachine, entries: Sequence[RaftEntry], v2: V2Snapshot) -> None:
     """Apply the entries that are missing from the database or from the v2 snapshot.
 
-    Configuration changes are ignored, because the new cluster has its own membership.
+    Configuration changes do not affect the members, because the new cluster has its own membership.
     """
-    restore_v2(machine.v2, v2)
+    replay_v2(machine.v2, v2, entries)
     applied = machine.applied.index
     for entry in entries:
-        request = v2_request(entry.Data)
-        if request is not None and entry.Index > v2.index:
-            machine.v2.apply(request)
         if entry.Index > applied:
-            has_proposal = request is None and entry.Type == 0 and entry.Data
+            has_proposal = entry.Type == 0 and entry.Data and v2_request(entry.Data) is None
             machine.apply([Committed(entry.Index, entry.Term, _proposal(machine, entry) if has_proposal else None)])
 
 
