@@ -32,7 +32,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.client.errors import EtcdError, MemberNotFound, error_of
-from trioetcd.config import MemberConfig, StartRefused, how_to_replace
+from trioetcd.config import MemberConfig, StartRefused, how_to_replace, urls_overlap
 from trioetcd.join.membership import (
     RETRY_SECONDS,
     Added,
@@ -181,7 +181,7 @@ class _Peers:
         self._urls = self._of_others([one.peer_urls for one in members])
 
     def _of_others(self, members: Sequence[Sequence[str]]) -> list[str]:
-        return [url for urls in members if set(urls).isdisjoint(self.own_urls) for url in urls]
+        return [url for urls in members if not urls_overlap(urls, self.own_urls) for url in urls]
 
     async def call(self, request: object) -> Any:
         while True:

@@ -12,6 +12,7 @@ from typing import Final
 import trio
 
 from trioetcd.config import MemberConfig, StartRefused
+from trioetcd.delays import DoublingDelay
 from trioetcd.log import Logger
 from trioetcd.node.environment import Dialer
 from trioetcd.node.standing.statement import Statement
@@ -63,10 +64,9 @@ class OwnAddress:
         if len(members) > 1:
             await trio.sleep(RETRY_SECONDS)  # the cluster may have registered new URLs while this member was down
         check_peer_urls(self._config, self._own() or own, self._log)
-        seconds = RETRY_SECONDS
-        while not (is_unique or await self._answers()):  # the original may start at any time
-            await trio.sleep(seconds)
-            seconds = min(2 * seconds, RETRY_SECONDS_MAX)
+        delay = DoublingDelay(RETRY_SECONDS, RETRY_SECONDS_MAX)
+        while not (is_unique or await self._answers()):  # noqa: ASYNC110 # the original may start at any time
+            await trio.sleep(delay.next_seconds())
 
     def _own(self) -> Member | None:
         return self._machine.members.get(self._local.member_id)
