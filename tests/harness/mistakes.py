@@ -7,8 +7,10 @@ from itertools import count
 from random import Random
 from typing import NamedTuple
 
+import trio
+
 from tests.harness.earlier_members import config_for, module_of
-from trioetcd.config import StartRefused, Url
+from trioetcd.config import InitialMember, StartRefused, Url
 from trioetcd.log import null_logger
 from trioetcd.raft import LogLost
 from trioetcd.storage.engine.transfer import write_pairs
@@ -127,3 +129,23 @@ def failure_of(member):
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error
+
+
+def configure(member, **settings):
+    member.config = replace(member.config, **settings)
+
+
+def listing(*members):
+    return tuple(InitialMember(one.name, one.config.initial_advertise_peer_urls) for one in members)
+
+
+async def kill_all(cluster):
+    for member in cluster.running:
+        await member.kill()
+
+
+async def start_together(*members, settle_seconds=10):
+    async with trio.open_nursery() as nursery:
+        for member in members:
+            nursery.start_soon(try_start, member)
+    await trio.sleep(settle_seconds)

@@ -125,7 +125,7 @@ async def test_adding_a_member_with_a_foreign_log_again(autojump_clock, monkeypa
     fetch_all = StatementFetcher.fetch_all
 
     async def no_statements(*_):
-        return []
+        return {}
 
     logs = Logs()
     async with logs.cluster() as cluster:

@@ -30,23 +30,18 @@ async def ask_peers(config: MemberConfig, environment: Environment, directory: D
     """Return the statements of the peers that respond in time. May raise `ConfigError` on a first start."""
     if directory is None:
         await check_initial_cluster(config, resolve=environment.resolve, log=environment.log)
-    fetcher, urls = (
-        make_statement_fetcher(config, environment, directory and directory.own),
-        urls_to_ask(config, directory),
-    )
-    peers = await fetcher.fetch_all(urls, partial(is_conclusive, directory))
-    if directory is None or not any(needs_meeting(directory, one) for one in peers):
-        return peers
+    fetcher = make_statement_fetcher(config, environment, directory and directory.own)
+    peers = await fetcher.fetch_all(urls_to_ask(config, directory), partial(is_conclusive, directory))
+    if directory is None or not (urls := [url for url, one in peers.items() if needs_meeting(directory, one)]):
+        return list(peers.values())
 
-    async def meet(place: int, url: str) -> None:
-        peers[place] = await meetings.meet(url, directory.own.peer_urls) or peers[place]
+    async def meet(url: str) -> None:
+        peers[url] = await meetings.meet(url, directory.own.peer_urls) or peers[url]
 
     async with visiting(config, environment, directory.own) as meetings, trio.open_nursery() as nursery:
-        for place, peer in enumerate(peers):
-            url = next((one for one in peer.peer_urls if one in urls), None)
-            if url is not None and needs_meeting(directory, peer):
-                nursery.start_soon(meet, place, url)
-    return peers
+        for url in urls:
+            nursery.start_soon(meet, url)
+    return list(peers.values())
 
 
 async def decide_start(

@@ -62,8 +62,8 @@ class StatementFetcher:
         self._lookup_seconds = lookup_seconds
         self._log = log
 
-    async def fetch_all(self, urls: Iterable[str], is_enough: Callable[[Statement], bool]) -> list[Statement]:
-        """Query the URLs concurrently, until one statement `is_enough`. The result is in the order of `urls`."""
+    async def fetch_all(self, urls: Iterable[str], is_enough: Callable[[Statement], bool]) -> dict[str, Statement]:
+        """Query the URLs concurrently, until one statement `is_enough`. The result is by URL, in their order."""
         found: dict[str, Statement | None] = dict.fromkeys(urls)
 
         async def query(url: str) -> None:
@@ -74,7 +74,7 @@ class StatementFetcher:
         async with trio.open_nursery() as nursery:
             for url in found:
                 nursery.start_soon(query, url)
-        return [one for one in found.values() if one is not None]
+        return {url: one for url, one in found.items() if one is not None}
 
     async def fetch(self, url: str) -> Statement | None:
         return await self._attempt(url, self._log.debug)

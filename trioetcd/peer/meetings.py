@@ -31,6 +31,7 @@ from trioetcd.net.sockets import step_timeout
 from trioetcd.node.environment import Environment
 from trioetcd.node.standing.announcer import draw_id
 from trioetcd.node.standing.statement import Meeting, Statement
+from trioetcd.node.startup.own_record import chosen_peer_urls
 from trioetcd.node.startup.preflight import listening
 from trioetcd.peer.compatibility import meet_earlier_release
 from trioetcd.peer.errors import describe
@@ -66,6 +67,7 @@ class Meetings:
         self._dialer = environment.dialer
         self._log = environment.log
         self._timeouts = PeerTimeouts.of(config)
+        self._flagged_urls = chosen_peer_urls(config)  # after a `member update`, empty members still dial these
         self._process = process
         self._fetcher = fetcher
         self._throttle = Throttle(interval_seconds=LOG_INTERVAL_SECONDS, clock=trio.current_time)
@@ -116,7 +118,7 @@ class Meetings:
         return PeerRoute(MEETING_PATH, "POST", serve)
 
     async def _receive(self, visit: Visit, own_urls: Sequence[str]) -> Meeting:
-        if visit.dialed_url not in own_urls:
+        if visit.dialed_url not in (*own_urls, *self._flagged_urls):
             reason = f"it dialed {visit.dialed_url[:200]}, which is not a peer URL of this member"
         elif await find_at(visit.peer_urls, lambda url: self._reaches(url, visit.process), self._timeouts.dial_seconds):
             return Meeting.MUTUAL

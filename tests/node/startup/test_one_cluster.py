@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import re
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -16,16 +15,19 @@ from tests.harness.earlier_members import running_releases
 from tests.harness.mistakes import (
     at_address,
     clone,
+    configure,
     copy_disk,
     failure_of,
+    kill_all,
+    listing,
     restore_member,
     save_snapshot,
     set_disk,
+    start_together,
     try_start,
 )
 from tests.node.remedies import assert_is_voter, error_of, join, replace_as_advised, write_witness
 from tests.node.startup.observing import Logs, follower_of, is_serving, write
-from trioetcd.config import InitialMember
 from trioetcd.node.standing.reports import OWN_MISPLACED, PEER_MISPLACED
 from trioetcd.peer.duplicates import OwnAddress
 from trioetcd.peer.meetings import Meetings
@@ -33,26 +35,6 @@ from trioetcd.storage.identity.claims import BLANK, ClaimHeader
 from trioetcd.testing.cluster import MemoryCluster
 
 ID_FILE, MARK_FILE = Path("/data/member/id"), Path("/data/member/stopped")
-
-
-def configure(member, **settings):
-    member.config = replace(member.config, **settings)
-
-
-def listing(*members):
-    return tuple(InitialMember(one.name, one.config.initial_advertise_peer_urls) for one in members)
-
-
-async def kill_all(cluster):
-    for member in cluster.running:
-        await member.kill()
-
-
-async def start_together(*members, settle_seconds=10):
-    async with trio.open_nursery() as nursery:
-        for member in members:
-            nursery.start_soon(try_start, member)
-    await trio.sleep(settle_seconds)
 
 
 async def count_keys(member):

@@ -105,17 +105,40 @@ def _has_lost_directory(member: Statement, witness: Statement, *, by_address: bo
 
 
 def _has_founded_at_a_known_address(member: Statement, witness: Statement) -> bool:
-    """The IDs of a restored, promoted or grown cluster do not follow from its flags, so empty members get other IDs.
-
-    Beside a cluster that was never restored, founders with another token were meant to be a new cluster.
-    """
-    recorded = witness.lineage.directories
-    has_same_token = any(one.id in recorded for one in member.members)
-    is_accident = member.is_founder and (has_same_token or _is_deliberate(witness))
-    if not is_accident or member.directory_id in recorded.values():
+    """The IDs of a restored, promoted or grown cluster do not follow from its flags, so empty members get other IDs."""
+    if not member.is_founder or member.directory_id in witness.lineage.directories.values():
+        return False
+    if _has_new_token(member, witness) or _has_new_machines(member, witness):
         return False
     was_forced_out = urls_overlap(member.peer_urls, witness.lineage.former_urls) and _lists(member, witness)
     return was_forced_out or _directory_at(member, witness) is not None
+
+
+def _has_new_token(member: Statement, witness: Statement) -> bool:
+    """Founders with another token were meant to be a new cluster, unless the witness may have that token too.
+
+    It may if it was restored, or if its own ID does not follow from its flags and the founders list exactly its peers.
+    """
+    if _is_deliberate(witness) or any(one.id in witness.lineage.directories for one in member.members):
+        return False
+    has_same_addresses = {one.peer_urls for one in member.members} == {one.peer_urls for one in witness.members}
+    return witness.is_founder or not has_same_addresses
+
+
+def _has_new_machines(member: Statement, witness: Statement) -> bool:
+    """Founders that leave out the witness, and list a machine that it has never known, were meant to be a new cluster.
+
+    A restored witness cannot recognize a member that it has since removed, so then that machine must have run.
+    """
+    lineage = witness.lineage
+    unknown = [
+        one
+        for one in member.members
+        if not (witness.member_at(one.peer_urls) or urls_overlap(one.peer_urls, lineage.former_urls))
+        and one.id not in lineage.directories
+    ]
+    has_new = any(one.id in member.lineage.directories or not _is_deliberate(witness) for one in unknown)
+    return has_new and not _lists(member, witness)
 
 
 def _directory_at(member: Statement, witness: Statement) -> int | None:
