@@ -178,6 +178,24 @@ def test_a_snapshot_is_installed_even_if_directories_cannot_be_renamed(
     assert [path.name for path in tmp_path.iterdir()] == ["db"]
 
 
+def test_a_snapshot_is_installed_behind_a_symlink_to_another_disk(folder: LevelEngineFolder, tmp_path: Path) -> None:
+    (tmp_path / "disk").mkdir()
+    (tmp_path / "db").symlink_to(tmp_path / "disk")
+    folder.open(create=True).close()
+    receive_whole(folder, 7)
+    folder.swap_in(7)
+    folder.discard_received()
+    assert value_in_use(folder) == b"7"
+    assert (tmp_path / "db").readlink() == tmp_path / "disk"
+
+
+def test_a_symlink_that_an_earlier_release_renamed_is_discarded(folder: LevelEngineFolder, tmp_path: Path) -> None:
+    (tmp_path / "disk").mkdir()
+    (tmp_path / "db.old").symlink_to(tmp_path / "disk")
+    folder.discard_received()
+    assert [path.name for path in tmp_path.iterdir()] == ["disk"]
+
+
 def test_a_file_by_file_snapshot_installation_completes_after_a_crash_at_any_step(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,9 +12,9 @@ A swap takes two renames and can be interrupted by a crash at any point. `swap_i
 if the newest snapshot was received but not installed. After a failed directory sync, a later one need not persist the
 same names, so the member stops and the next start creates them again.
 
-Some directories cannot be renamed, such as those in a lower overlayfs layer (EXDEV) and mount points (EBUSY). In that
-case the files are linked or copied into `db` with CURRENT last, so that a partial engine is never opened. The received
-engine is kept until all of them are durable.
+Some directories cannot be renamed, such as those in a lower overlayfs layer (EXDEV) and mount points (EBUSY). Renaming
+a symlink would move the engine off the disk that the operator chose. In these cases the files are linked or copied into
+`db` with CURRENT last, so that a partial engine is never opened. The received engine is kept until all are durable.
 """
 
 from __future__ import annotations
@@ -145,6 +145,9 @@ class LevelEngineFolder:
             raise DiskFailure(self._current, "installing a snapshot in", error) from error
 
     def _install(self, received: Path) -> None:
+        if self._current.is_symlink():
+            self._refill(received)
+            return
         try:
             self._exchange(received)
         except OSError as error:
@@ -182,7 +185,10 @@ class LevelEngineFolder:
 
     def discard_received(self) -> None:
         for path in (*self._directory.glob("db.snap-*"), *self._directory.glob(self._old.name)):
-            shutil.rmtree(path)
+            if path.is_symlink():  # releases before 0.7.0 renamed a symlink like a directory
+                path.unlink()
+            else:
+                shutil.rmtree(path)
 
     def _received(self, index: int) -> Path:
         return received_path(self._directory, index)
