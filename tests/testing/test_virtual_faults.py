@@ -37,3 +37,17 @@ async def test_time_cannot_be_advanced_beyond_the_calendar(autojump_clock: MockC
     async with VirtualEtcd(1).running() as etcd:
         with pytest.raises(ValueError, match="100 years"):
             await etcd.advance(1e12, jump=autojump_clock.jump)
+
+
+@pytest.mark.parametrize(("size", "is_direct"), [(1, True), (3, True), (1, False), (3, False)])
+async def test_a_jump_of_the_clock_expires_a_lease(autojump_clock: MockClock, size: int, is_direct: bool) -> None:
+    async with VirtualEtcd(size).running() as etcd, etcd.connect() as client:
+        await client.put("k", lease=(await client.lease_grant(30)).ID)
+        await trio.sleep(1)
+        if is_direct:
+            autojump_clock.jump(60)
+            await trio.sleep(2)
+        else:
+            await etcd.advance(60, jump=autojump_clock.jump)  # as the fixtures with real ports do
+        assert await client.get_value("k") is None
+        assert trio.current_time() < 75  # nothing has waited for the TTL

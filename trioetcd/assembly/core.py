@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from typing import Final
 
@@ -85,7 +86,7 @@ class AssembledComponents(Components):
         self._ids = RequestIds(member_id=recovered.member_id, wall_seconds=environment.wall_seconds())
         self.machine = recovered.machine
         self.durations = self.machine.durations = durations
-        self.lease_clock = LeaseClock(tick_seconds=config.tick_seconds)
+        self.lease_clock = LeaseClock(tick_seconds=config.tick_seconds if environment.may_pause else math.inf)
         self.write_behind = WriteBehind(
             machine=self.machine,
             run_blocking=environment.run_blocking,

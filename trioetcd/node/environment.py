@@ -105,6 +105,8 @@ class Environment:
     command_line: tuple[str, ...] = ()
     contains_defects: bool = False
     """If true, an unexpected exception closes only the affected connection. Tests leave it false to expose bugs."""
+    may_pause: bool = True
+    """If true, a jump of Trio's clock means that the process did not run. Otherwise a test has moved the clock."""
     is_processor_scarce: Callable[[], bool] = _is_never
     """Returns whether CPU time is limited, which makes busy polling costly. Called once per second."""
     open_wal_thread: Callable[[], AbstractContextManager[RunBlocking]] | None = None

@@ -55,6 +55,7 @@ class MemoryMember:
         before_operation: Called with a description before each operation that modifies the disk. If it calls
             `power_off`, the operation does not happen.
         may_fail: If True, a fatal error is stored in `failure` instead of stopping the cluster.
+        may_pause: If True at startup, a jump of the clock counts as a pause of the host, which expires no lease.
         failure: The fatal error, if any.
         disk_seconds: The fsync latency. It can be changed while the member runs.
         thread_seconds: Extra latency of blocking work other than WAL writes, such as engine writes.
@@ -78,6 +79,7 @@ class MemoryMember:
         self.name = config.name
         self.before_operation: Callable[[str], None] | None = None
         self.may_fail = False
+        self.may_pause = False
         self.failure: Exception | None = None
         self.audit: list[bytes] = []
         self.wall_offset_seconds = 0.0
@@ -277,6 +279,7 @@ class MemoryMember:
             secrets=self._random,
             wall_seconds=self._wall_seconds,
             stopwatch=self._stopwatch,
+            may_pause=self.may_pause,
             run_blocking=self._run_blocking,
             run_probe=_run_probe,
             open_wal_thread=lambda: nullcontext(self._run_in_wal_thread),

@@ -15,7 +15,12 @@ TTL = 6
 
 async def test_a_pause_of_a_sole_member_expires_no_lease_and_keeps_none_forever(autojump_clock):
     async with MemoryCluster(1) as cluster:
-        service = cluster.members[0].services.lease
+        member = cluster.members[0]
+        await member.stop()
+        member.may_pause = True
+        await member.start()
+        await cluster.wait_leader()
+        service = member.services.lease
 
         async def renew(lease):
             return (await service.lease_keep_alive(m.LeaseKeepAliveRequest(ID=lease.ID), ANYONE)).TTL
