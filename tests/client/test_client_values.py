@@ -6,10 +6,12 @@ import math
 import pickle
 import subprocess
 import sys
-from dataclasses import dataclass
-from datetime import date
+from collections.abc import Sequence
+from dataclasses import dataclass, make_dataclass
+from datetime import date, datetime
 from enum import StrEnum
-from typing import Any
+from typing import Any, Generic, NamedTuple, TypeVar
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pydantic
@@ -240,6 +242,49 @@ def test_records_that_0_6_0_could_write_are_still_written_and_read():
     assert put_op("k", Limit(1.5)).request_put.value == b'{"rate":1.5,"extra":null}'
     assert put_op("k", Either(Job("a"))).request_put.value == b'{"one":{"name":"a","tries":0},"more":[1]}'
     assert decode_value(m.KeyValue(value=b'{"data":"YWJj","tries":1}'), Blob) == Blob(b"abc", 1)
+
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class Envelope(Generic[T]):
+    content: T
+
+
+@dataclass(eq=False)
+class Host:
+    name: str
+
+
+class Route(NamedTuple):
+    host: Host
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "stored"),
+    [
+        (Sequence[str], ("a",), b'["a"]'),
+        (dict[str, Sequence[int]] | None, {"a": ()}, b'{"a":[]}'),
+        (Route, Route(Host("a")), b'[{"name":"a"}]'),
+        (datetime, datetime(2026, 11, 1, 1, 30, tzinfo=ZoneInfo("America/New_York")), b'"2026-11-01T01:30:00-04:00"'),
+    ],
+    ids=["a tuple as a sequence", "a nested sequence", "a named tuple", "the hour that is repeated"],
+)
+def test_a_field_that_loses_nothing_is_stored_although_it_does_not_compare_equal(kind, value, stored):
+    assert put_op("k", make_dataclass("Record", [("f", kind)])(value)).request_put.value == b'{"f":%s}' % stored
+
+
+def test_a_class_from_make_dataclass_is_a_value_type():
+    kind = make_dataclass("Record", [("f", int)])
+    assert decode_value(m.KeyValue(value=b'{"f":1}'), kind) == kind(1)
+
+
+def test_a_generic_record_is_stored_without_its_type_arguments():
+    stored = put_op("k", Envelope(Job("a"))).request_put.value
+    assert decode_value(m.KeyValue(value=stored), Envelope[Job]) == Envelope(Job("a"))
+    with pytest.raises(ValueError, match="would not read back equal"):
+        put_op("k", Envelope(Limit(math.inf)))
 
 
 def test_a_queue_writes_whatever_its_value_type_reads(etcd):

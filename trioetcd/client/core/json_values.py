@@ -11,10 +11,11 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from datetime import datetime
 from functools import lru_cache, partial
-from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
+from typing import Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -81,18 +82,43 @@ def _differences(before: Any, after: Any, path: str, lists: tuple[type, ...]) ->
     """Records are also compared by their fields, because a class need not define `==`."""
     if before == after:
         return
+    if isinstance(before, datetime) and isinstance(after, datetime) and before.isoformat() == after.isoformat():
+        return  # while daylight saving time begins or ends, `==` is false across time zones
     parts: tuple[Any, Any] | None = None
+    loose: Mapping[str, bool] = {}
     if type(before) is type(after) and _is_record(type(before)):
-        parts = _fields(before), _fields(after)
+        kind: Any = type(before)
+        parts, loose = (_fields(before), _fields(after)), _loose_fields(kind)
     elif isinstance(before, Mapping) and isinstance(after, Mapping):
         parts = before, after
-    elif (isinstance(before, lists) and isinstance(after, list)) or type(before) is type(after) is tuple:
+    elif (isinstance(before, lists) and isinstance(after, list)) or (
+        isinstance(before, tuple) and type(before) is type(after)
+    ):
         parts = dict(enumerate(before)), dict(enumerate(after))  # type: ignore[arg-type] # both are sequences
     if parts is None or parts[0].keys() != parts[1].keys():
         yield path, before, after
     else:
         for key, item in parts[0].items():
-            yield from _differences(item, parts[1][key], f"{path}.{key}", lists)
+            old, new = item, parts[1][key]
+            if loose.get(key):  # the reader supplies the type, so only the JSON can be compared
+                old, new = (msgspec.to_builtins(one, str_keys=True) for one in (old, new))
+            yield from _differences(old, new, f"{path}.{key}", (list, tuple) if key in loose else lists)
+
+
+@lru_cache(maxsize=256)
+def _loose_fields(kind: Any) -> dict[str, bool]:
+    """Return the fields whose types contain a `Sequence` (False) or a type variable (True). They may hold tuples."""
+    loose = {}
+    with suppress(NameError):  # a Pydantic model may resolve names that this cannot
+        for name, hint in get_type_hints(kind).items():
+            is_generic = isinstance(hint, TypeVar) or bool(get_args(hint) and getattr(hint, "__parameters__", ()))
+            if is_generic or _has_sequence(hint):
+                loose[name] = is_generic and not hasattr(kind, "__pydantic_validator__")
+    return loose
+
+
+def _has_sequence(hint: object) -> bool:
+    return (get_origin(hint) or hint) is Sequence or any(map(_has_sequence, get_args(hint)))
 
 
 def _fields(record: Any) -> dict[str, Any]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
+from types import UnionType
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Protocol, cast, get_origin
 
 from trioetcd.api import messages as m
@@ -101,7 +102,7 @@ def _decoder(value_type: object) -> Callable[[bytes], Any]:
     while hasattr(kind, "__supertype__"):  # a `NewType`
         kind = kind.__supertype__
     origin = get_origin(kind) or kind
-    if not isinstance(origin, type) or origin.__module__ == "types":  # in a union, text could be JSON or not
+    if not isinstance(origin, type) or origin is UnionType:  # in a union, text could be JSON or not
         raise TypeError(f"expected a class for value_type, such as int or list[Job], not {value_type!r:.60}")
     return _decoder_of_class(kind)
 
