@@ -10,6 +10,7 @@ import trio
 
 from tests.client.fake_cluster import cluster_of
 from trioetcd.api import messages as m
+from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import LeaseLost
 from trioetcd.testing.virtual import VirtualEtcd
 
@@ -57,6 +58,30 @@ async def test_a_login_at_a_frozen_member_does_not_block_the_following_calls(aut
 
     async with cluster_of(handle, credentials=("user", "password")) as (client, _):
         await repeat(partial(client.get, "k"), deadline=2, limit=2.1)
+
+
+async def test_a_login_at_a_frozen_member_does_not_block_the_renewals_of_a_lease(autojump_clock, transport):
+    async def handle(call):
+        if call.path == "/v3/auth/authenticate":
+            if call.member == "one" and logins:
+                await trio.sleep_forever()
+            logins.append(call.member)
+            await call.answer(m.AuthenticateResponse(token="token"))
+        elif call.path == "/v3/lease/grant":
+            await call.answer(m.LeaseGrantResponse(ID=1, TTL=9))
+        elif call.path != "/v3/lease/keepalive":
+            await call.answer(m.LeaseRevokeResponse())
+        elif len(logins) == 1:
+            await call.refuse(ApiError.of(ErrorKind.INVALID_AUTH_TOKEN))
+        elif transport == "json":
+            await call.respond(200, b'{"result":{"ID":"1","TTL":"9"}}\n')
+        else:
+            await call.answer(m.LeaseKeepAliveResponse(ID=1, TTL=9))
+
+    logins = []
+    async with cluster_of(handle, credentials=("user", "password")) as (client, _), client.lease(9):
+        await trio.sleep(20)
+    assert logins == ["one", "two"]
 
 
 # -- frozen members

@@ -1,8 +1,9 @@
 """Logs in on behalf of all calls that need a token.
 
 A password check can take longer than any caller's deadline, so it runs in a task of the client, and callers only wait
-for it. A slow check looks like a frozen member. If a caller gives up on a login that has stalled, the next caller
-therefore starts another one at the next endpoint. The first token to arrive ends all of them.
+for it. A slow check looks like a frozen member. If a caller gives up on a login that has stalled, or the client has
+left its endpoint, the next caller therefore starts another one at the next endpoint. The first token to arrive ends all
+of them.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class Logins:
     async def join(self, deadline: float) -> None:
         """Wait for the end of a login, and raise its error unless the caller should try again before `deadline`."""
         pending = self._pending
-        is_new = not pending or (pending[-1].has_stalled and len(pending) < len(self._links))
+        is_new = not pending or (self._is_abandoned(pending[-1]) and len(pending) < len(self._links))
         login = _Login(self._links.preferred) if is_new else pending[-1]
         login.waiters += 1
         try:
@@ -58,6 +59,11 @@ class Logins:
         may_retry = not is_new and isinstance(login.error, Unavailable) and trio.current_time() < deadline
         if login.error is not None and not may_retry:
             raise login.error
+
+    def _is_abandoned(self, login: _Login) -> bool:
+        """A lease's renewal leaves a silent endpoint without cancelling its request."""
+        is_slow = trio.current_time() - login.started_at >= STALL_SECONDS
+        return login.has_stalled or (is_slow and login.link is not self._links.preferred)
 
     async def _start(self, login: _Login) -> None:
         tasks = self._links.tasks
