@@ -15,7 +15,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import RPCS
 from trioetcd.frontend.pump import StreamRpc
-from trioetcd.frontend.stream_encoding import is_large, json_line, json_parts, protobuf, protobuf_parts
+from trioetcd.frontend.stream_encoding import ProtobufParts, is_large, json_line, json_parts, protobuf
 from trioetcd.node.calls import ANYONE
 from trioetcd.node.methods import WatchMessage
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
@@ -94,8 +94,24 @@ async def test_a_large_watch_response_is_encoded_in_slices_to_the_same_bytes(pre
     events = tuple(SharedEvent(m.KeyValue(b"%d" % number, 0, 5), m.KeyValue(b"old")) for number in range(2500))
     message = WatchMessage(m.ResponseHeader(revision=5), WatchDelivery(1, 5, events=events, prev_kv=prev_kv))
     assert is_large(message)
-    for encode, whole in ((json_parts, json_line(message).removesuffix(b"\n")), (protobuf_parts, protobuf(message))):
+    for encode, whole in (
+        (json_parts, json_line(message).removesuffix(b"\n")),
+        (ProtobufParts().of, protobuf(message)),
+    ):
         with trio.testing.assert_checkpoints():
             size, parts = await encode(message)
         assert (size, b"".join(parts)) == (len(whole), whole)
     assert json_line(message).count(b'"mod_revision":"5"') == 2500
+
+
+async def test_watchers_of_the_same_large_batch_repeat_no_work_per_event() -> None:
+    events = [SharedEvent(m.KeyValue(b"%d" % number, value=bytes(100)), m.KeyValue(b"old")) for number in range(500)]
+    encoder = ProtobufParts()
+    for watch_id, (count, prev_kv) in enumerate([(500, False), (500, False), (500, True), (499, True), (499, True)]):
+        message = WatchMessage(HEADER, WatchDelivery(watch_id, 5, events=tuple(events[:count]), prev_kv=prev_kv))
+        whole = protobuf(message)
+        for event in events:
+            event.protobuf = event.protobuf_with_prev = None
+        size, parts = await encoder.of(message)
+        assert (size, b"".join(parts)) == (len(whole), whole)
+        assert bool(events[0].protobuf or events[0].protobuf_with_prev) == (watch_id in (0, 2, 3))

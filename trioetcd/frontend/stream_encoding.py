@@ -5,7 +5,7 @@ A response that is returned as `Parts` refers to those encodings instead of copy
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Final, TypeGuard
 
@@ -19,6 +19,8 @@ from trioetcd.storage.mvcc.watch_delivery import SharedEvent
 
 _EVENTS_PER_SLICE: Final = 1_000
 _BYTES_PER_SLICE: Final = 2 << 20
+_KEPT_BYTES_MAX: Final = 1 << 20
+_GROUP_BYTES: Final = 8 << 10
 _GAP: Final = b"\0"
 """Marks the place of the events in a JSON response. JSON has no such byte."""
 
@@ -60,11 +62,37 @@ async def json_parts(response: WatchMessage) -> Parts:
     return Parts(len(start) + await _encode_events(events, event) + len(events) - 1 + len(end), parts())
 
 
-async def protobuf_parts(response: WatchMessage) -> Parts:
-    """Like `protobuf`, for a large response."""
-    events, start = response.delivery.events, proto_codec.encode_watch_response(_without_events(response), ())
-    event = _proto_event_with_prev if response.delivery.prev_kv else _proto_event
-    return Parts(len(start) + await _encode_events(events, event), chain((start,), map(event, events)))
+class ProtobufParts:
+    """Like `protobuf`, for large responses. Consecutive watchers of the same events repeat no work per event."""
+
+    def __init__(self) -> None:
+        self._last: tuple[Sequence[SharedEvent], bool] | None = None
+        self._size = 0
+        self._groups: list[list[bytes]] = []  # not joined, because a stalled watcher would keep that copy
+
+    async def of(self, response: WatchMessage) -> Parts:
+        events, prev_kv = response.delivery.events, response.delivery.prev_kv
+        start = proto_codec.encode_watch_response(_without_events(response), ())
+        if self._last != (events, prev_kv):
+            event = _proto_event_with_prev if prev_kv else _proto_event
+            size = await _encode_events(events, event)
+            if size > _KEPT_BYTES_MAX:
+                return Parts(len(start) + size, chain((start,), map(event, events)))
+            self._last, self._size, self._groups = (events, prev_kv), size, _grouped(map(event, events))
+        return Parts(len(start) + self._size, chain((start,), map(b"".join, self._groups)))
+
+
+def _grouped(parts: Iterable[bytes]) -> list[list[bytes]]:
+    """A part that exceeds `_GROUP_BYTES` is alone in its group, so joining that group does not copy it."""
+    groups: list[list[bytes]] = []
+    free_bytes = 0
+    for part in parts:
+        if len(part) > free_bytes:
+            groups.append([])
+            free_bytes = _GROUP_BYTES
+        groups[-1].append(part)
+        free_bytes -= len(part)
+    return groups
 
 
 async def _encode_events(events: Sequence[SharedEvent], encode: Callable[[SharedEvent], bytes]) -> int:

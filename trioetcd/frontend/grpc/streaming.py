@@ -21,7 +21,7 @@ from trioetcd.frontend.grpc.status import HEAD, OK, STOPPED, internal, trailers,
 from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
 from trioetcd.frontend.pump import StreamRpc, Wire
-from trioetcd.frontend.stream_encoding import is_large, protobuf, protobuf_parts
+from trioetcd.frontend.stream_encoding import ProtobufParts, is_large, protobuf
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http2 import Stream
 from trioetcd.net.sockets import pace
@@ -63,6 +63,7 @@ class StreamMethod(Method):
         self._serve = StreamRpc(rpc=rpc, services=services, calls=calls).serve
         self._message_bytes_max = message_bytes_max(max_request_bytes)
         self._encoder = ResponseEncoder()
+        self._parts = ProtobufParts()
 
     def begin(self, session: GrpcSession, stream: Stream, context: CallContext) -> None:
         """Start a task that serves the call."""
@@ -73,6 +74,7 @@ class StreamMethod(Method):
             calls=self._calls,
             message_bytes_max=self._message_bytes_max,
             encode=self._encoder.encode,
+            parts=self._parts,
         )
         stream.owner = wire
         wire.data_received(stream.body, ended=stream.ended)
@@ -108,6 +110,7 @@ class GrpcWire(TaskCall, Wire):
         calls: RpcCalls,
         message_bytes_max: int,
         encode: Callable[[object], bytes],
+        parts: ProtobufParts,
     ) -> None:
         super().__init__()
         self.is_stopped = False
@@ -116,6 +119,7 @@ class GrpcWire(TaskCall, Wire):
         self._request_class = rpc.request
         self._calls = calls
         self._encode = encode
+        self._parts = parts
         self._reader = MessageReader(message_bytes_max=message_bytes_max, encoding=stream.head.first(b"grpc-encoding"))
         self._messages: deque[Packed] = deque()
         self._error: ApiError | None = None  # a request framing error
@@ -175,7 +179,7 @@ class GrpcWire(TaskCall, Wire):
     async def send(self, response: object) -> None:
         """Send a response and wait until it has been written."""
         if is_large(response):
-            await self._send_large(await protobuf_parts(response))
+            await self._send_large(await self._parts.of(response))
             return
         self._send(response)
         await self.wait_drained(self._stream)
