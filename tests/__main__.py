@@ -14,6 +14,8 @@ RUNNERS = {
     "backup": ("tests.backup.simulation", "a simulated continuous backup and its restores"),
     "starts": ("tests.starts", "every combination of directory states, flags and start orders"),
     "member-mistakes": ("tests.node.startup.test_random_mistakes", "an operator's mistakes with members"),
+    "routine-events": ("tests.node.standing.test_routine_events", "long sequences of events that are no mistakes"),
+    "stale-names": ("tests.node.standing.test_stale_names", "every pair of clusters after one stale name"),
     "standby-mistakes": ("tests.standby.mistakes", "an operator's mistakes with standbys"),
     "standby-sequences": ("tests.standby.sequences", "every sequence of up to three standby commands"),
     "backup-mistakes": ("tests.backup.mistakes", "an operator's mistakes with backups"),

@@ -22,9 +22,13 @@ from tests.fuzz.targets import TARGETS
 from tests.harness.servers import REPOSITORY
 from tests.standby.sequences import STARTS
 from tests.starts.cases import SUITES
+from tests.starts.limits import cases_to_compare
+from tests.starts.table import read_table
 
 SEEDED_SECONDS = {
-    **dict.fromkeys(("standby", "backup", "member-mistakes", "standby-mistakes", "backup-mistakes", "engine"), 600),
+    **dict.fromkeys(
+        ("standby", "backup", "member-mistakes", "routine-events", "standby-mistakes", "backup-mistakes", "engine"), 600
+    ),
     **dict.fromkeys(("state", "wal", "members", "accounts"), 120),
 }
 SIMULATION_BATCHES, BATCH_SEEDS = 10, 100
@@ -34,9 +38,12 @@ MUTANT_PARTS = 8
 def checks(seed):
     """Return the arguments of `python -m tests` for each check. Long ones are split, so that little work is lost."""
     batches = (("--seed", seed + number * BATCH_SEEDS, "--count", BATCH_SEEDS) for number in range(SIMULATION_BATCHES))
+    cells = read_table()
+    compared = [name for name, suite in SUITES.items() if cases_to_compare(suite, cells)]
     found = {
+        "stale-names": ("stale-names",),
         **{f"starts {name}": ("starts", "--suite", name) for name in SUITES},
-        **{f"compared {name}": ("starts", "--compare", "--suite", name) for name in SUITES},
+        **{f"compared {name}": ("starts", "--compare", "--suite", name) for name in compared},
         **{f"standby-sequences {name}": ("standby-sequences", "--start", name) for name in STARTS},
         **{
             f"simulation {number}": ("simulation", *batch, "--seconds", 9999, "--keep-going")

@@ -22,7 +22,14 @@ from trioetcd.config import StartRefused
 from trioetcd.nursery_server import run_member
 from trioetcd.raft import LogLost
 
-_SHARED_SETTINGS = ("name", "data_dir", "initial_cluster_state", "initial_cluster_token", "force_new_cluster")
+_SHARED_SETTINGS = (
+    "name",
+    "data_dir",
+    "initial_cluster_state",
+    "initial_cluster_token",
+    "force_new_cluster",
+    "auto_replace",
+)
 _URL_SETTINGS = ("listen_peer_urls", "initial_advertise_peer_urls", "listen_client_urls", "advertise_client_urls")
 
 
@@ -47,13 +54,14 @@ def config_for(release, config):
     if release is None:
         return config
     old = module_of(release, "config")
+    known = {one.name for one in dataclasses.fields(old.MemberConfig)}
 
     def urls(values):
         return tuple(old.parse_url(str(url)) for url in values)
 
     return old.MemberConfig(
         initial_cluster=tuple(old.InitialMember(one.name, urls(one.peer_urls)) for one in config.initial_cluster),
-        **{name: getattr(config, name) for name in _SHARED_SETTINGS},
+        **{name: getattr(config, name) for name in _SHARED_SETTINGS if name in known},
         **{name: urls(getattr(config, name)) for name in _URL_SETTINGS},
     )
 

@@ -1,6 +1,6 @@
 """Runs every combination of directory states, flags and start orders, and updates `outcomes.txt`.
 
-It fails on a violation that GUARANTEES.md does not list. Review other changes of the table in its diff.
+It fails on a violation that IDENTITY.md does not list. Review other changes of the table in its diff.
 """
 # ruff: noqa: T201
 
@@ -17,13 +17,13 @@ from functools import partial
 
 import structlog
 
-from tests.starts.cases import SUITES, Case, cases_of
-from tests.starts.limits import excuse_of, is_better, is_listed
-from tests.starts.promise import VIOLATIONS, Verdict, cell_of, verdicts_in
+from tests.harness.releases import RELEASES
+from tests.starts.cases import PREVIOUS, SUITES, Case, cases_of
+from tests.starts.limits import cases_to_compare, is_better, is_listed
+from tests.starts.promise import VIOLATIONS, cell_of, verdicts_in
 from tests.starts.scenario import run_case
 from tests.starts.table import PATH, read_table, write_table
 
-EARLIER = ("0.4.0", "0.5.0")
 CASE_SECONDS_MAX = 8
 
 
@@ -45,17 +45,6 @@ def interrupt(case, *_):
     raise BusyLoop(f"busy loop: {case} used {CASE_SECONDS_MAX} CPU-seconds")
 
 
-def run_earlier(case):
-    """Return the cell of each earlier release, except those that loop forever."""
-    cells = {}
-    for release in EARLIER:
-        try:
-            cells[release] = run(case, release)
-        except* BusyLoop:
-            print(f"skipped {case}: {release} is in a busy loop", flush=True)
-    return cells
-
-
 def enumerate_all(pool, suites, every):
     cells, failures = read_table() if PATH.exists() else {}, 0
     for suite in suites:
@@ -72,22 +61,17 @@ def enumerate_all(pool, suites, every):
 
 
 def compare(pool, suites, every):
-    """Run the cases with an unwanted outcome on earlier releases. Those cannot run a suite that needs a new flag."""
+    """Run the cases with an unwanted outcome on the previous release."""
     cells, failures = read_table(), 0
     for suite in suites:
-        if "auto_replace" in dict(suite.settings):
-            continue
-        relevant = set(Verdict) - {Verdict.EXPLICIT} if suite.earlier is None else VIOLATIONS
-        cases = [case for case in cases_of(suite) if verdicts_in(cells[case]) & relevant][::every]
-        violations = Counter()
-        for case, earlier in zip(cases, pool.map(run_earlier, cases, chunksize=4), strict=True):
-            for release, cell in earlier.items():
-                violations[release] += bool(verdicts_in(cell) & VIOLATIONS)
-                if is_better(verdicts_in(cell), verdicts_in(cells[case])):
-                    excuse = excuse_of(case, verdicts_in(cells[case]))
-                    failures += excuse is None
-                    print(f"{excuse or 'FAILED'} {case}: {cells[case]}, but {cell} in {release}", flush=True)
-        print(f"{suite.name}: {len(cases)} cases; violations in earlier releases: {dict(violations)}", flush=True)
+        cases = cases_to_compare(suite, cells)[::every]
+        violations = 0
+        for case, cell in zip(cases, pool.map(partial(run, release=PREVIOUS), cases, chunksize=4), strict=True):
+            violations += bool(verdicts_in(cell) & VIOLATIONS)
+            if is_better(verdicts_in(cell), verdicts_in(cells[case])):
+                failures += 1
+                print(f"FAILED {case}: {cells[case]}, but {cell} in {PREVIOUS}", flush=True)
+        print(f"{suite.name}: {len(cases)} cases; violations in {PREVIOUS}: {violations}", flush=True)
     return failures
 
 
@@ -101,9 +85,9 @@ def main():
     parser.add_argument("--suite", nargs="+", choices=SUITES, default=SUITES, help="run only these suites")
     parser.add_argument("--every", type=int, default=1, metavar="N", help="run only every Nth case")
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="the number of processes")
-    parser.add_argument("--compare", action="store_true", help="fail if an earlier release does better than the table")
+    parser.add_argument("--compare", action="store_true", help="fail if the previous release does better")
     parser.add_argument("--case", type=Case.parse, help="print the logs of one case, such as busy/ELI")
-    parser.add_argument("--release", choices=EARLIER, help="run that case on an earlier release")
+    parser.add_argument("--release", choices=RELEASES, help="run that case on an earlier release")
     arguments = parser.parse_args()
     if arguments.case:
         explain(arguments.case, arguments.release)

@@ -10,6 +10,8 @@ from enum import Enum
 from itertools import product
 from typing import NamedTuple
 
+PREVIOUS = "0.6.0"
+
 
 class State(Enum):
     INTACT = "I"
@@ -38,6 +40,18 @@ Three members write the keys a, b and c, and are stopped. Their directories are 
 _ORIGINAL = {State.RESTORED_OTHER: State.RESTORED, State.ETCDUTL_OTHER: State.ETCDUTL}
 FORCED = {State.FORCED, State.STALE_FORCED}
 RESTORED = {*_ORIGINAL, *_ORIGINAL.values()}
+_BASIC = tuple(map(State, "ILBEFR"))
+
+
+class Past(Enum):
+    """How the cluster came to be."""
+
+    FOUNDED = "founded"
+    GROWN = "grown"
+    RESTORED = "restored"
+    PROMOTED = "promoted"
+    REGROWN = "regrown"
+    FIVE = "five"
 
 
 class Suite(NamedTuple):
@@ -48,12 +62,20 @@ class Suite(NamedTuple):
     is_busy: bool = False
     is_partitioned: bool = False
     keeps_intact_running: bool = False
+    past: Past = Past.FOUNDED
     founder: int | None = None
+    """The member that was alone at first, or after the force."""
+    states: tuple[State, ...] = tuple(State)
     earlier: int | None = None
     settings: tuple[tuple[str, object], ...] = ()
 
+    @property
+    def size(self):
+        return 5 if self.past is Past.FIVE else 3
+
 
 _EMPTY = frozenset({State.EMPTY})
+_AUTO_REPLACE = (("auto_replace", True),)
 _POSITIONS = ("first", "second", "third")
 
 SUITES = {
@@ -85,21 +107,61 @@ SUITES = {
             is_busy=True,
             settings=(("initial_cluster_state", "existing"),),
         ),
-        Suite(
-            "auto-replace", "Like busy, with --auto-replace.", _EMPTY, is_busy=True, settings=(("auto_replace", True),)
-        ),
+        Suite("auto-replace", "Like busy, with --auto-replace.", _EMPTY, is_busy=True, settings=_AUTO_REPLACE),
         *(
             Suite(
                 f"grown-{name}",
                 f"Like busy, but the {name} member founded the cluster alone, and the others joined it.",
                 needs=_EMPTY,
                 is_busy=True,
+                past=Past.GROWN,
                 founder=place,
             )
             for place, name in enumerate(_POSITIONS)
         ),
+        Suite(
+            "restored",
+            "Like busy, but the cluster was once restored with a token that its flags lack.",
+            is_busy=True,
+            past=Past.RESTORED,
+            states=_BASIC,
+        ),
+        Suite(
+            "promoted",
+            "Like busy, but the cluster is a promoted standby.",
+            is_busy=True,
+            past=Past.PROMOTED,
+            states=_BASIC,
+        ),
         *(
-            Suite(f"mixed-{name}", f"Like busy, but the {name} member runs 0.5.0.", is_busy=True, earlier=place)
+            Suite(
+                f"regrown-{name}",
+                f"Like busy, but the {name} member was once forced, and the others joined it again.",
+                needs=_EMPTY if place else frozenset(),
+                is_busy=True,
+                past=Past.REGROWN,
+                founder=place,
+                states=_BASIC,
+            )
+            for place, name in enumerate(_POSITIONS)
+        ),
+        Suite(
+            "five",
+            "Like busy, but two members were added. They are intact, and start together after the founders.",
+            is_busy=True,
+            past=Past.FIVE,
+            states=_BASIC,
+        ),
+        Suite(
+            "five-auto-replace",
+            "Like five, with --auto-replace. Clients only read until all have started.",
+            needs=_EMPTY,
+            past=Past.FIVE,
+            states=_BASIC,
+            settings=_AUTO_REPLACE,
+        ),
+        *(
+            Suite(f"mixed-{name}", f"Like busy, but the {name} member runs {PREVIOUS}.", is_busy=True, earlier=place)
             for place, name in enumerate(_POSITIONS)
         ),
     )
@@ -116,13 +178,18 @@ class Case(NamedTuple):
         name, letters = text.split("/")
         return cls(SUITES[name], tuple(map(State, letters)))
 
+    @property
+    def all_states(self):
+        """Also those of the added members."""
+        return (*self.states, *[State.INTACT] * (self.suite.size - len(self.states)))
+
     def __str__(self):
         return f"{self.suite.name}/{''.join(one.value for one in self.states)}"
 
 
 def cases_of(suite):
     order = list(State)
-    for states in product(State, repeat=3):
+    for states in product(suite.states, repeat=3):
         # A second snapshot matters only beside the first, and two members on one side of a partition start together.
         is_redundant = any(_ORIGINAL[one] not in states for one in states if one in _ORIGINAL)
         is_mirrored = suite.is_partitioned and order.index(states[0]) > order.index(states[1])

@@ -13,8 +13,8 @@ import trio
 from tests.harness.earlier_members import running_releases
 from tests.harness.mistakes import copy_disk, read_snapshot, restore_pairs, save_snapshot, set_disk
 from tests.starts.cases import FORCED, State
+from tests.starts.pasts import live_through
 from trioetcd.api import messages as m
-from trioetcd.config import InitialMember
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.simulation import simulate
 
@@ -33,7 +33,7 @@ def keys_in(state):
     return frozenset(KEYS[: _KEY_COUNTS[state]])
 
 
-class Past(NamedTuple):
+class Disks(NamedTuple):
     """`disks` and `snapshots` are indexed by the number of keys that had been written."""
 
     configs: list
@@ -51,19 +51,19 @@ class Past(NamedTuple):
             config = replace(member.config, initial_cluster=self.initial_cluster, initial_cluster_state="new")
             restore_pairs(member, self.snapshots[count], config, release=release, is_etcdutl=state.value in "Uu")
         else:
-            set_disk(member, self.disks[count][(place + (state is State.COPY)) % 3])
+            set_disk(member, self.disks[count][(place + 1) % 3 if state is State.COPY else place])
 
 
 @cache
-def past_of(founder, releases):
+def disks_of(past, founder, releases):
     with running_releases({f"m{place}": one for place, one in enumerate(releases)}), TemporaryDirectory() as scratch:
-        return simulate(lambda: _run(founder, Path(scratch)), seed=0)
+        return simulate(lambda: _run(past, founder, Path(scratch)), seed=0)
 
 
-async def _run(founder, scratch):
+async def _run(past, founder, scratch):
     async with MemoryCluster(3, start=False, wal_segment_bytes=SEGMENT_BYTES) as cluster:
         initial_cluster = cluster.members[0].config.initial_cluster
-        await (cluster.start_all() if founder is None else _grow(cluster, cluster.members[founder]))
+        await live_through(past, cluster, cluster.members[founder or 0], scratch)
         await trio.sleep(10)
         disks, snapshots = {}, {}
         for count, key in enumerate(KEYS, 1):
@@ -74,17 +74,4 @@ async def _run(founder, scratch):
             await cluster.members[0].client.call(m.AlarmRequest(action=m.AlarmAction.GET))
             await trio.sleep(1)
             disks[count] = [copy_disk(one) for one in cluster.members]
-        return Past([one.config for one in cluster.members], initial_cluster, disks, snapshots)
-
-
-async def _grow(cluster, founder):
-    listed = ()
-    for member in (founder, *cluster.others(founder)):
-        urls = member.config.initial_advertise_peer_urls
-        listed += (InitialMember(member.name, urls),)
-        if member is not founder:
-            await trio.sleep(6)
-            await founder.client.call(m.MemberAddRequest(peerURLs=[str(url) for url in urls]))
-        state = "new" if member is founder else "existing"
-        member.config = replace(member.config, initial_cluster=listed, initial_cluster_state=state)
-        await member.start()
+        return Disks([one.config for one in cluster.members], initial_cluster, disks, snapshots)

@@ -19,9 +19,9 @@ import trio
 
 from tests.harness.earlier_members import module_of, running_releases
 from tests.harness.mistakes import set_disk, try_start
-from tests.starts.cases import State
+from tests.starts.cases import PREVIOUS, State
 from tests.starts.clients import Clients
-from tests.starts.disks import KEYS, SEGMENT_BYTES, past_of
+from tests.starts.disks import KEYS, SEGMENT_BYTES, disks_of
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.simulation import simulate
 
@@ -37,7 +37,7 @@ class Scenario(Clients):
         self.case, self.cluster, self.nursery = case, cluster, nursery
 
     async def run(self, past, releases):
-        suite, changed = self.case.suite, list(range(3))
+        suite, changed, added = self.case.suite, list(range(3)), range(3, len(self.members))
         for member, config in zip(self.members, past.configs, strict=True):
             member.config = replace(config, **dict(suite.settings))
         if suite.keeps_intact_running:
@@ -47,8 +47,8 @@ class Scenario(Clients):
             changed = [place for place in changed if self.case.states[place] is not State.INTACT]
             await self.kill(*changed)
             await trio.sleep(SETTLE_SECONDS / 2)
-        for place in changed:
-            past.give(self.members[place], place, self.case.states[place], releases[place])
+        for place in (*changed, *added):
+            past.give(self.members[place], place, self.case.all_states[place], releases[place])
         if suite.is_partitioned:
             self.cluster.isolate(self.members[2])
             self.is_partitioned = True
@@ -62,9 +62,12 @@ class Scenario(Clients):
                 await self.start(place)
                 if place != changed[-1]:
                     await self.look("starting", writes=suite.is_busy)
+            if added:
+                await self.look("starting", writes=suite.is_busy)
+                await self.start(*added)
         await self.look("started")
         if stopped := [place for place, member in enumerate(self.members) if member.is_down]:
-            await self.kill(*(place for place in range(3) if place not in stopped))
+            await self.kill(*(place for place in range(suite.size) if place not in stopped))
             await self.start(*stopped)
             await self.look("supervised")
             await self.start(*(place for place, member in enumerate(self.members) if member.is_down))
@@ -94,13 +97,14 @@ def dropping_storms(inbox):
     return patch.object(inbox, "deliver", deliver_some)
 
 
-def run_case(case, release=None, log=None):
+def run_case(case, release=None, log=None, earlier=PREVIOUS):
     """Return what clients saw. With `release`, every member runs that release instead of the current code."""
-    releases = tuple("0.5.0" if place == case.suite.earlier else release for place in range(3))
-    past = past_of(case.suite.founder, releases)
+    suite = case.suite
+    releases = tuple(earlier if place == suite.earlier else release for place in range(suite.size))
+    past = disks_of(suite.past, suite.founder, releases)
 
     async def run():
-        cluster = MemoryCluster(3, seed=1, start=False, wal_segment_bytes=SEGMENT_BYTES, log=log)
+        cluster = MemoryCluster(suite.size, seed=1, start=False, wal_segment_bytes=SEGMENT_BYTES, log=log)
         async with cluster, trio.open_nursery() as nursery:
             scenario = Scenario(case, cluster, nursery)
             scenario.allows_crashes = release is not None  # clients see a stopped member, which is all that is compared

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from itertools import product
 from pathlib import Path
 
 from tests.starts import cases, promise
-from tests.starts.cases import SUITES, Case, State
+from tests.starts.cases import SUITES, Case
 
 PATH = Path(__file__).with_name("outcomes.txt")
-_WIDTH = 8
+_NO_CASE = "_"
 _HEADING = "The outcome of every start, as clients see it. `python -m tests starts` writes this file.\n"
 
 
@@ -16,26 +17,26 @@ def read_table():
     """Return each case's cell."""
     cells = {}
     for section in PATH.read_text().split("\n== ")[1:]:
-        title, _, *rows = section.splitlines()
-        for row in filter(None, rows):
-            for number, third in enumerate(State, 1):
-                if cell := row[number * _WIDTH : (number + 1) * _WIDTH].strip():
-                    cells[Case.parse(f"{title.partition(':')[0]}/{row[:2]}{third.value}")] = cell
+        title, heading, *rows = section.splitlines()
+        for start, *row in map(str.split, filter(None, rows)):
+            for third, cell in zip(heading.split(), row, strict=True):
+                if cell != _NO_CASE:
+                    cells[Case.parse(f"{title.partition(':')[0]}/{start}{third}")] = cell
     return cells
 
 
 def write_table(cells):
     lines = [_HEADING, cases.LEGEND, promise.LEGEND]
     for suite in SUITES.values():
-        lines += [f"== {suite.name}: {suite.description}", _row("", [one.value for one in State])]
-        for first in State:
-            for second in State:
-                row = [cells.get(Case(suite, (first, second, third)), "") for third in State]
-                if any(row):
-                    lines.append(_row(first.value + second.value, row))
+        rows = {"": [one.value for one in suite.states]}
+        for first, second in product(suite.states, repeat=2):
+            row = [cells.get(Case(suite, (first, second, third)), _NO_CASE) for third in suite.states]
+            if set(row) != {_NO_CASE}:
+                rows[first.value + second.value] = row
+        width = 3 * suite.size + 6
+        lines.append(f"== {suite.name}: {suite.description}")
+        lines += [
+            " ".join([start.ljust(3), *(one.ljust(width) for one in row)]).rstrip() for start, row in rows.items()
+        ]
         lines.append("")
     PATH.write_text("\n".join(lines))
-
-
-def _row(title, cells):
-    return "".join(text.ljust(_WIDTH) for text in (title, *cells)).rstrip()

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from tests.harness.servers import REPOSITORY
-from tests.starts.cases import SUITES, Case, cases_of
+from tests.starts.cases import PREVIOUS, SUITES, Case, cases_of
 from tests.starts.limits import UNDETECTABLE, is_listed
 from tests.starts.promise import Verdict, cell_of, verdicts_in
 from tests.starts.scenario import run_case
@@ -16,11 +16,13 @@ from tests.starts.table import read_table
 CASES = [case for suite in SUITES.values() for case in cases_of(suite)]
 STRIDE = 97  # a prime, so that the slice does not follow one state
 FAILED_BEFORE = {
-    "busy/ELI": Verdict.LOSS,
-    "busy/FII": Verdict.SPLIT,
-    "grown-first/EII": Verdict.SPLIT,
-    "quiet/Uuu": Verdict.SPLIT,
-    "quiet/LLI": Verdict.LOSS,
+    "busy/ELI": ("0.5.0", Verdict.LOSS),
+    "busy/FII": ("0.5.0", Verdict.SPLIT),
+    "grown-first/EII": ("0.5.0", Verdict.SPLIT),
+    "quiet/Uuu": ("0.5.0", Verdict.SPLIT),
+    "quiet/LLI": ("0.5.0", Verdict.LOSS),
+    "restored/EEI": ("0.6.0", Verdict.LOSS),
+    "promoted/EEI": ("0.6.0", Verdict.LOSS),
 }
 
 
@@ -40,22 +42,24 @@ def test_clients_see_what_the_table_says(table, name):
 
 
 @pytest.mark.slow
-def test_a_force_proceeds_beside_a_leader_of_the_previous_release_that_cannot_commit():
+@pytest.mark.parametrize("earlier", ["0.5.0", PREVIOUS])
+def test_a_force_proceeds_beside_a_leader_of_an_earlier_release_that_cannot_commit(earlier):
     case = Case.parse("mixed-first/IUF")
-    assert cell_of(case, run_case(case))[2] == "+"
+    assert cell_of(case, run_case(case, earlier=earlier))[2] == "+"
 
 
 @pytest.mark.slow
-def test_a_force_is_refused_beside_a_leader_of_the_previous_release_that_serves():
+@pytest.mark.parametrize("earlier", ["0.5.0", PREVIOUS])
+def test_a_force_is_refused_beside_a_leader_of_an_earlier_release_that_serves(earlier):
     case = Case.parse("mixed-first/IIF")
-    assert cell_of(case, run_case(case)) == "++x"
+    assert cell_of(case, run_case(case, earlier=earlier))[:3] == "++x"
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("name", "violation"), FAILED_BEFORE.items())
-def test_the_judge_finds_the_faults_of_the_previous_release(name, violation):
-    case = Case.parse(name)
-    assert violation in verdicts_in(cell_of(case, run_case(case, "0.5.0")))
+@pytest.mark.parametrize("name", FAILED_BEFORE)
+def test_the_judge_finds_the_faults_of_earlier_releases(name):
+    case, (release, violation) = Case.parse(name), FAILED_BEFORE[name]
+    assert violation in verdicts_in(cell_of(case, run_case(case, release)))
 
 
 def test_the_table_has_every_case_and_only_outcomes_that_the_guarantees_allow(table):
@@ -63,8 +67,8 @@ def test_the_table_has_every_case_and_only_outcomes_that_the_guarantees_allow(ta
     assert [f"{case}: {cell}" for case, cell in table.items() if not is_listed(case, verdicts_in(cell))] == []
 
 
-def test_the_guarantees_list_exactly_what_the_table_shows(table):
-    page = (REPOSITORY / "docs/GUARANTEES.md").read_text().partition("### What no member can detect")[2]
+def test_the_manual_lists_exactly_what_the_table_shows(table):
+    page = (REPOSITORY / "docs/IDENTITY.md").read_text().partition("## What no member can detect")[2]
     _, *rows = re.findall(r"^\| (.+?) \|", page.partition("\n## ")[0], re.MULTILINE)
     assert rows == [*UNDETECTABLE]
     missed = [case for case, cell in table.items() if "u" in cell and case.suite.earlier is None]

@@ -135,6 +135,7 @@ class Assembly:
             cluster_id=recovered.cluster_id,
             directory_id=recovered.directory_id,
             peer_urls=self.transport.local.peer_urls,
+            process=self.transport.local.process,
         )
         fetcher = make_statement_fetcher(config, environment, first)
         self._meetings = Meetings(config, environment, process=self.transport.local.process, fetcher=fetcher)

@@ -93,6 +93,8 @@ class OwnAddress:
     def _is_original(self, other: Statement) -> bool:
         if (other.cluster_id, other.member_id) != (self._local.cluster_id, self._local.member_id):
             return False
+        if other.process == self._local.process:  # the name has been corrected since the first request
+            return False
         origin = self._machine.lineage.record.origin
         if origin and other.claim.origin:  # a forced copy keeps the directory ID
             return origin == other.claim.origin

@@ -204,8 +204,7 @@ async def test_the_advertised_url_may_be_spelled_differently_than_the_registered
 
 
 @pytest.mark.parametrize("earlier", [("m0", "m1"), ("m2",)], ids=["the peers", "the empty member"])
-async def test_a_replacement_works_beside_0_6_0(autojump_clock, monkeypatch, earlier):
-    monkeypatch.setattr(earlier_members, "_SHARED_SETTINGS", (*earlier_members._SHARED_SETTINGS, "auto_replace"))
+async def test_a_replacement_works_beside_0_6_0(autojump_clock, earlier):
     with earlier_members.running_releases(dict.fromkeys(earlier, "0.6.0")):
         async with healing_cluster() as cluster:
             await lose_disk(member := cluster.members[2])

@@ -48,6 +48,8 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     has_quorum: bool = False
     """Whether a ReadIndex has just succeeded. The revision then includes every acknowledged write of this side."""
     program: Program = Program.CURRENT
+    process: int = 0
+    """The random ID of the running process, as in X-Process."""
     is_founder: bool = False
     """Whether the member's ID follows from its flags and its address, as it would with an empty directory."""
     meeting: Meeting = Meeting.NONE

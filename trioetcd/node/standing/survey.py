@@ -125,5 +125,6 @@ class Survey:
             revision=machine.store.revision,
             is_replayed=machine.applied.index >= self._replayed_index,
             has_quorum=has_quorum,
+            process=first.process,
             is_founder=is_founder(first.member_id, self.peer_urls(), self._cluster_token),
         )
