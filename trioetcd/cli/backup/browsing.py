@@ -124,7 +124,7 @@ def log(archive: Archive, console: Console, *, key: str | None, global_write_out
         until_ms=inf if options["until"] is None else options["until"],
         is_deletions_only=options["deletions"],
     )
-    if query.since_ms > query.until_ms:
+    if options["since"] is not None and query.since_ms > query.until_ms:
         raise click.UsageError("--since must not be later than --until")
     problems: list[BackupError] = []
     generation = 0
