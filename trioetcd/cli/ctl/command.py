@@ -90,7 +90,7 @@ class Invocation:
                 return await fetch(client)
             with trio.move_on_after(seconds + _MARGIN_SECONDS):
                 return await fetch(client)
-            reason = await _timeout_reason(client, replace(self.settings, endpoints=(endpoint,)), seconds)
+            reason = await timeout_reason(client, replace(self.settings, endpoints=(endpoint,)), seconds)
         raise DeadlineExceeded(Code.DEADLINE_EXCEEDED, reason)
 
 
@@ -187,10 +187,10 @@ async def _run(settings: Settings, seconds: float, function: Callable[[Invocatio
         except EtcdError as error:
             raise call.refusal(error.message) from error
         if call.deadline.cancelled_caught:
-            raise call.refusal(await _timeout_reason(client, settings, seconds))
+            raise call.refusal(await timeout_reason(client, settings, seconds))
 
 
-async def _timeout_reason(client: Client, settings: Settings, seconds: float) -> str:
+async def timeout_reason(client: Client, settings: Settings, seconds: float) -> str:
     return f"no response within {seconds:g}s (--command-timeout){await _cause(client, settings)}"
 
 

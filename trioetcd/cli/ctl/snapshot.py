@@ -20,7 +20,7 @@ import trio
 from trioetcd.backup.stores import Cipher, Store
 from trioetcd.backup.stores.directory import Directory
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.ctl.command import Invocation, unbounded
+from trioetcd.cli.ctl.command import Invocation, timeout_reason, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_line, escape_text
 from trioetcd.cli.ctl.progress import Progress
@@ -73,7 +73,8 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
                 await call.client.member_list(linearizable=True)
                 await _save(call, store, newest, encrypt)
             if timeout.cancelled_caught:
-                click.echo(f"Error: no response within {seconds:g}s (--command-timeout)", err=True)
+                reason = await timeout_reason(call.client, call.settings, seconds)
+                click.echo(f"Error: {escape_text(reason)}", err=True)
             elif keep:
                 with _refusing(file):
                     await trio.to_thread.run_sync(_remove_old, store, pattern, newest, keep, abandon_on_cancel=True)

@@ -16,6 +16,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, open_client, unbounded
+from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.keyboard import until_key
 from trioetcd.cli.ctl.member_metrics import Reading, rates, read_metrics
 from trioetcd.cli.ctl.output.tables import human_bytes
@@ -23,6 +24,7 @@ from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.ctl.pages import UNREADABLE
 from trioetcd.cli.ctl.settings import Duration
 from trioetcd.client import EtcdError
+from trioetcd.join.membership import ChangeRefused, list_members
 
 _Row = dict[str, Any]
 """One member's values, as `-w json` prints them. Values that the member did not report are omitted."""
@@ -76,7 +78,10 @@ async def top(call: Invocation, interval: float, *, once: bool) -> None:
 
     SLOW counts slow applies and slow linearizable reads. DATABASE is the size in use.
     """
-    members = (await call.client.member_list(linearizable=False)).members
+    try:
+        members = [*await list_members(call.client, linearizable=False)]
+    except ChangeRefused as error:
+        raise Refusal(str(error)) from error
     call.lift_timeout()  # each member has its own
     members.sort(key=lambda member: (member.name, member.ID))
     previous = await _sample(call, members)
