@@ -1,0 +1,16 @@
+"""Fixtures of the three tables."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.setups.clusters import Workshop
+from tests.setups.launcher import launching
+
+
+@pytest.fixture(scope="module")
+def workshop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Workshop]:
+    with launching(tmp_path_factory.mktemp("output")) as launcher:
+        yield Workshop(launcher, tmp_path_factory.mktemp("shared"))
