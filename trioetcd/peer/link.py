@@ -224,21 +224,21 @@ class Link:
 
     def note_history(self, headers: Headers) -> None:
         """Judge the claim in a response from the peer. Raises `PeerFailure` if it is invalid or contradictory."""
-        if (reason := self._judge(headers)) is not None:
-            raise PeerFailure(f"{HISTORY_MISMATCH}: {reason}")
-
-    def note_probe(self, headers: Headers) -> None:
-        """Record the claim in the response to a probe. Without one, another member may be at the peer's address."""
-        if b"x-history" in headers:
-            self._judge(headers)
-
-    def _judge(self, headers: Headers) -> str | None:
         try:
             header = read_claim(headers)
         except BadHeader as error:
             raise PeerFailure(str(error)) from error
         self.claim = None if header is None else header.claim
-        return self.handler.judge_history(self.peer_id, header)
+        if (reason := self.handler.judge_history(self.peer_id, header)) is not None:
+            raise PeerFailure(f"{HISTORY_MISMATCH}: {reason}")
+
+    def note_probe(self, headers: Headers) -> None:
+        """Like `note_history`, if there is a claim. Without one, another member may be at the peer's address.
+
+        The failure ends the connection, which would otherwise outlast a stale name and keep the real peer refused.
+        """
+        if b"x-history" in headers:
+            self.note_history(headers)
 
     def lost(self, count: int) -> None:
         """Count `count` lost messages and report the peer as unreachable."""
