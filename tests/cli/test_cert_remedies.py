@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import shlex
@@ -200,6 +201,16 @@ def test_a_renewal_by_root_leaves_the_certificate_readable_for_its_owner() -> No
     os.chown(file := FILES.path / "app.pem", 1234, 1234)
     there("renew app")
     assert (file.stat().st_uid, file.stat().st_gid) == (1234, 1234)
+
+
+def test_a_renewal_works_where_the_owner_cannot_be_copied(monkeypatch: pytest.MonkeyPatch) -> None:
+    def chown(*_: object) -> None:  # as in a rootless container, for an owner or group that is not mapped into it
+        raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
+
+    monkeypatch.setattr(os, "chown", chown)
+    old = (file := FILES.path / "app.pem").read_bytes()
+    there("renew app")
+    assert file.read_bytes() != old
 
 
 def test_the_grpc_proxy_accepts_the_certificate_that_it_suggests() -> None:

@@ -93,6 +93,7 @@ def test_a_member_shows_its_discovery_password_neither_in_its_log_nor_on_its_pag
         ("--discovery-token=t --discovery-endpoints=a:1", {"ETCD_DISCOVERY_ENDPOINTS": f"root:a,{SECRET}@a:1"}),
         (f"--advertise-client-urls=http://root:{SECRET}@a:1", {}),
         (f"--initial-cluster=default=http://root:{SECRET}@a:1", {}),
+        (f"--initial-cluster=default=http://root:a@{SECRET},b@a:1,etcd@b=unix:///run/etcd@b", {}),
         (f"--discovery=https://root:{SECRET}@a/token", {}),
     ],
 )
@@ -121,6 +122,10 @@ def test_the_passwords_of_join_are_hidden() -> None:
     assert " ".join(hide_in_arguments(words)) == (
         "join https://(secret)@a:1 --user (secret) --password (secret) --user=(secret) --name m1"
     )
+
+
+def test_a_token_before_the_command_name_is_hidden() -> None:
+    assert SECRET not in " ".join(hide_in_arguments(["--auth-jwt-token", SECRET, "join", "http://a:1"]))
 
 
 @pytest.mark.process

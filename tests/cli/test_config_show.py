@@ -37,6 +37,19 @@ def test_config_show_output_loads_back_as_the_same_configuration(tmp_path: Path)
     assert again == member_config(gather(flags, {"ETCD_MAX_WALS": "7"}))
 
 
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("initial-cluster", "default=http://localhost:2380,etcd@b=http://b:2380"),
+        ("initial-cluster", "default=http://localhost:2380,b=unix:///run/etcd@b/peer"),
+        ("advertise-client-urls", "http://a:2379,unix:///run/etcd@a/client"),
+    ],
+)
+def test_an_at_sign_in_a_name_or_a_socket_path_is_not_taken_for_a_password(name: str, text: str) -> None:
+    result = CliRunner().invoke(main, ["config", "show", f"--{name}={text}"])
+    assert f'{name}: "{text}"' in result.stdout
+
+
 def test_config_show_hides_secrets_and_exits_1_on_invalid_settings() -> None:
     result = CliRunner().invoke(main, ["config", "show", "--discovery-password", "hidden", "--max-txn-ops=0"])
     assert result.exit_code == 1

@@ -88,7 +88,7 @@ REMEDIES = [
     ),
     ("--max-txn-ops=0", "expected 1 or more", "--max-txn-ops=1"),
     ("--max-concurrent-streams=4294967296", "expected 4294967295 or less", "--max-concurrent-streams=4294967295"),
-    ("--auto-tls=true --self-signed-cert-validity=9000", "expected 1000 or less", "+--self-signed-cert-validity=1000"),
+    ("--auto-tls=true --self-signed-cert-validity=9000", "expected 7000 or less", "+--self-signed-cert-validity=7000"),
     (
         "--listen-peer-urls=http://a:1",
         "use an IP address or localhost",

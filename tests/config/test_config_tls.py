@@ -20,6 +20,10 @@ def configure(flags: dict[str, str] | None = None, environment: dict[str, str] |
     return member_config(gather(flags or {}, environment or {}))
 
 
+def test_a_validity_that_was_meant_in_days_is_accepted() -> None:
+    assert configure({"auto-tls": "true", "self-signed-cert-validity": "3650"}).client_tls.self_signed_years == 3650
+
+
 def test_flags_environment_and_config_file_produce_the_same_tls_config(tmp_path: Path) -> None:
     file = tmp_path / "etcd.yml"
     file.write_text(

@@ -165,6 +165,17 @@ def test_a_data_directory_that_was_configured_elsewhere_stays_there(tmp_path: Pa
     assert member.file.read_text() == edited
 
 
+def test_data_that_was_moved_to_another_disk_with_its_log_stays_there(tmp_path: Path) -> None:
+    with ExitStack() as reserved:
+        (member,) = configure(1, tmp_path / "folder", {}, reserved)
+        (tmp_path / "fast" / "m1").mkdir(parents=True)
+        edited = member.file.read_text().replace(f"{tmp_path}/folder/m1", f"{tmp_path}/fast/m1")
+        member.file.write_text(edited)
+        configure(1, tmp_path / "folder", {}, reserved)
+    assert "fast/m1.log" in edited
+    assert member.file.read_text() == edited
+
+
 def test_clusters_that_start_concurrently_choose_different_ports(tmp_path: Path) -> None:
     with ExitStack() as reserved, ExitStack() as reserved_by_other:
         members = configure(2, tmp_path / "one", {}, reserved) + configure(2, tmp_path / "other", {}, reserved_by_other)

@@ -62,6 +62,14 @@ def test_zero_limits_and_an_empty_host_mean_what_they_do_in_etcd(member: Server)
         assert client.get("large").kvs[0].value == bytes(1_000_000)
 
 
+def test_limits_that_stand_for_unlimited_are_accepted(member: Server) -> None:
+    (port,) = free_ports(1)
+    flags = (f"--listen-addr=127.0.0.1:{port}", f"--max-send-bytes={2**63 - 1}", "--self-signed-cert-validity=3650")
+    with started("grpc-proxy", member, *flags), connect([f"127.0.0.1:{port}"], transport="grpc") as client:
+        client.put("a", "b")
+        assert client.get_value("a") == b"b"
+
+
 @pytest.mark.parametrize(
     "flag",
     [

@@ -74,6 +74,6 @@ def _copy_access(source: Path, target: Path) -> None:
     """After `sudo`, a file with mode 0600 would otherwise be unreadable for the service that owned it."""
     if hasattr(os, "chown"):
         status = source.stat()
-        with suppress(PermissionError):  # only root may give a file away
+        with suppress(OSError):  # only root may give a file away, and only to an ID that its namespace maps
             os.chown(target, status.st_uid, status.st_gid)
     shutil.copymode(source, target)

@@ -11,8 +11,11 @@ from trioetcd.config.flags import FLAGS
 
 _HIDDEN: Final = "(secret)"
 _SCHEME: Final = re.compile(r"[^:@]*://")
-_SECRET_OPTIONS: Final = {"user", "password"} | {name for name, flag in FLAGS.items() if flag.kind is Kind.SECRET}
-"""The options that take a password, including the two that `join` adds."""
+_NAME_OR_PATH: Final = re.compile(r"(?<=,)[^=,:/]*(?==\w+://)|unixs?://[^,:]*")
+"""Matches a member's name in a list, or a socket's path. Either may contain an `@` that ends no password."""
+_CLIENT_SECRETS: Final = {"user", "password", "auth-jwt-token"}
+_SECRET_OPTIONS: Final = _CLIENT_SECRETS | {name for name, flag in FLAGS.items() if flag.kind is Kind.SECRET}
+"""The options that take a secret, including the client options that may accompany `join`."""
 
 
 def hide_in_urls(text: str) -> str:
@@ -20,9 +23,9 @@ def hide_in_urls(text: str) -> str:
 
     This hides the text up to the last `@`, because a password may contain any character, even a comma.
     """
-    head, at, place = text.rpartition("@")
+    head = _NAME_OR_PATH.sub(lambda name: name[0].replace("@", "_"), text).rpartition("@")[0]
     scheme = found[0] if (found := _SCHEME.match(head)) else ""
-    return f"{scheme}{_HIDDEN}{at}{place}" if ":" in head.removeprefix(scheme) else text
+    return f"{scheme}{_HIDDEN}{text[len(head) :]}" if ":" in head.removeprefix(scheme) else text
 
 
 def hide_in_value(flag: Flag, text: str) -> str:

@@ -12,7 +12,7 @@ from trioetcd.config.values import default_of
 
 TlsVersion = Literal["TLS1.2", "TLS1.3"]
 TLS_VERSIONS: Final[tuple[TlsVersion, ...]] = ("TLS1.2", "TLS1.3")
-_YEARS_MAX: Final = 1000  # a certificate's dates end with the year 9999
+SELF_SIGNED_YEARS_MAX: Final = 7000  # a certificate's dates end with the year 9999
 
 # Maps Go's (IANA) names to OpenSSL's. Go accepts the ChaCha20 suites with or without the hash suffix.
 CIPHER_SUITES: Final = {
@@ -111,8 +111,11 @@ class TlsConfig:
             yield (
                 f"--self-signed-cert-validity={self.self_signed_years} is invalid, it should be greater than 0 years"
             )
-        if self.is_automatic and self.self_signed_years > _YEARS_MAX:
-            yield f"--self-signed-cert-validity={self.self_signed_years} is too large; expected {_YEARS_MAX} or less"
+        if self.is_automatic and self.self_signed_years > SELF_SIGNED_YEARS_MAX:
+            yield (
+                f"--self-signed-cert-validity={self.self_signed_years} is too large; "
+                f"expected {SELF_SIGNED_YEARS_MAX} or less"
+            )
 
     def _check_cipher_suites(self) -> Iterator[str]:
         for name in self.cipher_suites:

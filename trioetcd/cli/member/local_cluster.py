@@ -121,8 +121,9 @@ def _relocate(file: Path) -> None:
     """Replace the paths that `_write_files` wrote for another folder. A path that the user has edited stays."""
     stored, name = gather({"config-file": str(file)}, {}), file.stem
     former, folder = Path(stored.text("data-dir")).parent, file.parent.absolute()
-    is_generated = stored.text("log-outputs") == str(former / f"{name}.log") or (former / file.name).exists()
-    if is_generated and former.is_absolute() and former.resolve() != folder.resolve():
+    is_copied = (former / file.name).exists()
+    is_moved = stored.text("log-outputs") == str(former / f"{name}.log") and not (former / name).exists()
+    if (is_copied or is_moved) and former.is_absolute() and former.resolve() != folder.resolve():
         text = file.read_text(encoding="utf-8")
         for path in (name, f"{name}.log"):
             text = text.replace(_quoted(str(former / path)), _quoted(str(folder / path)))

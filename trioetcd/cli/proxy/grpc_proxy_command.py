@@ -9,7 +9,7 @@ import click
 
 from trioetcd.cli.ctl.settings import Duration
 from trioetcd.cli.leading import FlagsAnywhere
-from trioetcd.config.tls import TLS_VERSIONS
+from trioetcd.config.tls import SELF_SIGNED_YEARS_MAX, TLS_VERSIONS
 
 _SEND_BYTES: Final = 1_572_864
 _STREAMS: Final = 2**32 - 1
@@ -46,8 +46,8 @@ _SWITCHES: Final = (
 )
 _NUMBERS: Final = (  # the name, the default and the maximum
     ("resolver-ttl", 0, 9_000_000_000, "TTL of the --resolver-prefix registration, in seconds."),
-    ("self-signed-cert-validity", 1, 1_000, "Validity of the --auto-tls certificate, in years."),
-    ("max-send-bytes", _SEND_BYTES, 2**31 - 1, "Maximum request size in bytes; 0 selects the default."),
+    ("self-signed-cert-validity", 1, SELF_SIGNED_YEARS_MAX, "Validity of the --auto-tls certificate, in years."),
+    ("max-send-bytes", _SEND_BYTES, 2**63 - 1, "Maximum request size in bytes; 0 selects the default."),
     ("max-concurrent-streams", _STREAMS, _STREAMS, "Maximum concurrent streams per client connection; 0 is unlimited."),
 )
 _DURATIONS: Final = (
