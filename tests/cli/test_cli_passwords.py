@@ -93,7 +93,6 @@ def test_a_member_shows_its_discovery_password_neither_in_its_log_nor_on_its_pag
         ("--discovery-token=t --discovery-endpoints=a:1", {"ETCD_DISCOVERY_ENDPOINTS": f"root:a,{SECRET}@a:1"}),
         (f"--advertise-client-urls=http://root:{SECRET}@a:1", {}),
         (f"--initial-cluster=default=http://root:{SECRET}@a:1", {}),
-        (f"--initial-cluster=default=http://root:a@{SECRET},b@a:1,etcd@b=unix:///run/etcd@b", {}),
         (f"--discovery=https://root:{SECRET}@a/token", {}),
     ],
 )
@@ -115,6 +114,11 @@ def test_a_syntax_error_in_the_configuration_file_does_not_quote_a_password(tmp_
 @pytest.mark.parametrize("text", ["http://a:1,http://b:2", "unix:///run/etcd@1/socket", "/var/lib/etcd@1", "me@host"])
 def test_text_without_a_password_is_not_hidden(text: str) -> None:
     assert hide_in_urls(text) == text
+
+
+def test_a_password_is_hidden_beside_names_and_paths_that_contain_an_at_sign() -> None:
+    rest = "@a:1,etcd@b=unix:///run/etcd@b"
+    assert hide_in_urls(f"a=http://root:a@{SECRET},b{rest}") == f"a=http://(secret){rest}"
 
 
 def test_the_passwords_of_join_are_hidden() -> None:
