@@ -8,6 +8,7 @@ import pty
 import subprocess
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import AsyncMock
 
@@ -74,6 +75,26 @@ def test_a_member_that_refuses_its_status_is_not_shown_as_down(monkeypatch: pyte
         (row,) = json.loads(CliRunner().invoke(main, line).stdout)
     assert (row["role"], row["errors"]) == ("unknown", ["refused"])
     assert "puts_per_second" in row
+
+
+@pytest.mark.parametrize("refused", [None, "status", "metrics"])
+def test_another_member_at_an_advertised_url_is_not_taken_for_its_owner(
+    monkeypatch: pytest.MonkeyPatch, refused: str | None
+) -> None:
+    """Members may also advertise the URL of a load balancer, which leads to another member once they are down."""
+    if refused == "status":
+        monkeypatch.setattr(Client, "status", AsyncMock(side_effect=Unavailable(Code.UNAVAILABLE, "refused")))
+    elif refused == "metrics":
+        monkeypatch.setattr("trioetcd.cli.ctl.top.read_metrics", AsyncMock(side_effect=OSError("refused")))
+    with MemoryServer() as server:
+        with server.connect() as client:
+            (member,) = client.member_list().members
+        listed = [member, replace(member, ID=1, name="stopped")]
+        monkeypatch.setattr("trioetcd.cli.ctl.top.list_members", AsyncMock(return_value=listed))
+        line = ["top", f"--endpoints={server.endpoints[0]}", "--interval=10ms", "-w=json"]
+        up, down = json.loads(CliRunner().invoke(main, line).stdout)
+    assert up["role"] == ("unknown" if refused == "status" else "leader")
+    assert (down["role"], down["errors"]) == ("down", [f"{server.endpoints[0]} leads to member {up['id']}"])
 
 
 def test_du_prints_json() -> None:

@@ -30,6 +30,8 @@ class Reading(NamedTuple):
     """Sample values by name, summed over all labels."""
     syncs: dict[float, float]
     """The WAL fsync latency histogram: cumulative counts by upper bound in seconds."""
+    member_id: int
+    """The member that responded, or 0 if the page does not name one."""
 
 
 async def read_metrics(settings: Settings, endpoint: str) -> Reading:
@@ -45,13 +47,16 @@ async def read_metrics(settings: Settings, endpoint: str) -> Reading:
 def _parse(text: str, at: float) -> Reading:
     values: defaultdict[str, float] = defaultdict(float)
     syncs: dict[float, float] = {}
+    member_id = 0
     for family in text_string_to_metric_families(text):
         for sample in family.samples:
             if sample.name == _SYNCS:
                 syncs[float(sample.labels["le"])] = sample.value
+            elif sample.name == "etcd_server_id":
+                member_id = int(sample.labels["server_id"], 16)
             elif not sample.name.endswith("_bucket"):
                 values[sample.name] += sample.value
-    return Reading(at, dict(values), syncs)
+    return Reading(at, dict(values), syncs, member_id)
 
 
 class Rates(NamedTuple):

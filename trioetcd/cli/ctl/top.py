@@ -68,6 +68,12 @@ class _Sample(NamedTuple):
     def is_up(self) -> bool:
         return self.status is not None or self.metrics is not None
 
+    @property
+    def member_ids(self) -> set[int]:
+        """The members that responded. A load balancer may pass the two requests to different ones."""
+        header = self.status and self.status.header
+        return {header.member_id if header else 0, self.metrics.member_id if self.metrics else 0} - {0}
+
 
 @command("top")
 @click.option("--interval", type=Duration(), default="1s", show_default=True, help="Time between samples.")
@@ -116,7 +122,9 @@ async def _sample(call: Invocation, members: Sequence[m.Member]) -> dict[int, _S
     async def poll(member: m.Member) -> None:
         for endpoint in member.clientURLs:
             sample = samples[member.ID] = await _sample_at(call, endpoint)
-            if sample.is_up:
+            if others := sample.member_ids - {member.ID}:
+                samples[member.ID] = _Sample(error=f"{endpoint} leads to member {min(others):x}")
+            elif sample.is_up:
                 return
 
     async with trio.open_nursery() as nursery:
