@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -217,6 +218,25 @@ async def test_members_find_each_other_through_a_discovery_token(registry: Serve
     assert (await discover(member_of(registry, "t1", 2), log=null_logger())).initial_cluster == found[1].initial_cluster
     with pytest.raises(StartRefused, match="the cluster already has its 3 members; use trioetcd join"):
         await discover(member_of(registry, "t1", 4), log=null_logger())
+
+
+@pytest.mark.process
+async def test_a_waiting_member_forgets_a_registration_that_is_deleted(registry: Server) -> None:
+    members, is_waiting = "/_etcd/registry/t3/members/", trio.Event()
+    log = Mock(info=lambda event, **_: event == "waiting for members" and is_waiting.set())
+
+    async def correct() -> None:
+        await is_waiting.wait()
+        await client.delete(f"{members}1")
+        await client.put(f"{members}2", "m2=http://127.0.0.1:2")
+        await client.put(f"{members}3", "m3=http://127.0.0.1:3")
+
+    async with connect([f"127.0.0.1:{registry.client_port}"]) as client, trio.open_nursery() as nursery:
+        await client.put("/_etcd/registry/t3/_config/size", "3")
+        await client.put(f"{members}1", "mistake=http://127.0.0.1:1")
+        nursery.start_soon(correct)
+        found = await discover(member_of(registry, "t3", 1), log=log)
+    assert sorted(one.name for one in found.initial_cluster) == ["m1", "m2", "m3"]
 
 
 @pytest.mark.process

@@ -76,6 +76,8 @@ async def _join(
             event = await anext(watch)
             if event.kv is not None and event.type is EventType.PUT:
                 keys[event.kv.key] = (event.kv.create_revision, event.kv.value)
+            else:  # members that start later will not see this registration either
+                keys.pop(event.key, None)
     _refuse_full(own, keys, size, discovery)
     return _members(keys, size, discovery)
 
