@@ -190,8 +190,9 @@ class Runner(BaseRunner):
             transaction = attempts.begin()
             try:
                 result = await function(facade(self, Handle(transaction)))
-            except* core.Compacted:  # the read revision was compacted; concurrent reads raise a group
-                pass
+            except Exception as error:
+                if not attempts.is_outdated(transaction, error):
+                    raise
             else:
                 if await self.run(partial(attempts.commit, transaction)):
                     return result

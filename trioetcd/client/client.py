@@ -20,7 +20,6 @@ from trioetcd.client.core.scan import Scan
 from trioetcd.client.core.values import V, Value
 from trioetcd.client.core.watch import Watch
 from trioetcd.client.environment import read_environment
-from trioetcd.client.errors import Compacted
 from trioetcd.client.recipes.barrier import Barrier
 from trioetcd.client.recipes.election import Election
 from trioetcd.client.recipes.key_queue import KeyQueue
@@ -322,8 +321,9 @@ class Client(Calls):
             transaction = attempts.begin()
             try:
                 result = await function(transaction)
-            except* Compacted:  # concurrent reads raise it in an exception group
-                pass  # the next attempt reads at a newer revision
+            except Exception as error:
+                if not attempts.is_outdated(transaction, error):
+                    raise
             else:
                 if await attempts.commit(transaction):
                     return result

@@ -18,6 +18,7 @@ from trioetcd.client.core.calls import Calls
 from trioetcd.client.core.keys import LeaseId, Text, to_bytes
 from trioetcd.client.core.txn import delete_op, mod_revision_of, put_op
 from trioetcd.client.core.values import V, Value, check_value_type, decode_value, encode_value
+from trioetcd.client.errors import Compacted
 from trioetcd.client.recipes.deletions import revision_of
 
 T = TypeVar("T")
@@ -31,6 +32,7 @@ class Transaction:
         self._revision = 0
         self._first_read = trio.Lock()
         self._is_closed = False
+        self._is_compacted = False
         self._seen: dict[bytes, m.KeyValue | None] = {}
         self._written: dict[bytes, tuple[bytes | None, m.RequestOp]] = {}
 
@@ -76,7 +78,11 @@ class Transaction:
         return (await self._calls.txn(compare=compare, success=writes)).succeeded
 
     async def _read(self, key: bytes) -> None:
-        found = await self._calls.get(key, revision=self._revision)
+        try:
+            found = await self._calls.get(key, revision=self._revision)
+        except Compacted:
+            self._is_compacted = True
+            raise
         self._seen[key] = found.kvs[0] if found.kvs else None
         self._revision = self._revision or revision_of(found)
 
@@ -96,6 +102,11 @@ class Attempts:
     def begin(self) -> Transaction:
         """Start a new attempt."""
         return Transaction(self._calls)
+
+    def is_outdated(self, transaction: Transaction, error: Exception) -> bool:
+        """Return whether an attempt failed only because its revision was compacted, so that the next can succeed."""
+        _, others = ExceptionGroup("", [error]).split(Compacted)  # concurrent reads raise it in a group
+        return others is None and transaction._is_compacted  # noqa: SLF001 # its own attempt
 
     async def commit(self, transaction: Transaction) -> bool:
         """Commit an attempt. On a conflict, back off and return False."""
