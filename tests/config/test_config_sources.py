@@ -127,6 +127,19 @@ def test_a_feature_gate_sets_the_equivalent_experimental_flag() -> None:
     assert settings.text("experimental-initial-corrupt-check") == "false"
 
 
+@pytest.mark.parametrize(
+    ("flags", "environment"),
+    [
+        ({"initial-corrupt-check": "true"}, {"ETCD_FEATURE_GATES": "InitialCorruptCheck=false"}),
+        ({}, {"TRIOETCD_INITIAL_CORRUPT_CHECK": "true", "ETCD_FEATURE_GATES": "InitialCorruptCheck=false"}),
+        ({}, {"ETCD_INITIAL_CORRUPT_CHECK": "false", "ETCD_FEATURE_GATES": "InitialCorruptCheck=true"}),
+        ({"feature-gates": "InitialCorruptCheck=true"}, {"TRIOETCD_INITIAL_CORRUPT_CHECK": "false"}),
+    ],
+)
+def test_a_feature_gate_has_the_precedence_of_its_source(flags: dict[str, str], environment: dict[str, str]) -> None:
+    assert gather(flags, environment).text("experimental-initial-corrupt-check") == "true"
+
+
 def test_invalid_feature_gates_are_rejected() -> None:
     gates = "LeaseCheckpoint,InitalCorruptCheck=true,SetMemberLocalAddr=true,Nothing=true,CompactHashCheck=maybe"
     with pytest.raises(ConfigError) as refusal:

@@ -127,7 +127,7 @@ def look_up(
         setting.origin.startswith("--") and flag.name in misread for flag, setting in candidates
     )
     with problems.gather():
-        checked += _of_feature_gates(checked)
+        checked = _with_feature_gates(checked)
     values = _settled(checked, warnings)
     problems.found += _refused(values)
     warnings += _ignored(values)
@@ -188,13 +188,19 @@ def _checked(flag: Flag, text: str) -> str:
     return text
 
 
-def _of_feature_gates(settings: Iterable[tuple[Flag, Setting]]) -> list[tuple[Flag, Setting]]:
-    """Expand `--feature-gates` into the equivalent flags."""
+def _with_feature_gates(settings: list[tuple[Flag, Setting]]) -> list[tuple[Flag, Setting]]:
+    """Expand `--feature-gates` into the equivalent flags, which follow the other settings from the same source."""
     given = [setting for flag, setting in settings if flag.name == "feature-gates"]
     if not given:
-        return []
-    found = flags_of_gates(given[-1].text, given[-1].origin)
-    return [(FLAGS[name], Setting(text, origin)) for name, text, origin in found]
+        return settings
+    gates = given[-1]
+    found = [(FLAGS[name], Setting(text, origin)) for name, text, origin in flags_of_gates(gates.text, gates.origin)]
+    place = sum(_precedence(setting) <= _precedence(gates) for _, setting in settings)
+    return [*settings[:place], *found, *settings[place:]]
+
+
+def _precedence(setting: Setting) -> list[bool]:
+    return [setting.origin.startswith(prefix) for prefix in ("--", *PREFIXES)]
 
 
 def _settled(settings: Iterable[tuple[Flag, Setting]], warnings: list[str]) -> dict[str, Setting]:
