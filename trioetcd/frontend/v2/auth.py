@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from trioetcd.api.errors import ApiError
 from trioetcd.api.json_codec.encoder import quote
 from trioetcd.frontend.paths import decode_path
 from trioetcd.frontend.response_headers import JSON
@@ -49,6 +50,8 @@ class AuthHandler:
             status, text = await self._respond(request.method, kind, names, body)
         except V2AuthError as error:
             await responder.refuse(connection, request, error.status, error.text, fields=responder.cluster)
+        except ApiError as error:  # the password cannot be hashed
+            await responder.refuse(connection, request, 400, error.message, fields=responder.cluster)
         except ValueError:  # includes BadShape
             text = "Invalid JSON in request body."
             await responder.refuse(connection, request, 400, text, fields=responder.cluster)
