@@ -21,6 +21,7 @@ from trioetcd.node.consensus.proposals import (
     Proposals,
 )
 from trioetcd.parking import Parked, Signal
+from trioetcd.storage.internal_ops import MemberAttributes
 from trioetcd.storage.request_kinds import KINDS, Gate
 from trioetcd.storage.requests import Proposal, RaftRequest, decode_proposal, encode_proposal
 from trioetcd.storage.v2.request import V2Request
@@ -370,3 +371,10 @@ async def test_a_gated_request_is_not_proposed_unless_every_member_supports_it(
     with trio.fail_after(1), pytest.raises(ApiError, match=op.__name__):
         await proposals.submit(RaftRequest(op()))
     assert proposals.take_batch(TERM) is None
+
+
+async def test_max_request_bytes_does_not_apply_to_the_requests_of_the_member_itself() -> None:
+    proposals = make_proposals(request_bytes_max=100)
+    request = RaftRequest(MemberAttributes(member_id=1, name="m" * 200))
+    proposals.enqueue(request, Held(), bounded=False)
+    assert [batch.requests for batch in batches_of(proposals)] == [(request,)]

@@ -118,15 +118,15 @@ class Proposals:
             raise ApiError.of(ErrorKind.REQUEST_TOO_MANY_REQUESTS)
         encoded = encode_request(request)
         if len(encoded) >= self._checked_bytes_min:
-            self._check_size(request, encoded)
+            self._check_size(request, encoded, bounded=bounded)
         self._waiting.append((request, encoded, waiter, self._clock()))
         if not self._work.is_set:
             self._work.set()
 
-    def _check_size(self, request: RaftRequest, encoded: bytes) -> None:
-        """Reject a request larger than `--max-request-bytes`."""
+    def _check_size(self, request: RaftRequest, encoded: bytes, *, bounded: bool) -> None:
+        """Reject a request larger than `--max-request-bytes`. A member's own only has to fit in the WAL."""
         size_bytes = encoded_size(request.op) + _ENVELOPE_BYTES
-        if size_bytes > self._request_bytes_max or len(encoded) > PROPOSAL_BYTES_MAX:
+        if (bounded and size_bytes > self._request_bytes_max) or len(encoded) > PROPOSAL_BYTES_MAX:
             raise ApiError.of(ErrorKind.REQUEST_TOO_LARGE)
 
     def note_unapplied(self, entries: int, *, is_full: bool = False) -> None:
