@@ -19,7 +19,7 @@ from trioetcd.config.log_rotation import Rotation
 from trioetcd.config.sources import BCRYPT_COST_MAX, BCRYPT_COST_MIN, PROGRESS_INTERVAL_SECONDS_MIN, REQUEST_BYTES_MAX
 from trioetcd.config.tls import CLEAR_TEXT, CLEAR_TEXT_PEERS, TlsConfig
 from trioetcd.config.tracing import TracingConfig
-from trioetcd.config.url import Url, parse_url, parse_urls
+from trioetcd.config.url import Url, hiding_password, parse_url, parse_urls
 from trioetcd.config.values import default_of
 
 HttpEngine = Literal["auto", "httptools", "h11"]
@@ -270,7 +270,8 @@ def parse_initial_cluster(text: str) -> tuple[InitialMember, ...]:
             continue
         with problems.gather("--initial-cluster"):
             members[name] = (*members.get(name, ()), *parse_urls(url))
-    problems.raise_all()
+    with hiding_password(text, "--initial-cluster: "):
+        problems.raise_all()
     return tuple(InitialMember(name, urls) for name, urls in members.items())
 
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from types import MappingProxyType
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
@@ -97,10 +98,22 @@ def parse_url(text: str) -> Url:
 
 def parse_urls(text: str) -> tuple[Url, ...]:
     """Parse a non-empty, comma-separated list of URLs, preserving order and dropping duplicates."""
-    urls = tuple(dict.fromkeys(parse_url(part) for part in text.split(",") if part.strip()))
+    with hiding_password(text):
+        urls = tuple(dict.fromkeys(parse_url(part) for part in text.split(",") if part.strip()))
     if not urls:
         raise ConfigError("the list of URLs is empty; expected http://HOST:PORT[,http://HOST:PORT...]")
     return urls
+
+
+@contextmanager
+def hiding_password(text: str, prefix: str = "") -> Iterator[None]:
+    """Replace an error about a part of the list `text`, which could be a piece of a password that contains a comma."""
+    try:
+        yield
+    except ConfigError:
+        if (shown := hide_in_urls(text)) == text:
+            raise
+        raise ConfigError(f"{prefix}URL {shown!r} must not contain a user name; expected http://HOST:PORT") from None
 
 
 def join_urls(urls: tuple[Url, ...]) -> str:
