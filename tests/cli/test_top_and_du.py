@@ -97,6 +97,19 @@ def test_another_member_at_an_advertised_url_is_not_taken_for_its_owner(
     assert (down["role"], down["errors"]) == ("down", [f"{server.endpoints[0]} leads to member {up['id']}"])
 
 
+@pytest.mark.parametrize("is_listed", [True, False])
+def test_top_follows_membership_changes_while_it_can(monkeypatch: pytest.MonkeyPatch, is_listed: bool) -> None:
+    with MemoryServer() as server:
+        with server.connect() as client:
+            (member,) = client.member_list().members
+        later = [member] if is_listed else Unavailable(Code.UNAVAILABLE, "refused")
+        lists = AsyncMock(side_effect=[[replace(member, ID=1, name="former")], later])
+        monkeypatch.setattr("trioetcd.cli.ctl.top.list_members", lists)
+        line = ["top", f"--endpoints={server.endpoints[0]}", "--interval=10ms", "-w=json"]
+        (row,) = json.loads(CliRunner().invoke(main, line).stdout)
+    assert (row["name"], row["role"]) == ((member.name, "leader") if is_listed else ("former", "down"))
+
+
 def test_du_prints_json() -> None:
     with MemoryServer() as server:
         with server.connect() as client:

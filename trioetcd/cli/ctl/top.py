@@ -8,6 +8,7 @@ import shutil
 import sys
 import textwrap
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import click
@@ -85,19 +86,21 @@ async def top(call: Invocation, interval: float, *, once: bool) -> None:
     SLOW counts slow applies and slow linearizable reads. DATABASE is the size in use.
     """
     try:
-        members = [*await list_members(call.client, linearizable=False)]
+        members = await _members(call)
     except ChangeRefused as error:
         raise Refusal(str(error)) from error
     call.lift_timeout()  # each member has its own
-    members.sort(key=lambda member: (member.name, member.ID))
     previous = await _sample(call, members)
 
     async def next_rows() -> list[_Row]:
-        nonlocal previous
-        await trio.sleep(interval)
+        nonlocal members, previous
+        with trio.move_on_after(interval):
+            with suppress(EtcdError, ChangeRefused):  # the last list still shows which members are down
+                members = await _members(call)
+            await trio.sleep_forever()
         current = await _sample(call, members)
         newest = max((one.status.raftIndex for one in current.values() if one.status is not None), default=0)
-        rows = [_row(member, previous[member.ID], current[member.ID], newest) for member in members]
+        rows = [_row(member, previous.get(member.ID, _Sample()), current[member.ID], newest) for member in members]
         previous = current
         return rows
 
@@ -114,6 +117,10 @@ async def top(call: Invocation, interval: float, *, once: bool) -> None:
                     click.echo(_HOME + "".join(f"{_CLEAR_LINE}{line}\n" for line in lines) + _CLEAR_BELOW, nl=False)
             finally:
                 click.echo(_FORMER_SCREEN, nl=False)
+
+
+async def _members(call: Invocation) -> list[m.Member]:
+    return sorted(await list_members(call.client, linearizable=False), key=lambda member: (member.name, member.ID))
 
 
 async def _sample(call: Invocation, members: Sequence[m.Member]) -> dict[int, _Sample]:
