@@ -77,6 +77,27 @@ def test_rotation_continues_after_the_log_file_was_deleted(tmp_path: Path) -> No
     assert path.read_bytes() == b"1" * 700_000
 
 
+def test_a_log_file_that_cannot_be_rotated_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The file may be mounted into a container, or lie in a directory of another user."""
+
+    def refuse(*_: object) -> None:
+        raise PermissionError("not allowed")
+
+    file, line = LogFile(path := tmp_path / "log", rotation=Rotation(maxsize=1)), bytes(600_000)
+    file.tidy()
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "rename", refuse)
+        file.write(line)
+        file.write(line)
+    assert (path.stat().st_size, file.wants_tidying) == (2 * len(line), True)
+    with pytest.raises(PermissionError, match="not allowed"):
+        file.tidy()
+    file.write(line)
+    file.tidy()
+    file.close()
+    assert sorted(one.stat().st_size for one in tmp_path.iterdir()) == [len(line), 2 * len(line)]
+
+
 def test_rotation_keys_ignore_case_as_in_go() -> None:
     assert parse_rotation('{"MaxSize": 1, "maxBackups": 2}') == Rotation(maxsize=1, maxbackups=2)
 

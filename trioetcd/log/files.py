@@ -43,6 +43,7 @@ class LogFile:
         self._follows = follows
         self._now = now
         self.wants_tidying = rotation is not None
+        self._rotation_error: OSError | None = None
         self._descriptor = self._open()
 
     def _open(self) -> int:
@@ -84,9 +85,12 @@ class LogFile:
         os.close(self._descriptor)
 
     def _rotate(self) -> None:
-        with suppress(FileNotFoundError):  # an operator or logrotate has removed it
-            self.path.rename(self._rotated_path())
-        self.reopen()
+        try:
+            with suppress(FileNotFoundError):  # an operator or logrotate has removed it
+                self.path.rename(self._rotated_path())
+            self.reopen()
+        except OSError as error:  # continue the current file, and try again once it has grown by as much
+            self._rotation_error, self._size = error, 0
         self.wants_tidying = True
 
     def _rotated_path(self) -> Path:
@@ -96,11 +100,17 @@ class LogFile:
         return self.path.with_name(f"{self.path.stem}-{stamp}{self.path.suffix}")
 
     def tidy(self) -> None:
-        """Compress and delete rotated files as configured. This blocks, and is safe to run in a thread."""
+        """Compress and delete rotated files as configured. This blocks, and is safe to run in a thread.
+
+        Raises `OSError`, also if a rotation has failed, which `write` cannot log.
+        """
         rotation = self._rotation
         self.wants_tidying = False
         if rotation is None:
             return
+        if (error := self._rotation_error) is not None:
+            self._rotation_error = None
+            raise error
         files, now = self._old_files(), self._now().timestamp()
         # Files from a time when the clock was ahead must not displace the newest ones.
         in_future = sum(path.name.removesuffix(_COMPRESSED) > self._rotated_path().name for path in files)

@@ -53,5 +53,5 @@ async def tend_log_files(files: Sequence[LogFile], log: Logger) -> None:
                 try:
                     await trio.to_thread.run_sync(file.tidy)
                 except OSError as error:
-                    log.warning("failed to compress or delete old log files", error=str(error))
+                    log.warning("failed to rotate, compress or delete log files", error=str(error))
         await trio.sleep(TIDY_SECONDS)
