@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from click.shell_completion import ShellComplete
+from click.shell_completion import ShellComplete, get_completion_class
 from click.testing import CliRunner
 
 from tests.harness.certificates import Certificates
@@ -37,3 +37,11 @@ def test_shell_completion_of_keys_works_with_tls_and_credentials(
         assert completed("get", "--user=root") == []
         for invalid in ("--password=wrong", f"--cacert={tmp_path}/missing", "--key=", "--dial-timeout=x"):
             assert completed("get", "--user=root:pw", invalid) == []
+
+
+@pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
+@pytest.mark.parametrize("line", ["gte", "member lst", "--cacert", "--unknown get", "watch k --"])
+def test_a_line_that_does_not_parse_has_no_completions(shell: str, line: str) -> None:
+    kind = get_completion_class(shell)
+    assert kind is not None
+    assert kind(main, {}, "trioetcd", "_TRIOETCD_COMPLETE").get_completions(line.split(), "") == []

@@ -8,7 +8,6 @@
 from __future__ import annotations
 
 import base64
-import binascii
 import json
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
@@ -110,5 +109,5 @@ def _bytes_of(fields: dict[str, Any], name: str) -> bytes:
         return text.encode("utf-8", "surrogatepass")
     try:
         return base64.b64decode(text, validate=True)
-    except binascii.Error as error:
+    except ValueError as error:
         raise LineError(f"{encoded!r} is not base64: {error}") from error

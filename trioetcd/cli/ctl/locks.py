@@ -55,8 +55,11 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int) 
             if command:
                 key = os.fsdecode(held.key)
                 environment = os.environ | {"ETCD_LOCK_KEY": key, "ETCD_LOCK_REV": str(held.revision)}
-                # The command inherits this process's descriptors, because `<(...)` passes a pipe as one.
-                done = await trio.run_process([*command], env=environment, check=False, close_fds=False)
+                try:
+                    # The command inherits this process's descriptors, because `<(...)` passes a pipe as one.
+                    done = await trio.run_process([*command], env=environment, check=False, close_fds=False)
+                except OSError as error:
+                    raise Refusal(f"{error.filename or command[0]}: {error.strerror or error}") from None
                 exit_code = done.returncode if done.returncode >= 0 else 128 - done.returncode
             else:
                 exit_code = 0
@@ -67,8 +70,6 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int) 
         await _until_signal(hold)
     except LeaseLost:
         raise Refusal("session expired") from None
-    except OSError as error:
-        raise Refusal(f"{error.filename or command[0]}: {error.strerror or error}") from None
     if exit_code is None:
         raise Refusal("interrupted", Exit.INTERRUPTED)
     sys.exit(exit_code)

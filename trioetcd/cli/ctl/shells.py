@@ -13,6 +13,7 @@ import shlex
 from contextlib import suppress
 from typing import Final
 
+import click
 from click.shell_completion import (
     BashComplete,
     CompletionItem,
@@ -25,7 +26,17 @@ from click.shell_completion import (
 _SPECIAL: Final = re.compile(r"[^\w@%+=:,./\x80-\U0010ffff-]")
 
 
-class Bash(BashComplete):
+class _Shell(ShellComplete):
+    """Offers nothing for a line that does not parse, because completion cannot display errors."""
+
+    def get_completions(self, args: list[str], incomplete: str) -> list[CompletionItem]:
+        try:
+            return super().get_completions(args, incomplete)
+        except click.UsageError:
+            return []
+
+
+class Bash(_Shell, BashComplete):
     """Parses the command line itself, because bash also splits COMP_WORDS at `:` and `=`, which are common in keys."""
 
     source_template = """\
@@ -65,7 +76,7 @@ complete -o nosort -F %(complete_func)s %(prog_name)s
 
 
 @add_completion_class
-class Zsh(ZshComplete):
+class Zsh(_Shell, ZshComplete):
     """Zsh quotes candidates itself, which is enough except between backticks."""
 
     source_template = ZshComplete.source_template.replace("$(env ", '$(env COMP_TYPED="$PREBUFFER$BUFFER" ')
@@ -75,7 +86,7 @@ class Zsh(ZshComplete):
         return _complete_plain_words(self) if typed is None or "`" in typed else super().complete()
 
 
-class Fish(FishComplete):
+class Fish(_Shell, FishComplete):
     """Completion for fish, which quotes candidates itself when it inserts them."""
 
     source_template = """\

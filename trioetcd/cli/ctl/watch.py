@@ -59,7 +59,7 @@ async def watch(call: Invocation, key: str | None, range_end: str | None, **opti
     if options.pop("interactive"):
         await _read_watches(call)
         return
-    await _print_events(call, _from_environment(key, range_end), command, options)
+    await _print_events(call, _watched_range(key, range_end, prefix=options["prefix"]), command, options)
 
 
 async def _read_watches(call: Invocation) -> None:
@@ -72,23 +72,27 @@ async def _read_watches(call: Invocation) -> None:
             try:
                 with watch.make_context("watch", words[1:]) as context:
                     given, command = dict(context.params), context.meta.get("command", [])
-                keys = _from_environment(given["key"], given["range_end"])
+                keys = _watched_range(given["key"], given["range_end"], prefix=given["prefix"])
             except (click.UsageError, Refusal) as error:
                 click.echo(f"Invalid command {line.strip()} ({error})", err=True)
                 continue
-            options = {name: given[name] for name in ("prefix", "rev", "prev_kv", "progress_notify")}
+            options = {name: given[name] for name in ("rev", "prev_kv", "progress_notify")}
             nursery.start_soon(_print_events, call, keys, command, options)
     raise Refusal("the input ended without a valid watch command", Exit.INVALID_INPUT)  # a watch never returns
 
 
+def _watched_range(key: str | None, range_end: str | None, *, prefix: bool) -> tuple[bytes, bytes]:
+    key, range_end = _from_environment(key, range_end)
+    start, end = os.fsencode(key), os.fsencode(range_end or "")
+    if prefix and end:
+        raise bad_arguments("`range_end` and `--prefix` are mutually exclusive")
+    return (start or b"\0", prefix_end(start)) if prefix else (start, end)
+
+
 async def _print_events(
-    call: Invocation, keys: tuple[str, str | None], command: Sequence[str], options: dict[str, Any]
+    call: Invocation, keys: tuple[bytes, bytes], command: Sequence[str], options: dict[str, Any]
 ) -> None:
-    key, range_end = map(os.fsencode, (keys[0], keys[1] or ""))
-    if options["prefix"]:
-        if range_end:
-            raise bad_arguments("`range_end` and `--prefix` are mutually exclusive")
-        key, range_end = key or b"\0", prefix_end(key)
+    key, range_end = keys
     try:
         async with call.client.watch(
             key,
