@@ -10,6 +10,7 @@ from click.testing import CliRunner, Result
 from trio.testing import MockClock
 
 from tests.node.distance import distant_cluster
+from trioetcd.api import messages as m
 from trioetcd.cli import main
 from trioetcd.cli.ctl import export_import
 from trioetcd.cli.ctl.json_lines import KeyLine, LeaseLine, LineError, read_line
@@ -65,3 +66,30 @@ async def test_a_lease_that_expires_during_a_long_import_is_granted_again(autoju
     async with MemoryCluster(1) as cluster:
         await export_import._import(Slow(), lines, export_import._Count("imported"))
         assert (await cluster.client.get("149")).count == 1
+
+
+async def test_a_key_that_outlives_its_lease_during_the_export_is_not_omitted(autojump_clock: MockClock):
+    class Renewing:
+        def __getattr__(self, name):
+            return getattr(client, name)
+
+        async def scan(self, *arguments, **options):
+            async for pair in client.scan(*arguments, **options):
+                yield pair
+            await client.put("moved", "new", lease=2)
+            await client.put("freed", "new")
+            await client.lease_revoke(1)
+
+    exported = []
+    async with MemoryCluster(1) as cluster:
+        client = cluster.client
+        for lease in (1, 2):
+            await client.call(m.LeaseGrantRequest(ID=lease, TTL=60))
+        for key in ("expired", "freed", "moved"):
+            await client.put(key, "old", lease=1)
+        await export_import._export(Renewing(), b"", exported.append, export_import._Count("exported"))
+    assert [read_line(line.decode()) for line in exported] == [
+        KeyLine(b"freed", b"new", 0),
+        LeaseLine(2, 60),
+        KeyLine(b"moved", b"new", 2),
+    ]

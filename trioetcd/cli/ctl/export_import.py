@@ -53,7 +53,8 @@ class _Count:
 async def export(call: Invocation, file: Path, prefix: str) -> None:
     """Write all keys with their values and leases to FILE, or standard output, as JSON lines.
 
-    All keys are read at one revision. An existing FILE is replaced only when the export is complete.
+    All keys are read at one revision. If a key's lease ends during the export, the key is read again, and omitted if
+    it is gone. An existing FILE is replaced only when the export is complete.
     """
     count, is_stdout = _Count("exported"), str(file) == "-"
     try:
@@ -73,21 +74,24 @@ async def _export(client: Client, prefix: bytes, write: Callable[[bytes], object
 
     async def flush() -> None:
         ttls = await _granted_ttls(client, {pair.lease for pair in pairs} - written)
+        moved: list[m.KeyValue] = []
         for pair in pairs:
             if pair.lease not in written:
-                if pair.lease not in ttls:
-                    continue  # the lease has expired, and its keys are being deleted
+                if pair.lease not in ttls:  # the lease has ended, which deletes the key unless it has left that lease
+                    moved += [now for now in (await client.get(pair.key)).kvs if now.lease != pair.lease]
+                    continue
                 written.add(pair.lease)
                 write(f"{lease_line(pair.lease, ttls[pair.lease])}\n".encode())
             write(f"{key_line(pair)}\n".encode())
             count.add(1)
-        pairs.clear()
+        pairs[:] = moved
 
     async for pair in client.scan(prefix, prefix=True):
         pairs.append(pair)
-        if len(pairs) == _OPS_MAX:
+        if len(pairs) >= _OPS_MAX:
             await flush()
-    await flush()
+    while pairs:
+        await flush()
 
 
 async def _granted_ttls(client: Client, lease_ids: Iterable[int]) -> dict[int, int]:

@@ -50,9 +50,17 @@ async def replace(call: Invocation, old: str, peer_urls: list[str]) -> None:
             report=report,
         )
     except UnknownMember as error:
-        raise bad_arguments(str(error)) from error
+        raise bad_arguments(_with_connection(call, str(error))) from error
     except ChangeRefused as error:
-        raise Refusal(str(error)) from error
+        raise Refusal(_with_connection(call, str(error))) from error
+
+
+def _with_connection(call: Invocation, text: str) -> str:
+    """Add the flags without which a command that `text` suggests could act on another cluster."""
+    if "trioetcd member " not in text:
+        return text
+    example = call.settings.command_line("member", "list")
+    return f"{text}\nGive such a command the same connection flags, as in: {example}"
 
 
 def _how_to_start(added: Added) -> str:
@@ -102,7 +110,7 @@ async def _is_reachable(call: Invocation, member: m.Member) -> bool:
             if header.cluster_id != cluster_id:
                 return
             if header.member_id != member.ID:  # as behind a load balancer
-                click.echo(escape_text(_unclear(member, url, header.member_id)))
+                click.echo(escape_text(_with_connection(call, _unclear(member, url, header.member_id))))
         is_reachable = True
         nursery.cancel_scope.cancel()
 
