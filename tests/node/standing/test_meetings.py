@@ -83,6 +83,8 @@ async def test_founders_that_elected_a_leader_on_empty_disks_replace_themselves(
         for member in empty:
             member.wipe()
         await start_together(empty)
+        await cluster.wait_leader()
+        await trio.sleep(3)
         if has_written:
             await empty[0].client.call(m.LeaseGrantRequest(TTL=600))  # it leaves the revision as it is
         await start_together(cluster.members[2:])
