@@ -125,6 +125,33 @@ async def test_a_directory_that_is_lost_while_the_member_runs(autojump_clock, tm
         await assert_is_voter(cluster, member)
 
 
+async def test_repeating_a_restore_that_lacked_the_wal_directory(autojump_clock, tmp_path):
+    async def restore(*flags):
+        member.config.data_dir.rename(tmp_path / f"aside{len(flags)}")
+        urls = ("--initial-cluster", f"m0={peer_url(member)}", "--initial-advertise-peer-urls", peer_url(member))
+        arguments = ("utl", "snapshot", "restore", backup, "--name=m0", "--data-dir", member.config.data_dir)
+        await trio.to_thread.run_sync(run, *arguments, *urls, *flags)
+
+    async with cluster_on(tmp_path, 1, Lines()) as cluster:
+        member = cluster.members[0]
+        await write_witness(cluster)
+        backup = await save_snapshot(member, tmp_path)
+        await member.stop()
+        member.config = replace(member.config, wal_dir=tmp_path / "wal")
+        await restore()
+        assert "repeat the restore with this member's --wal-dir" in await error_of(member)
+        await restore("--wal-dir", member.config.wal_dir)
+        await member.start()
+        await assert_is_voter(cluster, member)
+
+
+def test_checking_again_with_the_wal_directory(file, tmp_path):
+    data, flag = tmp_path / "data", f"--wal-dir={tmp_path / 'wal'}"
+    run("utl", "snapshot", "restore", file, "--data-dir", data, flag)
+    assert "repeat this command with that flag" in run("check", data).splitlines()[0]
+    assert [line.split()[0] for line in run("check", data, flag).splitlines()] == ["ok", "ok"]
+
+
 def _unreadable_state(_):
     engine = MemoryEngine()
     engine.write([(POSITION, b"\xc1")])

@@ -57,6 +57,12 @@ def check(directory: Path, wal_dir: Path | None) -> None:
     faults = []
     try:
         with member.held():
+            if wal_dir is None and not (wal := Layout(directory).wal).exists():
+                click.echo(
+                    f"Warning: {wal} does not exist. If this member runs with --wal-dir, repeat this command with that "
+                    "flag before you act on the result.",
+                    err=True,
+                )
             for finding in member.check():
                 faults += [finding] if finding.fault else []
                 click.echo(f"{'DAMAGED' if finding.fault else 'ok':8}{finding.part:10}{finding.fault or finding.text}")

@@ -41,7 +41,9 @@ def make_engine(config: MemberConfig, environment: Environment, stack: ExitStack
         engine.close()
         raise StartRefused(
             f"the database in {config.data_dir / 'member'} has entries up to {applied.index}, but there is no "
-            f"write-ahead log in {config.wal_directory}: use the original --wal-dir, or restore the log"
+            f"write-ahead log in {config.wal_directory}: use the original --wal-dir, or restore the log. If you have "
+            "just restored a snapshot, move the data directory aside, and repeat the restore with this member's "
+            "--wal-dir"
         )
     stack.callback(engine.close)
     return engine
