@@ -15,7 +15,15 @@ import trio
 
 from tests.harness.certificates import Certificates
 from tests.harness.mistakes import at_address
-from tests.node.remedies import assert_is_voter, join, peer_url, replace_as_advised, run_replace, write_witness
+from tests.node.remedies import (
+    assert_is_voter,
+    invocation_through,
+    join,
+    peer_url,
+    replace_as_advised,
+    run_replace,
+    write_witness,
+)
 from tests.proxy.rig import PROXY_URL, proxied
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
@@ -50,7 +58,7 @@ async def test_member_replace_can_be_rerun_after_the_new_member_has_started(
             await cluster.promote_member(new)
         if is_removed:
             await cluster.remove_member(old, through=leader.client)
-        call = SimpleNamespace(client=leader.client)
+        call = invocation_through(leader)
         [urls] = [one.peerURLs for one in (await call.client.member_list()).members if one.name == new.name]
         voters = [leader.name, other.name, new.name]
         if is_promoted and not is_removed:

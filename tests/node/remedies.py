@@ -12,6 +12,7 @@ import trio
 
 from tests.harness.mistakes import failure_of, try_start
 from trioetcd.cli.ctl import replace_member
+from trioetcd.cli.ctl.settings import Settings
 from trioetcd.join.member import run_joining
 from trioetcd.log import null_logger
 
@@ -66,13 +67,25 @@ async def join(cluster, member, through, *, is_wiped=True):
     await run_joining(target, config, is_new=True, run=run, **options)
 
 
+def invocation_through(member):
+    settings = Settings(
+        endpoints=(member.client_url,),
+        command_seconds=None,
+        dial_seconds=2,
+        write_out="simple",
+        is_hex=False,
+        credentials=None,
+    )
+    return SimpleNamespace(client=member.client, settings=settings)
+
+
 async def run_replace(cluster, through, old, url, new=None):
     """Run `trioetcd member replace OLD URL`, and start `new` with its present flags once it has been added."""
 
     async def is_reachable(_, listed):
         return any(one.id == listed.ID for one in cluster.running)
 
-    call = SimpleNamespace(client=through.client, settings=SimpleNamespace(endpoints=[through.client_url]))
+    call = invocation_through(through)
     with patch.object(replace_member, "_is_reachable", is_reachable), trio.fail_after(120):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(replace_member.replace, call, old, [url])

@@ -177,6 +177,9 @@ async def test_a_member_of_another_cluster(autojump_clock, remedy):
             await odd.stop()
         own = copy_disk(odd)
         set_disk(odd, foreign)
+        if remedy == "join":
+            # With the new token, it would look like the only intact member of a cluster whose flags were changed.
+            odd.config = replace(odd.config, initial_cluster_token="another cluster")
         await odd.start()
         await trio.sleep(3)
 
@@ -366,7 +369,7 @@ async def test_replacing_a_member_at_the_address_of_a_voter(autojump_clock, reme
         message = await refusal_of(run_replace, cluster, leader, old.name, peer_url(new))
         assert remedy in message
         if remedy == "finish with":
-            (member_id,) = re.findall(r"trioetcd member remove (\w+)$", message)
+            (member_id,) = re.findall(r"trioetcd member remove (\w+)$", message, re.MULTILINE)
             await leader.client.call(m.MemberRemoveRequest(ID=int(member_id, 16)))
         else:
             new = spare(cluster, "another", "10.0.1.2")
