@@ -22,7 +22,7 @@ from trioetcd.testing.member import MemoryMember, open_client
 LEVELS = (
     ("clients", ("ClientListener.run",)),
     ("background", ("WatchCatchUp.run", "Compactor.run", "Purge.run", "VersionMonitor.run")),
-    ("peers", ("PeerListener.run", "Transport.run")),
+    ("peers", ("PeerServer.run", "Transport.run")),
     ("core", ("RaftDriver.run", "Applier.run", "_Tree._tick")),
 )
 

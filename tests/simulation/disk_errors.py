@@ -62,7 +62,7 @@ _BUSIEST = ("RaftDriver.run", "WriteBehind.run", "Snapshotter.run")
 DISK_TASKS = (
     *_BUSIEST,
     *("Applier.run", "Compactor.run", "WatchCatchUp.run", "LinearizableReads.run", "SnapshotSender.run"),
-    *("PeerListener._serve_connection", "ClientListener._serve", "EpollReader._serve", "Pump._write"),
+    *("PeerServer._serve_connection", "ClientListener._serve", "EpollReader._serve", "Pump._write"),
     *("<locals>.serve_call", "Defragmenter.run", "DiskMonitor.run", "DirectoryMonitor.run", "Purge.run"),
     *("CorruptionCheck.run", "QuotaMonitor.run"),
 )

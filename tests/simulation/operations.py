@@ -195,7 +195,7 @@ class Operations(Faults):
         """Fail the disk operations of a single task, while every task has work."""
         task = self._random.choice(DISK_TASKS)
         follower = self._random.choice([one for one in self._cluster.members if not one.is_leader] or [member])
-        needs_snapshot = task in ("Applier.run", "PeerListener._serve_connection")
+        needs_snapshot = task in ("Applier.run", "PeerServer._serve_connection")
         member = follower if needs_snapshot else self._cluster.leader() or member
         read = self.compact if self._rig.world.is_storm else self.backup
         async with trio.open_nursery() as nursery:

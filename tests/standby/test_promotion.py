@@ -14,7 +14,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.standby import Action, StandbyRequest
 from trioetcd.client import EtcdError, Unavailable
-from trioetcd.standby.fence import unfence
+from trioetcd.standby.fence import StillFenced, unfence
 from trioetcd.standby.promotion import PromotionFailed
 from trioetcd.standby.session import NotStandby, StandbySession
 from trioetcd.storage.changes import Changes, Put, Revision
@@ -150,7 +150,8 @@ async def test_a_fence_set_by_another_standby_fails_the_promotion_and_stays_in_p
 
     with pytest.raises(PromotionFailed, match="another standby"):
         await pair.promote(source=Intercepted(pair.source_client, m.AlarmAction.ACTIVATE, race))
-    assert await unfence(**pair.arguments) == 0
+    with pytest.raises(StillFenced, match="a fence that this standby has no record of"):
+        await unfence(**pair.arguments)
     assert [alarm.memberID for alarm in machine_of(pair.source).alarms.get()] == [99]
 
 
