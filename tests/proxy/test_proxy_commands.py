@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 import pytest
+import trustme
 from click.testing import CliRunner
 
 from tests.harness.servers import Server, free_ports, lone_member, running
@@ -82,3 +83,31 @@ def test_limits_that_stand_for_unlimited_are_accepted(member: Server) -> None:
 def test_a_number_out_of_range_is_refused(flag: str) -> None:
     result = CliRunner().invoke(main, ["grpc-proxy", "start", "--endpoints=", "--resolver-prefix=p", flag])
     assert (result.exit_code, f"Invalid value for '{flag.partition('=')[0]}'" in result.output) == (2, True)
+
+
+def refusal(line: str) -> str:
+    """Return the errors of a command that must not start. Bash provides its pipes."""
+    command = ["bash", "-c", f'exec "$0" -m trioetcd {line}', sys.executable]
+    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=20)
+    assert (result.returncode, "Traceback" in result.stderr) == (1, False), result.stderr
+    return result.stderr
+
+
+@pytest.mark.parametrize("kind", ["gateway", "grpc-proxy"])
+@pytest.mark.parametrize("host", ["127.0.0.1", ""])
+def test_an_endpoint_that_is_the_listen_address_is_refused(kind: str, host: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:  # so that a command that misses the loop cannot enter it
+        port = taken.getsockname()[1]
+        assert "own address" in refusal(f"{kind} start --listen-addr={host}:{port} --endpoints=localhost:{port}")
+
+
+def test_a_client_certificate_without_its_key_is_refused() -> None:
+    assert "--cert and --key must be used together" in refusal("grpc-proxy start --cert=proxy.pem")
+
+
+def test_the_ca_file_may_be_a_pipe() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:  # listening comes after the last use of the file
+        flags = f"--listen-addr=127.0.0.1:{taken.getsockname()[1]} --endpoints=127.0.0.1:1"
+        assert "in use" in refusal(
+            f"grpc-proxy start {flags} --cacert <(echo '{trustme.CA().cert_pem.bytes().decode()}')"
+        )

@@ -8,14 +8,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Final
 
 import click
 import trio
 
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
-from trioetcd.cli.proxy.members import listed_endpoints
+from trioetcd.cli.proxy.members import listed_endpoints, refuse_own_address
 from trioetcd.config import ConfigError, LogConfig, StartRefused, Url
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import NamedFile
@@ -24,9 +23,6 @@ from trioetcd.net.sockets import connect
 from trioetcd.node.background.file_descriptors import raise_descriptor_limit
 from trioetcd.production.tcp import TcpNetwork
 from trioetcd.proxy.gateway import Endpoint, Gateway
-
-_LOOPBACK: Final = ("localhost", "127.0.0.1")
-_ANY_HOST: Final = ("0.0.0.0", "::")  # noqa: S104 # only compared
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -56,14 +52,14 @@ def run_gateway(options: GatewayOptions) -> int:
 
 async def _run(options: GatewayOptions, *, log: Logger) -> None:
     listen = _address(options.listen_addr, "--listen-addr")
+    listen = listen._replace(host=listen.host or "0.0.0.0")  # noqa: S104 # what an empty host means in Go
     if options.discovery_srv:
         endpoints = await _discovered(options, log=log)
     else:
         endpoints = [_address(one, "--endpoints") for one in listed_endpoints(options.endpoints)]
     if not endpoints:
         raise ConfigError("--endpoints is empty; expected HOST:PORT,...")
-    if any(_is_same(one, listen) for one in endpoints):
-        raise ConfigError(f"the endpoint {listen} is the gateway's own address; pass the members in --endpoints")
+    refuse_own_address([(one.host, one.port) for one in endpoints], (listen.host, listen.port), name="gateway")
     gateway = Gateway(
         endpoints=endpoints,
         dial=connect,
@@ -84,12 +80,6 @@ def _address(text: str, option: str) -> Endpoint:
     if not colon or not port.isdigit() or int(port) > 65_535:
         raise ConfigError(f"{option}={text}: expected HOST:PORT")
     return Endpoint(host.strip("[]"), int(port))
-
-
-def _is_same(endpoint: Endpoint, listen: Endpoint) -> bool:
-    """Return True if the gateway would connect to itself, over and over."""
-    is_local = endpoint.host in _LOOPBACK and listen.host in {*_LOOPBACK, *_ANY_HOST}
-    return endpoint.port == listen.port and (endpoint.host == listen.host or is_local)
 
 
 async def _discovered(options: GatewayOptions, *, log: Logger) -> Sequence[Endpoint]:

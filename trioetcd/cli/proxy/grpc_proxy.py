@@ -15,13 +15,15 @@ from typing import Any, Final
 import click
 import trio
 
-from trioetcd.cli.ctl.settings import tls_of
+from trioetcd.cli.client_tls import client_tls
+from trioetcd.cli.input_file import rereadable
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
-from trioetcd.cli.proxy.members import listed_endpoints
+from trioetcd.cli.proxy.members import listed_endpoints, refuse_own_address
 from trioetcd.client import Tls
 from trioetcd.client.client import open_channel
 from trioetcd.client.transport.endpoints import network as client_network
+from trioetcd.client.transport.endpoints import parse_endpoint
 from trioetcd.config import ConfigError, LogConfig, StartRefused, Url, parse_urls
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
@@ -49,6 +51,9 @@ _RETRY_SECONDS: Final = 5.0
 def run_grpc_proxy(options: Mapping[str, Any]) -> int:
     """Run until a signal arrives and return the exit code. Startup errors are printed to stderr."""
     raise_descriptor_limit()
+    files = {name: Path(options[name]) for name in ("cacert", "cert", "key") if options[name]}
+    copies = {path: str(rereadable(path, in_memory=True)) for path in set(files.values())}
+    options = {**options, **{name: copies[path] for name, path in files.items()}}  # each is read several times
     logs_calls = options["debug"] or options["experimental_enable_grpc_logging"]
     log = make_logger(LogConfig(level="debug" if logs_calls else "info"), sink=open_sink(["stderr"], buffered=True))
     settings = ProxySettings(
@@ -89,6 +94,8 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
     network = TcpNetwork(tls=tls_server)
     stop = trio.Event()
     endpoints = await _endpoints(options, log)
+    addresses = [(one.host, one.port) for one in map(parse_endpoint, endpoints)]
+    refuse_own_address(addresses, (listen.host, listen.port), name="proxy")
     async with open_channel(
         endpoints, tls=members, random=jitter, retry_seconds=_RETRY_SECONDS, transport="grpc"
     ) as channel:
@@ -134,7 +141,9 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
 
 
 def _member_tls(options: Mapping[str, Any]) -> Tls | ssl.SSLContext | None:
-    return tls_of(options["cacert"], options["cert"], options["key"], skips_verify=options["insecure_skip_tls_verify"])
+    return client_tls(
+        options["cacert"], options["cert"], options["key"], skips_verify=options["insecure_skip_tls_verify"]
+    )
 
 
 def _certificate_monitor(
