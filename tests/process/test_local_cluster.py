@@ -236,3 +236,15 @@ def test_configuring_a_cluster_again_with_the_same_flags_is_idempotent(tmp_path:
 def test_contradictory_flags_leave_no_files_behind(tmp_path: Path) -> None:
     assert CliRunner().invoke(main, ["cluster", "--folder", str(tmp_path / "new"), "--election-timeout=1"]).exit_code
     assert not (tmp_path / "new").exists()
+
+
+def test_other_yaml_files_in_the_folder_are_not_taken_for_members(tmp_path: Path) -> None:
+    (tmp_path / "manifest.yaml").touch()
+    with ExitStack() as reserved:
+        assert [member.name for member in configure(1, tmp_path, {}, reserved)] == ["m1"]
+
+
+def test_a_folder_with_a_comma_is_refused(tmp_path: Path) -> None:
+    with ExitStack() as reserved, pytest.raises(ConfigError, match="contains a comma"):
+        configure(1, tmp_path / "a,b", {}, reserved)
+    assert not [*tmp_path.iterdir()]

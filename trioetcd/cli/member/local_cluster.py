@@ -75,7 +75,7 @@ def configure(size: int, folder: Path, flags: Mapping[str, str], reserved: ExitS
         raise ConfigError(f"--{refused[0]} differs between members and cannot be set for the entire cluster")
     names = [f"m{number}" for number in range(1, size + 1)]
     files = [folder / f"{name}.yaml" for name in names]
-    found = sorted(folder.glob("m*.yaml"))
+    found = sorted(folder.glob("m[1-9].yaml"))
     if found and found != files:
         command = f"trioetcd cluster {len(found)} --folder {shlex.quote(str(folder))}"
         raise ConfigError(f"{folder} has a {len(found)}-member cluster: run `{command}`, or use another --folder")
@@ -90,6 +90,8 @@ def configure(size: int, folder: Path, flags: Mapping[str, str], reserved: ExitS
     for file in found:
         _relocate(file)
     if not found:
+        if "," in str(folder.absolute()):
+            raise ConfigError(f"{folder.absolute()} contains a comma, which separates log files: use another --folder")
         member_config(requested)  # rejects invalid flags before anything is written
         folder.mkdir(parents=True, exist_ok=True)
         _write_files(dict(zip(names, files, strict=True)), folder.absolute(), flags, reserved)
