@@ -193,3 +193,13 @@ def test_the_files_work_with_etcd_etcdctl_curl_and_openssl(server: str, tmp_path
         page.run(f"{openssl} verify -x509_strict -purpose sslserver -CAfile certs/ca.pem certs/m1.pem")
     finally:
         page.stop_all()
+
+
+def test_renewal_keeps_the_chain_after_the_leaf_until_the_ca_changes() -> None:
+    with (CERTS / "m1.pem").open("ab") as file:
+        file.write((CERTS / "ca.pem").read_bytes())
+    cert("renew")
+    assert load("m1")[1:] == load("ca")
+    cert("rotate-ca")
+    cert("renew")
+    assert len(load("m1")) == 1

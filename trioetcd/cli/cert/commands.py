@@ -203,7 +203,8 @@ def renew(names: Sequence[str], directory: CertificateDirectory, period: Period)
             raise click.ClickException(escape_line(f"{violation}; move {file} and its key away, and create them again"))
     for file, old in leaves.items():
         new = authority.renew(old, period)
-        replace(file, [new])
+        chain = load(file)[1:] if is_signed_by(old, [authority.certificate]) else []  # a new CA does not need it
+        replace(file, [new, *chain])
         _report(directory, "Renewed", file, new, period)
         if (bundle := file.with_suffix(".p12")).exists():
             click.echo(escape_line(f"{bundle} still holds the old certificate; {_how_to_bundle(directory, bundle)}."))
