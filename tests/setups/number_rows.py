@@ -164,7 +164,7 @@ COMMANDS = {
         {
             "--resolver-prefix=proxies --resolver-ttl": (NO, NO, NO, NO),
             "--auto-tls --data-dir={new} --self-signed-cert-validity": (NO, NO, NO, NO),
-            "--max-send-bytes": (OK, NO, NO, NO),
+            "--max-send-bytes": (OK, NO, OK, NO),
             "--max-concurrent-streams": (OK, NO, NO, NO),
             "--endpoints-auto-sync-interval": _ANY,
             "--grpc-keepalive-min-time": _ANY,
