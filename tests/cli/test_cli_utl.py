@@ -335,3 +335,10 @@ def test_defrag_creates_files_that_only_their_owner_can_read(file: Path, tmp_pat
     finally:
         os.umask(before)
     assert not [one for one in (tmp_path / "data").rglob("*") if one.stat().st_mode & 0o077]
+
+
+def test_hashkv_reads_a_directory_of_which_only_member_was_moved(file: Path, tmp_path: Path) -> None:
+    assert run("restore", file, "--data-dir", tmp_path / "restored").exit_code == 0
+    (tmp_path / "moved").mkdir()
+    (tmp_path / "restored/member").rename(tmp_path / "moved/member")
+    assert utl("hashkv", tmp_path / "moved").output == f"{HASH}, 2, -1\n"

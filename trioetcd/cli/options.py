@@ -59,6 +59,8 @@ class ServeCommand(click.Command):
         """
         if unknown := list(_unknown_flags(self.params, args)):
             raise click.UsageError("\n".join(unknown), ctx)
+        if any(isinstance(param, click.Argument) for param in self.params):
+            args = _with_boolean_values(self.params, args)
         try:
             return super().parse_args(ctx, args)
         except click.UsageError as error:
@@ -79,6 +81,15 @@ def given_flags(parameters: dict[str, Any]) -> dict[str, str]:
     """Extract the flags given on the command line from click's parameters, keyed by the names that were typed."""
     values = {name: value for name in BY_NAME if (value := parameters[_attribute(name)]) not in (None, ())}
     return {name: ",".join(value) if isinstance(value, tuple) else value for name, value in values.items()}
+
+
+def _with_boolean_values(params: Iterable[click.Parameter], args: list[str]) -> list[str]:
+    """Spell out bare boolean flags, because click would take a positional argument after one for its value."""
+    spelled = args.copy()
+    for start, _, flag, option, value in scan(params, args):
+        if isinstance(option, FlagOption) and is_boolean(option) and value is None:
+            spelled[start] = f"{flag}=true"
+    return spelled
 
 
 def _unknown_flags(params: Iterable[click.Parameter], args: Sequence[str]) -> Iterator[str]:

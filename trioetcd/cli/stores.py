@@ -24,6 +24,8 @@ def is_url(location: str) -> bool:
 
 def open_store(location: str) -> Store:
     """Return the store at a path or URL. Raises `OSError` if the S3 configuration is invalid."""
+    if not location:  # usually an unset variable
+        raise click.UsageError("the location is empty; expected a directory or s3://BUCKET/PATH")
     if not is_url(location):
         return Directory(Path(location))
     if not re.fullmatch(r"s3://[\w.-]+(/.*)?", location, re.ASCII):

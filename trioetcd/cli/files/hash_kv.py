@@ -16,11 +16,12 @@ from trioetcd.cli.files.output import Row, show
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.cli.files.waiting import when_free
 from trioetcd.cli.process.cleanup import exit_on_signals
-from trioetcd.node.startup.ownership import OWNER_FILE
+from trioetcd.node.startup.ownership import OWN_NAME, owner_of
 from trioetcd.slicing import run_to_completion
 from trioetcd.storage.engine.read_only import ReadOnlyEngine
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs
+from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.legacy_snapshots import is_former, read_pairs, summarize
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.hash import CompactionHashes
@@ -48,7 +49,7 @@ def hash_files(source: Path, *, revision: int, write_out: str, wait_seconds: flo
 @contextmanager
 def _opened(source: Path) -> Iterator[StateMachine]:
     """Open the state of a snapshot, or of a stopped trioetcd or etcd member."""
-    if (source / OWNER_FILE).exists():
+    if source.is_dir() and owner_of(OsFileSystem(), source) == OWN_NAME:
         member = stopped_member(source)
         with member.held(), member.open_state() as machine:
             yield machine

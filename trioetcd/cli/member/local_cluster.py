@@ -224,7 +224,8 @@ async def _cancel_at_signal(signals: AsyncIterator[int], scope: trio.CancelScope
 
 async def _start(member: _Member) -> trio.Process:
     """Start a member in its own session. Otherwise it would get both Ctrl-C and our SIGTERM, and exit abruptly."""
-    command = [sys.executable, "-m", "trioetcd", "serve", "--config-file", str(member.file)]
+    # Without -P, a file such as queue.py in the working directory would replace Python's own module.
+    command = [sys.executable, "-P", "-m", "trioetcd", "serve", "--config-file", str(member.file)]
     return await trio.lowlevel.open_process(command, stdin=subprocess.DEVNULL, start_new_session=True)
 
 
