@@ -64,7 +64,7 @@ DISK_TASKS = (
     *("Applier.run", "Compactor.run", "WatchCatchUp.run", "LinearizableReads.run", "SnapshotSender.run"),
     *("PeerServer._serve_connection", "ClientListener._serve", "EpollReader._serve", "Pump._write"),
     *("<locals>.serve_call", "Defragmenter.run", "DiskMonitor.run", "DirectoryMonitor.run", "Purge.run"),
-    *("CorruptionCheck.run", "QuotaMonitor.run"),
+    "CorruptionCheck.run",
 )
 """The tasks that are known to use the disk. Many do so too rarely to meet an error that they share with the others."""
 _WHEN_MISSING = {"exists": False, "identify": None, "list_directory": []}

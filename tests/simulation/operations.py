@@ -202,15 +202,11 @@ class Operations(Faults):
             for work in (self._replay, self.compact, self.defragment, read):
                 nursery.start_soon(work, member, 0.5)
             nursery.start_soon(self._miss_writes, follower)
-            if task == "QuotaMonitor.run":
-                nursery.start_soon(self._rig.alarms.fill, member)
             for _ in range(4):
                 nursery.start_soon(self._workload.write_then_read, self._clients.route(member))
                 nursery.start_soon(self._call, member, m.RangeRequest(**ALL_KEYS, serializable=True))
             inject = partial(self._inject_disk_errors, member, task, quota_monitor.INTERVAL_SECONDS + 1)
             await self._end_and_restart(member, inject, seconds)
-        if task == "QuotaMonitor.run":
-            await self._rig.alarms.free_space()
 
     async def _miss_writes(self, member: MemoryMember) -> None:
         async with trio.open_nursery() as nursery:

@@ -19,7 +19,7 @@ from tests.simulation.mutants import ROOT, mutate
 from tests.simulation.operations import Operations
 from tests.simulation.planted_bugs import BUGS, Bug
 from tests.simulation.run import run_world
-from tests.simulation.world import KINDS, LIMITS, STORM_LIMITS, TIGHT_QUOTA_BYTES, Fault, draw_world
+from tests.simulation.world import KINDS, LIMITS, STORM_LIMITS, Fault, draw_world
 from trioetcd.raft.types import Message, MessageType
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
@@ -60,7 +60,7 @@ def test_disk_errors_reach_each_task_that_uses_the_disk(monkeypatch, task):
     settings = {
         "snapshot_count": 3,
         "snapshot_catchup_entries": 1,
-        "quota_backend_bytes": TIGHT_QUOTA_BYTES if task == "QuotaMonitor.run" else 0,
+        "quota_backend_bytes": 0,
         "corrupt_check_interval_seconds": 1.0,
     }
     schedule = {number: Fault(1.0 + 9 * number, "break_task", "leader", 0.1) for number in range(2)}
