@@ -2,7 +2,7 @@
 
     run_member
     └─ with open_directory(...): directory locked, WAL and engine open          (closed last, on every exit)
-       └─ core nursery:        socket reader, driver, reads, archive, applier, write-behind, snapshotter, ticks, ...
+       └─ core nursery:        socket reader, turns, driver, reads, archive, applier, write-behind, ticks, ...
           └─ peers nursery:       peer listener, transport, survey
              └─ background nursery:   watches, compaction, versions, leases, publish, purge, ...
                 └─ clients nursery:     client listeners
@@ -163,6 +163,7 @@ class _Tree:
         ):
             if member.reader is not None:
                 await start(core, Role.ESSENTIAL, member.reader.run)
+            await start(core, Role.ESSENTIAL, components.clients.turns.run)
             await start(core, Role.RAFT, components.driver.run, run_in_wal_thread)
             start_soon(core, Role.ESSENTIAL, components.reads.run, components.driver.flush)
             start_soon(core, Role.RAFT, components.commit_notices.run, components.driver.flush)

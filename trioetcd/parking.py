@@ -7,6 +7,7 @@ from typing import Protocol
 import outcome
 import trio
 
+from trioetcd.fairness.flows import Flow, current_flow
 from trioetcd.hangups import client_has_hung_up
 
 
@@ -48,11 +49,8 @@ class Waiter(Protocol):
 
     is_waiting: bool
     """Whether the caller is still waiting for a result."""
-
-    @property
-    def concurrent_calls(self) -> int:
-        """The number of calls in progress on the caller's connection, or 1 if that is unknown."""
-        ...
+    flow: Flow
+    """The caller's connection."""
 
     def has_hung_up(self) -> bool:
         """Return True if the client may be gone, so that its write must not be repeated (`hangups.py`)."""
@@ -70,14 +68,13 @@ class Waiter(Protocol):
 class Parked(Waiter):
     """Blocks a task. The result is delivered at most once, and may arrive before `wait` is called."""
 
-    __slots__ = ("_early", "_task", "is_waiting")
-
-    concurrent_calls = 1
+    __slots__ = ("_early", "_task", "flow", "is_waiting")
 
     def __init__(self) -> None:
         self._task: trio.lowlevel.Task | None = None
         self._early: outcome.Outcome[object] | None = None
         self.is_waiting = True
+        self.flow = current_flow.get()
 
     async def wait(self) -> object:
         """Park the current task until `wake` or `fail`. Cancellation unparks it; a later `wake` then does nothing."""

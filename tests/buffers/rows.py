@@ -55,7 +55,7 @@ ROWS = {
     TRANSFER_LOG: Row(
         lambda config: constant("node.consensus.snapshotting._TRANSFER_LOG_FACTOR") * config.raft_log_bytes
     ),
-    WAITING: Row("node.consensus.backlog.WAITING_BYTES_MAX", ("node/consensus/proposals.py",), copies=3),
+    WAITING: Row("node.consensus.backlog.WAITING_BYTES_MAX", ("node/consensus/waiting_writes.py",), copies=3),
     PROPOSED: Row("node.consensus.backlog.PROPOSED_BYTES_MAX", copies=3),
     FORWARDED: Row("node.consensus.backlog.FORWARDED_BYTES_MAX", ("node/consensus/backlog.py",)),
     UNAPPLIED: Row("node.consensus.backlog.PROPOSED_BYTES_MAX", ("node/consensus/applier.py", "raft/log.py")),
@@ -107,6 +107,7 @@ ROWS = {
 }
 
 BOUNDED_BY_OTHER_ROWS = {
+    "fairness/queue.py": "one item for each call, and the requests of one read for each connection",
     "frontend/v3_stream.py": "the requests of one read",
     "net/http2/client.py": "one export of trace spans",
     "net/sockets/accepting.py": "one burst of 64 connections",

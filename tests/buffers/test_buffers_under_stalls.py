@@ -35,7 +35,7 @@ SCALED_ROWS = (
     *(r.UNREAD, r.POSTPONED, r.WATCH_QUEUE, r.V2_QUEUE, r.V2_HISTORY),
 )
 BATCH_SIZES = (
-    "node.consensus.proposals.BATCH_BYTES_MAX",
+    "node.consensus.waiting_writes.BATCH_BYTES_MAX",
     "node.consensus.write_behind.FLUSH_BYTES",
     "assembly.core._MESSAGE_BYTES_MAX",
     "peer.stream.FRAME_BYTES_TARGET",

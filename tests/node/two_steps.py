@@ -5,6 +5,7 @@ from __future__ import annotations
 import trio
 
 from trioetcd.api.services import RPCS
+from trioetcd.fairness.flows import OWN
 from trioetcd.node.calls import CallContext, TwoSteps
 from trioetcd.parking import Waiter
 from trioetcd.testing.member import MemoryMember
@@ -17,6 +18,7 @@ class Heard:
 
     def __init__(self) -> None:
         self.is_waiting = True
+        self.flow = OWN
         self.values: list[object] = []
         self.errors: list[Exception] = []
         self.came = trio.Event()

@@ -52,7 +52,7 @@ _SETTINGS = {
     "max_snapshots": 1,
 }
 _LIMITS = {
-    "trioetcd.node.consensus.proposals.BATCH_BYTES_MAX": 3000,  # half of a WAL segment must hold an entry
+    "trioetcd.node.consensus.waiting_writes.BATCH_BYTES_MAX": 3000,  # half of a WAL segment must hold an entry
     "trioetcd.node.background.auto_compaction.REVISION_POLL_SECONDS": 2.0,
     "trioetcd.node.space.quota_monitor.INTERVAL_SECONDS": 1.0,
     "trioetcd.node.maintenance.corruption._RETRY_PAUSE_FACTOR": 1,  # after a slow hash, it would outlast the recovery

@@ -73,7 +73,8 @@ REPLAY_BYTES = "trioetcd.storage.mvcc.watch_hub._BYTES_PER_REPLAY"
 SNAPSHOT_BYTES_MIN = "trioetcd.node.consensus.archive.SNAPSHOT_BYTES_MIN"
 # Module constants, with the values that a seed may give them.
 LIMITS = {
-    "trioetcd.node.consensus.proposals.BATCH_REQUESTS_MAX": [1, 3],
+    "trioetcd.fairness.flows.BUDGET": [4, 64],
+    "trioetcd.node.consensus.waiting_writes.BATCH_REQUESTS_MAX": [1, 3],
     "trioetcd.node.consensus.applier.SLICE_ENTRIES_MAX": [2],
     SNAPSHOT_BYTES_MIN: [0],  # otherwise a lagging member always receives a snapshot
     "trioetcd.node.consensus.write_behind.BUFFER_BYTES_MAX": [500, 8000],

@@ -9,6 +9,7 @@ from typing import Final
 import trio
 
 from trioetcd.config import MemberConfig
+from trioetcd.fairness.clients import Clients
 from trioetcd.metrics import Durations
 from trioetcd.net.sockets import EpollReader
 from trioetcd.node.auth.authenticator import Authenticator
@@ -78,6 +79,7 @@ class AssembledComponents(Components):
         reader: EpollReader | None,
     ) -> None:
         self._outbox = None if reader is None else reader.outbox
+        self.clients = Clients(outbox=self._outbox)
         self._config = config
         self._environment = environment
         self._recovered = recovered
@@ -217,6 +219,7 @@ class AssembledComponents(Components):
             timeout_seconds=self._config.request_timeout_seconds,
             probe_seconds=self._config.election_timeout_ms / 1000,
             request_bytes_max=self._config.max_request_bytes,
+            cost_of=self.machine.request_cost,
             check_known=self.known_requests.check,
             explain_timeout=TimeoutExplainer(
                 leadership=self.leadership,

@@ -202,6 +202,7 @@ class Assembly:
                 cluster_id=recovered.cluster_id,
             ),
             audit=self._observers.audit,
+            clients=components.clients,
             reader=self.reader,
         )
 

@@ -137,6 +137,7 @@ def make_services(
             fetch_spare_bytes=OverviewFetcher(dialer=environment.dialer).fetch_spare_bytes,
         ),
         admission=Admission(
+            clients=components.clients,
             authenticator=components.authenticator,
             leadership=components.leadership,
             membership=components.membership,

@@ -8,6 +8,7 @@ from typing import Final
 import trio
 
 from trioetcd.config import MemberConfig
+from trioetcd.fairness.clients import Clients
 from trioetcd.frontend.browsers import BrowserPolicy
 from trioetcd.frontend.grpc import GrpcServer, Keepalive, build_methods
 from trioetcd.frontend.hosts import Table, guard_hosts
@@ -41,6 +42,7 @@ class ClientFrontEnd:
         cluster: ClusterOverview,
         audit: AuditLog | None,
         reader: EpollReader | None,
+        clients: Clients,
     ) -> None:
         self._config = config
         self._environment = environment
@@ -49,6 +51,7 @@ class ClientFrontEnd:
         self._cluster = cluster
         self._audit = audit
         self._reader = reader
+        self._clients = clients
         self._cors = Cors(config.cors_origins)
 
     def make_listeners(self, listeners: Sequence[Listener], http_listeners: Sequence[Listener]) -> list[ClientListener]:
@@ -91,6 +94,7 @@ class ClientFrontEnd:
             date=DateField(self._environment.wall_seconds),
             connections_max=connections_max // 2 if config.listen_client_http_urls else connections_max,
             reader=self._reader,
+            clients=self._clients,
             isolates_errors=self._environment.contains_defects,
         )
 

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, Protocol
 
 import trio
 
+from trioetcd.fairness.flows import STEP_COST, TASK_COST
 from trioetcd.frontend.handlers import InlineHandler
 from trioetcd.frontend.hosts import Table
 from trioetcd.frontend.metadata import inline_metadata
@@ -155,6 +156,7 @@ class Http1Session(Session):
             while (request := await connection.next_request(self._begin)) is not None:
                 handler = routes.find(request)
                 self._is_stream, self._is_handling = handler.is_stream, True
+                await anonymous.flow.wait_turn(TASK_COST)
                 await handler.handle(connection, request, anonymous)
                 self._is_handling = False
         except BadRequest as error:
@@ -167,6 +169,7 @@ class Http1Session(Session):
         self._is_stream = False
         if route.handler is None:
             return None
+        self._anonymous.flow.charge(STEP_COST)
         context = self._anonymous if route.metadata is ANYONE else self._anonymous.with_metadata(route.metadata)
         return route.handler.begin(self._connection, request, body, context)
 

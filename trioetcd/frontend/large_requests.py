@@ -7,13 +7,14 @@ from typing import Any, Final, TypeVar
 
 import trio
 
+from trioetcd.fairness.lock import FairLock
 from trioetcd.slicing import Unfinished, first_slice
 from trioetcd.slicing.scheduling import run_slices
 
 T = TypeVar("T")
 
 CONCURRENCY_MAX: Final = 4
-_running: Final[trio.lowlevel.RunVar[trio.Semaphore]] = trio.lowlevel.RunVar("large requests that are decoded")
+_running: Final[trio.lowlevel.RunVar[FairLock]] = trio.lowlevel.RunVar("large requests that are decoded")
 
 
 async def decode_large(slices: Generator[Any, None, T]) -> T:
@@ -21,7 +22,7 @@ async def decode_large(slices: Generator[Any, None, T]) -> T:
     try:
         running = _running.get()
     except LookupError:
-        running = trio.Semaphore(CONCURRENCY_MAX)
+        running = FairLock(CONCURRENCY_MAX)
         _running.set(running)
     async with running:
         return await run_slices(slices)

@@ -7,8 +7,7 @@ exempt.
 
 from __future__ import annotations
 
-import trio
-
+from trioetcd.fairness.lock import FairLock
 from trioetcd.frontend.handlers import Handler
 from trioetcd.net.http11 import Request, ServerConnection
 from trioetcd.node.calls import CallContext
@@ -17,12 +16,12 @@ from trioetcd.node.calls import CallContext
 class LimitedHandler:
     """A handler that waits for a free slot. The call's timeout starts once it has a slot."""
 
-    def __init__(self, handler: Handler, *, running: trio.Semaphore) -> None:
+    def __init__(self, handler: Handler, *, running: FairLock) -> None:
         self.is_stream = handler.is_stream
         self._handler = handler
         self._running = running
 
     async def handle(self, connection: ServerConnection, request: Request, anonymous: CallContext) -> None:
-        """Wait for a slot, in arrival order, then handle the request."""
+        """Wait for a slot, which clients get in turn, then handle the request."""
         async with self._running:
             await self._handler.handle(connection, request, anonymous)

@@ -10,6 +10,8 @@ from typing import NamedTuple
 import trio
 
 from trioetcd.api.schema import Encoding
+from trioetcd.fairness.clients import Clients
+from trioetcd.fairness.flows import Flow, current_flow
 from trioetcd.frontend.browsers import BrowserGuard, BrowserPolicy
 from trioetcd.frontend.connection import FirstBytes, Http1Session, Session
 from trioetcd.frontend.grpc import GrpcServer
@@ -24,6 +26,7 @@ from trioetcd.net.http11 import (
 )
 from trioetcd.net.sockets import BurstListener, EpollReader, LeanSocketStream, accept, pace
 from trioetcd.net.sockets.connection_limit import ConnectionLimit, Slot
+from trioetcd.net.sockets.stream import remote_host
 from trioetcd.net.tls.handshake import SecureStream
 from trioetcd.net.tls.listener import TlsListener, open_accepted
 from trioetcd.net.tls.server import HTTP1, HTTP1_OR_2
@@ -56,13 +59,15 @@ class ClientListener:
         name: str = "client",
         date: DateField | None = None,
         reader: EpollReader | None = None,
+        clients: Clients | None = None,
         isolates_errors: bool = False,
     ) -> None:
         """`secure_routes` applies to TLS connections and defaults to `routes`. `name` appears in the log.
 
         `browsers` applies to connections that have a client certificate.
 
-        If `reader` is given, the caller must run it; otherwise the listener creates its own.
+        If `reader` is given, the caller must run it; otherwise the listener creates its own. The same goes for the
+        `turns` of `clients`.
 
         With `isolates_errors`, an unexpected exception is logged and closes only the affected connection.
         """
@@ -81,6 +86,8 @@ class ClientListener:
         self._reaper = Reaper()
         self._own_reader = EpollReader.create() if reader is None else None
         self._reader = self._own_reader or reader
+        self._runs_turns = clients is None
+        self._clients = clients or Clients(outbox=None if self._reader is None else self._reader.outbox)
         self._isolates_errors = isolates_errors
         self._sessions: set[Session] = set()
         self._accepting = trio.CancelScope()
@@ -104,6 +111,8 @@ class ClientListener:
             background.start_soon(self._date.run)
             if self._own_reader is not None:
                 await background.start(self._own_reader.run)
+            if self._runs_turns:
+                await background.start(self._clients.turns.run)
             if self._grpc is not None:
                 await background.start(self._grpc.run)
             background.start_soon(self._end_after_grace)
@@ -156,14 +165,16 @@ class ClientListener:
             self._limit.release(slot)
 
     async def _serve_connection(self, stream: trio.abc.Stream, tls: TlsListener | None, slot: Slot) -> None:
+        flow = self._clients.open_flow(remote_host(stream))
+        current_flow.set(flow)
         try:
             try:
                 stream = await open_accepted(stream, listener=tls, protocols=self._protocols, reader=self._reader)
             except OSError as error:
                 self._log.debug("client connection failed during setup", reason=str(error))
                 return
-            session = self._make_session(stream)
-            slot.activity, slot.close = partial(_activity, session, stream), session.close_idle
+            session = self._make_session(stream, flow)
+            slot.activity, slot.close = partial(_activity, session, stream, flow), session.close_idle
             self._sessions.add(session)
             try:
                 await session.run()
@@ -175,7 +186,7 @@ class ClientListener:
             self._log.error("closed a client connection after an internal error", exc_info=error)
             await trio.aclose_forcefully(stream)
 
-    def _make_session(self, stream: trio.abc.Stream) -> Session:
+    def _make_session(self, stream: trio.abc.Stream, flow: Flow) -> Session:
         """Create a session for the protocol negotiated by ALPN, or detect the protocol from the first bytes."""
         remote = stream.peer_name if isinstance(stream, LeanSocketStream) else ""
         protocol = user = None
@@ -191,17 +202,18 @@ class ClientListener:
                 date=self._date,
                 header_cache=self._header_cache[routes],
             )
-            anonymous = CallContext(remote=remote, encoding=Encoding.JSON, http_certificate_user=user)
+            anonymous = CallContext(remote=remote, encoding=Encoding.JSON, http_certificate_user=user, flow=flow)
             return Http1Session(connection=connection, routes=routes, anonymous=anonymous, reaper=self._reaper)
 
         if self._grpc is None or protocol == "http/1.1":
             return http1(stream)
-        caller = CallContext(remote=remote, certificate_user=user, encoding=Encoding.PROTOBUF)
+        caller = CallContext(remote=remote, certificate_user=user, encoding=Encoding.PROTOBUF, flow=flow)
         http2 = partial(self._grpc.make_session, stream, caller, http1)
         if protocol == "h2":
             return http2()
         return FirstBytes(stream, http1=partial(http1, stream), http2=http2, seconds=self._limits.head_seconds)
 
 
-def _activity(session: Session, stream: trio.abc.Stream) -> int | None:
-    return None if isinstance(stream, LeanSocketStream) and stream.unsent else session.activity()
+def _activity(session: Session, stream: trio.abc.Stream, flow: Flow) -> int | None:
+    is_in_use = flow.waiting_since is not None or (isinstance(stream, LeanSocketStream) and stream.unsent)
+    return None if is_in_use else session.activity()

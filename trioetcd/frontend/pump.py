@@ -15,6 +15,7 @@ import trio
 
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import Rpc
+from trioetcd.fairness.flows import STEP_COST, TASK_COST, current_flow
 from trioetcd.frontend.errors import deadline_exceeded, unimplemented
 from trioetcd.frontend.member import Services
 from trioetcd.frontend.stream_calls import (
@@ -31,8 +32,9 @@ from trioetcd.node.methods import InlineSender
 
 _GONE: Final = (HttpError, trio.BrokenResourceError)
 _FIRST_RESPONSE_SECONDS: Final = 0.05
-_REQUESTS_PER_ITERATION: Final = 16
-"""Requests handled per stream and event loop iteration, so that a burst cannot block other tasks."""
+_UNBATCHED: Final = (16, 2 * STEP_COST)
+_BATCHED: Final = (BATCHED_PER_ITERATION, STEP_COST // 2)
+"""The requests that a stream handles in one turn, so that a burst cannot block other tasks, and the cost of each."""
 
 
 class Wire(Protocol):
@@ -186,13 +188,16 @@ class Pump(InlineSender):
             if self._rpc.client_streaming:  # a single request is read even if the deadline has already passed
                 await trio.lowlevel.checkpoint_if_cancelled()
             requests = 0
-            burst = BATCHED_PER_ITERATION if has_one_response_per_request(self._rpc) else _REQUESTS_PER_ITERATION
+            flow = current_flow.get()
+            burst, cost = _BATCHED if has_one_response_per_request(self._rpc) else _UNBATCHED
             while (request := await self._wire.next_request()) is not None:
                 self._count_started()
                 await self._call.handle(request)
+                flow.charge(cost)
                 requests += 1
                 if not requests % burst:
                     await trio.lowlevel.checkpoint()
+                    await flow.wait_turn(TASK_COST)
             self._call.finish_requests()
             await self._wire.wait_disconnect()
             if not self._has_sent:  # the client may only have half-closed, as `nc` does

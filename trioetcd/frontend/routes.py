@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-import trio
-
 from trioetcd.api.services import RPCS, Rpc
+from trioetcd.fairness.lock import FairLock
 from trioetcd.frontend.errors import message_bytes_max
 from trioetcd.frontend.handlers import Handler, InlineHandler
 from trioetcd.frontend.limited import LimitedHandler
@@ -151,7 +150,7 @@ def build_routes(
     rows["/metrics"] = Route(metrics_page(member, cors), _ANY)
     rows.update(more or {})
     errors = ErrorHeaders(cors)
-    running = None if concurrent_streams is None else trio.Semaphore(concurrent_streams)
+    running = None if concurrent_streams is None else FairLock(concurrent_streams)
     for rpc in RPCS if has_gateway else ():
         row = _rpc_route(rpc, member, cors, errors, max_request_bytes)
         if running is not None:

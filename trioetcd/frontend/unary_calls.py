@@ -65,7 +65,7 @@ class UnaryCall(Waiter):
     never raise: unexpected errors are passed to `abort`.
     """
 
-    __slots__ = ("_began_at", "_context", "_message", "_observed", "_rest", "_rpc", "is_waiting")
+    __slots__ = ("_began_at", "_context", "_message", "_observed", "_rest", "_rpc", "flow", "is_waiting")
 
     def __init__(self, rpc: UnaryRpc, message: object, context: CallContext) -> None:
         self._observed: CallStart | None = None
@@ -76,15 +76,12 @@ class UnaryCall(Waiter):
         self._rpc = rpc
         self._message = message
         self._context = context
+        self.flow = context.flow
         self._began_at = rpc.clock()
         self._rest: Callable[[], Awaitable[object]] | None = None  # set from `defer` until `resume`
         self.is_waiting = True  # for `wake` or `fail`
 
     # -- for the transport to implement. These may be called before `start` has returned.
-
-    @property
-    def concurrent_calls(self) -> int:
-        return 1
 
     def has_hung_up(self) -> bool:
         return False

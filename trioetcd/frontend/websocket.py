@@ -142,7 +142,7 @@ class WebSocketHandler:
         await stream.send_all(_accept(request.headers))
         wire = WebSocketLines(stream, message_bytes_max=self._message_bytes_max)
         token = _token(request.headers)
-        context = anonymous if token is None else CallContext(token=token, remote=anonymous.remote)
+        context = anonymous if token is None else CallContext(token, remote=anonymous.remote, flow=anonymous.flow)
         await self._serve(wire, with_trace(context, request.headers.get(TRACEPARENT)))
 
 

@@ -14,6 +14,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.go_compat.url import BadPeerUrls, normalize_peer_urls
 from trioetcd.api.schema import Encoding
+from trioetcd.fairness.flows import OWN, Flow
 from trioetcd.parking import Parked, Waiter
 
 
@@ -29,6 +30,7 @@ class CallContext(NamedTuple):
         certificate_user: The client certificate's name, used if there is no token. Only for gRPC and the dashboard.
         encoding: The response's wire encoding, which lets a range return pre-encoded key-values.
         http_certificate_user: The certificate name of an HTTP/1.1 client. Used by the v2 API and the dashboard.
+        flow: The connection, whose client is charged for the call's work.
     """
 
     token: str | None = None
@@ -39,6 +41,7 @@ class CallContext(NamedTuple):
     certificate_user: str | None = None
     encoding: Encoding | None = None
     http_certificate_user: str | None = None
+    flow: Flow = OWN
 
     def with_metadata(self, metadata: CallContext) -> CallContext:
         """Return a copy with the `token`, `require_leader` and `traceparent` of `metadata`. Faster than `_replace`."""

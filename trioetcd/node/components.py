@@ -6,6 +6,7 @@ from collections import Counter
 
 import trio
 
+from trioetcd.fairness.clients import Clients
 from trioetcd.metrics import Durations
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.auth.passwords import Passwords
@@ -81,6 +82,8 @@ class Components:
     tokens: TokenProvider
     authenticator: Authenticator
     passwords: Passwords
+    # Clients
+    clients: Clients
     # Monitoring
     durations: Durations
     task_times: TaskTimes

@@ -47,6 +47,10 @@ class Allowance:
     def is_spent(self) -> bool:
         return self.keys <= 0 or self.records <= 0 or self.size_bytes <= 0
 
+    def cost(self, size: SliceSize) -> int:
+        """Return the work done so far, as a number of records read. `size` is what the allowance began with."""
+        return (size.keys - self.keys) // 4 + size.records - self.records + (size.size_bytes - self.size_bytes) // 2048
+
 
 class Unfinished(Generic[T]):
     """Work that needs more slices. Dropping it closes the generator, which releases its resources."""

@@ -1,8 +1,8 @@
 """Runs large requests in slices so that they do not block the event loop.
 
-A fair lock allows only one slice per event loop iteration across all such requests. The member's own work, such as
-installing a snapshot, has a second lock, so that its progress does not depend on the number of large requests. Other
-clients therefore wait for at most two slices.
+A lock allows only one slice per event loop iteration across all such requests, and clients get it in turn. The member's
+own work, such as installing a snapshot, has a second lock, so that its progress does not depend on the number of large
+requests. An iteration therefore has at most two slices.
 """
 
 from __future__ import annotations
@@ -13,17 +13,19 @@ from typing import Any, Final, TypeVar
 
 import trio
 
+from trioetcd.fairness.lock import FairLock
+
 T = TypeVar("T")
 
-_request_lock: Final[trio.lowlevel.RunVar[trio.Lock]] = trio.lowlevel.RunVar("large request lock")
-_priority_lock: Final[trio.lowlevel.RunVar[trio.Lock]] = trio.lowlevel.RunVar("priority slice lock")
+_request_lock: Final[trio.lowlevel.RunVar[FairLock]] = trio.lowlevel.RunVar("large request lock")
+_priority_lock: Final[trio.lowlevel.RunVar[FairLock]] = trio.lowlevel.RunVar("priority slice lock")
 
 
-def _slice_lock(lock: trio.lowlevel.RunVar[trio.Lock] = _request_lock) -> trio.Lock:
+def _slice_lock(lock: trio.lowlevel.RunVar[FairLock] = _request_lock) -> FairLock:
     try:
         return lock.get()
     except LookupError:
-        lock.set(trio.Lock())
+        lock.set(FairLock())
         return lock.get()
 
 

@@ -50,6 +50,16 @@ def copied_values(op: object) -> int:
     return type(op) is V2Request  # events and failed comparisons contain the previous value
 
 
+def count_operations(op: object) -> int:
+    """Count a request and, if it is a transaction, its compares and the operations of both branches."""
+    count = 1
+    if type(op) is m.TxnRequest:
+        count += len(op.compare)
+        for one in op.success + op.failure:
+            count += 1 if one.request_txn is None else count_operations(one.request_txn)
+    return count
+
+
 def is_refused_when_full(op: object) -> bool:
     """Return whether the state machine rejects a request while the NOSPACE alarm is active.
 

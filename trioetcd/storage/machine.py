@@ -27,7 +27,7 @@ from trioetcd.storage.auth.store import AuthStore
 from trioetcd.storage.downgrade import Downgrade
 from trioetcd.storage.engine import Engine, Reader, View
 from trioetcd.storage.engine.buffered import BufferedEngine, WriteSlices
-from trioetcd.storage.growth import COPIES_MAX, LEASE_BYTES, copied_values, is_refused_when_full
+from trioetcd.storage.growth import COPIES_MAX, LEASE_BYTES, copied_values, count_operations, is_refused_when_full
 from trioetcd.storage.identity.claims import BLANK, Claim, claim_of
 from trioetcd.storage.identity.compatibility import decode_change
 from trioetcd.storage.identity.history import History
@@ -217,6 +217,12 @@ class StateMachine:
             if type(op) in _MAY_TOUCH_MANY:
                 keys += self._count_keys(op)
         return keys / self._slice_size.deletions + copies / COPIES_MAX
+
+    def request_cost(self, op: object) -> int:
+        """Estimate the work of applying a request now, as a number of keys read. A put costs as much as four."""
+        if type(op) not in _MAY_TOUCH_MANY:
+            return _OPERATION_COST
+        return _OPERATION_COST * count_operations(op) + self._count_keys(op)
 
     def is_large(self, proposal: Proposal) -> bool:
         """Return whether a proposal deletes or compares enough keys to need `apply_in_slices`. Implies `cost` > 1."""
@@ -582,6 +588,7 @@ class StateMachine:
         return packed
 
 
+_OPERATION_COST: Final = 4
 _MAY_TOUCH_MANY: Final = frozenset(
     {m.DeleteRangeRequest, m.TxnRequest, m.LeaseRevokeRequest, LeaseExpired, StandbyUpdated, StandbyReset}
 )

@@ -9,17 +9,17 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
+from trioetcd.fairness.flows import OWN
 from trioetcd.hangups import serving_client
 from trioetcd.node.consensus.in_flight import Batch
 from trioetcd.node.consensus.proposals import (
-    BATCH_BYTES_MAX,
-    BATCH_REQUESTS_MAX,
     DROPPED,
     NOBODY,
     UNAPPLIED_ENTRIES_MAX,
     WAITING_REQUESTS_MAX,
     Proposals,
 )
+from trioetcd.node.consensus.waiting_writes import BATCH_BYTES_MAX, BATCH_REQUESTS_MAX
 from trioetcd.parking import Parked, Signal
 from trioetcd.storage.internal_ops import MemberAttributes
 from trioetcd.storage.request_kinds import KINDS, Gate
@@ -43,6 +43,7 @@ def make_proposals(*, request_bytes_max: int = 1_572_864) -> Proposals:
         timeout_seconds=TIMEOUT_SECONDS,
         probe_seconds=1.0,
         request_bytes_max=request_bytes_max,
+        cost_of=lambda _: 1,
         check_known=refuse_as_unknown,
         explain_timeout=lambda _: ApiError.of(ErrorKind.TIMEOUT_DUE_TO_LEADER_FAIL),
     )
@@ -73,6 +74,7 @@ class Held:
     """A waiter without a task."""
 
     is_waiting = True
+    flow = OWN
 
     def has_hung_up(self) -> bool:
         return False

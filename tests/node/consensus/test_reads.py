@@ -9,6 +9,7 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.fairness.flows import OWN
 from trioetcd.node.consensus.reads import RETRY_SECONDS, LinearizableReads
 from trioetcd.node.leadership import Leadership
 from trioetcd.raft.types import NO_NODE, ReadState, StateType
@@ -230,6 +231,7 @@ async def test_slow_reads_yield_to_other_tasks(nursery: trio.Nursery, mock_clock
 
     class Reader:
         is_waiting = True
+        flow = OWN
 
         def wake(self, _: None) -> None:
             served[-1] += 1
@@ -251,7 +253,9 @@ async def test_the_read_task_serves_reads_one_loop_iteration_after_their_read_in
 ) -> None:
     rig = Rig(nursery)
     served_by: list[str] = []
-    reader = SimpleNamespace(is_waiting=True, wake=lambda _: served_by.append(trio.lowlevel.current_task().name))
+    reader = SimpleNamespace(
+        flow=OWN, is_waiting=True, wake=lambda _: served_by.append(trio.lowlevel.current_task().name)
+    )
     await rig.start()
     rig.reads.join(reader)
     await wait_all_tasks_blocked()

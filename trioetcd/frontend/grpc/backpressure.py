@@ -11,6 +11,7 @@ from typing import Final, Protocol
 import trio
 
 from trioetcd.api.errors import ApiError, Code
+from trioetcd.fairness.flows import STEP_COST
 from trioetcd.frontend.grpc.call_tasks import CallTasks
 from trioetcd.frontend.grpc.output import Output
 from trioetcd.frontend.grpc.status import trailers_only
@@ -26,6 +27,7 @@ _OUTGOING_BYTES_MAX: Final = 1 << 20
 """New requests are postponed while this much output is queued, so that a burst of large reads cannot starve other
 connections.
 """
+_POSTPONED_PER_TURN: Final = 32
 _UPLOADS_MAX: Final = 16
 """The number of large requests per connection that receive flow-control credit at a time. Clients interleave their
 streams, so without this limit all requests would be buffered almost entirely before the first one completed."""
@@ -114,9 +116,11 @@ class Backpressure:
         await self._output.wait_sent()
         while self.postponed and self.has_capacity:
             self._output.flush_next_iteration()  # one write for the entire batch
-            while self.postponed and self.has_capacity:
-                self.postponed.popleft()()
+            for _ in range(_POSTPONED_PER_TURN):
+                if self.postponed and self.has_capacity:
+                    self.postponed.popleft()()
             await trio.lowlevel.checkpoint()
+            await self._tasks.flow.wait_turn(_POSTPONED_PER_TURN * STEP_COST)
             await self._output.wait_sent()
         self._is_catching_up = False
 

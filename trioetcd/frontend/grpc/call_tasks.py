@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import Final
 
 import trio
 
+from trioetcd.fairness.flows import TASK_COST, Flow, current_flow
 from trioetcd.net.http2 import Stream, StreamOwner
 from trioetcd.net.sockets import pace
 from trioetcd.parking import Signal
@@ -15,7 +17,8 @@ from trioetcd.parking import Signal
 class CallTasks:
     """Starts and counts the tasks of one connection."""
 
-    def __init__(self) -> None:
+    def __init__(self, flow: Flow) -> None:
+        self.flow: Final = flow
         self.nursery: trio.Nursery | None = None  # the connection's, while it accepts tasks
         self.count = 0  # running, or scheduled to start
         self.ended = Signal()
@@ -23,6 +26,7 @@ class CallTasks:
     def start(self, function: Callable[[], Awaitable[None]], *, paced: bool = False) -> None:
         """Start a task that is canceled when the connection closes. `paced` tasks are started a few at a time."""
         self.count += 1
+        self.flow.charge(TASK_COST)
         if paced:
             pace(partial(self._spawn, function))
         else:
@@ -33,6 +37,7 @@ class CallTasks:
             self.nursery.start_soon(self._run, function, name=function)
 
     async def _run(self, function: Callable[[], Awaitable[None]]) -> None:
+        current_flow.set(self.flow)  # the context is a copy of whichever task started this one
         await function()
         self.count -= 1
         self.ended.set()

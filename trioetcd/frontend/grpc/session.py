@@ -3,7 +3,7 @@
 Input is parsed as soon as it arrives, and each request is dispatched by path. Inline calls have no task: the code that
 produces the result sends the response. Other calls run in the connection's nursery. The connection is read
 continuously, so resets and disconnects are detected immediately. Reading pauses while the client is not reading our
-output, or while too many canceled calls are still running.
+output, while too many canceled calls are still running, and while the connection waits for its turn (`fairness`).
 
 `lifecycle.py` has the connection's states, `backpressure.py` its memory limits, and `call_tasks.py` its tasks.
 """
@@ -12,12 +12,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import takewhile
 from typing import Final, Protocol
 
 import trio
 
 from trioetcd.api.errors import ApiError
+from trioetcd.fairness.flows import STEP_COST
 from trioetcd.frontend.connection import Session
 from trioetcd.frontend.errors import deadline_exceeded
 from trioetcd.frontend.grpc.backpressure import Backpressure, Uploads
@@ -123,11 +125,12 @@ class GrpcSession(Session, InlineReceiver):
         self._output = make_output(self.connection, stream)
         self._inline_stream = stream if isinstance(stream, InlineStream) and stream.is_shared else None
         self.inline_calls = InlineCalls() if self._inline_stream is None else self._inline_stream.calls
-        self.tasks = CallTasks()
+        self.tasks = CallTasks(caller.flow)
         self.backpressure = Backpressure(self.connection, self._output, self.tasks, sessions)
         self.uploads = Uploads(self.connection)
         self._find_route = find_route
         self._caller = caller
+        self._flow = caller.flow
         self._sessions = sessions
         self._pings = PingGuard(keepalive)
         self._silence = SilenceWatch(keepalive, trio.current_time())
@@ -312,7 +315,9 @@ class GrpcSession(Session, InlineReceiver):
                 if self._inline_stream is not None:
                     await self._inline_stream.receive_inline(self)
                 else:
-                    self.data_received(bytes(await self._stream.receive_some(_RECEIVE_BYTES)))
+                    data = await self._stream.receive_some(_RECEIVE_BYTES)
+                    await self._flow.wait_turn(2 * STEP_COST)
+                    self.data_received(bytes(data))
             except trio.BrokenResourceError:
                 return
             await self.wait_sent()
@@ -327,9 +332,23 @@ class GrpcSession(Session, InlineReceiver):
         self._received += 1
         if self in self._sessions.idle:
             self.note_busy()
+        connection = self.connection
+        self._dispatch(connection.receive(data))
+        has_backlog = self.tasks.count - len(connection.streams) > _CANCELED_TASKS_MAX
+        return self._output.is_blocked or connection.fault is not None or has_backlog
+
+    def _dispatch(self, events: list[Event]) -> None:
+        """Handle events until the client's budget is spent.
+
+        The rest goes first in the connection's next turn, and so before its next read. That matters, because parsing
+        more input would change the streams of the events that are left.
+        """
         connection, backpressure = self.connection, self.backpressure
         self._is_dispatching = True
-        for event in connection.receive(data):
+        for index, event in enumerate(events):
+            if not self._flow.take_turn(STEP_COST):
+                self._flow.defer(partial(self._dispatch_deferred, events[index:]), first=True)
+                break
             if type(event) is Stream:
                 if event.is_closed:  # reset by a later frame of the same read
                     continue
@@ -344,8 +363,19 @@ class GrpcSession(Session, InlineReceiver):
         self._is_dispatching = False
         if connection.output:
             self.flush()
-        has_backlog = self.tasks.count - len(connection.streams) > _CANCELED_TASKS_MAX
-        return self._output.is_blocked or connection.fault is not None or has_backlog
+
+    def _dispatch_deferred(self, events: list[Event]) -> None:
+        if self._state is State.CLOSING or self.tasks.nursery is None:
+            for event in events:
+                if isinstance(event, StreamReset):  # the connection no longer lists such a stream
+                    _abandon(event.stream)
+            return
+        try:
+            self._dispatch(events)
+        except Exception as error:  # noqa: BLE001 # raised again by `run`
+            self.abort(error)
+        if self.connection.fault is not None:
+            self.close()
 
     def _begin(self, stream: Stream) -> None:
         """Dispatch a request to its method."""

@@ -157,10 +157,6 @@ class _GrpcCall(UnaryCall, StreamOwner):
         self._stream = stream
         self._expires: float | None = None
 
-    @property
-    def concurrent_calls(self) -> int:
-        return len(self._session.connection.streams)
-
     def has_hung_up(self) -> bool:
         return self._session.has_hung_up()
 

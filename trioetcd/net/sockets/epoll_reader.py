@@ -124,6 +124,10 @@ class EpollReader:
         """Mark the socket as still readable after a read that filled its buffer."""
         self._ready.add(fd)
 
+    def serve_deferred(self, fd: int) -> None:
+        """Repeat the event of a socket whose callback did not read it."""
+        self._serve_each(((fd, _INPUT),))
+
     async def wait(self, fd: int, serve: Callable[[], bool] | None = None) -> None:
         """Wait until the socket may be readable. Only one task may wait per socket. This is a checkpoint.
 

@@ -11,6 +11,7 @@ from typing import Final
 
 import trio
 
+from trioetcd.fairness.flows import STEP_COST, current_flow
 from trioetcd.net.sockets.epoll_reader import EpollReader
 from trioetcd.net.sockets.inline import InlineCalls, InlineReceiver, InlineStream
 from trioetcd.net.sockets.outbox import BufferedOutput
@@ -52,6 +53,8 @@ class LeanSocketStream(InlineStream):
         self._finishing = trio.Lock()
         self._data_received: Callable[[bytes], bool] = _no_receiver
         self._should_return = False  # `receive_inline` should return
+        self._flow = current_flow.get()  # inline reads wait for its turns
+        self._is_deferred = False  # a read is waiting for its turn
         self._closed = False
         if reader is not None:
             reader.add(self._fd)
@@ -153,10 +156,25 @@ class LeanSocketStream(InlineStream):
         while not self._should_return:
             await reader.wait(self._fd, self._serve)
             if not self._should_return:
-                self._serve()
+                await self._flow.wait_turn(2 * STEP_COST)
+                self._read()
 
     def _serve(self) -> bool:
-        """Read once. Return True to wake the connection's task."""
+        """Read once, now or in the connection's turn. Return True to wake the connection's task."""
+        if self._flow.take_turn(STEP_COST):
+            return self._read()
+        if not self._is_deferred:
+            self._is_deferred = True
+            self._flow.defer(self._serve_deferred)
+        return False
+
+    def _serve_deferred(self) -> None:
+        self._is_deferred = False
+        if not self._closed:  # or the descriptor may belong to another connection
+            assert self._reader is not None
+            self._reader.serve_deferred(self._fd)
+
+    def _read(self) -> bool:
         try:
             data = self._receive(_RECEIVE_BYTES)
         except BlockingIOError:
@@ -306,6 +324,15 @@ def has_hung_up(stream: trio.abc.Stream) -> bool:
     """Call the stream's `has_hung_up`, which sockets and the simulated network have. Other streams cannot tell."""
     check = getattr(stream, "has_hung_up", None)
     return check is not None and bool(check())
+
+
+def remote_host(stream: trio.abc.Stream) -> str:
+    """Return the IP address of an accepted connection, or an empty string if it has none or is already broken."""
+    try:
+        name = stream.socket.getpeername() if isinstance(stream, trio.SocketStream) else None
+    except OSError:
+        return ""
+    return str(name[0]).removeprefix("::ffff:") if isinstance(name, tuple) else ""
 
 
 def take_socket(stream: trio.SocketStream) -> socket.socket:

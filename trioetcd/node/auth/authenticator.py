@@ -50,6 +50,13 @@ class Authenticator:
             raise ApiError.of(ErrorKind.INVALID_AUTH_TOKEN)
         return info
 
+    def verified_user(self, context: CallContext) -> str:
+        """Return the caller's name if its credentials are valid, and an empty string otherwise."""
+        try:
+            return self.identify(context).username
+        except ApiError:
+            return ""
+
     def settle(self, context: CallContext) -> CallContext:
         """Pin the caller's user name in the context, so that a long call can outlive its token.
 

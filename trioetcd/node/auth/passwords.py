@@ -1,4 +1,7 @@
-"""Password hashing with bcrypt. It is deliberately slow, so it runs in a limited number of threads."""
+"""Password hashing with bcrypt. It is deliberately slow, so it runs in a limited number of threads.
+
+Clients take turns at the threads. Results are not cached: every login is a log entry, so cheap logins flood the log.
+"""
 
 from __future__ import annotations
 
@@ -8,9 +11,9 @@ from random import Random
 from typing import Final, TypeVar
 
 import bcrypt
-import trio
 
 from trioetcd.api.errors import ApiError, Code
+from trioetcd.fairness.lock import FairLock
 
 T = TypeVar("T")
 
@@ -39,7 +42,7 @@ class Passwords:
         self._cost = cost
         self._secrets = secrets
         self._run_blocking = run_blocking
-        self._limiter = trio.CapacityLimiter(CONCURRENCY_MAX)
+        self._limiter = FairLock(CONCURRENCY_MAX)
 
     async def hash(self, password: str) -> bytes:
         """Hash a password with a new salt. Raises `ApiError` if it exceeds 72 bytes."""

@@ -4,7 +4,7 @@ A full stage makes the one before it wait, and only the first stage refuses. Hea
 client gets an error only if the cluster has stopped, or could not serve the write before its timeout anyway.
 
     stage                               limit                   when it is reached
-    waiting to be proposed              WAITING_BYTES_MAX       "too many requests"
+    waiting to be proposed              WAITING_BYTES_MAX       "too many requests" for clients with writes there
     proposed here, not applied          PROPOSED_BYTES_MAX      writes wait in the first stage
     forwarded, waiting on the leader    FORWARDED_BYTES_MAX     they are dropped, and their proposers repeat them
     in the leader's log, not applied    PROPOSED_BYTES_MAX      writes wait in the first and the third stage
@@ -126,10 +126,10 @@ class Backlog:
         self._stalled_ticks = self._stalled_ticks + 1 if is_congested and applied_index == self._applied_index else 0
         self._applied_index = applied_index
         reason = None
-        if self._stalled_ticks >= self._stall_ticks:
+        if is_stalled := self._stalled_ticks >= self._stall_ticks:
             reason = "earlier writes are not being committed or applied; check the disks and links of all members"
         elif waiting_bytes >= WAITING_BYTES_MAX:
             reason = "they arrive faster than they can be committed"
         if reason is not None and self._throttle.admit(reason) is not None:
             self._log.warning("refusing writes", reason=reason, unapplied_entries=self._unapplied_entries)
-        proposals.note_unapplied(self._unapplied_entries, is_full=reason is not None)
+        proposals.note_unapplied(self._unapplied_entries, is_stalled=is_stalled, is_crowded=reason is not None)

@@ -21,6 +21,7 @@ from collections.abc import Iterator
 from itertools import takewhile
 from typing import NamedTuple
 
+from trioetcd.fairness.flows import Client
 from trioetcd.parking import Waiter
 from trioetcd.storage.requests import RaftRequest, proposal_id
 
@@ -35,6 +36,7 @@ class Batch(NamedTuple):
     requests: tuple[RaftRequest, ...]
     waiters: tuple[Waiter, ...]
     submitted_at: tuple[float, ...]
+    costs: dict[Client, int]
 
 
 class InFlight:
@@ -44,6 +46,7 @@ class InFlight:
         self._batches: OrderedDict[int, Batch] = OrderedDict()
         self._uncertain: set[int] = set()  # IDs of the batches that were in flight at the latest snapshot install
         self.size_bytes = 0  # of the batches' data
+        self.costs: dict[Client, int] = {}  # the sum of the batches' costs, without zeros
         self.ordered_term = 0  # the latest term whose leader is known to keep forwarded batches in order
 
     def __iter__(self) -> Iterator[Batch]:
@@ -52,11 +55,16 @@ class InFlight:
     def add(self, batch: Batch) -> None:
         self._batches[batch.id] = batch
         self.size_bytes += len(batch.data)
+        for client, cost in batch.costs.items():
+            self.costs[client] = self.costs.get(client, 0) + cost
 
     def pop(self, batch_id: int) -> Batch | None:
         batch = self._batches.pop(batch_id, None)
         if batch is not None:
             self.size_bytes -= len(batch.data)
+            for client, cost in batch.costs.items():
+                if rest := self.costs.pop(client) - cost:
+                    self.costs[client] = rest
         return batch
 
     def find(self, data: bytes) -> Batch | None:

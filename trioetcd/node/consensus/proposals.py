@@ -4,25 +4,24 @@ Each round of the driver proposes all waiting requests as a single entry. When t
 receives its own result. The requests thus share one WAL record, one fsync and one engine batch. If the entry is
 lost, as when the leader fails, they are proposed again (`in_flight.py` explains why that is safe).
 
-Timeouts need no cancel scope per request: requests are kept in arrival order, and each tick expires the oldest.
+Timeouts need no cancel scope per request, because each tick expires the overdue ones.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from operator import itemgetter
 from typing import Final, NamedTuple
 
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.proto_codec import encoded_size
+from trioetcd.fairness.flows import OWN, Client
 from trioetcd.hangups import HELD_SECONDS
 from trioetcd.metrics.durations import Histogram
 from trioetcd.node.consensus.gathering import gather
 from trioetcd.node.consensus.in_flight import Batch, InFlight
+from trioetcd.node.consensus.waiting_writes import WaitingWrites, Write
 from trioetcd.parking import Parked, Signal, Waiter
 from trioetcd.raft.types import NO_LIMIT, make
-from trioetcd.storage.growth import COPIES_MAX, copied_values
 from trioetcd.storage.internal_ops import TokenGranted
 from trioetcd.storage.request_kinds import KINDS, Gate
 from trioetcd.storage.requests import (
@@ -34,8 +33,6 @@ from trioetcd.storage.requests import (
     join_proposal,
 )
 
-BATCH_BYTES_MAX: Final = 1 << 20  # the size limit of one append message (etcd's MaxSizePerMsg)
-BATCH_REQUESTS_MAX: Final = 1024
 NOBODY: Final = 0
 """The batch ID for proposals that have no local waiters."""
 
@@ -44,7 +41,7 @@ DROPPED: Final = (Code.UNKNOWN, "raft proposal dropped")
 WAITING_REQUESTS_MAX: Final = 5000
 """Maximum requests waiting to be proposed. Further requests are rejected."""
 RESERVED_REQUESTS: Final = 1000
-"""The last places in that queue are reserved for connections with at most this many calls in progress."""
+"""The last places in that queue are reserved for clients and connections that have few requests in it."""
 UNAPPLIED_ENTRIES_MAX: Final = 5000
 """Requests are rejected while more than this many committed entries are unapplied, as in etcd."""
 
@@ -61,10 +58,6 @@ class ProposalsStatus(NamedTuple):
     failed: int
 
 
-_Waiting = tuple[RaftRequest, bytes, Waiter, float]
-"""(request, encoded request, waiter, submission time). Plain tuples are cheap to create and to transpose with `zip`."""
-
-
 class Proposals:
     """Tracks write requests from submission until they are applied."""
 
@@ -77,6 +70,7 @@ class Proposals:
         timeout_seconds: float,
         probe_seconds: float,
         request_bytes_max: int,
+        cost_of: Callable[[object], int],
         explain_timeout: Callable[[float], ApiError],
         check_known: Callable[[type], Awaitable[None]],
     ) -> None:
@@ -89,8 +83,10 @@ class Proposals:
         self._checked_bytes_min = request_bytes_max // 2
         self._explain_timeout = explain_timeout
         self._check_known = check_known
-        self._waiting: deque[_Waiting] = deque()
+        self._waiting = WaitingWrites(cost_of)
         self._waiting_max = WAITING_REQUESTS_MAX
+        self._is_crowded = False
+        self._held_since = 0.0  # requests submitted earlier count as delayed
         self._in_flight = InFlight()
         self.in_flight_bytes_max = NO_LIMIT  # set by `Backlog`
         self._is_probe_due = False
@@ -108,13 +104,15 @@ class Proposals:
         if KINDS[type(request.op)].gate is Gate.ALL_MEMBERS:
             await self._check_known(type(request.op))
         parked = Parked()
+        if not bounded:
+            parked.flow = OWN
         self.enqueue(request, parked, bounded=bounded)
         return await parked.wait()
 
     def enqueue(self, request: RaftRequest, waiter: Waiter, bounded: bool = True) -> None:  # noqa: FBT001, FBT002 # positional is faster
         """Like `submit` for a request without a gate, but deliver the outcome to `waiter`. Rejections are raised."""
-        free = self._waiting_max - len(self._waiting)
-        if free <= RESERVED_REQUESTS and bounded and (free <= 0 or waiter.concurrent_calls > RESERVED_REQUESTS):
+        free = self._waiting_max - self._waiting.count
+        if (free <= RESERVED_REQUESTS or self._is_crowded) and bounded and not self._has_place(waiter, free):
             raise ApiError.of(ErrorKind.REQUEST_TOO_MANY_REQUESTS)
         encoded = encode_request(request)
         if len(encoded) >= self._checked_bytes_min:
@@ -123,15 +121,24 @@ class Proposals:
         if not self._work.is_set:
             self._work.set()
 
+    def _has_place(self, waiter: Waiter, free: int) -> bool:
+        if waiter.flow is OWN and not self._is_crowded:
+            return free > 0
+        return self._waiting.may_use_reserve(waiter.flow, min(free, 1) if self._is_crowded else free, RESERVED_REQUESTS)
+
     def _check_size(self, request: RaftRequest, encoded: bytes, *, bounded: bool) -> None:
         """Reject a request larger than `--max-request-bytes`. A member's own only has to fit in the WAL."""
         size_bytes = encoded_size(request.op) + _ENVELOPE_BYTES
         if (bounded and size_bytes > self._request_bytes_max) or len(encoded) > PROPOSAL_BYTES_MAX:
             raise ApiError.of(ErrorKind.REQUEST_TOO_LARGE)
 
-    def note_unapplied(self, entries: int, *, is_full: bool = False) -> None:
-        """Reject new requests while too many committed entries are unapplied, or too many bytes are held."""
-        self._waiting_max = 0 if is_full or entries > UNAPPLIED_ENTRIES_MAX else WAITING_REQUESTS_MAX
+    def note_unapplied(self, entries: int, *, is_stalled: bool = False, is_crowded: bool = False) -> None:
+        """Reject new requests while too many committed entries are unapplied, or none are applied.
+
+        `is_crowded` means that too many bytes are waiting. That rejects only the clients that have requests waiting.
+        """
+        self._waiting_max = 0 if is_stalled or entries > UNAPPLIED_ENTRIES_MAX else WAITING_REQUESTS_MAX
+        self._is_crowded = is_crowded
 
     @property
     def in_flight_bytes(self) -> int:
@@ -142,20 +149,19 @@ class Proposals:
 
     def drop_abandoned(self, after_bytes: int) -> None:
         """Release the requests whose clients have given up, except for those in the queue's first `after_bytes`."""
-        held_since = self._clock() - HELD_SECONDS
-        queued, self._waiting = self._waiting, deque()
-        for one in queued:
-            _, encoded, waiter, submitted_at = one
-            if after_bytes <= 0 and (not waiter.is_waiting or (submitted_at < held_since and waiter.has_hung_up())):
-                self._fail(waiter, ApiError.of(ErrorKind.CANCELED))
-            else:
-                self._waiting.append(one)
-            after_bytes -= len(encoded)
+        self._held_since = self._clock() - HELD_SECONDS
+
+        def is_released(write: Write) -> bool:
+            nonlocal after_bytes
+            is_beyond, after_bytes = after_bytes <= 0, after_bytes - len(write[1])
+            return is_beyond and self._drops(write)
+
+        self._waiting.remove(is_released)
 
     @property
     def is_due(self) -> bool:
         """Whether `take_batch` may have an entry to return."""
-        return bool(self._waiting) or self._is_probe_due
+        return self._waiting.count > 0 or self._is_probe_due
 
     async def gather(self) -> None:
         """Wait for the current burst of requests to finish arriving."""
@@ -164,10 +170,16 @@ class Proposals:
     def take_batch(self, term: int) -> Batch | None:
         """Return the next entry to propose in `term`, or None if there is none.
 
-        Requests keep waiting while `in_flight_bytes_max` are in flight. If none can be taken and the newest batch is
-        overdue, the entry is an empty probe. Applying it proves the earlier batches lost, as after a broken connection.
+        Requests keep waiting while `in_flight_bytes_max` are in flight, or their client's window is full. If none can
+        be taken and the newest batch is overdue, the entry is an empty probe. Applying it proves the earlier batches
+        lost, as after a broken connection.
         """
-        if self._waiting and self._in_flight.size_bytes < self.in_flight_bytes_max and (taken := self._take_some()):
+        taken: list[Write] = []
+        costs: dict[Client, int] = {}
+        if self._waiting.count and self._in_flight.size_bytes < self.in_flight_bytes_max:
+            self._held_since = self._clock() - HELD_SECONDS
+            taken, costs = self._waiting.take(self._in_flight.costs, self._drops)
+        if taken:
             requests, encoded, waiters, submitted_at = zip(*taken, strict=True)
         elif self._is_probe_due:
             requests = encoded = waiters = submitted_at = ()
@@ -176,30 +188,19 @@ class Proposals:
         self._is_probe_due = False
         batch_id = self._next_id()
         data = join_proposal(batch_id, encoded)
-        batch = make(Batch, (batch_id, term, data, self._clock(), requests, waiters, submitted_at))
+        batch = make(Batch, (batch_id, term, data, self._clock(), requests, waiters, submitted_at, costs))
         self._in_flight.add(batch)
         return batch
 
-    def _take_some(self) -> list[_Waiting]:
-        """Dequeue as many live requests as fit in one entry."""
-        waiting = self._waiting
-        taken: list[_Waiting] = []
-        size_bytes = copies = 0
-        held_since = self._clock() - HELD_SECONDS
-        while waiting and len(taken) < BATCH_REQUESTS_MAX:
-            request, encoded, waiter, submitted_at = waiting[0]
-            if submitted_at < held_since and waiter.has_hung_up():
-                waiter.fail(ApiError.of(ErrorKind.CANCELED))
-            if not waiter.is_waiting:
-                waiting.popleft()
-                self._failed += 1  # etcd also counts cancelled requests as failed
-                continue
-            size_bytes += len(encoded)
-            copies += copied_values(request.op)
-            if taken and (size_bytes > BATCH_BYTES_MAX or copies > COPIES_MAX):
-                break
-            taken.append(waiting.popleft())
-        return taken
+    def _drops(self, write: Write) -> bool:
+        """If a request's client has given up, fail the request and return True."""
+        _, _, waiter, submitted_at = write
+        if (submitted_at < self._held_since or waiter.flow.was_held) and waiter.has_hung_up():
+            waiter.fail(ApiError.of(ErrorKind.CANCELED))
+        if waiter.is_waiting:
+            return False
+        self._failed += 1  # etcd also counts cancelled requests as failed
+        return True
 
     def refuse(self, batch: Batch) -> None:
         """Fail every request in a batch that the core dropped."""
@@ -228,7 +229,7 @@ class Proposals:
                 waiter.fail(result)
             else:
                 waiter.wake(result)
-        if self._waiting:  # they may have waited for this batch's bytes
+        if self._waiting.count:  # they may have waited for this batch's bytes, or for their client's window
             self._work.set()
 
     def note_applied_term(self, term: int) -> None:
@@ -242,7 +243,7 @@ class Proposals:
 
     def _repeat(self, lost: Sequence[Batch]) -> None:
         """Queue the requests of lost batches again. They keep their original deadlines."""
-        again: list[_Waiting] = []
+        again: list[Write] = []
         for batch in lost:
             self._in_flight.pop(batch.id)
             for request, waiter, submitted_at in zip(batch.requests, batch.waiters, batch.submitted_at, strict=True):
@@ -253,7 +254,7 @@ class Proposals:
                     self._fail(waiter, ApiError.of(ErrorKind.CANCELED))
                 else:
                     again.append((request, encode_request(request), waiter, submitted_at))
-        self._waiting = deque(sorted([*again, *self._waiting], key=itemgetter(3)))
+        self._waiting.put_back(again)
         self._work.set()
 
     def tick(self, *, term: int, ordered_term: int) -> None:
@@ -265,11 +266,7 @@ class Proposals:
         self._is_probe_due = self._in_flight.needs_probe(term, now - self._probe_seconds)
 
     def _expire_waiting(self, overdue: float) -> None:
-        while self._waiting:
-            _, _, waiter, submitted_at = self._waiting[0]
-            if submitted_at > overdue:
-                break
-            self._waiting.popleft()
+        for _, _, waiter, _ in self._waiting.remove(lambda write: write[3] <= overdue):
             self._fail(waiter, ApiError.of(ErrorKind.PROPOSAL_DEADLINE))
 
     def _expire_in_flight(self, overdue: float) -> None:
@@ -291,4 +288,4 @@ class Proposals:
     def status(self) -> ProposalsStatus:
         """Return the number of requests at each stage."""
         in_flight = sum(len(one.waiters) for one in self._in_flight)
-        return ProposalsStatus(len(self._waiting), in_flight, self._failed)
+        return ProposalsStatus(self._waiting.count, in_flight, self._failed)

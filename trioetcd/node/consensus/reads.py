@@ -17,6 +17,7 @@ from typing import Final, NamedTuple, Protocol
 import trio
 
 from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.fairness.flows import STEP_COST
 from trioetcd.node.consensus.gathering import gather
 from trioetcd.node.leadership import Leadership
 from trioetcd.parking import Parked, Signal, Waiter
@@ -188,7 +189,10 @@ class LinearizableReads:
         started = self._now()
         while reads:
             waiter, _ = reads.popleft()
-            waiter.wake(None)
+            if waiter.flow.take_turn(STEP_COST):
+                waiter.wake(None)
+            else:  # the read then sees a later state, which is just as linearizable
+                waiter.flow.defer(partial(_wake_in_turn, waiter))
             if len(reads) % _READS_PER_CLOCK_CHECK == 0 and self._now() > started + _SLICE_SECONDS:
                 self._waiting.extendleft(reversed(reads))  # the next round serves these first
                 break
@@ -220,3 +224,8 @@ class LinearizableReads:
 
     def status(self) -> ReadsStatus:
         return ReadsStatus(self._rounds, self._failed, self._late_responses)
+
+
+def _wake_in_turn(waiter: Waiter) -> None:
+    waiter.flow.charge(STEP_COST)
+    waiter.wake(None)

@@ -23,9 +23,10 @@ from trioetcd.node.service.headers import Headers
 from trioetcd.node.service.writes import Writes
 from trioetcd.node.space.quota import Quota
 from trioetcd.parking import Waiter
-from trioetcd.slicing import Slices, Unfinished
+from trioetcd.slicing import Allowance, Slices, Unfinished
 from trioetcd.slicing.scheduling import next_slice, run_slices
 from trioetcd.storage.engine import EngineClosed
+from trioetcd.storage.growth import count_operations
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.checks import (
     check_delete_range,
@@ -46,6 +47,9 @@ ReadRequest = TypeVar("ReadRequest", bound=Read)
 
 CATCH_UP_SECONDS: Final = 1.0
 """How long a serializable read waits for a revision. It must get a response even if the member has no quorum."""
+
+_OPERATION_COST: Final = 3
+"""Decoding and checking one operation of a transaction, or responding to it (`fairness/flows.py`)."""
 
 _PROBED_KEY: Final = b"health"
 _MAY_BE_FULL: Final = "the quota check may need to raise an alarm"
@@ -131,11 +135,14 @@ class KvService:
             raise ApiError(*READ_ONLY)
         durations = self._durations
         started = durations.clock()
+        store = self._machine.store
+        allowance = Allowance(store.slice_size)
         try:
-            response = read_range(self._machine.store, request, context.encoding)
+            response = read_range(store, request, context.encoding, allowance)
         except ApiError:
             durations.range[False].observe(durations.clock() - started)
             raise
+        context.flow.charge(allowance.cost(store.slice_size))
         if isinstance(response, Unfinished):
             return Deferred(partial(self._continue_range, response, request, context, started))
         durations.range[True].observe(durations.clock() - started)
@@ -270,6 +277,7 @@ class KvService:
     ) -> bool:
         if self._quota.is_nearly_full and not has_waited:
             raise WouldBlock(_MAY_BE_FULL)
+        context.flow.charge(_OPERATION_COST * count_operations(request))
         depends_on_data = check_txn(request, self._max_txn_ops)
         if not is_read_only(request):
             admitted = self._writes.admit(request, context, has_waited=has_waited)
@@ -289,7 +297,10 @@ class KvService:
         self._authenticator.check_read(context, request)
         if self._machine.standby.active and not (is_serializable(request) and (request.success or request.failure)):
             raise ApiError(*READ_ONLY)
-        response = read_txn(self._machine.store, request)
+        store = self._machine.store
+        allowance = Allowance(store.slice_size)
+        response = read_txn(store, request, allowance)
+        context.flow.charge(allowance.cost(store.slice_size) + _OPERATION_COST * count_operations(request))
         if isinstance(response, Unfinished):
             return Deferred(partial(self._continue_read, response, read_txn, request, context))
         self._headers.complete(response.header)

@@ -56,16 +56,18 @@ _HEAD_FIELDS: Final = {int(m.SortTarget.CREATE): 0, int(m.SortTarget.VERSION): 2
 
 
 def read_range(
-    store: Versions, request: m.RangeRequest, encoding: Encoding | None = None
+    store: Versions, request: m.RangeRequest, encoding: Encoding | None = None, allowance: Allowance | None = None
 ) -> m.RangeResponse | Unfinished[m.RangeResponse]:
     """Read a range that has passed `check_range`.
 
     Raises COMPACTED and FUTURE_REV. With an `encoding`, the response may hold `EncodedKv` in place of `KeyValue`.
+    `allowance` is for the first slice, and shows afterward how much work that was.
     """
     store.counts.ranges += 1  # etcd counts refused ranges too
     if request.revision > 0:
         store.check_revision(request.revision)
-    return start_read(store, Reader(store, Allowance(store.slice_size)).range(request, store.position, encoding))
+    reader = Reader(store, allowance or Allowance(store.slice_size))
+    return start_read(store, reader.range(request, store.position, encoding))
 
 
 def start_read(store: Versions, slices: Slices[T]) -> T | Unfinished[T]:

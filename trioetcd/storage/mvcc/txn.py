@@ -122,13 +122,15 @@ def apply_delete_range(
     return start_read(store, _delete_response(Reader(store, allowance), request, before, after))
 
 
-def read_txn(store: Versions, request: m.TxnRequest) -> m.TxnResponse | Unfinished[m.TxnResponse]:
+def read_txn(
+    store: Versions, request: m.TxnRequest, allowance: Allowance | None = None
+) -> m.TxnResponse | Unfinished[m.TxnResponse]:
     """Run a read-only transaction, without going through the log. Raises COMPACTED and FUTURE_REV."""
-    return start_read(store, _read_txn(store, request))
+    return start_read(store, _read_txn(store, request, allowance or Allowance(store.slice_size)))
 
 
-def _read_txn(store: Versions, request: m.TxnRequest) -> Slices[m.TxnResponse]:
-    reader = Reader(store, Allowance(store.slice_size))
+def _read_txn(store: Versions, request: m.TxnRequest, allowance: Allowance) -> Slices[m.TxnResponse]:
+    reader = Reader(store, allowance)
     revision, position = store.revision, store.position
     succeeded, ranges = True, 0
     for compare in request.compare:

@@ -1,0 +1,108 @@
+"""Clients, their connections, and the cost of their work."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Final, Protocol
+
+import trio
+
+# The unit of cost is one key that is read, about 3 microseconds.
+STEP_COST: Final = 8
+"""Reading a socket, starting a call or responding to it."""
+TASK_COST: Final = 32
+"""Starting or waking a task, and the little that it does before it waits again."""
+
+BUDGET: Final = 1024
+"""What a client may spend in one event loop iteration. Beside that much, an iteration's own cost is negligible."""
+
+
+class Client:
+    """A user or an IP address."""
+
+    __slots__ = ("__weakref__", "is_user", "name", "spent")
+
+    def __init__(self, name: str, *, is_user: bool = False) -> None:
+        self.name: Final = name
+        self.is_user: Final = is_user
+        self.spent = 0  # exceeds the budget while the client is in debt; reduced only by `Turns`
+
+
+class Scheduler(Protocol):
+    """Implemented by `Turns`."""
+
+    def renew(self, client: Client) -> None: ...
+
+    def defer(self, flow: Flow, step: Callable[[], object], *, first: bool) -> None: ...
+
+
+class Flow:
+    """One connection's claim to its client's turns. Its deferred steps run in order."""
+
+    __slots__ = ("_scheduler", "address", "client", "waiting_since", "was_held")
+
+    def __init__(self, address: Client, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
+        self.address: Final = address
+        self.client = address  # or the verified user of the latest call
+        self.waiting_since: float | None = None  # set while it has deferred steps, except during its turn
+        self.was_held = False  # it has waited so long that its client may have given up (`hangups.py`)
+
+    def take_turn(self, cost: int) -> bool:
+        """Charge for a step and return True, or return False if the step must be deferred."""
+        client = self.client
+        if client.spent >= BUDGET or self.waiting_since is not None:
+            return False
+        client.spent += cost
+        if 2 * client.spent >= BUDGET:  # renewing early costs a light client one task wake-up in dozens of calls
+            self._scheduler.renew(client)
+        return True
+
+    def charge(self, cost: int) -> None:
+        """Charge for work whose cost is known only afterward."""
+        client = self.client
+        client.spent += cost
+        if 2 * client.spent >= BUDGET:
+            self._scheduler.renew(client)
+
+    def defer(self, step: Callable[[], object], *, first: bool = False) -> None:
+        """Run `step` in a later turn, even if the connection has closed by then. It must not raise.
+
+        `first` is for the rest of an interrupted step.
+        """
+        self._scheduler.defer(self, step, first=first)
+
+    async def wait_turn(self, cost: int) -> None:
+        """Wait until the current task may do work of this cost. This is a checkpoint only if it has to wait."""
+        if self.take_turn(cost):
+            return
+        granted = trio.Event()
+
+        def grant() -> None:
+            self.charge(cost)
+            granted.set()
+
+        self.defer(grant)
+        await granted.wait()
+
+
+class _Unscheduled(Flow):
+    __slots__ = ()
+
+    def __init__(self) -> None:
+        self.client = self.address = Client("")  # type: ignore[misc] # `Flow.__init__` needs a scheduler
+        self.waiting_since, self.was_held = None, False
+
+    def take_turn(self, cost: int) -> bool:  # noqa: ARG002 # an override
+        return True
+
+    def charge(self, cost: int) -> None:
+        """Do nothing."""
+
+
+OWN: Final[Flow] = _Unscheduled()
+"""The flow of the member's own work and its peers'. It has no budget and no window, but takes turns at locks."""
+
+current_flow: Final[ContextVar[Flow]] = ContextVar("flow", default=OWN)
+"""The flow that the current task serves. Code that runs inline in another task uses `CallContext.flow`."""
