@@ -107,7 +107,9 @@ ROWS = {
 }
 
 BOUNDED_BY_OTHER_ROWS = {
-    "fairness/queue.py": "one item for each call, and the requests of one read for each connection",
+    "fairness/lock.py": "one task for each call",
+    "fairness/queue.py": "the items of the modules that use it",
+    "fairness/turns.py": "one step for each call, and the requests of one read for each connection",
     "frontend/v3_stream.py": "the requests of one read",
     "net/http2/client.py": "one export of trace spans",
     "net/sockets/accepting.py": "one burst of 64 connections",

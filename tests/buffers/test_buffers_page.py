@@ -7,8 +7,8 @@ import re
 from tests.buffers.rows import BOUNDED_BY_OTHER_ROWS, ROWS
 from tests.harness.servers import REPOSITORY
 
-MEMBER_PACKAGES = "api assembly frontend log metrics net node peer production raft storage"
-QUEUE = re.compile(r"\b(deque|open_memory_channel|SimpleQueue|Queue)(\[[^=\n]*\])?\(")
+MEMBER_PACKAGES = "api assembly fairness frontend log metrics net node peer production raft storage"
+QUEUE = re.compile(r"\b(deque|open_memory_channel|FairQueue|SimpleQueue|Queue)(\[[^=\n]*\])?\(")
 UNITS = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20}
 
 
