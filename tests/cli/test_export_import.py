@@ -93,3 +93,20 @@ async def test_a_key_that_outlives_its_lease_during_the_export_is_not_omitted(au
         LeaseLine(2, 60),
         KeyLine(b"moved", b"new", 2),
     ]
+
+
+def test_commands_accept_a_negative_lease_id_as_they_print_it():
+    with MemoryServer() as server:
+
+        def run(*words: str) -> str:
+            result = CliRunner().invoke(main, [*words, f"--endpoints={server.endpoints[0]}"])
+            assert result.exit_code == 0, result.stderr
+            return result.stdout
+
+        assert run_import(server, {"lease": "-2", "ttl": 60}).exit_code == 0
+        lease = run("lease", "list").split()[-1]
+        run("put", "k", "v", f"--lease={lease}")
+        assert "attached keys([k])" in run("lease", "timetolive", lease, "--keys")
+        run("lease", "keep-alive", "--once", lease)
+        assert run("lease", "revoke", lease) == "lease fffffffffffffffe revoked\n"
+        assert run("get", "k") == ""

@@ -9,6 +9,7 @@ import pytest
 from trio.testing import MockClock
 
 from trioetcd import client as etcd
+from trioetcd.api import messages as m
 from trioetcd.testing.cluster import MemoryCluster
 
 
@@ -157,7 +158,7 @@ async def test_an_integer_that_does_not_fit_its_field_is_refused(autojump_clock:
         calls = {
             "RangeRequest.revision": lambda: client.get("k", revision=number),
             "LeaseGrantRequest.TTL": lambda: client.lease_grant(number),
-            "PutRequest.lease": lambda: client.txn(success=[etcd.put_op("k", "", lease=number)]),
+            "PutRequest.lease": lambda: client.txn(success=[m.RequestOp(request_put=m.PutRequest(lease=number))]),
             "Compare.version": lambda: client.txn(compare=[etcd.version_of("k") == number]),
             "WatchCreateRequest.start_revision": lambda: client.watch("k", start_revision=number).__aenter__(),
         }
@@ -166,3 +167,17 @@ async def test_an_integer_that_does_not_fit_its_field_is_refused(autojump_clock:
                 await call()
         await client.put("k", "v")
         assert (await anext(bystander)).value == b"v"
+
+
+@pytest.mark.usefixtures("transport")
+async def test_a_lease_id_may_be_an_unsigned_64_bit_number(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as cluster:
+        client, number = cluster.client, 2**64 - 2
+        assert (await client.lease_grant(60, lease_id=number)).ID == -2
+        await client.put("k", "v", lease=number)
+        assert (await client.txn(compare=[etcd.lease_of("k") == number])).succeeded
+        await client.lease_revoke(number)
+        async with client.lease(60, lease_id=2**63) as lease:
+            assert lease.id == -(2**63)
+        with pytest.raises(ValueError, match=r"PutRequest\.lease must be an integer"):
+            await client.put("k", "v", lease=2**64)

@@ -42,6 +42,11 @@ def lease_text(lease_id: int) -> str:
     return f"{lease_id & 2**64 - 1:016x}"
 
 
+def signed_lease_id(number: int) -> int:
+    """Return the ID that `lease_text` prints as `number`. A number that does not fit in 64 bits is unchanged."""
+    return number - 2**64 if 2**63 <= number < 2**64 else number
+
+
 def _escape(character: str) -> str:
     short = _SHORT_ESCAPES.get(character)
     if short is not None:

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from trioetcd.api import messages as m
-from trioetcd.api.go_compat.text import lease_text
+from trioetcd.api.go_compat.text import lease_text, signed_lease_id
 from trioetcd.cli.ctl.output.terminal import escape_line
 
 _KEY_FIELDS: Final = frozenset(("key", "key_base64", "value", "value_base64", "lease"))
@@ -94,7 +94,7 @@ def _lease_id(text: Any) -> int:
         raise LineError(f"lease {text!r} is not a hexadecimal number") from error
     if not -(2**63) <= number < 2**64:
         raise LineError(f"lease {text!r} does not fit in 64 bits")
-    return number - 2**64 if number >= 2**63 else number
+    return signed_lease_id(number)
 
 
 def _bytes_of(fields: dict[str, Any], name: str) -> bytes:

@@ -10,7 +10,7 @@ import click
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.api.go_compat.text import quote
+from trioetcd.api.go_compat.text import quote, signed_lease_id
 from trioetcd.cli.ctl.arguments import OneOf, command
 from trioetcd.cli.ctl.command import Invocation, connected
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
@@ -29,7 +29,7 @@ _ONE_ARGUMENT: Final = "too many arguments, only accept one argument when `--pre
 def lease_id(text: str) -> int:
     """Parse a hexadecimal lease ID."""
     try:
-        return int(text, 16)
+        return signed_lease_id(int(text, 16))
     except ValueError as error:
         raise bad_arguments(f"bad lease ID {text!r}, expecting ID in Hex") from error
 

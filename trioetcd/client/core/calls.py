@@ -198,12 +198,11 @@ class Calls:
         be renewed in time, `lease.lost` is set, the block is cancelled, and LeaseLost is raised. Exceptions from the
         block propagate unchanged.
         """
-        grant = m.LeaseGrantRequest(TTL=to_int(ttl, "ttl"), ID=lease_id)
-        return open_lease(channel=self._channel, grant=grant, random=self._random)
+        return open_lease(channel=self._channel, grant=_grant_request(ttl, lease_id), random=self._random)
 
     async def lease_grant(self, ttl: int, *, lease_id: int = 0) -> m.LeaseGrantResponse:
         """Grant a lease without keeping it alive. If `lease_id` is 0, the server chooses the ID."""
-        return await self._channel.call(m.LeaseGrantRequest(TTL=to_int(ttl, "ttl"), ID=lease_id), m.LeaseGrantResponse)
+        return await self._channel.call(_grant_request(ttl, lease_id), m.LeaseGrantResponse)
 
     async def lease_revoke(self, lease_id: LeaseId) -> m.LeaseRevokeResponse:
         """Revoke a lease and delete its keys. Raises LeaseNotFound if it does not exist."""
@@ -284,3 +283,7 @@ class Calls:
         )
         check_integers(request)  # it is encoded later, on a stream that other watches share
         return open_watch(channel=self._channel, request=request, random=self._random)
+
+
+def _grant_request(ttl: int, lease_id: int) -> m.LeaseGrantRequest:
+    return m.LeaseGrantRequest(TTL=to_int(ttl, "ttl"), ID=lease_id_of(to_int(lease_id, "lease_id")))

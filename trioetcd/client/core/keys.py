@@ -8,6 +8,7 @@ from enum import IntEnum
 from typing import Any, Final, Protocol, TypeVar, overload
 
 from trioetcd.api import messages as m
+from trioetcd.api.go_compat.text import signed_lease_id
 from trioetcd.client.core.values import V
 
 T = TypeVar("T")
@@ -63,15 +64,15 @@ def to_enum(member: E, kind: type[E]) -> E:
 
 
 def lease_id_of(lease: LeaseId) -> int:
-    """Return the ID of a lease. Raises TypeError for other objects."""
-    if type(lease) is int:
+    """Return the ID of a lease, which may be given as an unsigned number. Raises TypeError for other objects."""
+    if type(lease) is int and lease < 2**63:
         return lease
     if isinstance(lease, m.LeaseGrantResponse):
         return lease.ID
     lease_id = lease if isinstance(lease, int) else getattr(lease, "id", None)
     if not isinstance(lease_id, int):
         raise TypeError(f"expected a lease or its ID, not {lease!r:.60}")
-    return lease_id
+    return signed_lease_id(lease_id)
 
 
 def prefix_end(prefix: bytes) -> bytes:
