@@ -248,3 +248,15 @@ def test_a_folder_with_a_comma_is_refused(tmp_path: Path) -> None:
     with ExitStack() as reserved, pytest.raises(ConfigError, match="contains a comma"):
         configure(1, tmp_path / "a,b", {}, reserved)
     assert not [*tmp_path.iterdir()]
+
+
+def test_a_cluster_started_in_a_checkout_runs_its_members_from_that_checkout(tmp_path: Path) -> None:
+    shutil.copytree(REPOSITORY / "trioetcd", tmp_path / "trioetcd")
+    with (tmp_path / "trioetcd/__init__.py").open("a") as file:
+        file.write('__version__ = "of the checkout"\n')
+    command = [sys.executable, "-m", "trioetcd", "cluster", "1"]
+    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as process:
+        next(line for line in process.stdout if "Ctrl+C" in line)
+        process.terminate()
+        process.communicate(timeout=60)
+    assert '"trioetcd-version":"of the checkout"' in (tmp_path / "trioetcd-cluster/m1.log").read_text()

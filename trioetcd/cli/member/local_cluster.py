@@ -25,6 +25,7 @@ from typing import Final, NamedTuple
 import click
 import trio
 
+import trioetcd
 from trioetcd.cli.ctl.pages import UNREADABLE, fetch_page
 from trioetcd.cli.output_file import output_file
 from trioetcd.cli.process.signals import STOP_SIGNALS
@@ -224,8 +225,11 @@ async def _cancel_at_signal(signals: AsyncIterator[int], scope: trio.CancelScope
 
 async def _start(member: _Member) -> trio.Process:
     """Start a member in its own session. Otherwise it would get both Ctrl-C and our SIGTERM, and exit abruptly."""
-    # Without -P, a file such as queue.py in the working directory would replace Python's own module.
-    command = [sys.executable, "-P", "-m", "trioetcd", "serve", "--config-file", str(member.file)]
+    # Without -P, a file such as queue.py in the working directory would replace Python's own module. With it, a
+    # package in that directory would not be found.
+    is_in_checkout = Path(trioetcd.__file__).parent.parent == Path.cwd()
+    python = [sys.executable] if is_in_checkout else [sys.executable, "-P"]
+    command = [*python, "-m", "trioetcd", "serve", "--config-file", str(member.file)]
     return await trio.lowlevel.open_process(command, stdin=subprocess.DEVNULL, start_new_session=True)
 
 
