@@ -275,6 +275,14 @@ def test_a_field_that_loses_nothing_is_stored_although_it_does_not_compare_equal
     assert put_op("k", make_dataclass("Record", [("f", kind)])(value)).request_put.value == b'{"f":%s}' % stored
 
 
+@pytest.mark.parametrize("annotation", ["__import__('sys').missing", "the size in bytes"])
+def test_a_record_whose_annotation_cannot_be_evaluated_is_still_written(annotation):
+    kind = make_dataclass("Size", [("size", annotation)])
+    assert put_op("k", kind(3)).request_put.value == b'{"size":3}'
+    with pytest.raises(TypeError, match="Size cannot be a value_type"):
+        decode_value(m.KeyValue(value=b'{"size":3}'), kind)
+
+
 def test_a_class_from_make_dataclass_is_a_value_type():
     kind = make_dataclass("Record", [("f", int)])
     assert decode_value(m.KeyValue(value=b'{"f":1}'), kind) == kind(1)

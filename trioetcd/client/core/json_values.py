@@ -26,10 +26,12 @@ class _Codec(NamedTuple):
 
 
 _UNTYPED: Final = _Codec(msgspec.json.encode, msgspec.json.decode)
+UNUSABLE_TYPE: Final = (TypeError, NameError, AttributeError, SyntaxError)
+"""Raised for a type that has no decoder, or whose annotations cannot be evaluated."""
 
 
 def decoder(kind: Any) -> Callable[[bytes], Any]:
-    """Return a function that decodes and validates a `kind`. Raises TypeError or NameError if there is none."""
+    """Return a function that decodes and validates a `kind`. Raises one of `UNUSABLE_TYPE` if there is none."""
     return _codec(kind).decode
 
 
@@ -44,7 +46,7 @@ def encode(value: object, kind: Any) -> bytes:
         return _checked(_plain(value), _UNTYPED)
     try:
         codec = _codec(kind or getattr(value, "__orig_class__", type(value)))
-    except (TypeError, NameError):  # no `value_type` can read this record, but other programs can
+    except UNUSABLE_TYPE:  # no `value_type` can read this record, but other programs can
         return _checked(msgspec.to_builtins(value, str_keys=True), _UNTYPED, tuples_are_lists=True)
     return _checked(value, codec)
 
@@ -164,7 +166,7 @@ def _parts(kind: Any, found: list[Any]) -> list[Any]:
     if kind not in found:
         found.append(kind)
         inner = [*get_args(kind)]
-        with suppress(NameError, TypeError):  # not a class, or one whose annotations the decoder will report
+        with suppress(*UNUSABLE_TYPE):  # not a class, or one whose annotations the decoder will report
             inner += get_type_hints(get_origin(kind) or kind).values()
         for part in inner:
             _parts(part, found)

@@ -115,5 +115,5 @@ def _decoder_of_class(kind: Any) -> Callable[[bytes], Any]:
 
     try:
         return json_values.decoder(kind)
-    except (TypeError, NameError) as error:
+    except json_values.UNUSABLE_TYPE as error:
         raise TypeError(f"{_name_of(kind)} cannot be a value_type: {error}") from error
