@@ -91,6 +91,14 @@ def test_salvage_points_out_a_missing_wal_dir_flag(lagging, tmp_path):
     assert "--wal-dir" in run("utl", "export", "--salvage", lagging, tmp_path / "rescued.snap").stderr
 
 
+def test_salvage_does_not_take_an_unreadable_wal_for_a_missing_one(lagging, tmp_path):
+    for segment in segments(lagging):
+        flip(segment, 10)
+    warnings = run("utl", "export", "--salvage", lagging, tmp_path / "rescued.snap").stderr
+    assert "is damaged" in warnings
+    assert "--wal-dir" not in warnings
+
+
 def test_salvage_rebuilds_a_lost_database_from_a_complete_wal(data, tmp_path):
     (data / "member/db/CURRENT").unlink()
     result = run("utl", "export", "--salvage", data, tmp_path / "rescued.snap")

@@ -129,7 +129,7 @@ def salvage_files(paths: Sequence[Path], target: Path, *, wal_directory: Path | 
         saved = f"Saved the state after entry {log.last_index}, at revision {machine.store.revision}."
     for fault in log.faults:
         click.echo(f"Warning: {fault}", err=True)
-    if wal_directory is None and not log.last_seen:
+    if wal_directory is None and not log.segments:
         click.echo("Warning: no WAL was found. If the member ran with --wal-dir, repeat this with that flag.", err=True)
     echo = partial(click.echo, err=is_stdout(target))
     if log.is_complete:

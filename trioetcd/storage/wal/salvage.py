@@ -24,6 +24,7 @@ class SalvagedLog:
     """Iterates once over the consecutive entries that follow the index `after`.
 
     Attributes:
+        segments: the files that were found, readable or not.
         last_index: the index of the last entry so far, initially `after`.
         last_seen: the highest index that the readable records mention.
         is_complete: set at the end, if the log has no entries beyond `last_index`.
@@ -36,13 +37,14 @@ class SalvagedLog:
         self._pending: dict[int, Entry] = {}  # consecutive, and not yet known to be committed
         self._end = 0  # the log's last index, as of the last readable record
         self._metadata: bytes | None = None
+        self.segments = present_segments(fs, directory)
         self.last_index = after
         self.last_seen = 0
         self.is_complete = False
         self.faults: list[str] = []
 
     def __iter__(self) -> Iterator[Entry]:
-        names = present_segments(self._fs, self._directory)
+        names = self.segments
         sequence, is_intact = -1, False
         for name in names:
             if name.sequence != sequence + 1 or not is_intact:
