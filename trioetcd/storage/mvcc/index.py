@@ -185,11 +185,15 @@ class KeyIndex:
         The index may change during iteration. Dead keys come first, so that a key recreated before it is visited is
         still found among the keys with history.
         """
+        yield from self.deleted()
+        yield from self.with_history()
+
+    def deleted(self) -> Iterator[bytes]:
+        """Yield each key whose newest revision is a tombstone. The index may change during iteration."""
         start = b""
         while dead := self._dead.between(start, None, SortedKeys.PART_KEYS):
             yield from dead
             start = dead[-1] + b"\0"
-        yield from self.with_history()
 
     def with_history(self) -> Iterator[bytes]:
         """Yield each key that has more than one revision, once. The index may change during iteration."""

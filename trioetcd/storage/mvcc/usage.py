@@ -80,6 +80,12 @@ def measure_history(store: Versions, *, records_per_slice: int = _RECORDS_PER_SL
             if visited >= records_per_slice:
                 visited = 0
                 yield
+    for number, key in enumerate(store.index.deleted(), 1):
+        revs = store.index.revisions_of(key, 0, 2)
+        if len(revs) == 1 and revs[0] & TOMBSTONE:  # a compaction at the revision of the deletion has kept it
+            history.add(key, [(main_of(revs[0]) + 1, HEAD_BYTES + len(key))])
+        if not number % records_per_slice:
+            yield
     return history
 
 
