@@ -10,6 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.node.distance import distant_cluster
+from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.simulation import simulate
 
 
@@ -117,3 +118,27 @@ async def test_a_request_takes_one_round_trip_via_the_leader_and_two_via_a_follo
                 await call()
         with trio.fail_after(0.001):
             await client.get("a", serializable=True)
+
+
+@pytest.mark.parametrize("far_rank", [0, 1])
+async def test_a_stopping_leader_hands_over_to_the_nearer_follower(autojump_clock, far_rank):
+    far = None
+
+    async def deliver(arrive):
+        await trio.sleep(0.05)
+        arrive()
+
+    def transit(source, target, arrive):
+        if far is not None and far.name in (source, target):
+            nursery.start_soon(deliver, arrive)
+        else:
+            arrive()
+
+    cluster = MemoryCluster(3)
+    cluster.network.transit = transit
+    async with trio.open_nursery() as nursery, cluster:
+        leader = await cluster.wait_leader()
+        far = sorted(cluster.others(leader), key=lambda member: member.id)[far_rank]
+        await trio.sleep(10)
+        await leader.stop()
+        assert await cluster.wait_leader() is not far

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import trio
 
 from trioetcd.log import Logger
@@ -11,6 +13,9 @@ from trioetcd.node.consensus.wal_writer import WalBatch, WalWriter
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.protocols import Transport
 from trioetcd.raft import RawNode
+
+_RTT_STEP_SECONDS: Final = 0.01
+"""Smaller differences between round trips are noise, and say nothing about distance."""
 
 
 class Handover:
@@ -81,8 +86,9 @@ class Handover:
         self._log.warning("leadership transfer timed out", to=f"{target:x}", timeout_seconds=timeout_seconds)
 
     def _successors(self) -> list[int]:
-        """Return the connected voters, most up to date first. Empty unless this member is the leader."""
+        """Return the connected voters, most up to date and then nearest first. Empty unless this is the leader."""
         status = self._raw_node.status()
-        connected = {peer.id for peer in self._transport.status().peers if peer.active}
-        voters = status.config.voters & connected & status.progress.keys()
-        return sorted(voters, key=lambda voter: (status.progress[voter].match, voter), reverse=True)
+        connected = (peer for peer in self._transport.status().peers if peer.active)
+        rtts = {peer.id: (peer.rtt_seconds or 0) // _RTT_STEP_SECONDS for peer in connected}
+        voters = status.config.voters & rtts.keys() & status.progress.keys()
+        return sorted(voters, key=lambda voter: (status.progress[voter].match, -rtts[voter], voter), reverse=True)
