@@ -47,7 +47,6 @@ LOADS = {
     "flood-watches": 1_000,
 }
 """The program's stress scenarios, with their number of clients, calls in flight, keys or leases."""
-SCENARIOS = ("kill", "freeze", "partition", "restart", *LOADS)
 
 
 class GoGenerator:

@@ -68,6 +68,11 @@ def cpu_seconds(pid: int) -> float:
     return sum(cpu_times(pid))
 
 
+def precise_cpu_seconds(pid: int) -> float:
+    """Like `cpu_seconds`, but not rounded to 10 ms. The clock's ID is the one that `clock_getcpuclockid` returns."""
+    return time.clock_gettime(~pid << 3 | 2)
+
+
 def cpu_times(pid: int) -> tuple[float, float]:
     """Return the user time and the system time of a process, in seconds."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()

@@ -9,9 +9,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.clusters import KINDS
-from bench.go_generator import LINES, SCENARIOS, STANDARD_LINES
+from bench.floods.report import SCENARIOS as FLOOD_SCENARIOS
+from bench.go_generator import LINES, LOADS, STANDARD_LINES
 from bench.work.traffic import LINES as WORK_LINES
 
+SCENARIOS = ("kill", "freeze", "partition", "restart", *LOADS, *FLOOD_SCENARIOS)
 EXAMPLES = """examples:
     python -m bench workloads
     python -m bench workloads --fsync-ms 3 --objects 4000
@@ -19,6 +21,7 @@ EXAMPLES = """examples:
     python -m bench workloads --servers trioetcd --lines update --rounds 1 --profile
     python -m bench work --servers HEAD,trioetcd --lines update-1 --profile
     python -m bench stress --scenarios kill,freeze --faults 10
+    python -m bench stress --scenarios heavy --servers etcd,HEAD,trioetcd
 
 An error response or a lost event fails the benchmark.
 """
@@ -109,7 +112,12 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
     )
 
     add = parser.add_argument_group("options for `stress`").add_argument
-    add("--scenarios", type=_names, default=SCENARIOS, help=f"any of {', '.join(SCENARIOS)} (default: all)")
+    add(
+        "--scenarios",
+        type=_scenarios,
+        default=SCENARIOS,
+        help=f"any of {', '.join(SCENARIOS)} (default: all); `heavy` selects all of that name",
+    )
     add("--faults", type=int, default=3, help="leader failures per round (default: 3)")
 
     add = parser.add_argument_group("options for the other benchmarks").add_argument
@@ -121,6 +129,10 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
     )
     add("--soak-minutes", type=float, help="run `rewrite` for this long, with live data at 70%% of the quota")
     return parser
+
+
+def _scenarios(text: str) -> tuple[str, ...]:
+    return tuple(one for name in _names(text) for one in (FLOOD_SCENARIOS if name == "heavy" else (name,)))
 
 
 def _names(text: str) -> tuple[str, ...]:

@@ -1,7 +1,7 @@
 """Failures and overload, as seen by a bystander that writes, reads and renews a lease.
 
 The bystander and the load run in separate processes of etcd's Go client, over mutual TLS. Both servers keep their
-default timeouts. RESULTS.md describes the scenarios.
+default timeouts. RESULTS.md describes the scenarios. Those named `heavy-*` are in `floods/`.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from bench.clusters import secured_cluster
+from bench.floods import report as floods
 from bench.go_generator import LOADS, GoGenerator
 from bench.measure import status_bytes, wait_until_idle
 from bench.options import Options
@@ -84,6 +85,9 @@ def measure(options: Options) -> dict[str, Any]:
 
 
 def _run_round(name: str, kind: str, options: Options) -> Iterator[Figures]:
+    if name in floods.SCENARIOS:
+        yield from floods.run_round(name, kind, options.seconds)
+        return
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-stress-")))
         servers, certificates = secured_cluster(kind, 3, folder)
@@ -189,10 +193,14 @@ _LEADER_FAULTS = {"kill": _killed, "freeze": _frozen, "partition": _partitioned}
 
 
 def page(result: dict[str, Any]) -> str:
+    heavy = {name: kinds for name, kinds in result["samples"].items() if name in floods.SCENARIOS}
+    others = {name: kinds for name, kinds in result["samples"].items() if name not in heavy}
+    return "\n\n".join(show(samples) for show, samples in ((_bystanders, others), (floods.page, heavy)) if samples)
+
+
+def _bystanders(samples: dict[str, dict[str, list[Figures]]]) -> str:
     rows = [
-        (name, kind, str(len(runs)), *_summary(runs))
-        for name, kinds in result["samples"].items()
-        for kind, runs in kinds.items()
+        (name, kind, str(len(runs)), *_summary(runs)) for name, kinds in samples.items() for kind, runs in kinds.items()
     ]
     bystander = ("worst latency, s: median (max)", "errors", "duplicated writes")
     return table(

@@ -29,3 +29,15 @@ def test_a_write_flood_causes_no_errors_and_the_report_shows_the_request_count()
     assert figures["load_calls"] >= 300
     assert (figures["load_errors"], figures["errors"]) == (0, 0)
     assert f"0 / {figures['load_calls']:,}" in stress.page(result)
+
+
+def test_a_heavy_scenario_reports_each_number_of_connections():
+    result = run("heavy-reads")
+    runs = result["samples"]["heavy-reads"]["trioetcd"]
+    assert [(one["connections"], one["refused"], one["flood_refused"]) for one in runs] == [
+        (10, 0, 0),
+        (100, 0, 0),
+        (1, 0, 0),
+    ]
+    assert all(one["wait_ms"] > 0 for one in runs)
+    assert stress.page(result).count("| heavy-reads ") == 3

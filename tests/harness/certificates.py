@@ -9,7 +9,7 @@ from pathlib import Path
 
 import trustme
 
-from tests.harness.servers import Server
+from tests.harness.servers import Server, free_ports
 
 
 class Certificates:
@@ -47,6 +47,14 @@ class Certificates:
         for server in servers:
             server.command = [*(part.replace("http://", "https://") for part in server.command), *self._flags]
             server.tls = self.context
+
+    def add_tls_port(self, server: Server) -> int:
+        """Give a plaintext member a second client port, with TLS but no client certificates, and return the port."""
+        (port,) = free_ports(1)
+        urls = f"--listen-client-urls={server.client_url}"
+        server.command = [f"{part},https://127.0.0.1:{port}" if part == urls else part for part in server.command]
+        server.command += [f"--cert-file={self.member_certificate}", f"--key-file={self.member_key}"]
+        return port
 
 
 def issue_for_days(ca: trustme.CA, stem: Path, *, name: str, days: tuple[float, float]) -> tuple[Path, Path]:
