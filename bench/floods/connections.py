@@ -26,7 +26,7 @@ _WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteEr
 _RECEIVE_BYTES: Final = 120 << 10  # below the size from which malloc maps memory
 
 _DATA, _HEADERS, _RESET, _SETTINGS, _PING, _WINDOW_UPDATE = 0, 1, 3, 4, 6, 8
-_END_STREAM = _ACK = 1
+_END_STREAM = _ACK = _HEADER_TABLE_SIZE = 1
 _END_HEADERS = _INITIAL_WINDOW_SIZE = 4
 _CANCEL: Final = (8).to_bytes(4)
 _FRAME_HEAD: Final = struct.Struct(">IBI")  # length and type, flags, stream
@@ -166,13 +166,7 @@ class GrpcConnection(Connection):
     """A call has failed if it ends without a message. A request must fit in the server's window for one stream."""
 
     def _begin(self) -> None:
-        scheme = "http" if self._target.tls is None else "https"
-        fields = [(":method", "POST"), (":scheme", scheme), (":path", self._call.rpc.grpc_path), (":authority", HOST)]
-        fields += [("content-type", "application/grpc"), ("te", "trailers")]
-        fields += [("token", self._target.token)] if self._target.token else []
-        encoder = hpack.Encoder()
-        self._headers = encoder.encode(fields, huffman=False)
-        self._indexed_headers = encoder.encode(fields)
+        self._headers = self._later_headers = b""  # like Go's client, wait for the server's settings
         message = proto_codec.encode(self._call.request)
         self._body = b"\0" + len(message).to_bytes(4) + message
         self._tails: dict[int, bytes] = {}  # the latest bytes of each open stream
@@ -181,16 +175,25 @@ class GrpcConnection(Connection):
         self._output += _frame(_SETTINGS, 0, 0, struct.pack(">HI", _INITIAL_WINDOW_SIZE, _WINDOW_BYTES))
         self._output += _frame(_WINDOW_UPDATE, 0, 0, _WINDOW_BYTES.to_bytes(4))
 
+    def _encode_headers(self, settings: dict[int, int]) -> None:
+        scheme = "http" if self._target.tls is None else "https"
+        fields = [(":method", "POST"), (":scheme", scheme), (":path", self._call.rpc.grpc_path), (":authority", HOST)]
+        fields += [("content-type", "application/grpc"), ("te", "trailers")]
+        fields += [("token", self._target.token)] if self._target.token else []
+        encoder = hpack.Encoder()
+        encoder.header_table_size = settings.get(_HEADER_TABLE_SIZE, encoder.header_table_size)
+        self._headers, self._later_headers = encoder.encode(fields), encoder.encode(fields)
+
     def _queue(self, calls: int) -> None:
         body, last_flags = self._body, 0 if self._call.last_value else _END_STREAM
         self._unsent += calls
-        while self._unsent and self._window >= len(body):
+        while self._unsent and self._headers and self._window >= len(body):
             stream = self._next_stream
             self._output += _frame(_HEADERS, _END_HEADERS, stream, self._headers)
             for start in range(0, len(body), _FRAME_BYTES):
                 end = start + _FRAME_BYTES
                 self._output += _frame(_DATA, last_flags if end >= len(body) else 0, stream, body[start:end])
-            self._tails[stream], self._headers = b"", self._indexed_headers
+            self._tails[stream], self._headers = b"", self._later_headers
             self._next_stream += 2
             self._window -= len(body)
             self._unsent -= 1
@@ -233,6 +236,8 @@ class GrpcConnection(Connection):
             self._window += int.from_bytes(payload)
         elif kind in (_SETTINGS, _PING) and not flags & _ACK:
             self._output += _frame(kind, _ACK, 0, payload if kind == _PING else b"")
+            if kind == _SETTINGS and not self._headers:
+                self._encode_headers(dict(struct.iter_unpack(">HI", payload)))
 
 
 class JsonConnection(Connection):
