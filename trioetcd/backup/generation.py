@@ -5,7 +5,7 @@ from __future__ import annotations
 import tempfile
 import weakref
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import cached_property, partial
 from io import BufferedIOBase, BytesIO
 from pathlib import Path
@@ -88,6 +88,15 @@ class Archive:
         if isinstance(generation, BackupError):
             raise generation
         return generation
+
+    def dates_ms(self, numbers: list[int]) -> dict[int, int]:
+        """Return when each generation was created, without listing its files."""
+        names = [f"{generation_name(number)}/{MANIFEST}" for number in numbers]
+        dates_ms = {}
+        for number, name, read in zip(numbers, names, self.reader.read_each(names), strict=True):
+            with suppress(BackupError):  # reported when the generation is opened
+                dates_ms[number] = _read_manifest(self.store.locate(name), read).created_ms
+        return dates_ms
 
     def expiry_marks(self) -> list[int]:
         return [number for (number,) in numbers_in(r"expiring-(\d+)", self.reader.list())]

@@ -39,7 +39,7 @@ from trioetcd.backup.recording import (
     is_fenced,
     retry,
 )
-from trioetcd.backup.retention import delete_expired
+from trioetcd.backup.retention import Now, delete_expired
 from trioetcd.backup.stores import Cipher, Store
 from trioetcd.backup.survey import Remains, Survey
 from trioetcd.client import Client, EtcdError, Unavailable
@@ -112,6 +112,7 @@ class Backup:
         self._current: Recording | None = None  # of the newest generation that has its snapshot
         self._previous = _NOTHING  # of the generation before it
         self._snapshot_at = self._restart_at = self._retry_at = self._expire_at = -inf
+        self._newest_since = trio.current_time()  # when the current generation was created, or the backup started
         self._repair_at, self._repair_delay = -inf, DoublingDelay(CHECK_SECONDS, schedule.snapshot_seconds)
         self._last_number = 0
         self._backoff = DoublingDelay(*_BACKOFF_SECONDS)
@@ -307,7 +308,7 @@ class Backup:
             self._restart_at = trio.current_time() + _RESTART_SECONDS
         if previous is not None:
             self._report_break(previous, gap, relation, snapshot)
-        self._current, self._snapshot_at = successor, created_at
+        self._current, self._snapshot_at, self._newest_since = successor, created_at, created_at
 
     def _postpone_repair(self, *, is_damaged: bool) -> None:
         """If the store loses a snapshot immediately, it will probably lose the next one too."""
@@ -378,13 +379,12 @@ class Backup:
                 await self._runtime.run_blocking(stack.close)
 
     async def _delete_expired(self) -> None:
-        now_ms, log = self._runtime.now_ms(), self._runtime.log
-        oldest_ms = now_ms - 1000 * self._schedule.retention_seconds
+        now, log = Now(self._runtime.now_ms(), 1000 * (trio.current_time() - self._newest_since)), self._runtime.log
         running = None if self._current is None else self._current.number
         self._expire_at = trio.current_time() + _EXPIRE_SECONDS
         try:
             await self._runtime.run_blocking(
-                partial(delete_expired, self._store, oldest_ms=oldest_ms, now_ms=now_ms, running=running, log=log)
+                partial(delete_expired, self._store, schedule=self._schedule, now=now, running=running, log=log)
             )
         except OSError as error:
             self._write_failures += 1

@@ -1,33 +1,48 @@
-"""Deletes the generations that no point in the retention period needs. These functions block."""
+"""Deletes the generations that no point in the retention period needs. These functions block.
+
+Subtracting a generation's date from the current time would let one wrong clock expire the whole backup. Its age is
+instead the sum of the steps from each date to the next, and a step counts only as far as the schedule explains it. A
+pause looks the same as a jump of the clock, so it delays expiry too.
+"""
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from trioetcd.backup.archive import BackupError, generation_name
 from trioetcd.backup.generation import Archive, Generation
+from trioetcd.backup.recording import Schedule
 from trioetcd.backup.stores import Store
 from trioetcd.log import Logger
 
 _COPY_MS: Final = 3_600_000
 """How early a deletion is announced. A copy of the backup that takes longer may appear to have lost files."""
+_LATE_MS: Final = 3_600_000
+"""A snapshot that is later than this follows a pause, or a jump of the clock."""
 
 
-def delete_expired(store: Store, *, oldest_ms: float, now_ms: int, running: int | None, log: Logger) -> None:
-    """Delete the generations before the newest intact one that was created before `oldest_ms` and took over.
+class Now(NamedTuple):
+    wall_ms: int
+    newest_age_ms: float
+    """A lower bound from the monotonic clock. It lets generations expire while a full disk prevents new ones."""
+
+
+def delete_expired(store: Store, *, schedule: Schedule, now: Now, running: int | None, log: Logger) -> None:
+    """Delete the generations before the newest intact one that is as old as the retention period and took over.
 
     Raises `PermissionError` at the end if the store protects some of them.
     """
     archive = Archive(store)
     numbers, marks = archive.numbers(), archive.expiry_marks()
+    candidates = [one for one in numbers if running is None or one <= running]
+    ages_ms = _ages_ms(archive.dates_ms(candidates), now, interval_ms=1000 * schedule.snapshot_seconds)
+    retention_ms = 1000 * schedule.retention_seconds
     old: list[Generation] = []
-    for number, found in archive.open_each([one for one in numbers if running is None or one <= running]):
+    for number, found in archive.open_each(candidates):
         if isinstance(found, BackupError):
             if not archive.has_expired(number, found):
                 log.error("a generation is damaged", error=str(found))
-        elif found.manifest.created_ms > now_ms + _COPY_MS:
-            continue  # its date is wrong, so it expires with the generations around it
-        elif found.manifest.created_ms > oldest_ms + _COPY_MS:
+        elif number not in ages_ms or ages_ms[number] < retention_ms - _COPY_MS:
             break
         elif found.is_complete and (not old or number == running or not _is_outlasted(found, old[-1])):
             old.append(found)
@@ -35,7 +50,7 @@ def delete_expired(store: Store, *, oldest_ms: float, now_ms: int, running: int 
     if old and old[-1].number - 1 not in marks:
         store.create(f"expiring-{old[-1].number - 1:06}", b"")
     for generation in reversed(old):
-        if generation.manifest.created_ms > oldest_ms:
+        if ages_ms[generation.number] < retention_ms:
             continue
         try:
             generation.check_snapshot()
@@ -47,6 +62,23 @@ def delete_expired(store: Store, *, oldest_ms: float, now_ms: int, running: int 
             if mark < numbers[0]:
                 store.delete(f"expiring-{mark:06}")
         return
+
+
+def _ages_ms(dates_ms: dict[int, int], now: Now, *, interval_ms: float) -> dict[int, float]:
+    """Return the age of each generation.
+
+    The newest gap does not count, so a single jump expires nothing early. Earlier gaps count as one interval each, or
+    a backup that runs only now and then would keep everything.
+    """
+    ages_ms: dict[int, float] = {}
+    age_ms, later_ms, has_skipped = 0.0, now.wall_ms, False
+    for number, date_ms in reversed(dates_ms.items()):
+        step_ms, later_ms = later_ms - date_ms, date_ms
+        if step_ms > interval_ms + _LATE_MS and not has_skipped:
+            step_ms, has_skipped = 0, True
+        witnessed_ms = min(now.newest_age_ms, now.wall_ms - date_ms)  # a second process may have newer generations
+        ages_ms[number] = age_ms = max(age_ms + min(max(step_ms, 0), interval_ms), witnessed_ms)
+    return ages_ms
 
 
 def _is_outlasted(later: Generation, earlier: Generation) -> bool:
