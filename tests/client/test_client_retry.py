@@ -215,6 +215,24 @@ async def test_a_write_that_a_learner_refuses_goes_to_the_next_endpoint(autojump
     assert seen == ["one", "two", "one"]
 
 
+async def test_a_registration_fails_only_if_every_endpoint_is_a_learner(autojump_clock: MockClock) -> None:
+    async def refuse(call: Call) -> None:
+        await call.refuse(ApiError.of(ErrorKind.NOT_SUPPORTED_FOR_LEARNER))
+
+    async def register(client: etcd.Client) -> None:
+        with trio.move_on_after(100):
+            async with client.register("k"):
+                pytest.fail("nothing was registered")
+
+    async with cluster_of(refuse) as (client, cluster):
+        cluster.down.add("two")
+        await register(client)  # waits, because the member that is down may be a voter
+        cluster.down.clear()
+        for learners in (client, client.at("http://one:2379")):
+            with pytest.raises(etcd.Unavailable, match="not supported for learner"):
+                await register(learners)
+
+
 async def test_a_watch_outlasts_a_login_that_times_out_on_the_server(autojump_clock: MockClock) -> None:
     async def handle(call: Call) -> None:
         if call.path != "/v3/auth/authenticate":

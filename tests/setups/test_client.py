@@ -22,8 +22,6 @@ REFUSALS = {
     "not-root": dict.fromkeys(("Client.compact", *_SNAPSHOTS), "permission denied"),
     "learner": dict.fromkeys(OPERATIONS.keys() - {"Client.status", *_SNAPSHOTS}, "not supported for learner"),
 }
-WAITING = {("learner", "Client.register")}
-"""A registration retries until it succeeds, which here takes a promotion."""
 
 RESULTS: dict[str, Callable[[Client], Awaitable[None]]] = {}
 """Checks for the operations whose case in `OPERATIONS` only shows that they can be repeated."""
@@ -152,11 +150,7 @@ async def run(name: str, client: Client) -> None:
 
 
 async def check(setup: str, name: str, client: Client) -> None:
-    if (setup, name) in WAITING:
-        with trio.move_on_after(0.3) as waiting:
-            await run(name, client)
-        assert waiting.cancelled_caught
-    elif pattern := REFUSALS.get(setup, {}).get(name):
+    if pattern := REFUSALS.get(setup, {}).get(name):
         with pytest.RaisesGroup(
             pytest.RaisesExc(EtcdError, match=pattern), allow_unwrapped=True, flatten_subgroups=True
         ):

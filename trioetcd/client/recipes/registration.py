@@ -24,7 +24,7 @@ from trioetcd.client.errors import (
     Unavailable,
 )
 from trioetcd.client.recipes.deletions import revision_of, wait_deleted
-from trioetcd.client.transport.channel import Caller
+from trioetcd.client.transport.channel import Caller, is_refused_by_learners
 
 
 class Registration:
@@ -39,8 +39,7 @@ class Registration:
         self._changed = trio.Event()
         self._is_closed = False
         self._lease: Lease | None = None
-        # Errors to retry. ResourceExhausted is added after the first write; until then it is raised to the caller.
-        self._transient_errors: tuple[type[EtcdError], ...] = (Unavailable, DeadlineExceeded)
+        self._was_written = False
 
     def update(self, value: Value) -> None:
         """Change the value. It is written in the background. Raises RuntimeError after the block has exited."""
@@ -59,7 +58,7 @@ class Registration:
     async def _maintain(self, task_status: trio.TaskStatus[None]) -> None:
         backoff = Backoff(self._random)
         while True:
-            with suppress(LeaseLost, LeaseNotFound, *self._transient_errors):
+            try:
                 async with self._calls.lease(self._ttl) as lease:
                     self._lease = lease
                     while True:
@@ -67,11 +66,20 @@ class Registration:
                         backoff.reset()
                         task_status.started()
                         task_status = trio.TASK_STATUS_IGNORED
-                        self._transient_errors = (Unavailable, DeadlineExceeded, ResourceExhausted)
+                        self._was_written = True
                         async with background() as nursery:
                             nursery.start_soon(self._notice_deletion, revision)
                             await self._changed.wait()
+            except EtcdError as error:
+                if not (isinstance(error, LeaseLost | LeaseNotFound) or self._is_transient(error)):
+                    raise
             await trio.sleep(backoff.next_seconds())
+
+    def _is_transient(self, error: EtcdError) -> bool:
+        """Before the first write, an error that needs an operator goes to the caller."""
+        if isinstance(error, ResourceExhausted) or is_refused_by_learners(error):
+            return self._was_written
+        return isinstance(error, Unavailable | DeadlineExceeded)
 
     async def _notice_deletion(self, revision: int) -> None:
         """Request a write once the key is deleted. Restoring an overwritten key would make two instances fight."""
@@ -84,8 +92,11 @@ class Registration:
         backoff = Backoff(self._random)
         while True:
             self._changed = trio.Event()
-            with suppress(*self._transient_errors):
+            try:
                 return revision_of(await self._calls.put(self._key, self._value, lease=lease))
+            except EtcdError as error:
+                if not self._is_transient(error):
+                    raise
             await trio.sleep(backoff.next_seconds())
 
 

@@ -64,6 +64,7 @@ STALE_TOKEN: Final = (
 """Errors after which the call succeeds with a new token."""
 
 _AUTH_IS_OFF: Final = ErrorKind.AUTH_NOT_ENABLED.message
+_NO_ENDPOINT: Final = "no endpoint could serve the request"
 _LEARNER: Final = ErrorKind.NOT_SUPPORTED_FOR_LEARNER.message
 _WAITS: Final = (m.LockRequest, m.CampaignRequest)
 """Unary requests that wait for another client, and therefore have no default deadline."""
@@ -342,7 +343,7 @@ class Channel:
                 assert isinstance(response, response_type)
                 return response
         if all(_is_final(failure) for failure in failures):
-            raise _unavailable("no endpoint could serve the request", failures) from failures[-1]
+            raise _unavailable(_NO_ENDPOINT, failures) from failures[-1]
         raise _AllEndpointsFailed(failures) from failures[-1]
 
     def _record_or_raise(self, link: Link, error: Exception, failures: list[Exception], *, repeatable: bool) -> None:
@@ -511,7 +512,7 @@ class _AllEndpointsFailed(Unavailable):
     """No endpoint processed the call, so it is safe to retry."""
 
     def __init__(self, failures: Sequence[Exception]) -> None:
-        super().__init__(Code.UNAVAILABLE, _summary("no endpoint could serve the request", failures))
+        super().__init__(Code.UNAVAILABLE, _summary(_NO_ENDPOINT, failures))
         self.may_be_starting = any(isinstance(failure.__cause__, Unresponsive) for failure in failures)
 
 
@@ -521,3 +522,8 @@ def _unavailable(what: str, failures: Sequence[Exception]) -> Unavailable:
 
 def _summary(what: str, failures: Sequence[Exception]) -> str:
     return "; ".join([what, *(str(failure) for failure in failures)])
+
+
+def is_refused_by_learners(error: EtcdError) -> bool:
+    """Return True if a call failed because every endpoint is a learner."""
+    return set(error.message.split("; ")) - {_NO_ENDPOINT} == {_LEARNER}
