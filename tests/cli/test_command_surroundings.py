@@ -10,7 +10,10 @@ import pytest
 from click.testing import CliRunner
 
 from trioetcd.cli import main
+from trioetcd.cli.files import snapshot_files
 from trioetcd.cli.member import local_cluster
+from trioetcd.cli.proxy import gateway
+from trioetcd.testing.server import MemoryServer
 
 
 def test_a_boolean_flag_does_not_take_the_argument_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -38,3 +41,35 @@ def test_local_members_do_not_import_modules_from_the_working_directory(tmp_path
         process.terminate()
         process.communicate(timeout=60)
     assert "Ctrl+C" in outcome
+
+
+@pytest.mark.parametrize(
+    ("line", "endpoints"),
+    [
+        ("--endpoints a:1 gateway start", "a:1"),
+        ("--endpoints=a:1 --hex gateway --retry-delay 1s start", "a:1"),
+        ("--endpoints a:1 gateway start --endpoints b:2", "b:2"),
+    ],
+)
+def test_the_gateway_obeys_options_before_its_name(monkeypatch: pytest.MonkeyPatch, line: str, endpoints: str) -> None:
+    calls = []
+    monkeypatch.setattr(gateway, "run_gateway", lambda options: calls.append(options.endpoints))
+    CliRunner().invoke(main, line.split())
+    assert calls == [endpoints]
+
+
+def test_offline_commands_obey_options_before_their_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    calls = []
+    monkeypatch.setattr(snapshot_files, "describe", lambda _, write_out, **__: calls.append(write_out))
+    CliRunner().invoke(main, ["-wjson", "--endpoints=unused:1", "utl", "snapshot", "status", __file__])
+    assert calls == ["json"]
+    shown = CliRunner().invoke(main, ["--debug", "--max-request-bytes", "123456", "config", "show"])
+    assert (shown.exit_code, "123456" in shown.stdout) == (0, True)
+
+
+@pytest.mark.process
+def test_move_leader_skips_an_endpoint_that_is_down() -> None:
+    with MemoryServer() as server, server.connect() as client:
+        leader = f"{client.status().leader:x}"
+        result = CliRunner().invoke(main, ["move-leader", leader, f"--endpoints=127.0.0.1:1,{server.endpoints[0]}"])
+    assert (result.exit_code, result.stdout) == (0, f"Leadership transferred from {leader} to {leader}\n")

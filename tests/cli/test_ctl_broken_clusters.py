@@ -107,6 +107,8 @@ def expected_from(theirs: Outcome, state: str, line: str) -> Outcome:
     if (state, line) == ("no_quorum", "downgrade cancel"):
         # etcd only logs this failure, so etcdctl reports success if the server notices the deadline first.
         return Outcome(1, [], ["Error: UNAVAILABLE"])
+    if state in ("one_down", "one_frozen") and line == "move-leader 1":  # etcdctl stops at that member
+        return theirs._replace(stderr=["Error: etcdserver: bad leader transferee"])
     if (state, line) == ("no_quorum", SAVE):
         return theirs._replace(stderr=["Warning: the member has no leader, so it may lack the latest writes"])
     if (state, line) == ("expired_token", MIRROR):  # etcdctl prints "Error: <nil>"

@@ -75,6 +75,10 @@ def server() -> Iterator[MemoryServer]:
         (f"trioetcd lock --ttl=0 z sh -c '{OWN_LEASE}' | grep -o 'TTL(60s)'", 0, "TTL(60s)\n"),
         ("trioetcd put closed v >&-; trioetcd get closed", 0, "closed\nv\n"),
         ("trioetcd txn <&-", 3, ""),
+        (r"""printf '\nput q "a b\n\n\n' | trioetcd txn""", 3, ""),
+        (r"""printf "\ndel 'q b\n\n\n" | trioetcd txn""", 3, ""),
+        (r"""printf '\nput q 5"\n\n\n' | trioetcd txn >&2; trioetcd get q""", 0, 'q\n5"\n'),
+        ("""echo 'watch "q b' | timeout 30 trioetcd watch --interactive""", 3, ""),
         ("trioetcd -wfields get missing | tail -1", 0, '"Count" : 0\n'),
         ("""printf '{"key": "l", "value": "\\xe9"}' | LC_ALL=C trioetcd import""", 3, ""),
         ("printf '\\nput t a\u3000b\\n\\n\\n' | trioetcd txn >&2; trioetcd get t", 0, "t\na\u3000b\n"),
@@ -132,6 +136,9 @@ def test_certificates_and_the_configuration_can_come_from_pipes(tmp_path: Path) 
         trioetcd endpoint health --cluster --cacert <(cat {files.ca}) {pair}
         trioetcd endpoint health --cluster --insecure-skip-tls-verify {pair}
         trioetcd config show --config-file <(echo 'name: piped') | grep piped
+        own="--source-endpoints $ETCDCTL_ENDPOINTS --source-cert {files.certificate} --source-key {files.key}"
+        trioetcd standby unfence --cacert <(cat {files.ca}) {pair} $own 2> error || cat error >&2
+        grep 'not a standby' error
     """
     with running(member):
         done = bash(script, tmp_path, ETCDCTL_ENDPOINTS=member.client_url)

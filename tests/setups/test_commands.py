@@ -47,7 +47,7 @@ REFUSALS: dict[str, dict[str, str]] = {
         **each(
             "defrag, endpoint health, endpoint health --http, endpoint status, endpoint hashkv", "Connection refused"
         ),
-        **each("move-leader, check datascale", "Connection refused"),
+        "check datascale": "Connection refused",
         "endpoint status --cluster": ForRootToo("Connection refused"),
     },
     "gateway": _NO_TOKEN,

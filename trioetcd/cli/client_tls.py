@@ -19,8 +19,7 @@ def client_tls(
     """Build the TLS settings, or return None if endpoints default to plaintext. Raises ValueError if invalid."""
     if bool(cert) != bool(key):
         raise ValueError("--cert and --key must be used together")
-    copies = {name: str(rereadable(Path(name), in_memory=True)) for name in dict.fromkeys((ca, cert, key)) if name}
-    ca, cert, key = (copies.get(name, "") for name in (ca, cert, key))
+    ca, cert, key = (name and str(rereadable(Path(name), in_memory=True)) for name in (ca, cert, key))
     if not skips_verify:
         from trioetcd.client import Tls  # noqa: PLC0415 # keeps --help fast
 

@@ -10,9 +10,11 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, Final
 
 import click
+
+_COPIES: Final = "trioetcd.cli.input_file"
 
 
 class InputFile(click.Path):
@@ -29,15 +31,20 @@ class InputFile(click.Path):
 def rereadable(path: Path, *, in_memory: bool = False) -> Path:
     """Return `path` or, if it is a pipe, a copy of its content that lasts until the command ends.
 
-    On Linux the copy has no name, so it cannot outlive the process, and `in_memory` keeps it off the disk.
+    A pipe can be read only once, so every call for it returns the same copy. On Linux the copy has no name, so it
+    cannot outlive the process, and `in_memory` keeps it off the disk.
     """
     try:
         if not stat.S_ISFIFO(path.stat().st_mode):
             return path
     except OSError:
         return path  # its reader reports the error
+    context = click.get_current_context()
+    copies: dict[Path, Path] = context.meta.setdefault(_COPIES, {})
+    if path in copies:
+        return copies[path]
     try:
-        copy = click.get_current_context().with_resource(_scratch_file(in_memory=in_memory))
+        copy = context.with_resource(_scratch_file(in_memory=in_memory))
         with path.open("rb") as pipe:
             shutil.copyfileobj(pipe, copy)
         copy.flush()
@@ -45,7 +52,8 @@ def rereadable(path: Path, *, in_memory: bool = False) -> Path:
         raise click.ClickException(
             f"cannot copy the pipe {path} to {tempfile.gettempdir()}: {error.strerror}; set TMPDIR, or pass a file"
         ) from error
-    return _path_of(copy)
+    copies[path] = _path_of(copy)
+    return copies[path]
 
 
 @contextmanager

@@ -26,8 +26,12 @@ class LeadingOption(click.Option):
 
 
 def take_leading(ctx: click.Context, args: list[str], options: tuple[LeadingOption, ...]) -> list[str]:
-    """Save the leading options in `ctx` and return the remaining arguments. Raises UsageError for unknown options."""
+    """Save the leading options in `ctx` and return the remaining arguments. Raises UsageError for unknown options.
+
+    A command that is no client may have an option of its own with the same name. That one moves behind the command.
+    """
     given = ctx.meta.setdefault(_META, {})
+    spelled: dict[str, str] = {}
     end = 0
     for token in scan(options, args):
         if not token.flag or token.flag in _OWN:
@@ -37,8 +41,20 @@ def take_leading(ctx: click.Context, args: list[str], options: tuple[LeadingOpti
         if token.value is None and not is_boolean(token.option):
             raise click.BadOptionUsage(token.flag, f"Option {token.flag!r} requires an argument.", ctx=ctx)
         given[token.option.name] = True if token.value is None else token.value
+        flag = max(token.option.opts, key=len)
+        spelled[flag] = flag if token.value is None else f"{flag}={token.value}"
         end = token.end
-    return args[end:]
+    return _with_own_options(ctx, args[end:], spelled) if spelled else args
+
+
+def _with_own_options(ctx: click.Context, args: list[str], spelled: dict[str, str]) -> list[str]:
+    """Insert the options that the command defines itself after its name, so that later ones take precedence."""
+    command, end = ctx.command, 0
+    while isinstance(command, click.Group) and end < len(args) and (below := command.get_command(ctx, args[end])):
+        command, end = below, end + 1
+    options = _options_below(command) if end else ()
+    own = {flag for one in options if not (isinstance(one, LeadingOption) or one.hidden) for flag in one.opts}
+    return [*args[:end], *(word for flag, word in spelled.items() if flag in own), *args[end:]]
 
 
 class FlagsAnywhere(click.Group):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 import click
+import trio
 
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.arguments import command
@@ -13,6 +14,7 @@ from trioetcd.cli.ctl.exits import bad_arguments
 from trioetcd.cli.ctl.keys import CONSISTENCIES
 from trioetcd.cli.ctl.replace_member import replace
 from trioetcd.cli.ctl.settings import CtlGroup
+from trioetcd.client import Client, EtcdError
 
 
 @click.group(cls=CtlGroup)
@@ -122,11 +124,30 @@ async def list_members(call: Invocation, consistency: str) -> None:
 async def move_leader(call: Invocation, member_text: str) -> None:
     """Transfer leadership to MEMBER (hexadecimal). --endpoints must include the current leader."""
     target = member_id(member_text)
-    for endpoint in call.settings.endpoints:
-        async with call.at(endpoint) as client:
-            status = await client.status()
-            if status.header is not None and status.header.member_id == status.leader:
-                moved = await client.call(m.MoveLeaderRequest(targetID=target))
-                call.display.show(moved, leader=status.leader, target=target)
-                return
-    raise bad_arguments(f"no leader endpoint given at [{' '.join(call.settings.endpoints)}]")
+    endpoint, leader = await _find_leader(call)
+    async with call.at(endpoint) as client:
+        call.display.show(await client.call(m.MoveLeaderRequest(targetID=target)), leader=leader, target=target)
+
+
+async def _find_leader(call: Invocation) -> tuple[str, int]:
+    """Return the leader's endpoint and ID. The queries are concurrent, so an endpoint that is down costs no time."""
+    endpoints = call.settings.endpoints
+    leaders: list[tuple[str, int]] = []
+    errors: list[EtcdError] = []
+
+    async def query(endpoint: str) -> None:
+        try:
+            status = await call.query(endpoint, Client.status, seconds=None)
+        except EtcdError as error:
+            errors.append(error)
+            return
+        if status.header is not None and status.header.member_id == status.leader:
+            leaders.append((endpoint, status.leader))
+            nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for endpoint in endpoints:
+            nursery.start_soon(query, endpoint)
+    if leaders:
+        return leaders[0]
+    raise errors[0] if errors else bad_arguments(f"no leader endpoint given at [{' '.join(endpoints)}]")

@@ -24,7 +24,7 @@ from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal
 
 _COMPARE: Final = re.compile(r'(\w+)\(("(?:[^"\\]|\\.)*")\)\s*(=|!=|<|>)\s*("(?:[^"\\]|\\.)*")')
-_WORD: Final = re.compile(r'"(?:[^"\\]|\\.)*"|\'[^\']*\'|[^\'"\s]\S*', re.ASCII)
+_WORD: Final = re.compile(r'"(?:[^"\\]|\\.)*"|\'[^\']*\'|[^\'"\s]\S*|["\']', re.ASCII)
 _ESCAPE: Final = re.compile(rb'\\(x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}|[0-7]{3}|[abfnrtv\\"\'])')
 _SHORT: Final = dict(zip(b"abfnrtv\\\"'", b"\a\b\f\n\r\t\v\\\"'", strict=True))
 _RESULTS: Final = {
@@ -104,8 +104,8 @@ def parse_compare(line: str) -> m.Compare:
 
 def parse_request(line: str) -> m.RequestOp:
     """Parse a `get`, `put` or `del` command line."""
-    name, *words = split(line)
     try:
+        name, *words = split(line)
         match name:
             case "get":
                 return m.RequestOp(request_range=keys.range_request(**_parsed(keys.get, words)))
@@ -122,9 +122,14 @@ def parse_request(line: str) -> m.RequestOp:
 
 
 def split(line: str) -> list[str]:
-    """Split a line into words. Double quotes allow Go escapes, and single quotes are literal."""
+    """Split a line into words. Double quotes allow Go escapes, and single quotes are literal.
+
+    Raises `Refusal` for an unclosed quote, which etcdctl drops, and with it the end of the intended value.
+    """
     words = []
     for word in _WORD.findall(line):
+        if word in ('"', "'"):
+            raise _invalid(f"the quote {word} is not closed")
         if word.startswith('"'):
             words.append(os.fsdecode(unquote(word)))
         else:

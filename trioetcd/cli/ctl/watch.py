@@ -65,11 +65,11 @@ async def watch(call: Invocation, key: str | None, range_end: str | None, **opti
 async def _read_watches(call: Invocation) -> None:
     async with trio.open_nursery() as nursery:
         while line := await trio.to_thread.run_sync(read_line, abandon_on_cancel=True):
-            words = split(line)
-            if words[:1] != ["watch"]:
-                click.echo(f"Invalid command {line.strip()} (only support watch)", err=True)
-                continue
             try:
+                words = split(line)
+                if words[:1] != ["watch"]:
+                    click.echo(f"Invalid command {line.strip()} (only support watch)", err=True)
+                    continue
                 with watch.make_context("watch", words[1:]) as context:
                     given, command = dict(context.params), context.meta.get("command", [])
                 keys = _watched_range(given["key"], given["range_end"], prefix=given["prefix"])

@@ -52,8 +52,8 @@ def run_grpc_proxy(options: Mapping[str, Any]) -> int:
     """Run until a signal arrives and return the exit code. Startup errors are printed to stderr."""
     raise_descriptor_limit()
     files = {name: Path(options[name]) for name in ("cacert", "cert", "key") if options[name]}
-    copies = {path: str(rereadable(path, in_memory=True)) for path in set(files.values())}
-    options = {**options, **{name: copies[path] for name, path in files.items()}}  # each is read several times
+    copies = {name: str(rereadable(path, in_memory=True)) for name, path in files.items()}
+    options = {**options, **copies}  # each is read several times
     logs_calls = options["debug"] or options["experimental_enable_grpc_logging"]
     log = make_logger(LogConfig(level="debug" if logs_calls else "info"), sink=open_sink(["stderr"], buffered=True))
     settings = ProxySettings(
