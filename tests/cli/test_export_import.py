@@ -98,8 +98,8 @@ async def test_a_key_that_outlives_its_lease_during_the_export_is_not_omitted(au
 def test_commands_accept_a_negative_lease_id_as_they_print_it():
     with MemoryServer() as server:
 
-        def run(*words: str) -> str:
-            result = CliRunner().invoke(main, [*words, f"--endpoints={server.endpoints[0]}"])
+        def run(*words: str, text: str = "") -> str:
+            result = CliRunner().invoke(main, [*words, f"--endpoints={server.endpoints[0]}"], input=text)
             assert result.exit_code == 0, result.stderr
             return result.stdout
 
@@ -107,6 +107,7 @@ def test_commands_accept_a_negative_lease_id_as_they_print_it():
         lease = run("lease", "list").split()[-1]
         run("put", "k", "v", f"--lease={lease}")
         assert "attached keys([k])" in run("lease", "timetolive", lease, "--keys")
+        assert run("txn", text=f'lease("k") = "{lease}"\n\n\n\n') == "SUCCESS\n"
         run("lease", "keep-alive", "--once", lease)
         assert run("lease", "revoke", lease) == "lease fffffffffffffffe revoked\n"
         assert run("get", "k") == ""

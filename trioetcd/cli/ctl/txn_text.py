@@ -18,6 +18,7 @@ from typing import Any, BinaryIO, Final
 import click
 
 from trioetcd.api import messages as m
+from trioetcd.api.go_compat.text import signed_lease_id
 from trioetcd.cli.ctl import keys
 from trioetcd.cli.ctl.arguments import Unreadable, command
 from trioetcd.cli.ctl.command import Invocation, unbounded
@@ -95,7 +96,7 @@ def parse_compare(line: str) -> m.Compare:
     value: int | bytes = text
     if field != "value":
         try:
-            value = int(text, 16 if field == "lease" else 10)
+            value = signed_lease_id(int(text, 16)) if field == "lease" else int(text)
         except ValueError as error:
             raise _invalid(f"invalid txn compare request: {line}; {match[4]} is not a number") from error
     operand: dict[str, Any] = {field: value}
