@@ -25,6 +25,7 @@ from trioetcd.node.background.watches import ProgressNotifier, WatchCatchUp
 from trioetcd.node.components import Components
 from trioetcd.node.environment import Environment
 from trioetcd.node.maintenance.corruption import CorruptionCheck
+from trioetcd.node.monitoring.client_table import ClientTable
 from trioetcd.node.monitoring.member_view import MemberView
 from trioetcd.node.monitoring.metrics import MemberMetricsSource
 from trioetcd.node.monitoring.observers import Observers
@@ -109,6 +110,11 @@ class Assembly:
             reader=self.reader,
         )
         components = self.components
+        self._reload_limits: Run | None = None
+        if (path := config.client_limits_file) is not None:
+            from trioetcd.node.background.limits_file import LimitsFile  # noqa: PLC0415 # PyYAML is slow to import
+
+            self._reload_limits = LimitsFile(path, clients=components.clients, environment=environment).run
         services = make_services(config, environment, components, self.transport, self._lease_forwarder)
         self._v2 = V2Services(
             config=config,
@@ -201,6 +207,7 @@ class Assembly:
                 source=OverviewFetcher(dialer=environment.dialer),
                 cluster_id=recovered.cluster_id,
             ),
+            client_table=ClientTable(components=components, name=config.name),
             audit=self._observers.audit,
             clients=components.clients,
             reader=self.reader,
@@ -293,6 +300,8 @@ class Assembly:
             ).run,
             RemovedFiles(machine=machine, write_behind=components.write_behind, run_blocking=run_blocking).run,
         ]
+        if self._reload_limits is not None:
+            runs.append(self._reload_limits)
         if config.quota_bytes is not None:
             runs.append(
                 QuotaMonitor(

@@ -9,6 +9,7 @@ from trioetcd.node.admission import Admission
 from trioetcd.node.components import Components
 from trioetcd.node.environment import Environment
 from trioetcd.node.leader_calls import LeaderCalls
+from trioetcd.node.limiter import Limiter
 from trioetcd.node.maintenance.leader_transfer import LeaderTransfer
 from trioetcd.node.service.auth import AuthService
 from trioetcd.node.service.cluster import ClusterService
@@ -59,7 +60,9 @@ def make_services(
         quota=components.quota,
         max_txn_ops=config.max_txn_ops,
     )
+    limiter = Limiter(clients=components.clients, authenticator=components.authenticator)
     watch = WatchService(
+        limiter=limiter,
         machine=components.machine,
         durations=components.durations,
         headers=headers,
@@ -136,8 +139,8 @@ def make_services(
             headers=headers,
             fetch_spare_bytes=OverviewFetcher(dialer=environment.dialer).fetch_spare_bytes,
         ),
+        charges=limiter,
         admission=Admission(
-            clients=components.clients,
             authenticator=components.authenticator,
             leadership=components.leadership,
             membership=components.membership,

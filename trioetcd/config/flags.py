@@ -69,6 +69,7 @@ MEMBER: Final = (
         "How to interpret --auto-compaction-retention.",
         choices=("periodic", "revision"),
     ),
+    Flag("client-limits-file", "", "YAML file that limits or blocks clients. Reloaded when it changes.", Kind.PATH),
     Flag(
         "max-concurrent-streams",
         "4294967295",

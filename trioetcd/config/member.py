@@ -154,6 +154,8 @@ class MemberConfig:
     """The apply time above which an entry is logged; 0 disables the warning."""
     audit_log: Path | None = _flag("audit-log")
     """The file that records each write, login, and auth or membership change."""
+    client_limits_file: Path | None = _flag("client-limits-file")
+    """The YAML file that limits or blocks clients."""
     tracing: TracingConfig | None = None
     enable_ui: bool = _flag("enable-ui")
     """Whether to serve the dashboard at /ui."""

@@ -10,4 +10,6 @@ its latest call. Wherever work queues up, clients take turns, and so do the flow
 
 All three are work-conserving, so a client that is alone gets the whole member. Work is counted rather than timed, which
 keeps simulations repeatable.
+
+The operator can also see each client's load (`clients.py`), and limit or block a client (`limits.py`).
 """

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import Final, Protocol
 
 import trio
+
+from trioetcd.fairness.limits import Allowance
 
 # The unit of cost is one key that is read, about 3 microseconds.
 STEP_COST: Final = 8
@@ -18,15 +23,48 @@ BUDGET: Final = 1024
 """What a client may spend in one event loop iteration. Beside that much, an iteration's own cost is negligible."""
 
 
-class Client:
-    """A user or an IP address."""
+@dataclass(frozen=True, eq=False, slots=True)
+class OpenStream:
+    """A call that lasts until it is ended: a stream, or a wait for a lock, an election or a v2 event."""
 
-    __slots__ = ("__weakref__", "is_user", "name", "spent")
+    end: Callable[[], None] = lambda: None
+    count_watchers: Callable[[], int] = lambda: 0
+
+
+class Client:
+    """A user or an IP address. Its counts are totals since it entered the table (`clients.py`)."""
 
     def __init__(self, name: str, *, is_user: bool = False) -> None:
         self.name: Final = name
         self.is_user: Final = is_user
         self.spent = 0  # exceeds the budget while the client is in debt; reduced only by `Turns`
+        self.is_root = False  # as of its latest call
+        self.allowance: Allowance | None = None  # None if no entry of the limits file applies
+        self.calls: Final[defaultdict[str, int]] = defaultdict(int)  # by RPC, including refused calls
+        self.received_bytes = self.sent_bytes = 0
+        self.connections = 0
+        self.refusals = 0
+        self.refused_at = float("-inf")
+        self.streams: Final[dict[OpenStream, None]] = {}  # ordered, so that simulations are repeatable
+
+    @property
+    def is_blocked(self) -> bool:
+        return self.allowance is not None and self.allowance.entry.blocked
+
+    @property
+    def watchers(self) -> int:
+        return sum(stream.count_watchers() for stream in self.streams)
+
+    @contextmanager
+    def streaming(self, stream: OpenStream) -> Iterator[None]:
+        """During the block, count the stream's watchers, and end it if this client is blocked."""
+        self.streams[stream] = None
+        try:
+            if self.is_blocked:
+                stream.end()
+            yield
+        finally:
+            del self.streams[stream]
 
 
 class Scheduler(Protocol):
@@ -40,12 +78,13 @@ class Scheduler(Protocol):
 class Flow:
     """One connection's claim to its client's turns. Its deferred steps run in order."""
 
-    __slots__ = ("_scheduler", "address", "client", "waiting_since", "was_held")
+    __slots__ = ("_scheduler", "address", "client", "counted_for", "waiting_since", "was_held")
 
     def __init__(self, address: Client, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
         self.address: Final = address
         self.client = address  # or the verified user of the latest call
+        self.counted_for: set[Client] = set()  # the clients whose `connections` include it; empty once it has closed
         self.waiting_since: float | None = None  # set while it has deferred steps, except during its turn
         self.was_held = False  # it has waited so long that its client may have given up (`hangups.py`)
 
@@ -93,6 +132,7 @@ class _Unscheduled(Flow):
     def __init__(self) -> None:
         self.client = self.address = Client("")  # type: ignore[misc] # `Flow.__init__` needs a scheduler
         self.waiting_since, self.was_held = None, False
+        self.counted_for = set()
 
     def take_turn(self, cost: int) -> bool:  # noqa: ARG002 # an override
         return True

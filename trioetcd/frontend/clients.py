@@ -10,6 +10,7 @@ import trio
 from trioetcd.config import MemberConfig
 from trioetcd.fairness.clients import Clients
 from trioetcd.frontend.browsers import BrowserPolicy
+from trioetcd.frontend.client_page import client_routes
 from trioetcd.frontend.grpc import GrpcServer, Keepalive, build_methods
 from trioetcd.frontend.hosts import Table, guard_hosts
 from trioetcd.frontend.listener import ClientListener
@@ -20,6 +21,7 @@ from trioetcd.net.sockets import EpollReader
 from trioetcd.node.background.file_descriptors import client_connections_max, descriptor_limit
 from trioetcd.node.environment import Environment
 from trioetcd.node.monitoring.audit import AuditLog
+from trioetcd.node.monitoring.client_table import ClientTable
 from trioetcd.node.monitoring.member_view import MemberView
 from trioetcd.node.monitoring.overview import ClusterOverview
 from trioetcd.node.v2.services import V2Services
@@ -40,6 +42,7 @@ class ClientFrontEnd:
         member: MemberView,
         v2: V2Services,
         cluster: ClusterOverview,
+        client_table: ClientTable,
         audit: AuditLog | None,
         reader: EpollReader | None,
         clients: Clients,
@@ -49,6 +52,7 @@ class ClientFrontEnd:
         self._member = member
         self._v2 = v2
         self._cluster = cluster
+        self._client_table = client_table
         self._audit = audit
         self._reader = reader
         self._clients = clients
@@ -63,7 +67,12 @@ class ClientFrontEnd:
             cors=self._cors,
             concurrent_streams=config.concurrent_streams,
             has_gateway=config.enable_grpc_gateway,
-            more={**self._ui_routes(), **self._pprof_routes(), **self._v2_routes()},
+            more={
+                **client_routes(self._client_table),
+                **self._ui_routes(),
+                **self._pprof_routes(),
+                **self._v2_routes(),
+            },
         )
         if not http_listeners:
             return [self._make(listeners, routes, grpc=self._make_grpc())]

@@ -185,6 +185,8 @@ class ClientListener:
                 raise
             self._log.error("closed a client connection after an internal error", exc_info=error)
             await trio.aclose_forcefully(stream)
+        finally:
+            self._clients.close_flow(flow)
 
     def _make_session(self, stream: trio.abc.Stream, flow: Flow) -> Session:
         """Create a session for the protocol negotiated by ALPN, or detect the protocol from the first bytes."""

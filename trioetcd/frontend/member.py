@@ -10,6 +10,7 @@ from trioetcd.api.services import Rpc
 from trioetcd.config.version import VersionInfo
 from trioetcd.metrics import UNKNOWN_VERSION, RpcCalls
 from trioetcd.node.calls import CallContext, TwoSteps
+from trioetcd.node.charges import Charges
 from trioetcd.node.methods import Method
 
 
@@ -30,6 +31,11 @@ class Services(Protocol):
 
     def two_steps(self, rpc: Rpc) -> TwoSteps | None:
         """Return the two-step form of a unary RPC, or None if the RPC cannot start without blocking."""
+        ...
+
+    @property
+    def charges(self) -> Charges:
+        """Counts each call for its client, and enforces the client's limits."""
         ...
 
     @property

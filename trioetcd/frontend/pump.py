@@ -2,20 +2,21 @@
 
 A `StreamingCall` implements the RPC, and a `Wire` handles transport and encoding. `Pump` reads requests in the
 stream's task and writes responses in a second one. A stream closes when the responses are exhausted, the call raises
-ApiError, the deadline passes, the client disconnects or a request is invalid. If the client does not read, the writer
-blocks and responses stay in the call's buffers.
+ApiError, the deadline passes, the client disconnects or is blocked, or a request is invalid. If the client does not
+read, the writer waits and responses stay in the call's buffers.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Protocol
 
 import trio
 
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import Rpc
-from trioetcd.fairness.flows import STEP_COST, TASK_COST, current_flow
+from trioetcd.fairness.flows import STEP_COST, TASK_COST, Client, OpenStream, current_flow
 from trioetcd.frontend.errors import deadline_exceeded, unimplemented
 from trioetcd.frontend.member import Services
 from trioetcd.frontend.stream_calls import (
@@ -28,6 +29,7 @@ from trioetcd.frontend.stream_calls import (
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http11 import HttpError
 from trioetcd.node.calls import CallContext
+from trioetcd.node.charges import Refused
 from trioetcd.node.methods import InlineSender
 
 _GONE: Final = (HttpError, trio.BrokenResourceError)
@@ -43,6 +45,9 @@ class Wire(Protocol):
     Methods raise HttpError or BrokenResourceError after a disconnect. One task may read while another sends. The wire
     records message and byte metrics; the pump records call metrics.
     """
+
+    client: Client
+    """The client whose byte counts the wire increases. Set once the call has been charged."""
 
     async def next_request(self) -> object | None:
         """Return the next decoded request, or None after the last. Raises ApiError for an invalid request."""
@@ -79,6 +84,7 @@ class StreamRpc:
     def __init__(self, *, rpc: Rpc, services: Services, calls: RpcCalls) -> None:
         self._rpc = rpc
         self._calls = calls
+        self._charges = services.charges
         self._open_call: OpenCall | None = find_call(rpc, services)
 
     async def serve(self, wire: Wire, context: CallContext, timeout_seconds: float | None = None) -> bool:
@@ -88,6 +94,8 @@ class StreamRpc:
             return True
         ended = self._start_timer(context)
         try:
+            context = await self._charges.settle(self._rpc.name, context)
+            wire.client = await self._charge(context)
             async with self._open_call(context) as call:
                 pump = Pump(rpc=self._rpc, call=call, wire=wire, calls=self._calls, ended=ended)
                 return await pump.run(timeout_seconds)
@@ -96,6 +104,14 @@ class StreamRpc:
             ended(error.code)
             await wire.fail(error)
         return True
+
+    async def _charge(self, context: CallContext) -> Client:
+        try:
+            return self._charges.charge(self._rpc.name, context, 0)
+        except Refused as refusal:
+            if refusal.pause is not None:
+                await refusal.pause()
+            raise
 
     def _start_timer(self, context: CallContext) -> Callable[[int], None]:
         """Start timing a stream, and return a callback for its final status code."""
@@ -169,11 +185,17 @@ class Pump(InlineSender):
                 if scope.deadline <= trio.current_time():  # Trio would notice only in its next iteration
                     scope.cancel()
             nursery.start_soon(self._write, scope)
-            await self._read(scope)
+            with self._wire.client.streaming(OpenStream(partial(self._end_blocked, scope))):
+                await self._read(scope)
         if not self._is_over:
             self._error = deadline_exceeded()
             if not self._responded and self._refused is None:
                 self._refused = self._error
+
+    def _end_blocked(self, scope: trio.CancelScope) -> None:
+        if not self._is_over:
+            self._error, self._is_over = Refused(), True
+            scope.cancel()
 
     async def _end(self) -> None:
         if self._refused is not None:
@@ -189,11 +211,14 @@ class Pump(InlineSender):
                 await trio.lowlevel.checkpoint_if_cancelled()
             requests = 0
             flow = current_flow.get()
-            burst, cost = _BATCHED if has_one_response_per_request(self._rpc) else _UNBATCHED
+            renews = has_one_response_per_request(self._rpc)
+            burst, cost = _BATCHED if renews else _UNBATCHED
             while (request := await self._wire.next_request()) is not None:
                 self._count_started()
                 await self._call.handle(request)
                 flow.charge(cost)
+                if renews and requests:  # the first was counted when the stream opened
+                    self._wire.client.calls[self._rpc.name] += 1
                 requests += 1
                 if not requests % burst:
                     await trio.lowlevel.checkpoint()

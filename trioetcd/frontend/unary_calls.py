@@ -3,7 +3,7 @@
 Each call is a `UnaryCall`. Most are inline: `start` runs when the request arrives, and the code that produces the
 result sends the response, without a task (`node/calls.py`). A call that cannot finish that way is continued by a task,
 in `resume`. A transport that is already running in a task uses `UnaryRpc.call`, which goes straight to `resume`. Either
-way, the call runs the same two steps and ends in `_record`.
+way, the call is charged to its client once, runs the same two steps and ends in `_record`.
 """
 
 from __future__ import annotations
@@ -11,21 +11,26 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final
+from functools import partial
+from typing import Final, Never
 
 import trio
 
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import Rpc
+from trioetcd.fairness.flows import Client
 from trioetcd.frontend.errors import deadline_exceeded, unimplemented
 from trioetcd.frontend.member import Services
 from trioetcd.metrics import RpcCalls
 from trioetcd.metrics.rpcs import CallStart
 from trioetcd.node.calls import CallContext, Deferred, WouldBlock, run_two_steps
+from trioetcd.node.charges import Refused, until_blocked
 from trioetcd.node.methods import ServerStreaming, Watching
 from trioetcd.parking import Waiter
 
 _OK: Final = int(Code.OK)
+_WAITING: Final = frozenset({"Lock", "Campaign"})
+"""RPCs that wait indefinitely, so blocking their client must end them."""
 
 
 class UnaryRpc:
@@ -34,10 +39,23 @@ class UnaryRpc:
     As in etcd, metrics count only calls that reach the service. The transport records byte counts.
     """
 
-    __slots__ = ("calls", "clock", "is_observed", "latencies", "method", "rpc", "slow_seconds", "steps")
+    __slots__ = (
+        "calls",
+        "charges",
+        "clock",
+        "is_observed",
+        "latencies",
+        "method",
+        "name",
+        "rpc",
+        "slow_seconds",
+        "steps",
+    )
 
     def __init__(self, *, rpc: Rpc, services: Services, calls: RpcCalls) -> None:
         self.rpc = rpc
+        self.name = rpc.name
+        self.charges = services.charges
         method = services.method(rpc)
         assert not isinstance(method, ServerStreaming | Watching), f"{rpc.name} has no single response"
         self.method = method
@@ -48,13 +66,15 @@ class UnaryRpc:
         self.is_observed = calls.monitor is not None and calls.monitor.observes(rpc)
         self.slow_seconds = math.inf if calls.monitor is None else calls.monitor.slow_seconds
 
-    async def call(self, message: object, context: CallContext, timeout_seconds: float | None = None) -> object:
+    async def call(
+        self, message: object, context: CallContext, timeout_seconds: float | None = None, *, size_bytes: int = 0
+    ) -> object:
         """Run a whole call in the current task, and return its response. Raises ApiError."""
         if self.method is None:
             raise unimplemented(self.rpc)
         self.calls.started()
         call = UnaryCall(self, message, context)
-        call.defer()
+        call.defer_charge(size_bytes)
         return await call.resume(timeout_seconds)
 
 
@@ -65,7 +85,9 @@ class UnaryCall(Waiter):
     never raise: unexpected errors are passed to `abort`.
     """
 
-    __slots__ = ("_began_at", "_context", "_message", "_observed", "_rest", "_rpc", "flow", "is_waiting")
+    __slots__ = ("_began_at", "_context", "_message", "_observed", "_rest", "_rpc", "client", "flow", "is_waiting")
+
+    client: Client  # set once the call has been charged
 
     def __init__(self, rpc: UnaryRpc, message: object, context: CallContext) -> None:
         self._observed: CallStart | None = None
@@ -102,8 +124,8 @@ class UnaryCall(Waiter):
 
     # -- without a task
 
-    def start(self) -> None:
-        """Run the first step, or call `respond_later` if the call needs a task."""
+    def start(self, size_bytes: int) -> None:
+        """Run the first step, or call `respond_later` if the call needs a task. `size_bytes` is the request's size."""
         rpc = self._rpc
         if rpc.method is None:
             self.is_waiting = False
@@ -111,11 +133,24 @@ class UnaryCall(Waiter):
             return
         rpc.calls.started_count += 1
         try:
+            self.client = rpc.charges.charge(rpc.name, self._context, size_bytes)
+        except WouldBlock:
+            self.defer_charge(size_bytes)
+            self.respond_later()
+            return
+        except Refused as refusal:
+            if refusal.pause is None:
+                self.fail(refusal)
+            else:
+                self.is_waiting, self._rest = False, partial(self._refuse_later, refusal.pause)
+                self.respond_later()
+            return
+        try:
             if rpc.steps is None:
                 raise WouldBlock("the RPC has no two-step form")
             waits = rpc.steps.begin(self._message, self._context, self)
         except WouldBlock:
-            self.defer()
+            self.is_waiting, self._rest = False, self._serve
             self.respond_later()
         except ApiError as error:
             self.fail(error)
@@ -167,9 +202,29 @@ class UnaryCall(Waiter):
 
     # -- in a task
 
-    def defer(self) -> None:
+    def defer_charge(self, size_bytes: int) -> None:
         """Leave the whole call to `resume`."""
-        self.is_waiting, self._rest = False, self._serve
+        self.is_waiting, self._rest = False, partial(self._charge_and_serve, size_bytes)
+
+    async def _charge_and_serve(self, size_bytes: int) -> object:
+        rpc = self._rpc
+        self._context = await rpc.charges.settle(rpc.name, self._context)
+        try:
+            self.client = rpc.charges.charge(rpc.name, self._context, size_bytes)
+        except Refused as refusal:
+            if refusal.pause is None:
+                raise
+            await self._refuse_later(refusal.pause)
+        return await self._serve()
+
+    async def _refuse_later(self, pause: Callable[[], Awaitable[None]]) -> Never:
+        try:
+            await pause()
+        finally:
+            self._began_at = self._rpc.clock()  # the pause must not be reported as a slow request
+            if self._observed is not None:
+                self._observed = self._began_at, self._observed[1]
+        raise Refused
 
     async def _serve(self) -> object:
         await trio.lowlevel.checkpoint_if_cancelled()  # also if the deadline has passed and the call never blocks
@@ -178,6 +233,9 @@ class UnaryCall(Waiter):
             with suppress(WouldBlock):
                 return await run_two_steps(*steps, self._message, self._context)
         assert method is not None, "an unimplemented RPC is refused before it starts"
+        if self._rpc.name in _WAITING:
+            with until_blocked(self.client):
+                return await method(self._message, self._context)
         return await method(self._message, self._context)
 
     async def resume(self, timeout_seconds: float | None = None) -> object:
@@ -200,7 +258,7 @@ class UnaryCall(Waiter):
         rpc = self._rpc
         seconds = rpc.clock() - self._began_at
         rpc.calls.handled_counts[code] += 1
-        rpc.latencies[code == _OK][rpc.rpc.name].observe(seconds)
+        rpc.latencies[code == _OK][rpc.name].observe(seconds)
         if (self._observed is not None or seconds > rpc.slow_seconds) and (monitor := rpc.calls.monitor) is not None:
             if self._observed is None:
                 monitor.note_slow(rpc.rpc, self._message, self._context, seconds)

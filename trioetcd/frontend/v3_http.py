@@ -13,6 +13,7 @@ from trioetcd.api.json_codec.scanner import LONG_BYTES
 from trioetcd.api.large_responses import is_sliced, json_slices
 from trioetcd.api.proto_codec import encoded_size
 from trioetcd.api.services import Rpc
+from trioetcd.fairness.flows import Client
 from trioetcd.frontend.errors import message_bytes_max, message_too_large
 from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
@@ -87,7 +88,7 @@ class UnaryHandler:
         except BodyTooLarge as error:
             await self._send_error(connection, request, message_too_large(error.size, self._max_request_bytes))
         else:
-            await self._respond(connection, request, response)
+            await self._respond(connection, request, response, anonymous.flow.client)
 
     async def _call(self, connection: ServerConnection, request: Request, anonymous: CallContext) -> object:
         headers = request.headers
@@ -98,24 +99,28 @@ class UnaryHandler:
         message = await self._decode(body)
         self._calls.received_bytes += len(body)
         context = with_trace(call_context(headers, anonymous), headers.get(TRACEPARENT))
-        return await self.rpc.call(message, context, timeout)
+        return await self.rpc.call(message, context, timeout, size_bytes=len(body))
 
-    async def _respond(self, connection: ServerConnection, request: Request, response: object) -> None:
+    async def _respond(self, connection: ServerConnection, request: Request, response: object, client: Client) -> None:
         head = self.head.prepared(request.headers)
         if is_sliced(response):
-            await self._send_in_slices(connection, head, response)
+            await self._send_in_slices(connection, head, response, client)
             return
         data = encode(response)
         self._calls.sent_bytes += len(data)
+        client.sent_bytes += len(data)
         await connection.respond_prepared(head, data)
 
-    async def _send_in_slices(self, connection: ServerConnection, head: bytes, response: object) -> None:
+    async def _send_in_slices(
+        self, connection: ServerConnection, head: bytes, response: object, client: Client
+    ) -> None:
         """Stream a large response while encoding it, keeping only one chunk in memory."""
         await connection.start_stream_prepared(head)
         slices = json_slices(response)
         try:
             while (chunk := await next_slice(slices)) is not None:
                 self._calls.sent_bytes += len(chunk)
+                client.sent_bytes += len(chunk)
                 await connection.send_chunk(chunk)
         except EngineClosed as error:
             raise trio.BrokenResourceError("a snapshot was installed while sending the response") from error
@@ -139,9 +144,10 @@ class UnaryHandler:
             return None
         if message is None:
             return None
-        self._calls.received_bytes += len(body)
+        size = len(body)
+        self._calls.received_bytes += size
         call = _JsonCall(self.rpc, message, context, self, connection, request.headers)
-        call.start()
+        call.start(size)
         return call
 
     async def call_and_discard(self, body: bytes, context: CallContext) -> None:
@@ -149,7 +155,7 @@ class UnaryHandler:
         try:
             message = await self._decode(body)
             self._calls.received_bytes += len(body)
-            await self.rpc.call(message, context)
+            await self.rpc.call(message, context, size_bytes=len(body))
         except (JsonError, ApiError):
             return
 
@@ -205,7 +211,9 @@ class _JsonCall(HttpCall[UnaryHandler]):
 
     def respond(self, response: object) -> None:
         data = encode(response)
-        self._rpc.calls.sent_bytes += len(data)
+        size = len(data)
+        self._rpc.calls.sent_bytes += size
+        self.client.sent_bytes += size
         self._connection.respond_inline(self._handler.head.prepared(self._headers), data)
 
     def refuse(self, error: ApiError) -> None:

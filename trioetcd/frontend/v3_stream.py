@@ -27,6 +27,7 @@ from trioetcd.api.json_codec import (
 )
 from trioetcd.api.json_codec.scanner import LONG_BYTES
 from trioetcd.api.services import Rpc
+from trioetcd.fairness.flows import OWN, Client
 from trioetcd.frontend.errors import message_bytes_max
 from trioetcd.frontend.large_requests import decode_soon
 from trioetcd.frontend.member import Services
@@ -125,6 +126,7 @@ class JsonWire:
     """A `Wire` that exchanges JSON messages over a `LineWire`."""
 
     def __init__(self, lines: LineWire, *, rpc: Rpc, calls: RpcCalls, value_bytes_max: int) -> None:
+        self.client = OWN.client
         self._lines = lines
         self._rpc = rpc
         self._calls = calls
@@ -157,6 +159,7 @@ class JsonWire:
         except BadBody as error:
             raise JsonError(str(error)) from error
         self._calls.received_bytes += len(data)
+        self.client.received_bytes += len(data)
         requests = await decode_soon(self._decoder.feed_in_slices(data)) if data else self._decoder.finish()
         if self._decoder.error is not None:  # invalid data followed these requests
             self._requests_ended = True
@@ -173,7 +176,9 @@ class JsonWire:
 
     async def send(self, response: object) -> None:
         line = await json_parts(response) if is_large(response) else json_line(response)
-        self._calls.sent_bytes += len(line) if isinstance(line, bytes) else line.size + 1
+        size = len(line) if isinstance(line, bytes) else line.size + 1
+        self._calls.sent_bytes += size
+        self.client.sent_bytes += size
         self._calls.stream_messages_sent += 1
         self._is_sending = True
         await (self._lines.send_line(line) if isinstance(line, bytes) else self._lines.send_long_line(line))
@@ -231,9 +236,10 @@ class StreamHandler:
             await lines.refuse(error)
             return
         if request.started_call is not None:
-            await self._respond_once(request.started_call.resume(), connection, request)
+            await self._respond_once(request.started_call.resume(), connection, request, context)
         elif self._unary_rpc is not None and (message := await self._read_only(connection, request)) is not None:
-            await self._respond_once(self._unary_rpc.call(message, context), connection, request)
+            call = self._unary_rpc.call(message, context, size_bytes=len(request.body or b""))
+            await self._respond_once(call, connection, request, context)
         elif not await self.serve(lines, context, timeout):
             raise ClientGone(f"the client of {self._rpc.name} closed the connection")
 
@@ -250,7 +256,7 @@ class StreamHandler:
         if not _may_be_single(request.headers, len(body)) or (message := self._decode_only(body)) is None:
             return None
         call = _SingleResponseCall(self._unary_rpc, message, context, self, connection, request.headers)
-        call.start()
+        call.start(len(body))
         return call
 
     async def _read_only(self, connection: ServerConnection, request: Request) -> object | None:
@@ -268,19 +274,22 @@ class StreamHandler:
             self._calls.stream_messages_received += 1
         return message
 
-    async def _respond_once(self, call: Awaitable[object], connection: ServerConnection, request: Request) -> None:
+    async def _respond_once(
+        self, call: Awaitable[object], connection: ServerConnection, request: Request, context: CallContext
+    ) -> None:
         try:
             response = await call
         except ApiError as error:
             head, line = self.encode_error(error)
         else:
-            head, line = self.encode_response(response)
+            head, line = self.encode_response(response, context.flow.client)
         await connection.respond_as_stream(head.prepared(request.headers), line)
 
-    def encode_response(self, response: object) -> tuple[Head, bytes]:
+    def encode_response(self, response: object, client: Client) -> tuple[Head, bytes]:
         """Return the headers and body of a stream with a single response."""
         line = encode_stream_result(encode(response))
         self._calls.sent_bytes += len(line)
+        client.sent_bytes += len(line)
         self._calls.stream_messages_sent += 1
         return self._head, line
 
@@ -306,7 +315,7 @@ class _SingleResponseCall(HttpCall[StreamHandler]):
     __slots__ = ()
 
     def respond(self, response: object) -> None:
-        head, line = self._handler.encode_response(response)
+        head, line = self._handler.encode_response(response, self.client)
         self._connection.respond_inline_as_stream(head.prepared(self._headers), line)
 
     def refuse(self, error: ApiError) -> None:

@@ -167,6 +167,7 @@ def member_families(source: MetricsSource) -> Iterator[Metric]:
     """Yield the member's metric families with their current values."""
     server, network = source.server_metrics(), source.network_metrics()
     yield from _server(server)
+    yield from _client_limits(server)
     yield from _store(source.store_metrics())
     yield from _network(network, server.member_id)
     yield from _process(source.process_metrics())
@@ -247,6 +248,15 @@ def _counters(rows: Iterable[Row], values: object) -> Iterator[Metric]:
         family = counter(row.name, row.help)
         family.add_sample(row.name, {}, float(row.value(values)))
         yield family
+
+
+def _client_limits(server: ServerMetrics) -> Iterator[Metric]:
+    """Metrics need no login, so they name only the entries of the limits file."""
+    if (is_valid := server.is_limits_file_valid) is not None:
+        labels = ("kind", "name")
+        yield _gauge("trioetcd_client_limits_file_valid", "0 while the limits file is ignored.", (), {(): is_valid})
+        yield _counter("trioetcd_client_calls_total", "Calls under an entry.", labels, server.limited_calls)
+        yield _counter("trioetcd_client_refusals_total", "Calls that it refused.", labels, server.limited_refusals)
 
 
 def _info(name: str, documentation: str, label: str, text: str) -> Metric:

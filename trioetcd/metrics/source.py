@@ -57,6 +57,10 @@ class ServerMetrics(NamedTuple):
     check_counts: Series = _EMPTY
     promotion_failures: Series = _EMPTY
     corruption_checks: Series = _EMPTY
+    limited_calls: Series = _EMPTY
+    limited_refusals: Series = _EMPTY
+    is_limits_file_valid: bool | None = None
+    """None without `--client-limits-file`."""
     standby: StandbyMetrics | None = None
     quota_bytes: int = 0
     """The database size quota, or 0 if there is none."""

@@ -5,6 +5,8 @@
 
 Front ends obtain service methods only through `Services`, so the checks cannot be skipped. Internal callers, such as
 health checks, peers, locks and elections, call the services directly.
+
+The checks may run several times for one call, so a client's limits are enforced earlier, in `limiter.py`.
 """
 
 from __future__ import annotations
@@ -18,8 +20,6 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.services import Rpc
-from trioetcd.fairness.clients import Clients
-from trioetcd.fairness.flows import OWN
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.auth.rules import RULES, Rule
 from trioetcd.node.calls import CallContext, TwoSteps, WouldBlock, peer_urls_of
@@ -47,13 +47,11 @@ class Admission:
     def __init__(
         self,
         *,
-        clients: Clients,
         authenticator: Authenticator,
         leadership: Leadership,
         membership: MembershipView,
         election_timeout_seconds: float,
     ) -> None:
-        self._clients = clients
         self._authenticator = authenticator
         self._leadership = leadership
         self._membership = membership
@@ -87,8 +85,6 @@ class Admission:
 
     def _check(self, rule: Rule | None, request: object, context: CallContext, *, has_waited: bool = False) -> None:
         """Admit a call, or raise `ApiError`. Unless `has_waited`, raise `WouldBlock` if waiting may help."""
-        if self._authenticator.machine.auth.enabled and context.flow is not OWN:
-            self._clients.assign(context.flow, self._authenticator.verified_user(context))
         if self._membership.is_learner and not _learner_serves(request):
             raise ApiError.of(ErrorKind.NOT_SUPPORTED_FOR_LEARNER)
         if context.require_leader and not self._leadership.has_leader:

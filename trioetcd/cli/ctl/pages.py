@@ -1,4 +1,4 @@
-"""Fetches the plain HTTP pages of an endpoint, such as `/metrics` and `/health`. They need no login."""
+"""Fetches the plain HTTP pages of an endpoint, such as `/metrics` and `/health`."""
 
 from __future__ import annotations
 
@@ -10,20 +10,26 @@ import trio
 
 from trioetcd.client import Tls
 from trioetcd.client.transport.endpoints import network, parse_endpoint
-from trioetcd.net.http11 import ClientConnection, HttpError, Response
+from trioetcd.net.http11 import ClientConnection, HeaderList, HttpError, Response
 
 UNREADABLE: Final = (OSError, trio.BrokenResourceError, trio.TooSlowError, HttpError)
 """The errors that `fetch_page` raises."""
 
 
-async def fetch_page(tls: Tls | ssl.SSLContext | None, endpoint: str, path: str, *, seconds: float) -> Response:
+class PageMissing(OSError):
+    """The endpoint returned HTTP 404."""
+
+
+async def fetch_page(
+    tls: Tls | ssl.SSLContext | None, endpoint: str, path: str, *, seconds: float, headers: HeaderList = ()
+) -> Response:
     place = parse_endpoint(endpoint, scheme="https" if tls else "http")
     with trio.fail_after(seconds):
         connection = ClientConnection(await network(tls, has_grpc=False)(place), host=place.authority)
         try:
-            response = await connection.request("GET", path)
+            response = await connection.request("GET", path, headers)
         finally:
             await connection.aclose()
     if response.status == HTTPStatus.NOT_FOUND:
-        raise OSError(f"{path} returned HTTP 404; a member with --listen-client-http-urls serves it only there")
+        raise PageMissing(f"{path} returned HTTP 404; a member with --listen-client-http-urls serves it only there")
     return response

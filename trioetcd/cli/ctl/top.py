@@ -1,4 +1,4 @@
-"""`top`: a live table of every member's status and load."""
+"""`top`: a live table of every member's status and load, or of the load of its clients."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import math
 import shutil
 import sys
 import textwrap
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
@@ -15,6 +15,7 @@ import click
 import trio
 
 from trioetcd.api import messages as m
+from trioetcd.api.errors import ErrorKind
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, open_client, unbounded
 from trioetcd.cli.ctl.exits import Refusal
@@ -24,13 +25,16 @@ from trioetcd.cli.ctl.output.tables import human_bytes
 from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.ctl.pages import UNREADABLE
 from trioetcd.cli.ctl.settings import Duration
+from trioetcd.cli.ctl.top_clients import ClientTables
 from trioetcd.client import EtcdError
 from trioetcd.join.membership import ChangeRefused, list_members
 
 _Row = dict[str, Any]
 """One member's values, as `-w json` prints them. Values that the member did not report are omitted."""
 
-_COLUMNS: Final[dict[str, tuple[str, Callable[[Any], str]]]] = {
+_Columns = dict[str, tuple[str, Callable[[Any], str]]]
+
+_COLUMNS: Final[_Columns] = {
     "MEMBER": ("name", escape_line),
     "ROLE": ("role", str),
     "TERM": ("term", str),
@@ -49,6 +53,21 @@ _COLUMNS: Final[dict[str, tuple[str, Callable[[Any], str]]]] = {
 }
 _DROP_ORDER: Final = ("ENTRY", "TERM", "QUOTA", "SLOW/s", "WATCHERS", "MEMORY", "SYNC p99", "RANGE/s", "TXN/s")
 """Columns are dropped in this order until the table fits the terminal."""
+
+_CLIENT_COLUMNS: Final[_Columns] = {
+    "CLIENT": ("client", escape_line),
+    "KIND": ("kind", escape_line),
+    "MEMBER": ("member", escape_line),
+    "CALLS/s": ("calls_per_second", "{:.0f}".format),
+    "REFUSED/s": ("refusals_per_second", "{:.0f}".format),
+    "IN/s": ("received_bytes_per_second", lambda size: human_bytes(round(size))),
+    "OUT/s": ("sent_bytes_per_second", lambda size: human_bytes(round(size))),
+    "WATCHERS": ("watchers", str),
+    "CONNS": ("connections", str),
+    "BUSIEST": ("busiest_rpc", escape_line),
+    "LIMIT": ("limit", escape_line),
+}
+_CLIENT_DROP_ORDER: Final = ("KIND", "IN/s", "CONNS", "WATCHERS", "OUT/s", "BUSIEST")
 
 _ALTERNATE_SCREEN, _FORMER_SCREEN, _HOME, _CLEAR_LINE, _CLEAR_BELOW = (
     "\x1b[?1049h\x1b[?25l",
@@ -79,8 +98,9 @@ class _Sample(NamedTuple):
 @command("top")
 @click.option("--interval", type=Duration(), default="1s", show_default=True, help="Time between samples.")
 @click.option("--once", is_flag=True, help="Print once and exit. Implied by -w json and by redirected output.")
+@click.option("--clients", is_flag=True, help="Show the load that each user or address causes. Only for root.")
 @unbounded
-async def top(call: Invocation, interval: float, *, once: bool) -> None:
+async def top(call: Invocation, interval: float, *, once: bool, clients: bool) -> None:
     """Show each member's role, lag, request rates and resource use until q or Ctrl+C. Works without quorum.
 
     SLOW counts slow applies and slow linearizable reads. DATABASE is the size in use.
@@ -89,31 +109,74 @@ async def top(call: Invocation, interval: float, *, once: bool) -> None:
         members = await _members(call)
     except ChangeRefused as error:
         raise Refusal(str(error)) from error
+    except EtcdError as error:
+        if not clients or error.message != ErrorKind.REQUEST_TOO_MANY_REQUESTS.message:
+            raise
+        # The operator may share a blocked address with the client. The tables are not subject to limits.
+        members = [m.Member(name=endpoint, clientURLs=[endpoint]) for endpoint in call.settings.endpoints]
     call.lift_timeout()  # each member has its own
+    if clients:
+        await _show(call, _client_sampler(call, members, interval), _client_lines, once=once)
+    else:
+        await _show(call, await _member_sampler(call, members, interval), _member_lines, once=once)
+
+
+async def _next_members(call: Invocation, members: list[m.Member], seconds: float) -> list[m.Member]:
+    """Wait for `seconds`, and update the list of members in the meantime."""
+    with trio.move_on_after(seconds):
+        with suppress(EtcdError, ChangeRefused):  # the last list still shows which members are down
+            members = await _members(call)
+        await trio.sleep_forever()
+    return members
+
+
+def _client_sampler(call: Invocation, members: list[m.Member], interval: float) -> Callable[[], Awaitable[list[_Row]]]:
+    tables, is_first = ClientTables(call), True
+
+    async def next_tables() -> list[_Row]:
+        nonlocal members, is_first
+        if not is_first:
+            members = await _next_members(call, members, interval)
+        is_first = False
+        return await tables.fetch(members)
+
+    return next_tables
+
+
+async def _member_sampler(
+    call: Invocation, members: list[m.Member], interval: float
+) -> Callable[[], Awaitable[list[_Row]]]:
     previous = await _sample(call, members)
 
     async def next_rows() -> list[_Row]:
         nonlocal members, previous
-        with trio.move_on_after(interval):
-            with suppress(EtcdError, ChangeRefused):  # the last list still shows which members are down
-                members = await _members(call)
-            await trio.sleep_forever()
+        members = await _next_members(call, members, interval)
         current = await _sample(call, members)
         newest = max((one.status.raftIndex for one in current.values() if one.status is not None), default=0)
         rows = [_row(member, previous.get(member.ID, _Sample()), current[member.ID], newest) for member in members]
         previous = current
         return rows
 
+    return next_rows
+
+
+async def _show(
+    call: Invocation,
+    next_rows: Callable[[], Awaitable[list[_Row]]],
+    lines_of: Callable[..., Iterable[str]],
+    *,
+    once: bool,
+) -> None:
     if call.settings.write_out == "json":
         click.echo(json.dumps(await next_rows()))
     elif once or not sys.stdout.isatty():
-        click.echo("\n".join(_lines(await next_rows(), is_colored=False)))
+        click.echo("\n".join(lines_of(await next_rows(), is_live=False)))
     else:
         async with until_key(b"qQ"):
             click.echo(_ALTERNATE_SCREEN, nl=False)
             try:
                 while True:
-                    lines = _lines(await next_rows(), is_colored=True)
+                    lines = lines_of(await next_rows(), is_live=True)
                     click.echo(_HOME + "".join(f"{_CLEAR_LINE}{line}\n" for line in lines) + _CLEAR_BELOW, nl=False)
             finally:
                 click.echo(_FORMER_SCREEN, nl=False)
@@ -190,21 +253,46 @@ def _row(member: m.Member, before: _Sample, after: _Sample, newest_index: int) -
     return row | {"errors": errors}
 
 
-def _lines(rows: Sequence[_Row], *, is_colored: bool) -> Iterator[str]:
-    """Yield the table and then the members' errors, fitted to the terminal."""
-    limit = shutil.get_terminal_size().columns if sys.stdout.isatty() else sys.maxsize
+def _member_lines(rows: Sequence[_Row], *, is_live: bool) -> list[str]:
+    return [*_table_lines(rows, _COLUMNS, _DROP_ORDER, is_colored=is_live), *_error_lines(rows)]
+
+
+def _client_lines(tables: Sequence[_Row], *, is_live: bool) -> list[str]:
+    """Return one table for all members, with the busiest clients first."""
+    rows = [row | {"member": table["name"]} for table in tables for row in table["clients"]]
+    rows.sort(key=lambda row: (row["calls_per_second"], row["sent_bytes_per_second"]), reverse=True)
+    notes = list(_error_lines(tables))
+    if is_live:
+        del rows[max(shutil.get_terminal_size().lines - len(notes) - 3, 1) :]
+    if omitted := sum(table["count"] for table in tables) - len(rows):
+        notes.insert(0, f"and {omitted} more with less load")
+    return [*_table_lines(rows, _CLIENT_COLUMNS, _CLIENT_DROP_ORDER, is_colored=is_live), *notes]
+
+
+def _width() -> int:
+    return shutil.get_terminal_size().columns if sys.stdout.isatty() else sys.maxsize
+
+
+def _table_lines(
+    rows: Sequence[_Row], columns: _Columns, drop_order: Sequence[str], *, is_colored: bool
+) -> Iterator[str]:
+    """Yield a table, fitted to the terminal."""
+    limit = _width()
     cells = {
         title: [title, *("" if row.get(field) is None else render(row[field]) for row in rows)]
-        for title, (field, render) in _COLUMNS.items()
+        for title, (field, render) in columns.items()
     }
     widths = {title: max(map(len, column)) for title, column in cells.items()}
-    for title in _DROP_ORDER:
+    for title in drop_order:
         if sum(widths.values()) + 2 * (len(widths) - 1) > limit:
             del widths[title]
-    styles = [_BOLD, *({"leader": _GREEN, "down": _RED}.get(row["role"], "") for row in rows)]
+    styles = [_BOLD, *({"leader": _GREEN, "down": _RED}.get(row.get("role", ""), "") for row in rows)]
     for number, style in enumerate(styles):
         line = "  ".join(cells[title][number].rjust(width) for title, width in widths.items())[:limit]
         yield f"{style}{line}{_PLAIN}" if is_colored else line
+
+
+def _error_lines(rows: Sequence[_Row]) -> Iterator[str]:
     for row in rows:
         if row["errors"]:
-            yield from textwrap.wrap(escape_line(f"{row['name']}: {', '.join(row['errors'])}"), limit)
+            yield from textwrap.wrap(escape_line(f"{row['name']}: {', '.join(row['errors'])}"), _width())

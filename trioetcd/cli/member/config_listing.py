@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import Final
 
 import click
 
 from trioetcd.config import ConfigError
 from trioetcd.config.build import member_config
+from trioetcd.config.client_limits import parse_limits, read_limits_file
 from trioetcd.config.flag import Flag
 from trioetcd.config.flags import SECTIONS
 from trioetcd.config.passwords import hide_in_value
@@ -26,7 +28,10 @@ def write_configuration(flags: Mapping[str, str], environment: Mapping[str, str]
     settings = look_up(flags, environment)
     warnings, problems = settings.warnings, tuple[str, ...]()
     try:
-        warnings += member_config(settings, has_log=has_log).warnings
+        config = member_config(settings, has_log=has_log)
+        warnings += config.warnings
+        if (path := config.client_limits_file) is not None:
+            parse_limits(read_limits_file(path, Path.read_bytes), path)
     except ConfigError as error:
         problems = error.args
     for title, rows in SECTIONS.items():

@@ -12,6 +12,7 @@ import trio
 from trioetcd.api.errors import ApiError
 from trioetcd.api.proto_codec import UNSLICED_BYTES_MAX, ProtoError, decode, decode_in_slices
 from trioetcd.api.services import Rpc
+from trioetcd.fairness.flows import OWN
 from trioetcd.frontend.errors import message_bytes_max
 from trioetcd.frontend.grpc.call_tasks import TaskCall
 from trioetcd.frontend.grpc.framing import PREFIX_BYTES, MessageReader, Packed, frame_message, prefix
@@ -113,6 +114,7 @@ class GrpcWire(TaskCall, Wire):
         parts: ProtobufParts,
     ) -> None:
         super().__init__()
+        self.client = OWN.client
         self.is_stopped = False
         self._session = session
         self._stream = stream
@@ -164,6 +166,7 @@ class GrpcWire(TaskCall, Wire):
         self._needs_request = False
         data = self._reader.unpack(self._messages.popleft())
         self._calls.received_bytes += len(data)
+        self.client.received_bytes += len(data)
         self._calls.stream_messages_received += 1
         try:
             if len(data) <= UNSLICED_BYTES_MAX:
@@ -187,6 +190,7 @@ class GrpcWire(TaskCall, Wire):
 
     async def _send_large(self, message: Parts) -> None:
         self._calls.sent_bytes += message.size
+        self.client.sent_bytes += message.size
         self._calls.stream_messages_sent += 1
         if not self._is_started:
             self._is_started = True
@@ -209,8 +213,9 @@ class GrpcWire(TaskCall, Wire):
 
     def _send(self, response: object) -> None:
         data = self._encode(response)
-        calls = self._calls
-        calls.sent_bytes += len(data) - PREFIX_BYTES
+        calls, size = self._calls, len(data) - PREFIX_BYTES
+        calls.sent_bytes += size
+        self.client.sent_bytes += size
         calls.stream_messages_sent += 1
         connection, stream = self._session.connection, self._stream
         if not self._is_started:

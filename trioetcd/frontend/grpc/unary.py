@@ -17,6 +17,7 @@ from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.large_responses import KEPT_BYTES_MAX, is_sliced, proto_slices
 from trioetcd.api.proto_codec import UNSLICED_BYTES_MAX, ProtoError, decode, decode_in_slices, encode
 from trioetcd.api.services import Rpc
+from trioetcd.fairness.flows import Client, Flow
 from trioetcd.frontend.errors import deadline_exceeded, message_bytes_max
 from trioetcd.frontend.grpc.call_tasks import TaskCall
 from trioetcd.frontend.grpc.framing import frame_message, prefix
@@ -57,11 +58,13 @@ class UnaryMethod(MessageMethod):
             session.refuse(stream, _undecodable(error))
             return
         if isinstance(message, Unfinished):
-            _start_task(self.rpc, session, stream, partial(self._decode_and_call, message.slices, len(data), context))
+            serve = partial(self._decode_and_call, message.slices, len(data), context)
+            _start_task(self.rpc, session, stream, serve, context.flow)
             return
-        self.rpc.calls.received_bytes += len(data)
+        size = len(data)
+        self.rpc.calls.received_bytes += size
         call = _GrpcCall(self.rpc, message, context, session, stream)
-        call.start()
+        call.start(size)
         if call.is_waiting:  # false if the result was available immediately
             stream.owner = call
             session.inline_calls.count += 1
@@ -74,18 +77,23 @@ class UnaryMethod(MessageMethod):
         except ProtoError as error:
             raise _undecodable(error) from error
         self.rpc.calls.received_bytes += size
-        return await self.rpc.call(message, context, timeout)
+        return await self.rpc.call(message, context, timeout, size_bytes=size)
 
 
 def _start_task(
-    rpc: UnaryRpc, session: GrpcSession, stream: Stream, call: Callable[[float | None], Awaitable[object]]
+    rpc: UnaryRpc,
+    session: GrpcSession,
+    stream: Stream,
+    call: Callable[[float | None], Awaitable[object]],
+    payer: UnaryCall | Flow,
 ) -> None:
     """Await `call(timeout_seconds)` in a new task and respond. It is called even if canceled, so that it is counted."""
 
     async def serve_call() -> None:
         with owner.scope, serving_client(session.has_hung_up):
             try:
-                await _respond_any(rpc, session, stream, await call(timeout_seconds(stream)), owner)
+                response = await call(timeout_seconds(stream))
+                await _respond_any(rpc, session, stream, response, owner, payer.client)
             except ApiError as error:
                 session.refuse(stream, error)
 
@@ -97,16 +105,20 @@ def _undecodable(error: ProtoError) -> ApiError:
     return internal(f"grpc: error unmarshalling request: {error.go_message}")
 
 
-def _respond(rpc: UnaryRpc, session: GrpcSession, stream: Stream, data: bytes) -> None:
-    rpc.calls.sent_bytes += len(data)
+def _respond(rpc: UnaryRpc, session: GrpcSession, stream: Stream, data: bytes, client: Client) -> None:
+    size = len(data)
+    rpc.calls.sent_bytes += size
+    client.sent_bytes += size
     session.connection.respond(stream, HEAD, frame_message(data), OK)
     session.flush()
 
 
-async def _respond_any(rpc: UnaryRpc, session: GrpcSession, stream: Stream, response: object, call: TaskCall) -> None:
+async def _respond_any(
+    rpc: UnaryRpc, session: GrpcSession, stream: Stream, response: object, call: TaskCall, client: Client
+) -> None:
     """Send a response. A large response waits until the client has read enough earlier output."""
     if not is_sliced(response):
-        _respond(rpc, session, stream, encode(response))
+        _respond(rpc, session, stream, encode(response), client)
         return
     backpressure = session.backpressure
     async with backpressure.large_responses:
@@ -121,6 +133,7 @@ async def _respond_any(rpc: UnaryRpc, session: GrpcSession, stream: Stream, resp
         backpressure.encoded_bytes += held_bytes
     try:
         rpc.calls.sent_bytes += size
+        client.sent_bytes += size
         session.connection.start(stream, HEAD)
         session.connection.send(stream, prefix(size))
         while (chunk := await next_slice(slices)) is not None:
@@ -170,11 +183,11 @@ class _GrpcCall(UnaryCall, StreamOwner):
 
     def respond(self, response: object) -> None:
         self._release()
-        _respond(self._rpc, self._session, self._stream, encode(response))
+        _respond(self._rpc, self._session, self._stream, encode(response), self.client)
 
     def respond_later(self) -> None:
         self._release()
-        _start_task(self._rpc, self._session, self._stream, self.resume)
+        _start_task(self._rpc, self._session, self._stream, self.resume, self)
 
     def abort(self, error: Exception) -> None:
         self._release()

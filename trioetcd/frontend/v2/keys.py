@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
+from trioetcd.fairness.flows import Client, current_flow
 from trioetcd.frontend.paths import decode_path
 from trioetcd.frontend.response_headers import JSON
 from trioetcd.frontend.v2.encoding import EncodedEvents, NodeEncoder, encode_action, encode_event
 from trioetcd.frontend.v2.forms import Parameters, has_form
-from trioetcd.frontend.v2.responses import Responder, read_body
+from trioetcd.frontend.v2.responses import Responder, counted, read_body
 from trioetcd.net.http11 import HeaderList, Request, ServerConnection
 from trioetcd.net.sockets.pieces import Parts
 from trioetcd.node.calls import CallContext
+from trioetcd.node.charges import Refused, until_blocked
 from trioetcd.node.v2.auth import Caller
+from trioetcd.node.v2.keys import Waiting
 from trioetcd.node.v2.services import V2Services
 from trioetcd.slicing.scheduling import next_slice
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
+from trioetcd.storage.v2.events import Event
 from trioetcd.storage.v2.request import KEYS_PATH, V2Request
 from trioetcd.storage.v2.tree import Directory
 
@@ -159,7 +163,7 @@ class KeysHandler:
             slices = encoder.encode(node, path)
             first = next(slices)
             if not isinstance(node, Directory) or (second := await next_slice(slices)) is None:
-                await connection.respond_prepared(head, first)
+                await connection.respond_prepared(head, counted(first))
                 return
             if request.method == "HEAD":
                 size = len(first) + len(second)
@@ -171,22 +175,29 @@ class KeysHandler:
             chunk = first + second
             while chunk is not None:
                 if chunk:
-                    await connection.send_chunk(chunk)
+                    await connection.send_chunk(counted(chunk))
                 chunk = await next_slice(slices)
             await connection.end_stream()
 
     async def _wait(self, connection: ServerConnection, request: Request, parsed: KeysRequest) -> None:
         """Send the headers immediately, then stream events as they occur."""
         index = self._keys.store.index
-        change = parsed.change
+        change, client = parsed.change, current_flow.get().client
         with self._keys.watching(
             change.path, recursive=change.recursive, stream=parsed.stream, since=parsed.wait_index
         ) as waiting:
             await connection.start_stream_prepared(self._responder.head(request, 200, self._fields(index)))
             await connection.send_head()
-            while (event := await waiting.next_event()) is not None:
+            while (event := await _next_event(waiting, client)) is not None:
                 encoded = self._encoded.of(event)
-                await connection.send_long_chunk(Parts(len(encoded.json), (encoded.json,)))
+                await connection.send_long_chunk(Parts(len(encoded.json), (counted(encoded.json),)))
                 if not parsed.stream:
                     break
             await connection.end_stream()
+
+
+async def _next_event(waiting: Waiting, client: Client) -> Event | None:
+    """Return None if the watch has ended, or its client is blocked. A watch must not end in the middle of an event."""
+    with suppress(Refused), until_blocked(client):
+        return None if client.is_blocked else await waiting.next_event()
+    return None

@@ -6,6 +6,7 @@ import json
 from functools import partial
 
 from trioetcd.api.json_codec.encoder import quote
+from trioetcd.fairness.flows import current_flow
 from trioetcd.frontend.response_headers import JSON, TEXT, Cors
 from trioetcd.frontend.v2.encoding import encode_error
 from trioetcd.net.http11 import BodyTooLarge, HeaderList, Request, ServerConnection, prepare_head
@@ -22,6 +23,7 @@ class Responder:
     """Sends complete responses. `cluster` is the X-Etcd-Cluster-Id header, which most of them include.
 
     `statuses` and `users` hold the status and verified user of each audited request until it has been recorded.
+    `rejected` holds the running requests whose password was found to be wrong, so that it is not checked again.
     """
 
     def __init__(self, *, cors: Cors, cluster_id: int, is_audited: bool = False) -> None:
@@ -29,10 +31,13 @@ class Responder:
         self.cluster: HeaderList = ((b"X-Etcd-Cluster-Id", b"%x" % cluster_id),)
         self.statuses: dict[Request, int] = {}
         self.users: dict[Request, str] = {}
+        self.rejected: set[Request] = set()
         self._is_audited = is_audited
 
     def caller_of(self, request: Request, context: CallContext) -> Caller:
         """Return the unverified credentials of a request."""
+        if request in self.rejected:
+            return Caller(b"rejected")
         is_recorded = self._is_audited and request.method not in READ_METHODS
         on_verified = partial(self.users.__setitem__, request) if is_recorded else None
         return Caller(request.headers.get(b"authorization", b""), context.http_certificate_user, on_verified)
@@ -46,7 +51,7 @@ class Responder:
     ) -> None:
         if self._is_audited and request.method not in READ_METHODS:
             self.statuses[request] = status
-        await connection.respond_prepared(self.head(request, status, fields), body)
+        await connection.respond_prepared(self.head(request, status, fields), counted(body))
 
     async def send_json(self, connection: ServerConnection, request: Request, body: str, *, status: int = 200) -> None:
         """Respond with one line of JSON."""
@@ -67,6 +72,12 @@ class Responder:
         """Respond with 405. `allow` lists the supported methods."""
         fields = ((b"Allow", allow.encode()), *TEXT) if allow else TEXT
         await self.send(connection, request, 405, fields, b"Method Not Allowed\n")
+
+
+def counted(data: bytes) -> bytes:
+    """Count response data for the client of the current task, and return it."""
+    current_flow.get().client.sent_bytes += len(data)
+    return data
 
 
 async def read_body(connection: ServerConnection) -> bytes:

@@ -9,6 +9,7 @@ from trioetcd.frontend.handlers import Handler
 from trioetcd.frontend.response_headers import JSON, Cors
 from trioetcd.frontend.routes import Route
 from trioetcd.frontend.v2 import auth, keys, members
+from trioetcd.frontend.v2.charged import ChargedHandler
 from trioetcd.frontend.v2.responses import READ_METHODS, Responder, dumps
 from trioetcd.net.http11 import Request, ServerConnection
 from trioetcd.node.calls import CallContext
@@ -40,15 +41,14 @@ class StatsHandler:
 def v2_rows(services: V2Services, *, cors: Cors, audit: AuditLog | None = None) -> dict[str, Route]:
     """Return the v2 routes. Writes are recorded in `audit`, if given."""
     responder = Responder(cors=cors, cluster_id=services.cluster_id, is_audited=audit is not None)
-    rows = _rows(services, responder)
-    if audit is None:
-        return rows
+
+    def wrap(handler: Handler) -> Handler:
+        charged = ChargedHandler(handler, services=services, responder=responder)
+        return charged if audit is None else AuditedHandler(charged, responder=responder, audit=audit)
+
     return {
-        path: row._replace(
-            handler=AuditedHandler(row.handler, responder=responder, audit=audit),
-            waiting=row.waiting and AuditedHandler(row.waiting, responder=responder, audit=audit),
-        )
-        for path, row in rows.items()
+        path: row._replace(handler=wrap(row.handler), waiting=row.waiting and wrap(row.waiting))
+        for path, row in _rows(services, responder).items()
     }
 
 

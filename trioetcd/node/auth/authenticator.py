@@ -11,6 +11,7 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.node.auth.tokens import TokenProvider
 from trioetcd.node.calls import CallContext
 from trioetcd.storage.auth.access import NOBODY, AuthInfo
+from trioetcd.storage.auth.records import User
 from trioetcd.storage.machine import StateMachine
 
 WaitApplied = Callable[[int], Awaitable[None]]
@@ -50,12 +51,12 @@ class Authenticator:
             raise ApiError.of(ErrorKind.INVALID_AUTH_TOKEN)
         return info
 
-    def verified_user(self, context: CallContext) -> str:
-        """Return the caller's name if its credentials are valid, and an empty string otherwise."""
+    def verified_user(self, context: CallContext) -> User | None:
+        """Return the caller's account if its credentials are valid. A JWT or a certificate can outlive its user."""
         try:
-            return self.identify(context).username
+            return self.machine.auth.find_user(self.identify(context).username)
         except ApiError:
-            return ""
+            return None
 
     def settle(self, context: CallContext) -> CallContext:
         """Pin the caller's user name in the context, so that a long call can outlive its token.

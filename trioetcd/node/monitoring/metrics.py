@@ -61,7 +61,7 @@ class MemberMetricsSource:
             self._heartbeat_send_failures += len(self._peers())
 
     def server_metrics(self) -> ServerMetrics:
-        components = self._components
+        components, clients = self._components, self._components.clients
         proposals, reads = components.proposals.status(), components.reads.status()
         local = f"{self._recovered.member_id:x}"
         return ServerMetrics(
@@ -91,6 +91,9 @@ class MemberMetricsSource:
             check_counts=self._check_counts,
             promotion_failures={(reason,): count for reason, count in components.promotion.failures.items()},
             corruption_checks={(result,): count for result, count in components.corruption_checks.items()},
+            limited_calls={entry: totals.calls for entry, totals in clients.totals.items()},
+            limited_refusals={entry: totals.refusals for entry, totals in clients.totals.items()},
+            is_limits_file_valid=None if clients.limits_error is None else not clients.limits_error,
             standby=self._standby_metrics(),
             quota_bytes=components.quota.limit_bytes or 0,
         )

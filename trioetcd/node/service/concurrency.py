@@ -156,7 +156,7 @@ class KeyQueues:
     @asynccontextmanager
     async def changes(self, request: m.WatchCreateRequest, context: CallContext) -> AsyncIterator[Changes]:
         """Open a watch for the duration of the block."""
-        async with self._watch.open(context) as session:
+        async with self._watch.open(context, is_internal=True) as session:
             session.handle(m.WatchRequest(create_request=request))
             yield Changes(session)
 

@@ -8,6 +8,7 @@ from functools import cached_property
 from trioetcd.api.services import Rpc
 from trioetcd.node.admission import Admission
 from trioetcd.node.calls import TwoSteps
+from trioetcd.node.limiter import Limiter
 from trioetcd.node.methods import Method, ServerStreaming, Unary, Watching
 from trioetcd.node.service.auth import AuthService
 from trioetcd.node.service.cluster import ClusterService
@@ -33,6 +34,7 @@ class Services:
     election: ElectionService
     auth: AuthService
     standby: StandbyService
+    charges: Limiter
     admission: Admission
 
     def method(self, rpc: Rpc) -> Method | None:

@@ -11,7 +11,9 @@ from trioetcd.api.proto_codec import encoded_size
 from trioetcd.metrics import Durations
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.background.leaderless import LeaderlessStreams
-from trioetcd.node.calls import CallContext
+from trioetcd.node.calls import CallContext, WouldBlock
+from trioetcd.node.charges import Refused
+from trioetcd.node.limiter import Limiter
 from trioetcd.node.methods import InlineSender, OpenWatch, WatchMessage
 from trioetcd.node.service.headers import Headers
 from trioetcd.parking import Signal
@@ -43,9 +45,11 @@ class WatchSession(OpenWatch):
         headers: Headers,
         durations: Durations,
         authenticator: Authenticator,
+        limiter: Limiter | None,
         context: CallContext,
         fragment_bytes_max: int,
     ) -> None:
+        self._limiter = limiter
         self._authenticator = authenticator
         self._context = context
         self._headers = headers
@@ -72,11 +76,21 @@ class WatchSession(OpenWatch):
 
     def _create(self, request: m.WatchCreateRequest) -> None:
         try:
+            if self._limiter is not None:
+                self._limiter.charge("Watch", self._context, 0, is_watcher=True)
             self._authenticator.check(self._context, request)
+        except Refused as refusal:
+            self._stream.refuse(refusal.as_reason)
+            raise
+        except WouldBlock:  # auth was enabled after the stream had opened, and the token is unknown
+            self._stream.refuse(ApiError.of(ErrorKind.INVALID_AUTH_TOKEN).as_reason)
         except ApiError as error:
             self._stream.refuse(_reason(error))
         else:
             self._stream.create(request)
+
+    def count_watchers(self) -> int:
+        return self._stream.watcher_count
 
     @property
     def accepts_more(self) -> bool:
@@ -172,6 +186,7 @@ class WatchService:
         headers: Headers,
         durations: Durations,
         authenticator: Authenticator,
+        limiter: Limiter,
         leaderless: LeaderlessStreams,
         fragment_bytes_max: int,
     ) -> None:
@@ -179,23 +194,28 @@ class WatchService:
         self._headers = headers
         self._durations = durations
         self._authenticator = authenticator
+        self._limiter = limiter
         self._leaderless = leaderless
         self._fragment_bytes_max = fragment_bytes_max
 
     @asynccontextmanager
-    async def open(self, context: CallContext) -> AsyncIterator[WatchSession]:
-        """Open a watch stream for the duration of the block."""
+    async def open(self, context: CallContext, *, is_internal: bool = False) -> AsyncIterator[WatchSession]:
+        """Open a watch stream for the duration of the block.
+
+        An internal stream, as for a lock, is part of a call that has been charged, so its watchers are not.
+        """
         session = WatchSession(
             machine=self._machine,
             headers=self._headers,
             durations=self._durations,
             authenticator=self._authenticator,
+            limiter=None if is_internal else self._limiter,
             context=context,
             fragment_bytes_max=self._fragment_bytes_max,
         )
         follow = self._leaderless.on_leader_loss(session.end_leaderless) if context.require_leader else nullcontext()
         try:
-            with follow:
+            with follow, nullcontext() if is_internal else self._limiter.watching(context, session.count_watchers):
                 yield session
         finally:
             session.close()

@@ -62,6 +62,10 @@ def basic_credentials(authorization: bytes) -> Credentials | None:
     return Credentials(name, password) if colon else None
 
 
+def _digest(user: User, given: Credentials) -> bytes:
+    return sha256(f"{user.password} {given.password}".encode()).digest()
+
+
 class V2Auth:
     """The v2 auth service. Methods raise `V2AuthError` for rejected requests and `V2Error` for store failures."""
 
@@ -98,27 +102,32 @@ class V2Auth:
         return user is not None and ROOT in (user.roles or ())
 
     async def _authenticated(self, caller: Caller) -> User | None:
-        user = await self._verify(caller)
+        user = await self.verify(caller)
         if user is not None and caller.on_verified is not None:
             caller.on_verified(user.name)
         return user
 
-    async def _verify(self, caller: Caller) -> User | None:
+    def recognize(self, caller: Caller) -> User | None:
+        """Return the caller's user if that takes no password check."""
         if not caller.authorization:
             return self._user(caller.certificate_user) if caller.certificate_user else None
         given = basic_credentials(caller.authorization)
-        if given is None:
+        if given is None or (user := self._user(given.name)) is None:
             return None
+        return user if self._checked.get(user.name) == _digest(user, given) else None
+
+    async def verify(self, caller: Caller) -> User | None:
+        """Return the caller's user, or None if it is anonymous or its credentials are wrong."""
+        if (user := self.recognize(caller)) is not None or (given := basic_credentials(caller.authorization)) is None:
+            return user
         user = self._user(given.name)
         if user is None:
             await self._passwords.matches(given.password, b"")  # the response time must not reveal which users exist
             return None
-        digest = sha256(f"{user.password} {given.password}".encode()).digest()
-        if self._checked.get(user.name) != digest:
-            if not await self._passwords.matches(given.password, user.password.encode()):
-                self._log.warning("incorrect v2 API password", user=user.name)
-                return None
-            self._checked[user.name] = digest
+        if not await self._passwords.matches(given.password, user.password.encode()):
+            self._log.warning("incorrect v2 API password", user=user.name)
+            return None
+        self._checked[user.name] = _digest(user, given)
         return user
 
     # -- enabling and disabling

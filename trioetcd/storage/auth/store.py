@@ -96,6 +96,9 @@ class AuthStore(Component):
 
     # -- reads
 
+    def find_user(self, name: str) -> User | None:
+        return self._state.users.get(name)
+
     def password_hash(self, name: str) -> bytes:
         """Return the bcrypt hash of a user's password. An empty hash matches no password.
 

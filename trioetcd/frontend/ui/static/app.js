@@ -1,6 +1,7 @@
 // The application shell: routing, cluster status, login and theme.
 
 import { ApiError, hasToken, login, logout } from "./api.js";
+import { ClientsView } from "./clients.js";
 import { ClusterView, certificateNotice, standbyNotice, summary } from "./cluster.js";
 import { h, setText } from "./dom.js";
 import { KeysView } from "./keys.js";
@@ -9,7 +10,7 @@ import { poll } from "./poll.js";
 import { TasksView } from "./tasks.js";
 
 const find = (id) => document.getElementById(id);
-const views = { cluster: new ClusterView(), keys: new KeysView(), leases: new LeasesView(), tasks: new TasksView() };
+const views = { cluster: new ClusterView(), keys: new KeysView(), leases: new LeasesView(), clients: new ClientsView(), tasks: new TasksView() };
 const main = find("main");
 let showing = null; // an AbortController for the current view's requests
 let polling = new AbortController();

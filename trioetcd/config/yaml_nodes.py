@@ -1,0 +1,119 @@
+"""Reads YAML files as people save them, into nodes that keep their text and line numbers."""
+
+from __future__ import annotations
+
+import codecs
+import re
+from typing import Final
+
+import yaml
+
+from trioetcd.config.errors import ConfigError
+
+_BYTE_ORDER_MARKS: Final = {
+    codecs.BOM_UTF8: "utf-8-sig",
+    codecs.BOM_UTF32_LE: "utf-32",  # must come first, because it starts with the UTF-16 BOM
+    codecs.BOM_UTF32_BE: "utf-32",
+    codecs.BOM_UTF16_LE: "utf-16",
+    codecs.BOM_UTF16_BE: "utf-16",
+}
+NULL: Final = "tag:yaml.org,2002:null"
+_MERGE: Final = "tag:yaml.org,2002:merge"
+BOOLEAN: Final = "tag:yaml.org,2002:bool"
+_OCTAL: Final = re.compile(r"[+-]?0[oO]?[0-7]{1,99}")
+_INTEGER: Final = re.compile(r"[+-]?(0[xX][0-9a-fA-F]{1,99}|0[bB][01]{1,99}|0|[1-9][0-9]{0,99})")
+_QUOTED_NAME: Final = re.compile(r"(alias|anchor|handle) '.*'")
+_FLOAT: Final = re.compile(r"[+-]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][+-]?[0-9]+)?")
+
+
+def compose(content: bytes, origin: str) -> yaml.Node | None:
+    """Return the root of a document, or None if it is empty. Raises `ConfigError`, which starts with `origin`."""
+    text = _decoded(content, origin)
+    try:
+        document: yaml.Node | None = yaml.compose(text, Loader=yaml.SafeLoader)
+    except (yaml.YAMLError, RecursionError) as error:
+        raise ConfigError(f"{origin} cannot be read as YAML: {_syntax_error(error)}") from None
+    return None if document is None or document.tag == NULL or document.value == [] else document
+
+
+def _syntax_error(error: Exception) -> str:
+    """Describe an error without PyYAML's excerpts from the file, which may contain a password."""
+    if not isinstance(error, yaml.MarkedYAMLError):
+        return " ".join(str(error).split())
+    return "; ".join(
+        _QUOTED_NAME.sub(r"\1", text) + (f" in line {mark.line + 1}, column {mark.column + 1}" if mark else "")
+        for text, mark in ((error.context, error.context_mark), (error.problem, error.problem_mark))
+        if text
+    )
+
+
+def _decoded(content: bytes, origin: str) -> str:
+    encoding = next((name for mark, name in _BYTE_ORDER_MARKS.items() if content.startswith(mark)), "utf-8")
+    try:
+        text = content.decode(encoding)
+    except UnicodeDecodeError as error:
+        line = content[: error.start].count(b"\n") + 1
+        raise ConfigError(f"{origin} is not valid UTF-8 (line {line}); save it as UTF-8") from error
+    if "\0" in text:
+        raise ConfigError(f"{origin} is not valid UTF-8 (it contains NUL bytes); save it as UTF-8")
+    return text.replace("\N{NO-BREAK SPACE}", " ")  # common in text copied from web pages
+
+
+def merged_entries(node: yaml.MappingNode, prefix: str, path: str, warnings: list[str]) -> dict[str, yaml.Node]:
+    """Return a mapping's entries with `<<` merges applied.
+
+    As in etcd, and contrary to the YAML specification, a merge overrides the keys that precede it.
+    """
+    lines: dict[str, int] = {}
+    entries: dict[str, yaml.Node] = {}
+    for key_node, value in node.value:
+        line = key_node.start_mark.line + 1
+        if key_node.tag == _MERGE:
+            merged: dict[str, yaml.Node] = {}
+            for source in reversed(_merge_sources(key_node, value, path)):  # earlier sources take precedence
+                merged |= merged_entries(source, prefix, path, warnings)
+            warnings += [
+                f"{key} in {path}, line {lines[key]}, has no effect: `<<` in line {line} replaces it; put `<<` first"
+                for key in merged
+                if key in lines
+            ]
+            entries |= merged
+            continue
+        key = f"{prefix}{key_node.value}"
+        if (first := lines.setdefault(key, line)) != line:
+            raise ConfigError(f"{key} appears twice in {path}, on lines {first} and {line}; remove one")
+        entries[key] = value
+    return entries
+
+
+def _merge_sources(key: yaml.Node, value: yaml.Node, path: str) -> list[yaml.MappingNode]:
+    """Return the mappings that a `<<` key refers to."""
+    sources: list[yaml.MappingNode] = []
+    where = f"`<<` in {path}, line {key.start_mark.line + 1},"
+    for source in value.value if isinstance(value, yaml.SequenceNode) else [value]:
+        if not isinstance(source, yaml.MappingNode):
+            raise ConfigError(f"{where} merges {type_name(source)}; expected a mapping or a list of mappings")
+        if source.start_mark.index < key.start_mark.index < source.end_mark.index:
+            raise ConfigError(f"{where} merges a mapping into itself; remove it")
+        sources.append(source)
+    return sources
+
+
+def as_integer(text: str) -> int | None:
+    """Parse an integer like etcd's YAML library (sigs.k8s.io/yaml), or return None."""
+    digits = text.replace("_", "")
+    if text.startswith("_"):
+        return None
+    if _OCTAL.fullmatch(digits):
+        return int(digits, 8)
+    if _INTEGER.fullmatch(digits):
+        return int(digits, 0)
+    if _FLOAT.fullmatch(digits) and float(digits).is_integer():  # such as 1e9, and 0900, which is not octal
+        return int(float(digits))
+    return None
+
+
+def type_name(node: yaml.Node) -> str:
+    if isinstance(node, yaml.MappingNode):
+        return "a mapping"
+    return "a list" if isinstance(node, yaml.SequenceNode) else "a string"

@@ -1,0 +1,125 @@
+"""Charges each call to its client, and refuses it if the client is blocked or over a limit.
+
+    call                   blocked    calls per second    connections    watchers
+    a lease renewal        yes
+    a login                yes [1]    yes
+    a new watcher          yes        yes                 yes            yes
+    any other              yes        yes                 yes
+
+[1] Not by the default, which must not keep root, or a user that has an entry, from proving its name.
+
+A client that retries immediately would cost as much when refused as when served, so repeated refusals are delayed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import Final
+
+import trio
+
+from trioetcd.fairness.clients import Clients
+from trioetcd.fairness.flows import OWN, Client, Flow, OpenStream
+from trioetcd.fairness.limits import Allowance
+from trioetcd.node.auth.authenticator import Authenticator
+from trioetcd.node.calls import CallContext, WouldBlock
+from trioetcd.node.charges import Charges, Refused
+
+LOGIN: Final = "Authenticate"
+RENEWAL: Final = "LeaseKeepAlive"
+
+PAUSE_SECONDS: Final = 0.5
+"""The delay of a repeated refusal. It is shorter than an allowance takes to fill, so it costs a client no calls."""
+PAUSED_BYTES_MAX: Final = 32 << 20
+"""Further refusals are immediate while the delayed calls hold this much."""
+_CALL_BYTES: Final = 8192  # for the task and its frames
+
+
+class Limiter(Charges):
+    """Identifies the client of each call, and enforces its allowance."""
+
+    def __init__(self, *, clients: Clients, authenticator: Authenticator) -> None:
+        self.clients: Final = clients
+        self._authenticator = authenticator
+        self._machine = authenticator.machine
+        self._paused_bytes = 0
+
+    def charge(
+        self,
+        name: str,
+        context: CallContext,
+        size_bytes: int,
+        /,
+        *,
+        is_assigned: bool = False,
+        is_watcher: bool = False,
+    ) -> Client:
+        """`is_assigned` is for the v2 API, which has its own users and has called `Clients.assign`."""
+        client = context.flow.client
+        if (client.is_user or self._machine.auth.enabled) and not is_assigned:
+            client = self._identify(name, context)
+        client.calls[name] += 1
+        client.received_bytes += size_bytes
+        if client.allowance is not None:
+            client.allowance.totals.calls += 1
+            if not _is_allowed(client, client.allowance, name, context.flow, is_watcher=is_watcher):
+                client.allowance.totals.refusals += 1
+                raise self._refusal(client, size_bytes + _CALL_BYTES)
+        return client
+
+    async def settle(self, name: str, context: CallContext, /) -> CallContext:
+        authenticator = self._authenticator
+        if name == LOGIN or not authenticator.is_on() or authenticator.is_known(context):
+            return context
+        await authenticator.wait_known(context)
+        # The call is charged to its address if the token is still unknown, so the token must not become valid later.
+        return context if authenticator.is_known(context) else context._replace(token="")
+
+    def watching(self, context: CallContext, count_watchers: Callable[[], int]) -> AbstractContextManager[None]:
+        """During the block, count a stream's watchers for its client. The stream's transport ends it."""
+        client = context.flow.address
+        if context.flow is not OWN and (user := self._authenticator.verified_user(context)) is not None:
+            client = self.clients.assign(context.flow, user.name, is_root=user.is_root)
+        return client.streaming(OpenStream(count_watchers=count_watchers))
+
+    def _identify(self, name: str, context: CallContext) -> Client:
+        if context.flow is OWN:
+            return OWN.client
+        if name != LOGIN and self._machine.auth.enabled:
+            if (user := self._authenticator.verified_user(context)) is not None:
+                return self.clients.assign(context.flow, user.name, is_root=user.is_root)
+            if not self._authenticator.is_known(context):
+                raise WouldBlock("the entry that grants the token is not applied here yet")
+        return self.clients.assign(context.flow, "")
+
+    def _refusal(self, client: Client, size_bytes: int) -> Refused:
+        now = trio.current_time()
+        is_repeated = now - client.refused_at < 2 * PAUSE_SECONDS
+        client.refused_at = now
+        client.refusals += 1
+        is_paused = is_repeated and self._paused_bytes < PAUSED_BYTES_MAX
+        return Refused(partial(self._pause, size_bytes) if is_paused else None)
+
+    async def _pause(self, size_bytes: int) -> None:
+        if self._paused_bytes >= PAUSED_BYTES_MAX:
+            return
+        self._paused_bytes += size_bytes
+        try:
+            await trio.sleep(PAUSE_SECONDS)
+        finally:
+            self._paused_bytes -= size_bytes
+
+
+def _is_allowed(client: Client, allowance: Allowance, name: str, flow: Flow, *, is_watcher: bool) -> bool:
+    entry = allowance.entry
+    if entry.blocked and not (name == LOGIN and entry.kind == "default"):
+        return False
+    if name == RENEWAL:
+        return True
+    if name != LOGIN and flow.counted_for and not allowance.take_place(flow):  # a closed flow would never leave
+        return False
+    if is_watcher and entry.watchers is not None and client.watchers >= entry.watchers:
+        return False
+    return allowance.take_call(trio.current_time())

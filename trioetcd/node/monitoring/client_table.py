@@ -1,0 +1,100 @@
+"""Measures the load of this member's clients, for `trioetcd top --clients` and the dashboard.
+
+The member computes the rates, because only it can rank all of its clients, and sends the busiest. Requests that arrive
+during a measurement share it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from heapq import nlargest
+from typing import Any, Final, NamedTuple
+
+import trio
+
+from trioetcd.fairness.flows import Client
+from trioetcd.node.calls import CallContext
+from trioetcd.node.components import Components
+
+SAMPLE_SECONDS: Final = 1.0
+ROWS_MAX: Final = 100
+_CLIENTS_PER_ITERATION: Final = 256
+
+Row = dict[str, Any]
+
+
+class _Counts(NamedTuple):
+    calls: Mapping[str, int]
+    received_bytes: int = 0
+    sent_bytes: int = 0
+    refusals: int = 0
+
+
+class ClientTable:
+    """Samples the clients' counts on demand."""
+
+    def __init__(self, *, components: Components, name: str) -> None:
+        self._components = components
+        self._name = name
+        self._lock = trio.Lock()
+        self._table: Mapping[str, Any] = {}
+
+    async def get(self, context: CallContext) -> Mapping[str, Any]:
+        """Return the table after up to `SAMPLE_SECONDS`. Raises `ApiError` unless the caller is root or auth is off."""
+        authenticator = self._components.authenticator
+        await authenticator.wait_known(context)
+        authenticator.check_root(context)
+        outdated = self._table
+        async with self._lock:
+            if self._table is outdated:
+                self._table = await self._measure()
+        return self._table
+
+    async def _measure(self) -> Mapping[str, Any]:
+        clients, began_at = self._components.clients, trio.current_time()
+        before: dict[Client, _Counts] = {}
+        for number, client in enumerate(clients.all(), start=1):
+            before[client] = _Counts(dict(client.calls), client.received_bytes, client.sent_bytes, client.refusals)
+            if not number % _CLIENTS_PER_ITERATION:
+                await trio.lowlevel.checkpoint()
+        await trio.sleep_until(began_at + SAMPLE_SECONDS)
+        seconds = trio.current_time() - began_at
+        rows: list[Row] = []
+        count = 0
+        for number, client in enumerate(clients.all(), start=1):
+            row = _row(client, before.get(client) or _Counts({}), seconds)
+            if any(_load(row)):
+                rows.append(row)
+                count += 1
+            if not number % _CLIENTS_PER_ITERATION:
+                rows = nlargest(ROWS_MAX, rows, key=_load)
+                await trio.lowlevel.checkpoint()
+        return {
+            "id": f"{self._components.leadership.member_id:x}",
+            "name": self._name,
+            "limits_error": clients.limits_error or "",
+            "count": count,
+            "clients": nlargest(ROWS_MAX, rows, key=_load),
+        }
+
+
+def _row(client: Client, before: _Counts, seconds: float) -> Row:
+    calls = {name: new for name, total in client.calls.items() if (new := total - before.calls.get(name, 0))}
+    entry = None if client.allowance is None else client.allowance.entry
+    is_limited = entry is not None and any((entry.calls_per_second, entry.watchers, entry.connections))
+    return {
+        "client": client.name,
+        "kind": "user" if client.is_user else "address",
+        "calls_per_second": sum(calls.values()) / seconds,
+        "refusals_per_second": (client.refusals - before.refusals) / seconds,
+        "received_bytes_per_second": (client.received_bytes - before.received_bytes) / seconds,
+        "sent_bytes_per_second": (client.sent_bytes - before.sent_bytes) / seconds,
+        "watchers": client.watchers,
+        "connections": client.connections,
+        "busiest_rpc": max(calls, key=calls.__getitem__, default=""),
+        "limit": "blocked" if client.is_blocked else "limited" if is_limited else "",
+    }
+
+
+def _load(row: Row) -> tuple[float, ...]:
+    return row["calls_per_second"], row["sent_bytes_per_second"], row["watchers"], row["connections"]
