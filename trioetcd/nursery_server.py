@@ -222,7 +222,9 @@ class _Tree:
         self._components.membership.changed()
         await self._supervisor.start(nursery, Role.RAFT, self._components.standing.run)
         await self._supervisor.start(nursery, Role.RAFT, self._member.make_peer_listener(listeners).run)
-        await self._supervisor.start(nursery, Role.RAFT, self._member.own_address.run)
+        await self._supervisor.start(
+            nursery, Role.RAFT, self._member.own_address.run, self._components.standing.last_index
+        )
         await self._supervisor.start(nursery, Role.RAFT, self._member.transport.run)
         await self._supervisor.start(nursery, Role.ESSENTIAL, self._member.survey.run)
         self._log.info("serving peers", urls=join_urls(self._config.listen_peer_urls))

@@ -55,6 +55,7 @@ CASES = [
 STAGING = Case("replaced", "both", "first", "run", "namesake")
 IDLE_PRODUCTION = Case("twin", "second", "first", "run", "namesake")
 OWN_NAME = Case("twin", "both", "first", "boot", "namesake")
+UNAPPLIED_ORIGIN = Case("twin", "none", "first", "boot", "namesake")
 
 
 async def create(case, first, second, scratch):
@@ -145,7 +146,9 @@ def run_case(case, release=None):
 
 
 @pytest.mark.slow(unless={"case": STAGING})
-@pytest.mark.parametrize("case", dict.fromkeys([STAGING, IDLE_PRODUCTION, OWN_NAME, *CASES[::11]]), ids=str)
+@pytest.mark.parametrize(
+    "case", dict.fromkeys([STAGING, IDLE_PRODUCTION, OWN_NAME, UNAPPLIED_ORIGIN, *CASES[::11]]), ids=str
+)
 def test_a_stale_name_harms_neither_cluster(case):
     assert run_case(case) == []
 

@@ -131,6 +131,30 @@ async def test_a_copy_of_a_running_member_stops(autojump_clock, logs, is_origina
         await write(original)
 
 
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_a_second_process_with_the_flags_of_a_member_stops_before_the_first_election(
+    autojump_clock, tmp_path, is_restored
+):
+    """The third machine has the first one's unit file, and listens on all interfaces."""
+    async with MemoryCluster(3, start=is_restored) as cluster:
+        original, other, second = cluster.members
+        second.config = replace(
+            original.config,
+            listen_peer_urls=second.config.listen_peer_urls,
+            listen_client_urls=second.config.listen_client_urls,
+        )
+        if is_restored:
+            snapshot = await save_snapshot(original, tmp_path)
+            for member in cluster.members:
+                await member.kill()
+                restore_member(member, snapshot)
+        await original.start()
+        await try_start(second)
+        assert "is already running at http://" in str(failure_of(second))
+        await other.start()
+        await write(original)
+
+
 async def test_a_directory_with_the_name_and_address_of_another_member_is_refused(autojump_clock):
     async with MemoryCluster(3) as cluster:
         first, second, _ = cluster.members
