@@ -101,6 +101,7 @@ async def _start(
     config: MemberConfig, environment: Environment, directory: DataDirectory, stop: trio.Event
 ) -> Recovered | None:
     """Ask the peers, decide how to start, and prepare the directory. Return None if `stop` ends a replacement."""
+    config = await directory.resolve_flags()
     peers = await ask_peers(config, environment, directory.found)
     decision = await decide_start(config, environment, directory.found, peers)
     if isinstance(decision, Refusal):

@@ -9,7 +9,10 @@ import structlog
 from structlog.testing import LogCapture
 from trio.testing import MockClock
 
+from tests.harness.mistakes import configure, kill_all, start_together
 from tests.node.remedies import error_of
+from tests.node.startup.observing import is_serving, write
+from trioetcd.config import parse_url
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
@@ -120,3 +123,57 @@ async def test_an_acknowledged_write_survives_force_new_cluster_on_at_least_one_
             await followers[which].client.put("b", "1")
     assert found
     assert {kv.value for kv in found} == {b"acknowledged"}
+
+
+def advertise_name(monkeypatch: pytest.MonkeyPatch, member: MemoryMember, *, address: str | None) -> None:
+    """Advertise a host name instead of the registered address. It resolves to `address`, if any."""
+    environment = member._environment
+
+    async def resolve(host: str) -> frozenset[str]:
+        if host == "alias" and address is None:
+            raise OSError("unknown host")
+        return frozenset({str(address) if host == "alias" else host})
+
+    monkeypatch.setattr(member, "_environment", lambda: replace(environment(), resolve=resolve))
+    configure(member, initial_advertise_peer_urls=(parse_url("http://alias:2380"),))
+
+
+async def test_another_spelling_of_the_registered_url_is_no_move(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with MemoryCluster(3) as cluster:
+        survivor, *former = cluster.members
+        await write(survivor)
+        await kill_all(cluster)
+        advertise_name(monkeypatch, survivor, address=survivor.config.listen_peer_urls[0].host)
+        forced(survivor)
+        await survivor.start()
+        await write(survivor)
+        await start_together(*former)
+        assert [await is_serving(one) for one in cluster.members] == [True, False, False]
+
+
+async def test_a_force_with_another_spelling_is_refused_beside_a_quorum(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with MemoryCluster(3) as cluster:
+        member = cluster.others(await cluster.wait_leader())[0]
+        await write(member)
+        await member.stop()
+        advertise_name(monkeypatch, member, address=member.config.listen_peer_urls[0].host)
+        forced(member)
+        assert "would create a second cluster" in await error_of(member)
+
+
+@pytest.mark.parametrize("address", ["10.0.9.9", None])
+async def test_a_name_that_does_not_resolve_to_the_registered_address_is_a_move(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, address: str | None
+) -> None:
+    async with MemoryCluster(1) as cluster:
+        (member,) = cluster.members
+        await member.stop()
+        advertise_name(monkeypatch, member, address=address)
+        forced(member)
+        await member.start()
+        (alone,) = (await member.client.member_list()).members
+        assert list(alone.peerURLs) == ["http://alias:2380"]

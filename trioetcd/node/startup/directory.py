@@ -34,7 +34,7 @@ from trioetcd.node.startup.bootstrap import (
     write_first_entries,
 )
 from trioetcd.node.startup.decision import Action, Directory, Refusal
-from trioetcd.node.startup.force_new_cluster import must_remove_others, remove_others, write_note
+from trioetcd.node.startup.force_new_cluster import must_remove_others, remove_others, with_registered_urls, write_note
 from trioetcd.node.startup.joining import Joining
 from trioetcd.node.startup.log_end import is_unused, read_log_end
 from trioetcd.node.startup.marks import clear_mark, read_directory_id, read_mark, write_directory_id, write_mark
@@ -141,6 +141,13 @@ class DataDirectory:
         if WriteAheadLog.exists(filesystem, config.wal_directory):
             self._lock()
             self._open()
+
+    async def resolve_flags(self) -> MemberConfig:
+        """Return the flags by which to decide. Only a force changes them, because it registers their peer URLs."""
+        if (found := self.found) is not None and found.is_forced:
+            self._config = await with_registered_urls(self._config, found.own, self._environment.resolve)
+            self.found = found._replace(own=_as_started(self._config, found.own, is_forced=True))
+        return self._config
 
     def recover(self, start: Action | Joining) -> Recovered:
         """Carry out a decision, and return the member."""

@@ -14,9 +14,16 @@ A marker file records that it was used, and starting without the flag deletes th
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
 
-from trioetcd.config import MemberConfig, StartRefused, urls_overlap
+import trio
+
+from trioetcd.config import ConfigError, MemberConfig, StartRefused, parse_url, same_urls, urls_overlap
 from trioetcd.log import Logger
+from trioetcd.net.sockets.steps import LOOKUP_SECONDS
+from trioetcd.node.standing.statement import Statement
+from trioetcd.node.startup.initial_cluster import Resolve
 from trioetcd.node.startup.log_end import read_log_end
 from trioetcd.node.startup.own_record import chosen_peer_urls
 from trioetcd.raft import encode_conf_change
@@ -35,6 +42,23 @@ def has_moved(config: MemberConfig, members: Sequence[Member]) -> bool:
     """Return whether the flags give this member an address that no member had, as for a copy in a test."""
     urls = chosen_peer_urls(config)
     return bool(urls) and not any(urls_overlap(urls, one.peer_urls) for one in members)
+
+
+async def with_registered_urls(config: MemberConfig, own: Statement, resolve: Resolve) -> MemberConfig:
+    """Return `config` with the registered peer URLs in place of the advertised ones, if both resolve alike.
+
+    As in etcd, a member may advertise its IP address and be registered by name. Such a member has not moved.
+    """
+    member = next((one for one in own.members if one.id == own.member_id), None)
+    if member is None or not has_moved(config, own.members):
+        return config
+    # After a real move, the old name may be gone, so lookups are not retried.
+    with trio.move_on_after(LOOKUP_SECONDS), suppress(OSError, ConfigError):
+        registered, advertised = tuple(map(parse_url, member.peer_urls)), config.initial_advertise_peer_urls
+        addresses = {url.host: await resolve(url.host) for url in (*registered, *advertised) if not url.is_path}
+        if same_urls(registered, advertised, addresses=addresses):
+            return replace(config, initial_advertise_peer_urls=registered)
+    return config
 
 
 def must_remove_others(config: MemberConfig, filesystem: FileSystem, log: Logger) -> bool:
