@@ -11,11 +11,11 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.harness.calls import wait_for
-from tests.harness.releases import earlier_command, extract_earlier_version
+from tests.harness.releases import RELEASES, earlier_command, extract_earlier_version
 from tests.harness.servers import Server
 
 SECONDS_MAX = 120.0
-PREVIOUS_RELEASE = "0.5.0"
+PREVIOUS_RELEASE = [*RELEASES][-1]
 
 
 class Programs:
