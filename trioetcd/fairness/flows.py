@@ -15,7 +15,9 @@ from trioetcd.fairness.limits import Allowance
 
 # The unit of cost is one key that is read, about 3 microseconds.
 STEP_COST: Final = 8
-"""Reading a socket, starting a call or responding to it."""
+"""Reading a socket, or serving a read that has waited."""
+CALL_COST: Final = 16
+"""Decoding and starting a call, and sending its response."""
 TASK_COST: Final = 32
 """Starting or waking a task, and the little that it does before it waits again."""
 

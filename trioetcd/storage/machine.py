@@ -219,7 +219,7 @@ class StateMachine:
         return keys / self._slice_size.deletions + copies / COPIES_MAX
 
     def request_cost(self, op: object) -> int:
-        """Estimate the work of applying a request now, as a number of keys read. A put costs as much as four."""
+        """Estimate the work of applying a request now, as a number of keys compared. A put counts as two."""
         if type(op) not in _MAY_TOUCH_MANY:
             return _OPERATION_COST
         return _OPERATION_COST * count_operations(op) + self._count_keys(op)
@@ -588,7 +588,7 @@ class StateMachine:
         return packed
 
 
-_OPERATION_COST: Final = 4
+_OPERATION_COST: Final = 2
 _MAY_TOUCH_MANY: Final = frozenset(
     {m.DeleteRangeRequest, m.TxnRequest, m.LeaseRevokeRequest, LeaseExpired, StandbyUpdated, StandbyReset}
 )

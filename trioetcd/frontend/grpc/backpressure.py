@@ -11,7 +11,7 @@ from typing import Final, Protocol
 import trio
 
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.fairness.flows import STEP_COST
+from trioetcd.fairness.flows import CALL_COST
 from trioetcd.frontend.grpc.call_tasks import CallTasks
 from trioetcd.frontend.grpc.output import Output
 from trioetcd.frontend.grpc.status import trailers_only
@@ -120,7 +120,7 @@ class Backpressure:
                 if self.postponed and self.has_capacity:
                     self.postponed.popleft()()
             await trio.lowlevel.checkpoint()
-            await self._tasks.flow.wait_turn(_POSTPONED_PER_TURN * STEP_COST)
+            await self._tasks.flow.wait_turn(_POSTPONED_PER_TURN * CALL_COST)
             await self._output.wait_sent()
         self._is_catching_up = False
 

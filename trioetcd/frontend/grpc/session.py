@@ -19,7 +19,7 @@ from typing import Final, Protocol
 import trio
 
 from trioetcd.api.errors import ApiError
-from trioetcd.fairness.flows import STEP_COST
+from trioetcd.fairness.flows import CALL_COST, STEP_COST
 from trioetcd.frontend.connection import Session
 from trioetcd.frontend.errors import deadline_exceeded
 from trioetcd.frontend.grpc.backpressure import Backpressure, Uploads
@@ -346,7 +346,7 @@ class GrpcSession(Session, InlineReceiver):
         connection, backpressure = self.connection, self.backpressure
         self._is_dispatching = True
         for index, event in enumerate(events):
-            if not self._flow.take_turn(STEP_COST):
+            if not self._flow.take_turn(CALL_COST):
                 self._flow.defer(partial(self._dispatch_deferred, events[index:]), first=True)
                 break
             if type(event) is Stream:

@@ -11,8 +11,6 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-import trio
-
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.large_responses import KEPT_BYTES_MAX, is_sliced, proto_slices
 from trioetcd.api.proto_codec import UNSLICED_BYTES_MAX, ProtoError, decode, decode_in_slices, encode
@@ -136,7 +134,7 @@ async def _respond_any(
         client.sent_bytes += size
         session.connection.start(stream, HEAD)
         session.connection.send(stream, prefix(size))
-        while (chunk := await next_slice(slices)) is not None:
+        while size and (chunk := await next_slice(slices)) is not None:
             size -= len(chunk)
             if size < held_bytes:
                 backpressure.encoded_bytes -= held_bytes - size
@@ -145,7 +143,6 @@ async def _respond_any(
             session.flush()
             await call.wait_drained(stream)
             await session.wait_sent()
-            await trio.lowlevel.checkpoint()
     except EngineClosed:
         session.connection.reset(stream, ErrorCode.INTERNAL_ERROR)  # a status cannot follow half a message
     else:

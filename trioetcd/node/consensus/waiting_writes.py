@@ -26,8 +26,11 @@ from trioetcd.storage.requests import RaftRequest
 BATCH_BYTES_MAX: Final = 1 << 20  # the size limit of one append message (etcd's MaxSizePerMsg)
 BATCH_REQUESTS_MAX: Final = 1024
 
-WINDOW_COST: Final = 16_384
-"""In the unit of `StateMachine.request_cost`: 4,096 puts, or about 50 ms of apply."""
+WINDOW_COST: Final = 8192
+"""In the unit of `StateMachine.request_cost`: 8,192 compared keys, which take about 40 ms, or 4,096 puts.
+
+Puts count less than they cost. The budget of `fairness` keeps them from piling up, except during a stall.
+"""
 _ENTRIES_PER_WINDOW: Final = 4
 """A window spans several entries, so that some are replicated while others are applied."""
 
