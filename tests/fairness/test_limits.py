@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+from random import Random
 
 import pytest
 import trio
@@ -296,7 +297,9 @@ async def test_delayed_refusals_are_bounded_and_not_logged_as_slow(autojump_cloc
 async def test_the_client_library_reports_a_block_without_retrying_in_a_loop(autojump_clock, tmp_path, transport):
     async with (
         limited(tmp_path) as world,
-        connect(world.member.client_url, open_stream=lambda _: world.dial("10.0.0.1"), transport=transport) as client,
+        connect(
+            world.member.client_url, open_stream=lambda _: world.dial("10.0.0.1"), transport=transport, random=Random(0)
+        ) as client,
     ):
         with pytest.raises(EtcdError, match="lease"):  # noqa: PT012
             async with client.lease(6), client.watch("a") as watch:
@@ -308,6 +311,33 @@ async def test_the_client_library_reports_a_block_without_retrying_in_a_loop(aut
                 await trio.sleep(60)
         await trio.sleep(60)
         assert world.client("10.0.0.1").refusals < 20
+
+
+@pytest.mark.parametrize("transport", ["grpc", "json"])
+async def test_the_librarys_watches_all_resume_despite_a_rate_limit(autojump_clock, tmp_path, transport):
+    async with (
+        limited(tmp_path) as world,
+        connect(
+            world.member.client_url, open_stream=lambda _: world.dial("10.0.0.1"), transport=transport, random=Random(0)
+        ) as client,
+        trio.open_nursery() as nursery,
+    ):
+        values = []
+
+        async def watch_once(task_status):
+            async with client.watch("a") as watch:
+                task_status.started()
+                values.append((await anext(watch)).kv.value)
+
+        for _ in range(10):
+            await nursery.start(watch_once)
+        await world.limit("default: {calls-per-second: 2}")
+        await world.member.stop()
+        await world.member.start()
+        await ask(world.member, m.PutRequest(key=b"a", value=b"v"))
+        await trio.sleep(60)
+        assert values == [b"v"] * 10
+        assert 0 < world.client("10.0.0.1").refusals < 200
 
 
 async def test_reconnecting_keeps_the_allowance_and_the_table_stays_bounded(autojump_clock, tmp_path, monkeypatch):

@@ -65,7 +65,7 @@ class Listener(NamedTuple):
     is_proxy: bool = False
 
 
-MEMBER_HTTP = "json v2 ui monitoring debug version"
+MEMBER_HTTP = "json v2 ui clients monitoring debug version"
 LISTENERS = {
     "client": Listener(f"grpc {MEMBER_HTTP}"),
     "plaintext client": Listener(f"grpc {MEMBER_HTTP}", has_tls=False),
@@ -97,6 +97,7 @@ HTTP_ROUTES = [
     ("debug", ANYONE, "GET", "/debug/vars /debug/tasks /debug/pprof/ /debug/pprof/cmdline /debug/pprof/profile"),
     ("ui", ANYONE, "GET", "/ui/"),
     ("ui", USER, "GET", "/ui/overview"),
+    ("clients", ROOT, "GET", "/clients"),
     ("v2", ANYONE, "GET", "/v2/members /v2/machines /v2/stats/self /v2/stats/leader /v2/stats/store /v2/auth/enable"),
     ("v2", ROOT, "GET", "/v2/keys /v2/keys/ /v2/auth/users /v2/auth/users/ /v2/auth/roles /v2/auth/roles/"),
     ("v2", ROOT, "PUT", "/v2/keys/ /v2/members/ /v2/auth/enable"),
@@ -174,7 +175,7 @@ def expected(listener: Listener, route: Route, credential: Credential) -> Outcom
     if route.group == "v2":
         user = "root" if credential.v2_login == b"root:pw" else common_name
     else:
-        user = credential.token or (common_name if route.group == "grpc" else None)
+        user = credential.token or (common_name if route.group in ("grpc", "clients") else None)
     return Outcome.SERVED if USERS.get(user, ANYONE) >= route.level else Outcome.DENIED
 
 

@@ -241,6 +241,17 @@ def top(cell: Cell) -> None:
         assert "--listen-client-http-urls" in last["errors"][0]
 
 
+@row("top --clients")
+def top_clients(cell: Cell) -> None:
+    setup, last = cell.cluster.setup, cell.json("top --clients")[-1]
+    assert last["name"] == cell.cluster.member.name
+    if setup.port == "shared":
+        address = {"ipv4": "127.0.0.1", "ipv6": "::1", "unix": "local"}[setup.address]
+        assert (last["errors"], address in (one["client"] for one in last["clients"])) == ([], True)
+    else:
+        assert "--listen-client-http-urls" in last["errors"][0]
+
+
 @row("endpoint health --http")
 def health_page(cell: Cell) -> None:
     assert [one["health"] for one in cell.json("endpoint health --http")] == [True]

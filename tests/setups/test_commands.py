@@ -28,7 +28,7 @@ _FOR_USERS = ", ".join(
     [
         *(command for name in ("keys", "leases", "locks", "load_tests") for command in ROWS[name].commands),
         "watch, export, import, make-mirror, backup restore-prefix, endpoint health, endpoint status --cluster",
-        "member list, top, alarm list, auth status, auth enable",
+        "member list, top, top --clients, alarm list, auth status, auth enable",
     ]
 )
 _NOT_THE_LEADER = {"move-leader": "no leader endpoint given"}
@@ -36,7 +36,7 @@ _NO_TOKEN = {"a request through grpc-proxy start": "user name is empty"}  # the 
 
 REFUSALS: dict[str, dict[str, str]] = {
     "certificate-user": _NO_TOKEN,
-    "not-root": each(f"{_FOR_ROOT}, snapshot save", "permission denied"),
+    "not-root": each(f"{_FOR_ROOT}, snapshot save, top --clients", "permission denied"),
     "follower": _NOT_THE_LEADER,
     "learner": each(f"{_FOR_ROOT}, {_FOR_USERS}", "(for|is a) learner") | _NOT_THE_LEADER,
     "grpc-port": each("endpoint health --http, check datascale", ForRootToo("HTTP 404")),
@@ -51,7 +51,7 @@ REFUSALS: dict[str, dict[str, str]] = {
         "endpoint status --cluster": ForRootToo("Connection refused"),
     },
     "gateway": _NO_TOKEN,
-    "grpc-proxy": each("join, member replace, top", "is a gRPC proxy"),
+    "grpc-proxy": each("join, member replace, top, top --clients", "is a gRPC proxy"),
 }
 
 

@@ -19,6 +19,8 @@ from tests.harness.certificates import issue_for_days
 from tests.harness.servers import Server, cluster_of, running
 from tests.process.client import Refused, b64, call, everything, put
 from tests.ui.browser import Page, browsing, chromium
+from trioetcd.api import messages as m
+from trioetcd.client import blocking
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 HOSTILE = '<img src=x onerror="document.title=1">'
@@ -358,6 +360,24 @@ def secured(tmp_path) -> Iterator[list[Server]]:
         put(servers[0], "secret", "hidden")
         enable_auth(servers[0])
         yield servers
+
+
+async def test_only_root_sees_the_clients_and_their_names_stay_text(secured: list[Server], tmp_path) -> None:
+    server = secured[0]
+    with blocking.connect(server.client_url, credentials=("root", "r")) as root:
+        root.call(m.AuthUserAddRequest(name=HOSTILE, password="h"))
+    with blocking.connect(server.client_url, credentials=(HOSTILE, "h")) as hostile:
+        hostile.status()
+        async with browsing(chromium(), tmp_path / "profile") as page:
+            await page.look()
+            await page.open(f"http://127.0.0.1:{server.client_port}/ui/#/clients")
+            await log_in(page, "root", "r")
+            await page.wait(f"{texts('.clients td:first-child')}.some((name) => name.startsWith('<img'))")
+            assert HOSTILE in await page.value(texts(".clients td:first-child"))
+            await page.click("document.querySelector('#logout')")
+            await log_in(page, "ann", "a")
+            await page.wait("document.querySelector('.clients .found').textContent.includes('root role')")
+            assert await page.value(texts(".clients td")) == []
 
 
 async def test_a_user_sees_nothing_that_the_previous_user_had_open(secured: list[Server], tmp_path) -> None:

@@ -39,7 +39,8 @@ class ClientTables:
     async def fetch(self, members: Sequence[m.Member]) -> list[Table]:
         """Return each member's table, with errors if it is unavailable. Raises `Refusal` unless the user is root."""
         tables = await self._fetch_all(members)
-        if _errors(tables) & set(STALE_TOKEN) and (credentials := self._call.settings.credentials) is not None:
+        # Without a token, the request may also have been judged by a certificate that names another user.
+        if _errors(tables) & {*STALE_TOKEN, *_FOR_ROOT} and (credentials := self._call.settings.credentials):
             request = m.AuthenticateRequest(name=credentials[0], password=credentials[1])
             self._token = (await self._call.client.call(request)).token
             tables = await self._fetch_all(members)

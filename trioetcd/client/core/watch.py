@@ -185,7 +185,7 @@ class Watch:
             raise self._failure
         try:
             if self._messages is None:
-                await self._connect()
+                await self._reconnect()
             else:
                 response = await self._next_response(self._messages)
                 self._backoff.reset()
@@ -201,6 +201,16 @@ class Watch:
                 raise Unavailable(Code.UNAVAILABLE, f"the watch was interrupted: {error}") from error
             await trio.sleep(self._backoff.next_seconds())
         return None
+
+    async def _reconnect(self) -> None:
+        """All watches resume together after an outage, which can exceed a limit that the client otherwise keeps."""
+        try:
+            await self._connect()
+        except EtcdError as error:
+            if error.message != ErrorKind.REQUEST_TOO_MANY_REQUESTS.message:
+                raise
+            self._failure = None
+            raise Unavailable(Code.UNAVAILABLE, error.message) from error
 
     async def _connect(self) -> None:
         """Open a stream and wait until the watch is created. Close the stream on failure."""
