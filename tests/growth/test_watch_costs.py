@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import pairwise
 
 import pytest
 import trio
@@ -112,3 +113,17 @@ async def test_repeated_refusals_on_a_stream_are_paced_and_delay_nothing_else(au
 
         await trio.sleep(0.2)
         assert await seconds_until_refused(stream) == 0
+
+
+def test_clients_with_one_watcher_each_share_their_replays(machine: StateMachine) -> None:
+    for client in range(500):
+        WatchStream(machine.watch_hub, lambda: None, client=client).create(m.WatchCreateRequest(b"quiet", b"", 2))
+    assert replays_until(machine, lambda: not machine.watch_hub.has_unsynced, []) <= FULL_REPLAYS
+
+
+def test_a_slice_of_a_replay_delivers_a_bounded_number_of_events(machine: StateMachine) -> None:
+    streams = [watch(machine, b"busy", machine.store.revision - 499) for _ in range(100)]
+    hub = machine.watch_hub
+    delivered = [0, *(hub.status().events_pending for _ in hub.catch_up_slices()), hub.status().events_pending]
+    assert delivered[-1] == 500 * len(streams)
+    assert max(after - before for before, after in pairwise(delivered)) <= 5_000

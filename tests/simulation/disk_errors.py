@@ -61,7 +61,7 @@ _ERRORS = {
 _BUSIEST = ("RaftDriver.run", "WriteBehind.run", "Snapshotter.run")
 DISK_TASKS = (
     *_BUSIEST,
-    *("Applier.run", "Compactor.run", "WatchCatchUp.run", "LinearizableReads.run", "SnapshotSender.run"),
+    *("Applier.run", "Compactor.run", "WatchCatchUp._run_lane", "LinearizableReads.run", "SnapshotSender.run"),
     *("PeerServer._serve_connection", "ClientListener._serve", "EpollReader._serve", "Pump._write"),
     *("<locals>.serve_call", "Defragmenter.run", "DiskMonitor.run", "DirectoryMonitor.run", "Purge.run"),
     "CorruptionCheck.run",

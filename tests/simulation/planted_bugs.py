@@ -576,9 +576,9 @@ BUGS = [
     Bug(
         "catch-up-advances-past-full-queue",
         "watch_hub",
-        "            reached = replay.stops.get(watcher.stream, last + 1)\n"
-        "            watcher.next_revision = max(watcher.next_revision, reached)\n",
-        "            watcher.next_revision = max(watcher.next_revision, last + 1)\n",
+        "        reached = replay.stops.get(watcher.stream, last + 1)\n"
+        "        watcher.next_revision = max(watcher.next_revision, reached)\n",
+        "        watcher.next_revision = max(watcher.next_revision, last + 1)\n",
     ),
     Bug(
         "reelected-leader-keeps-old-deadlines",

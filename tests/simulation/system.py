@@ -225,10 +225,10 @@ class Processor:
             async with slice_lock(*lock):
                 yield
 
-        async def slow_catch_up(task: WatchCatchUp) -> bool:
+        async def slow_catch_up(task: WatchCatchUp, lane: range) -> bool:
             if self._catch_up_seconds:
                 await trio.sleep(self._catch_up_seconds)
-            return await catch_up(task)
+            return await catch_up(task, lane)
 
         with (
             patch.object(scheduling, "_slice_lock", slow_lock),

@@ -65,11 +65,14 @@ LIMITS = {
     "trioetcd.storage.mvcc.watch_hub.PREVIOUS_BYTES_MAX": [900],
     "trioetcd.storage.mvcc.watch_hub._BYTES_PER_REPLAY": [500],
     "trioetcd.storage.mvcc.watch_hub._CHANGES_PER_SLICE": [1, 3],
+    "trioetcd.storage.mvcc.watch_hub._EVENTS_PER_SLICE": [1],
     "trioetcd.storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": [1],
     "trioetcd.storage.mvcc.watch_hub._PREFERRED_BYTES": [1],
+    "trioetcd.storage.mvcc.watch_hub._SCANNED_PER_SLICE": [1],
     "trioetcd.storage.mvcc.watch_hub._WATCHERS_PER_SLICE": [1, 2],
 }
 _SLICE_SIZES = [SliceSize(1, 1, 1, 1, 1), SliceSize(3, 2, 2, 1), SliceSize(8, 4, 6, 3, 700), SliceSize()]
+_LANES = (range(1, 2), range(2, 4), range(4, 1000))
 _SETTLE_ROUNDS_MAX = 30_000
 
 
@@ -83,6 +86,7 @@ def run_seed(seed: int) -> Counter[str]:
     for module in ("sizes", "obsolete"):
         prefix = f"trioetcd.storage.mvcc.{module}."
         limits |= {prefix + "BUCKET_SHIFT": shift, prefix + "OFFSET_MASK": (1 << shift) - 1}
+    limits["trioetcd.storage.mvcc.unsynced._LANE_STARTS"] = {lane.start for lane in _LANES[1:]}
     with ExitStack() as stack:
         for name, value in limits.items():
             stack.enter_context(patch(name, value))
@@ -132,13 +136,14 @@ class Scenario:
         self.tasks: dict[str, Job] = {}  # those that are between two slices
         self.jobs: list[Job] = []
         self.clients: list[WatchClient] = []
-        self.has_lagging_watcher = self.has_write = False
+        self.woken_lanes: set[range] = set()
+        self.has_write = False
 
     def note_write(self) -> None:
         self.has_write = True
 
     def note_lagging_watcher(self) -> None:
-        self.has_lagging_watcher = True
+        self.woken_lanes.update(_LANES)
 
     def advance(self, name: str, job: Job) -> bool:
         """Run a task's next slice, starting `job` if it is idle. Return whether it has more."""
@@ -256,13 +261,16 @@ class Scenario:
             self.random.choice(self.clients).receive(self.random.choice([1, 3, 1000]))
 
     def catch_up(self) -> bool:
-        return self.advance("catch_up", self._catch_up()) or self.has_lagging_watcher
+        lanes = self.random.sample(_LANES, self.random.choice([1, len(_LANES)]))
+        for lane in lanes:
+            self.advance(f"catch_up {lane}", self._catch_up(lane))
+        return bool(self.woken_lanes) or any(name.startswith("catch_up") for name in self.tasks)
 
-    def _catch_up(self) -> Job:
-        if self.has_lagging_watcher:  # so that a lost wake-up leaves a watcher behind
-            self.has_lagging_watcher = False
-            if (yield from self.machine.watch_hub.catch_up_slices(self.random.choice([1, 4, 1000]))):
-                self.has_lagging_watcher = True
+    def _catch_up(self, lane: range) -> Job:
+        if lane in self.woken_lanes:  # so that a lost wake-up leaves a watcher behind
+            self.woken_lanes.remove(lane)
+            if (yield from self.machine.watch_hub.catch_up_slices(self.random.choice([1, 4, 1000]), lane=lane)):
+                self.woken_lanes.add(lane)
 
     def notify_progress(self) -> None:
         self.advance("progress", self.machine.watch_hub.notify_progress(only_idle=self.make.flip()))

@@ -34,7 +34,13 @@ class WatchClient:
         limits = [(_UNLIMITED, _UNLIMITED), (1, _UNLIMITED), (6, _UNLIMITED), (_UNLIMITED, 700)]
         self._events_max, self._bytes_max = random.choice(limits)
         self._is_woken = False
-        self.stream = WatchStream(machine.watch_hub, self._wake, events_max=self._events_max, bytes_max=self._bytes_max)
+        self.stream = WatchStream(
+            machine.watch_hub,
+            self._wake,
+            client=random.randrange(2),
+            events_max=self._events_max,
+            bytes_max=self._bytes_max,
+        )
         self._creating: deque[_Watch] = deque()
         self._watches: dict[int, _Watch] = {}
         self._canceling: set[int] = set()

@@ -11,6 +11,7 @@ from trioetcd.parking import Signal
 from trioetcd.slicing.scheduling import run_slices
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.mvcc.unsynced import LANES
 from trioetcd.storage.mvcc.watch_hub import CatchUpListener
 from trioetcd.storage.mvcc.watcher import Receiver
 
@@ -20,42 +21,49 @@ REFUSAL_INTERVAL_SECONDS = 0.1
 
 
 class WatchCatchUp(CatchUpListener):
-    """Replays stored events to unsynced watchers."""
+    """Replays stored events to unsynced watchers, with a task for each lane (`unsynced.py`).
+
+    The lanes' slices alternate, because they wait for the same lock.
+    """
 
     def __init__(self, *, machine: StateMachine) -> None:
         self._hub = machine.watch_hub
-        self._work = Signal()
+        self._work = {lane: Signal() for lane in LANES}
         self._refused: set[Receiver] = set()  # the streams that had such a cancellation in the current interval
-        self._interval_end = 0.0
+        self._has_refused = Signal()
         self._hub.set_listener(self)
 
     def note_lagging_watcher(self) -> None:
-        self._work.set()
+        for work in self._work.values():
+            work.set()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Replay events in slices whenever a lagging watcher can accept more, until cancelled."""
-        self._work.set()
-        task_status.started()
-        while True:
-            if self._refused:
-                with trio.move_on_at(self._interval_end):
-                    await self._work.wait()
-            else:
-                await self._work.wait()
-            while await self._catch_up():
-                await trio.lowlevel.checkpoint()
+        async with trio.open_nursery() as nursery:
+            for lane in LANES:
+                nursery.start_soon(self._run_lane, lane)
+            task_status.started()
+            while True:
+                await self._has_refused.wait()
+                if self._refused:
+                    await trio.sleep(REFUSAL_INTERVAL_SECONDS)
+                    self._refused.clear()
+                    self.note_lagging_watcher()
 
-    async def _catch_up(self) -> bool:
-        if self._refused and self._interval_end <= trio.current_time():
-            self._refused.clear()
-        is_new_interval = not self._refused
+    async def _run_lane(self, lane: range) -> None:
+        while True:
+            while self._hub.has_unsynced_in(lane) and await self._catch_up(lane):
+                await trio.lowlevel.checkpoint()
+            await self._work[lane].wait()
+
+    async def _catch_up(self, lane: range) -> bool:
         try:
-            return await run_slices(self._hub.catch_up_slices(refused=self._refused), has_priority=True)
+            return await run_slices(self._hub.catch_up_slices(lane=lane, refused=self._refused), has_priority=True)
         except EngineClosed:
             return True  # a snapshot replaced the store, so retry on the new one
         finally:
-            if is_new_interval and self._refused:
-                self._interval_end = trio.current_time() + REFUSAL_INTERVAL_SECONDS
+            if self._refused:
+                self._has_refused.set()
 
 
 class ProgressNotifier:

@@ -10,12 +10,7 @@ A slow reader therefore uses bounded memory and misses no events, unless compact
 canceled with the compact revision. Compaction does wait for unsynced watchers whose clients are keeping up. A watcher
 with a future start revision is synced but ignores earlier changes.
 
-One replay reads a stretch of history for all watchers that wait in it. Replays start, in turn, at the watcher that
-
-1. is furthest behind, so that it joins those ahead of it and they share the remaining replays,
-2. is furthest ahead, so that a nearly current watcher never waits for the replay of old history,
-3. is first in line, so that a stream of new watchers at either end cannot starve those in between. It keeps that
-   place until it passes the revision at which it joined the line, and takes along all watchers that it meets.
+One replay reads a stretch of history for all watchers that wait in it. `unsynced.py` decides which ones go next.
 
 All methods are synchronous and run between apply batches. Behavior follows etcd's watchable store and watch server,
 including fixes made after 3.5.1 (progress before a future start revision, and deletions at the compact revision).
@@ -23,10 +18,9 @@ including fixes made after 3.5.1 (progress before a future start revision, and d
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Sequence
 from itertools import islice
-from operator import attrgetter
 from typing import Final, NamedTuple, Protocol
 
 from trioetcd.api import messages as m
@@ -34,6 +28,7 @@ from trioetcd.storage.mvcc.compaction import HistoryReader
 from trioetcd.storage.mvcc.deletion import PendingDeletion
 from trioetcd.storage.mvcc.records import HEAD_BYTES, read_head
 from trioetcd.storage.mvcc.revision import MAIN_IN_RECORD_KEY, main_of
+from trioetcd.storage.mvcc.unsynced import ALL_LANES, Unsynced, choose
 from trioetcd.storage.mvcc.versions import Change, Versions
 from trioetcd.storage.mvcc.watch_delivery import POOLED_BYTES_MIN, EventPool, SharedEvent, WatchDelivery
 from trioetcd.storage.mvcc.watcher import Receiver, Watcher, WatcherSet
@@ -41,8 +36,8 @@ from trioetcd.storage.mvcc.watcher import Receiver, Watcher, WatcherSet
 INVALID_ID: Final = -1
 """The watch ID in responses that are not specific to one watcher."""
 
-_NEXT_REVISION: Final[Callable[[Watcher], int]] = attrgetter("next_revision")
 _WATCHERS_PER_SLICE: Final = 512
+_SCANNED_PER_SLICE: Final = 4_096
 _NOTIFIED_INLINE_MAX: Final = 1_000
 """The maximum number of watchers notified in the event loop iteration that applies a change."""
 _CHANGES_PER_REPLAY: Final = 1_000
@@ -54,6 +49,11 @@ _FEW_EVENTS: Final = 32
 A few large values are still delivered together, as they are by etcd."""
 _CHANGES_PER_SLICE: Final = 500
 _BYTES_PER_SLICE: Final = 4 << 20
+_EVENTS_PER_SLICE: Final = 4_096
+"""Matched or delivered, counting an event once for each watcher."""
+_RESPONSE_EVENTS: Final = 32
+_EVENT_BYTES: Final = 512
+"""Sending a response costs as much as this many events, and sending this many bytes as much as one."""
 
 PREVIOUS_BYTES_MAX: Final = 256 << 20
 """Limit on the previous values of one revision, which is delivered as a whole. One small deletion could otherwise load
@@ -84,10 +84,12 @@ class WatchHub(HistoryReader):
         self._follow(store)
         self._streams: dict[Receiver, None] = {}
         self._synced = WatcherSet()
-        self._unsynced: dict[Watcher, int] = {}  # in line, each with the store's revision when it joined
+        self._line = Unsynced(self.wake)
+        self._unsynced = self._line.joined
+        self._replaying: set[Watcher] = set()  # a client may change lanes during a replay
         self._keeping_up: dict[Watcher, None] = {}  # unsynced watchers whose clients keep up
         self._pool = EventPool()
-        self._replays = 0  # since the last time that no watcher was ready
+        self._replays: Counter[range] = Counter()  # in each lane, since the last time that no watcher was ready
         self._progress_requested: dict[Receiver, None] = {}
         self.events_sent = 0  # total dequeued for sending since startup
         self._listener: CatchUpListener | None = None
@@ -118,6 +120,9 @@ class WatchHub(HistoryReader):
         """Whether any watcher is unsynced, including watchers whose queues are full."""
         return bool(self._unsynced)
 
+    def has_unsynced_in(self, lane: range) -> bool:
+        return self._line.has_any_in(lane)
+
     def status(self) -> WatchStatus:
         watchers = sum(stream.watcher_count for stream in self._streams)
         pending = sum(stream.events_pending for stream in self._streams)
@@ -143,7 +148,7 @@ class WatchHub(HistoryReader):
     def remove(self, watcher: Watcher) -> None:
         self._keeping_up.pop(watcher, None)
         if watcher in self._unsynced:
-            del self._unsynced[watcher]
+            self._line.remove(watcher)
         else:
             self._synced.remove(watcher)
 
@@ -152,7 +157,7 @@ class WatchHub(HistoryReader):
         return watcher not in self._unsynced
 
     def _unsync(self, watcher: Watcher) -> None:
-        self._unsynced[watcher] = self._store.revision
+        self._line.add(watcher, self._store.revision)
         if watcher.stream.has_capacity:
             self.wake()
 
@@ -188,7 +193,8 @@ class WatchHub(HistoryReader):
                 if any(one.touches(watcher.key, end) for one in deletions):
                     self._synced.remove(watcher)
                     watcher.next_revision = max(watcher.next_revision, revision)
-                    self._unsynced[watcher], self._keeping_up[watcher] = self._store.revision, None
+                    self._keeping_up[watcher] = None
+                    self._line.add(watcher, self._store.revision)
 
     def awaits_history(self, revision: int) -> bool:
         """Return whether a compaction must wait for watchers that need its history and whose clients keep up.
@@ -241,9 +247,9 @@ class WatchHub(HistoryReader):
     # -- unsynced watchers
 
     def catch_up_slices(
-        self, limit: int = _CHANGES_PER_REPLAY, *, refused: set[Receiver] | None = None
+        self, limit: int = _CHANGES_PER_REPLAY, *, lane: range = ALL_LANES, refused: set[Receiver] | None = None
     ) -> Generator[None, None, bool]:
-        """Replay about `limit` changes to a batch of unsynced watchers. Return whether more work is ready.
+        """Replay about `limit` changes to a batch of a lane's watchers. Return whether the lane has more work.
 
         Each watcher receives its events in one delivery, and a revision is never split. Watchers with full queues are
         skipped; `wake` is called when a queue has capacity again.
@@ -252,45 +258,51 @@ class WatchHub(HistoryReader):
         the caller has removed it, which paces a client that retries immediately.
         """
         refused = set() if refused is None else refused
-        yield from self._cancel_compacted(refused)
-        ready = self._next_batch(limit)
+
+        def is_due(watcher: Watcher) -> bool:
+            return watcher.stream not in refused if self._is_compacted(watcher) else self._is_ready(watcher)
+
+        due = yield from self._scan(lane, is_due)
+        yield from self._cancel_compacted(due, refused)
+        if due := [one for one in due if one in self._unsynced]:
+            # More of them may have been compacted or have filled their queues between the slices so far.
+            chosen = filter(self._is_ready, choose(due, self._replays[lane], limit))
+            yield from self._replay(list(islice(chosen, _WATCHERS_PER_SLICE)), limit)
+            due = yield from self._scan(lane, is_due, is_one_enough=True)
+        self._replays[lane] = self._replays[lane] + 1 if due else 0
+        return bool(due)
+
+    def _scan(
+        self, lane: range, is_wanted: Callable[[Watcher], bool], *, is_one_enough: bool = False
+    ) -> Generator[None, None, list[Watcher]]:
+        watchers, found = self._line.in_lane(lane), []
+        for start in range(0, len(watchers), _SCANNED_PER_SLICE):
+            if start:
+                yield
+            found += islice(filter(is_wanted, watchers[start : start + _SCANNED_PER_SLICE]), is_one_enough or None)
+            if found and is_one_enough:
+                break
+        return found
+
+    def _replay(self, ready: list[Watcher], limit: int) -> Generator[None, None, None]:
         if not ready:
-            self._replays = 0
-            return False
+            return
         first = ready[0].next_revision
         replay, newest = _Replay(ready, self._previous_in_store), self._store.written_revision
-        last = (yield from replay.read(self._store.records(max(first, 0), newest), limit, self._pool)) or newest
-        self._deliver(replay)
-        for watcher in ready:
-            if watcher not in self._unsynced:
-                continue  # canceled between slices
-            reached = replay.stops.get(watcher.stream, last + 1)
-            watcher.next_revision = max(watcher.next_revision, reached)
-            if watcher.next_revision > self._store.revision:
-                del self._unsynced[watcher]
-                self._keeping_up.pop(watcher, None)
-                self._synced.add(watcher)
-            elif watcher.next_revision > self._unsynced[watcher]:
-                del self._unsynced[watcher]
-                self._unsynced[watcher] = self._store.revision
+        self._replaying.update(ready)
+        try:
+            last = (yield from replay.read(self._store.records(max(first, 0), newest), limit, self._pool)) or newest
+            for watcher in ready:
+                if replay.is_slice_over(replay.delivery_cost(watcher)):
+                    yield
+                if watcher in self._unsynced:  # otherwise it was canceled between two slices
+                    self._deliver(watcher, replay, last)
+        finally:
+            self._replaying.difference_update(ready)
+            if self._unsynced:
+                self.wake()  # another lane may have skipped these watchers
         if self._progress_requested:
             self._send_progress()
-        has_more = any(
-            one.stream not in refused if self._is_compacted(one) else self._is_ready(one) for one in self._unsynced
-        )
-        self._replays = self._replays + 1 if has_more else 0
-        return has_more
-
-    def _next_batch(self, limit: int) -> list[Watcher]:
-        """Choose the watchers of the next replay, ordered by their next revision. See the module's docstring."""
-        ordered = sorted(self._unsynced, key=_NEXT_REVISION)
-        candidates = (ordered, reversed(ordered), self._unsynced)[self._replays % 3]
-        chosen = next(filter(self._is_ready, candidates), None)
-        if chosen is None:
-            return []
-        low = bisect_left(ordered, chosen.next_revision, key=_NEXT_REVISION)
-        high = bisect_left(ordered, chosen.next_revision + limit + 1, key=_NEXT_REVISION)
-        return list(islice(filter(self._is_ready, ordered[low:high]), _WATCHERS_PER_SLICE))
 
     def _is_ready(self, watcher: Watcher) -> bool:
         """Return whether the watcher's queue has capacity and its next revision is in the engine."""
@@ -298,34 +310,37 @@ class WatchHub(HistoryReader):
             watcher.stream.has_capacity
             and watcher.next_revision <= self._store.written_revision
             and not self._is_compacted(watcher)
+            and watcher not in self._replaying
         )
 
     def _is_compacted(self, watcher: Watcher) -> bool:
         return watcher.next_revision < self._store.compact_revision and watcher not in self._keeping_up
 
-    def _cancel_compacted(self, refused: set[Receiver]) -> Generator[None, None, None]:
-        """Cancel the watchers whose next revision is compacted, except on the streams in `refused`, and update it."""
-        streams: set[Receiver] = set()
-        while True:
-            compacted = self._store.compact_revision
-            late = (one for one in self._unsynced if one.next_revision < compacted and one not in self._keeping_up)
-            behind = list(islice((one for one in late if one.stream not in refused), _WATCHERS_PER_SLICE))
-            for watcher in behind:
-                streams.add(watcher.stream)
-                watcher.stream.cancel_compacted(watcher, compacted)
-            if len(behind) < _WATCHERS_PER_SLICE:
-                refused |= streams
-                return
-            yield
+    def _cancel_compacted(self, watchers: list[Watcher], refused: set[Receiver]) -> Generator[None, None, None]:
+        """Cancel those of `watchers` whose next revision is compacted, and add their streams to `refused`."""
+        compacted = self._store.compact_revision
+        for number, watcher in enumerate([one for one in watchers if one.next_revision < compacted], 1):
+            if watcher in self._unsynced and self._is_compacted(watcher):
+                refused.add(watcher.stream)
+                watcher.stream.cancel_compacted(watcher, self._store.compact_revision)
+            if not number % _WATCHERS_PER_SLICE:
+                yield
 
-    def _deliver(self, replay: _Replay) -> None:
-        for watcher, events in replay.events.items():
-            if events and watcher in self._unsynced:  # otherwise it was canceled between two slices
-                watcher.stream.push_events(watcher, events, self._store.revision)
-        for watcher, revision in replay.oversized.items():
-            if watcher in self._unsynced:
-                reason = f"etcdserver: the previous values of revision {revision} exceed {PREVIOUS_BYTES_MAX} bytes"
-                watcher.stream.cancel_compacted(watcher, revision + 1, reason)
+    def _deliver(self, watcher: Watcher, replay: _Replay, last: int) -> None:
+        """Queue a watcher's events and advance it past them. `last` is the last revision that was read."""
+        if events := replay.events.pop(watcher):
+            watcher.stream.push_events(watcher, events, self._store.revision)
+        if (revision := replay.oversized.get(watcher)) is not None:
+            reason = f"etcdserver: the previous values of revision {revision} exceed {PREVIOUS_BYTES_MAX} bytes"
+            watcher.stream.cancel_compacted(watcher, revision + 1, reason)
+            return
+        reached = replay.stops.get(watcher.stream, last + 1)
+        watcher.next_revision = max(watcher.next_revision, reached)
+        if watcher.next_revision > self._store.revision:
+            self.remove(watcher)
+            self._synced.add(watcher)
+        elif watcher.next_revision > self._unsynced[watcher]:
+            self._line.add(watcher, self._store.revision)
 
     # -- progress
 
@@ -380,9 +395,21 @@ class _Replay:
         self._revision = 0
         self._previous_bytes = 0  # loaded for that revision
         self._event_count = self._event_bytes = 0
+        self._slice_events = 0
         self.events: dict[Watcher, list[SharedEvent]] = {watcher: [] for watcher in watchers}
         self.stops: dict[Receiver, int] = {}  # the first revision that does not fit into a stream's queue
         self.oversized: dict[Watcher, int] = {}  # the revision that exceeded PREVIOUS_BYTES_MAX
+
+    def is_slice_over(self, events: int) -> bool:
+        """Count work that is about to be done, and return whether it belongs in a new slice."""
+        is_over = self._slice_events >= _EVENTS_PER_SLICE
+        self._slice_events = events if is_over else self._slice_events + events
+        return is_over
+
+    def delivery_cost(self, watcher: Watcher) -> int:
+        """Estimate the work of sending a watcher's events from their average size."""
+        events = len(self.events[watcher])
+        return events and _RESPONSE_EVENTS + events + events * self._event_bytes // (self._event_count * _EVENT_BYTES)
 
     def read(
         self, records: Iterable[tuple[bytes, bytes]], limit: int, pool: EventPool
@@ -394,12 +421,15 @@ class _Replay:
             revision = int.from_bytes(engine_key[MAIN_IN_RECORD_KEY])
             if revision != self._revision:
                 has_enough = self._event_bytes >= _PREFERRED_BYTES and self._event_count >= _FEW_EVENTS
-                if has_enough or number > limit or read_bytes >= _BYTES_PER_REPLAY:
+                is_full = len(self.stops) == len(self._capacity)
+                if has_enough or is_full or number > limit or read_bytes >= _BYTES_PER_REPLAY:
                     return self._revision
                 self._revision, self._previous_bytes = revision, 0
             create, mod, version, lease, key_bytes = read_head(record)
             value_at = HEAD_BYTES + key_bytes
             if watchers := watchers_of(key := record[HEAD_BYTES:value_at]):
+                if self.is_slice_over(len(watchers)):
+                    yield
                 kv = m.KeyValue(key, create, mod, version, record[value_at:], lease)
                 if loaded_bytes := self._add(kv, watchers, pool):
                     self._previous_bytes += loaded_bytes

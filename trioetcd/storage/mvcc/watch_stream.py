@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from typing import Final
 
 from trioetcd.api import messages as m
@@ -37,9 +37,11 @@ class WatchStream:
         hub: WatchHub,
         wake: Callable[[], None],
         *,
+        client: Hashable = None,
         events_max: int = EVENTS_MAX,
         bytes_max: int = BYTES_MAX,
     ) -> None:
+        self.client = client
         self._hub = hub
         self._wake = wake
         self._events_max = events_max

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Hashable, Iterator, Sequence
 from typing import Protocol
 
 from trioetcd.api import messages as m
@@ -29,6 +29,9 @@ class Capacity:
 
 class Receiver(Protocol):
     """The interface that the hub requires of a `WatchStream`."""
+
+    client: Hashable
+    """Identifies the stream's client, so that clients can take turns at replays. It never changes."""
 
     @property
     def has_capacity(self) -> bool:
@@ -85,6 +88,7 @@ class Watcher:
         "next_revision",
         "no_delete",
         "no_put",
+        "place",
         "prev_kv",
         "progress_notify",
         "range_end",
@@ -98,6 +102,7 @@ class Watcher:
         self.is_exact = not request.range_end
         self.range_end = end_of(request.range_end)
         self.next_revision = next_revision  # earlier changes were already delivered or precede the start
+        self.place = 0  # in the line of unsynced watchers; set only by `Unsynced`
         self.no_put = m.FilterType.NOPUT in request.filters
         self.no_delete = m.FilterType.NODELETE in request.filters
         self.prev_kv = request.prev_kv

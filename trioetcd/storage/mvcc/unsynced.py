@@ -1,0 +1,74 @@
+"""The watchers that wait for history, and the order of their replays.
+
+One replay reads a stretch of history for all watchers that wait in it, so its duration grows with their number. Clients
+are therefore sorted into *lanes* by their number of unsynced watchers. Each lane has its own replays, and the lanes'
+slices alternate, so a client with few watchers never waits for one with many. A lane for each client would be simpler,
+but thousands of clients that resume together would then each read the history.
+
+Within a lane, replays start, in turn, at the watcher that
+
+1. is furthest behind, so that it joins those ahead of it and they share the remaining replays,
+2. is furthest ahead, so that a nearly current watcher never waits for the replay of old history,
+3. is first in line, so that a stream of new watchers at either end cannot starve those in between. It keeps that
+   place until it passes the revision at which it joined the line, and takes along all watchers that it meets.
+"""
+
+from __future__ import annotations
+
+import sys
+from bisect import bisect_left
+from collections.abc import Callable, Hashable
+from itertools import chain, count
+from operator import attrgetter
+from typing import Final
+
+from trioetcd.storage.mvcc.watcher import Watcher
+
+LANES: Final = (range(1, 5), range(5, 129), range(129, sys.maxsize))
+"""For each lane, the numbers of unsynced watchers that its clients have."""
+ALL_LANES: Final = range(1, sys.maxsize)
+
+_LANE_STARTS: Final = frozenset(lane.start for lane in LANES[1:])
+_NEXT_REVISION: Final[Callable[[Watcher], int]] = attrgetter("next_revision")
+_PLACE: Final[Callable[[Watcher], int]] = attrgetter("place")
+
+
+class Unsynced:
+    """A hub's unsynced watchers. `note_lane_change` is called when a client moves to another lane."""
+
+    def __init__(self, note_lane_change: Callable[[], None]) -> None:
+        self._note_lane_change = note_lane_change
+        self.joined: Final[dict[Watcher, int]] = {}
+        """Each watcher, with the store's revision when it joined the line. Read-only outside this class."""
+        self._by_client: dict[Hashable, dict[Watcher, None]] = {}
+        self._places = count()
+
+    def add(self, watcher: Watcher, revision: int) -> None:
+        """Put a watcher at the end of the line, even if it is already in it."""
+        self.joined[watcher], watcher.place = revision, next(self._places)
+        watchers = self._by_client.setdefault(watcher.stream.client, {})
+        watchers[watcher] = None
+        if len(watchers) in _LANE_STARTS:
+            self._note_lane_change()
+
+    def remove(self, watcher: Watcher) -> None:
+        watchers = self._by_client[watcher.stream.client]
+        if len(watchers) in _LANE_STARTS:
+            self._note_lane_change()
+        del self.joined[watcher], watchers[watcher]
+        if not watchers:
+            del self._by_client[watcher.stream.client]
+
+    def has_any_in(self, lane: range) -> bool:
+        return any(len(one) in lane for one in self._by_client.values())
+
+    def in_lane(self, lane: range) -> list[Watcher]:
+        return list(chain.from_iterable(one for one in self._by_client.values() if len(one) in lane))
+
+
+def choose(ready: list[Watcher], turn: int, revisions: int) -> list[Watcher]:
+    """Return the watchers that a lane's replay of about `revisions` may serve, ordered by their next revision."""
+    ordered = sorted(sorted(ready, key=_PLACE), key=_NEXT_REVISION)
+    first = (ordered[0], ordered[-1], min(ready, key=_PLACE))[turn % 3].next_revision
+    low, high = (bisect_left(ordered, one, key=_NEXT_REVISION) for one in (first, first + revisions + 1))
+    return ordered[low:high]
