@@ -8,6 +8,7 @@ from typing import Final
 
 import trio
 
+from trioetcd.fairness.lock import FairLock
 from trioetcd.net.sockets import EpollReader, LeanSocketStream
 from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.net.tls.secure_socket import SecureSocket
@@ -51,10 +52,10 @@ class SecureStream(LeanSocketStream):
 class Handshake:
     """Runs either side of a handshake on a non-blocking socket. `cpu_lock` is held during each computation step."""
 
-    def __init__(self, sock: socket.socket, session: TlsSession, *, cpu_lock: trio.Lock | None = None) -> None:
+    def __init__(self, sock: socket.socket, session: TlsSession, *, cpu_lock: FairLock | None = None) -> None:
         self._socket = sock
         self._session = session
-        self._cpu_lock = cpu_lock or trio.Lock()
+        self._cpu_lock = cpu_lock or FairLock()
 
     async def run(self, *, is_server: bool) -> SecureSocket:
         """Complete the handshake. Raises `TlsFailure` if it fails, or another `OSError` if the connection breaks."""

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from trioetcd.config.tls import TlsConfig
+from trioetcd.fairness.flows import Client, current_flow
+from trioetcd.fairness.lock import FairLock
 from trioetcd.log import Logger, Throttle
 from trioetcd.net.sockets import EpollReader, step_timeout, take_socket
 from trioetcd.net.tls.expiry import Endpoint, Expiry, PresentedCertificates, file_expiries
@@ -29,6 +31,8 @@ HANDSHAKE_SECONDS: Final = 10.0
 
 HANDSHAKES_MAX: Final = 512
 """The limit on concurrent handshakes, each of which uses about 50 kB. Further connections wait."""
+_FIRST_HANDSHAKES: Final = 16
+"""Half of the places are for each client's first handshakes, so that one client's stalled ones cannot hold them all."""
 
 HTTP1: Final[tuple[str, ...]] = ("http/1.1",)
 HTTP1_OR_2: Final[tuple[str, ...]] = ("h2", "http/1.1")
@@ -58,8 +62,9 @@ class TlsServer:
         self._log = log
         self._throttle = Throttle(interval_seconds=_LOG_SECONDS, clock=trio.current_time)
         self.handshake_seconds = handshake_seconds
-        self._limiter = trio.CapacityLimiter(HANDSHAKES_MAX)
-        self._cpu_lock = trio.Lock()  # one handshake step per scheduler iteration, so requests run in between
+        self._first_places, self._further_places = FairLock(HANDSHAKES_MAX // 2), FairLock(HANDSHAKES_MAX // 2)
+        self._handshakes: dict[Client, int] = {}  # running or waiting; without zeros
+        self._cpu_lock = FairLock()  # one handshake step per scheduler iteration, so requests run in between
         self._presented = PresentedCertificates(endpoint)
 
         def load() -> dict[tuple[str, ...], Context]:
@@ -124,20 +129,20 @@ class TlsServer:
     async def _secure(
         self, sock: socket.socket, remote: str, protocols: tuple[str, ...], reader: EpollReader | None
     ) -> SecureStream:
-        await trio.lowlevel.wait_readable(sock)  # outside the limiter, so that idle connections cannot exhaust it
+        await trio.lowlevel.wait_readable(sock)  # first, so that idle connections hold no places
+        client = current_flow.get().client
+        count = self._handshakes[client] = self._handshakes.get(client, 0) + 1
         try:
-            self._limiter.acquire_nowait()  # saves an event loop iteration
-        except trio.WouldBlock:
-            await self._limiter.acquire()
-        try:
-            handshake = Handshake(sock, self._contexts.current()[protocols].accept(), cpu_lock=self._cpu_lock)
-            try:
-                secure = await handshake.run(is_server=True)
-            except TlsFailure:
-                await handshake.refuse()
-                raise
+            async with self._first_places if count <= _FIRST_HANDSHAKES else self._further_places:
+                handshake = Handshake(sock, self._contexts.current()[protocols].accept(), cpu_lock=self._cpu_lock)
+                try:
+                    secure = await handshake.run(is_server=True)
+                except TlsFailure:
+                    await handshake.refuse()
+                    raise
         finally:
-            self._limiter.release()
+            if count := self._handshakes.pop(client) - 1:
+                self._handshakes[client] = count
         try:
             user = await self._admit(secure.session, remote)
             return SecureStream(secure, user=user, reader=reader)
