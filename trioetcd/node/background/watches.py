@@ -34,8 +34,9 @@ class WatchCatchUp(CatchUpListener):
         self._hub.set_listener(self)
 
     def note_lagging_watcher(self) -> None:
-        for work in self._work.values():
-            work.set()
+        for lane, work in self._work.items():
+            if self._hub.unsynced_count >= lane.start:  # or no client can be in that lane
+                work.set()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Replay events in slices whenever a lagging watcher can accept more, until cancelled."""
@@ -52,7 +53,7 @@ class WatchCatchUp(CatchUpListener):
 
     async def _run_lane(self, lane: range) -> None:
         while True:
-            while self._hub.has_unsynced_in(lane) and await self._catch_up(lane):
+            while self._hub.unsynced_count >= lane.start and await self._catch_up(lane):
                 await trio.lowlevel.checkpoint()
             await self._work[lane].wait()
 

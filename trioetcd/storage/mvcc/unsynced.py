@@ -59,9 +59,6 @@ class Unsynced:
         if not watchers:
             del self._by_client[watcher.stream.client]
 
-    def has_any_in(self, lane: range) -> bool:
-        return any(len(one) in lane for one in self._by_client.values())
-
     def in_lane(self, lane: range) -> list[Watcher]:
         return list(chain.from_iterable(one for one in self._by_client.values() if len(one) in lane))
 

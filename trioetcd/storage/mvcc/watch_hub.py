@@ -18,6 +18,7 @@ including fixes made after 3.5.1 (progress before a future start revision, and d
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Sequence
 from itertools import islice
@@ -49,11 +50,9 @@ _FEW_EVENTS: Final = 32
 A few large values are still delivered together, as they are by etcd."""
 _CHANGES_PER_SLICE: Final = 500
 _BYTES_PER_SLICE: Final = 4 << 20
-_EVENTS_PER_SLICE: Final = 4_096
-"""Matched or delivered, counting an event once for each watcher."""
-_RESPONSE_EVENTS: Final = 32
-_EVENT_BYTES: Final = 512
-"""Sending a response costs as much as this many events, and sending this many bytes as much as one."""
+_EVENT_BYTES: Final = 1 << 10
+_RESPONSE_BYTES: Final = 32 << 10
+"""Matching or delivering an event for one watcher, and sending a response, count like these numbers of bytes."""
 
 PREVIOUS_BYTES_MAX: Final = 256 << 20
 """Limit on the previous values of one revision, which is delivered as a whole. One small deletion could otherwise load
@@ -120,8 +119,9 @@ class WatchHub(HistoryReader):
         """Whether any watcher is unsynced, including watchers whose queues are full."""
         return bool(self._unsynced)
 
-    def has_unsynced_in(self, lane: range) -> bool:
-        return self._line.has_any_in(lane)
+    @property
+    def unsynced_count(self) -> int:
+        return len(self._unsynced)
 
     def status(self) -> WatchStatus:
         watchers = sum(stream.watcher_count for stream in self._streams)
@@ -268,19 +268,20 @@ class WatchHub(HistoryReader):
             # More of them may have been compacted or have filled their queues between the slices so far.
             chosen = filter(self._is_ready, choose(due, self._replays[lane], limit))
             yield from self._replay(list(islice(chosen, _WATCHERS_PER_SLICE)), limit)
-            due = yield from self._scan(lane, is_due, is_one_enough=True)
+            due = (yield from self._scan(lane, is_due, count_max=1)) if self._unsynced else []
         self._replays[lane] = self._replays[lane] + 1 if due else 0
         return bool(due)
 
     def _scan(
-        self, lane: range, is_wanted: Callable[[Watcher], bool], *, is_one_enough: bool = False
+        self, lane: range, is_wanted: Callable[[Watcher], bool], count_max: int = sys.maxsize
     ) -> Generator[None, None, list[Watcher]]:
-        watchers, found = self._line.in_lane(lane), []
+        watchers = self._line.in_lane(lane)
+        found: list[Watcher] = []
         for start in range(0, len(watchers), _SCANNED_PER_SLICE):
             if start:
                 yield
-            found += islice(filter(is_wanted, watchers[start : start + _SCANNED_PER_SLICE]), is_one_enough or None)
-            if found and is_one_enough:
+            found += islice(filter(is_wanted, watchers[start : start + _SCANNED_PER_SLICE]), count_max - len(found))
+            if len(found) == count_max:
                 break
         return found
 
@@ -292,9 +293,12 @@ class WatchHub(HistoryReader):
         self._replaying.update(ready)
         try:
             last = (yield from replay.read(self._store.records(max(first, 0), newest), limit, self._pool)) or newest
+            slice_bytes = 0
             for watcher in ready:
-                if replay.is_slice_over(replay.delivery_cost(watcher)):
+                if slice_bytes >= _BYTES_PER_SLICE:
+                    slice_bytes = 0
                     yield
+                slice_bytes += replay.delivery_bytes(watcher)
                 if watcher in self._unsynced:  # otherwise it was canceled between two slices
                     self._deliver(watcher, replay, last)
         finally:
@@ -395,21 +399,15 @@ class _Replay:
         self._revision = 0
         self._previous_bytes = 0  # loaded for that revision
         self._event_count = self._event_bytes = 0
-        self._slice_events = 0
+        self._has_enough = False
         self.events: dict[Watcher, list[SharedEvent]] = {watcher: [] for watcher in watchers}
         self.stops: dict[Receiver, int] = {}  # the first revision that does not fit into a stream's queue
         self.oversized: dict[Watcher, int] = {}  # the revision that exceeded PREVIOUS_BYTES_MAX
 
-    def is_slice_over(self, events: int) -> bool:
-        """Count work that is about to be done, and return whether it belongs in a new slice."""
-        is_over = self._slice_events >= _EVENTS_PER_SLICE
-        self._slice_events = events if is_over else self._slice_events + events
-        return is_over
-
-    def delivery_cost(self, watcher: Watcher) -> int:
-        """Estimate the work of sending a watcher's events from their average size."""
+    def delivery_bytes(self, watcher: Watcher) -> int:
+        """Estimate the work of sending a watcher's events, from the average size of all events."""
         events = len(self.events[watcher])
-        return events and _RESPONSE_EVENTS + events + events * self._event_bytes // (self._event_count * _EVENT_BYTES)
+        return events and _RESPONSE_BYTES + events * (_EVENT_BYTES + self._event_bytes // self._event_count)
 
     def read(
         self, records: Iterable[tuple[bytes, bytes]], limit: int, pool: EventPool
@@ -420,16 +418,13 @@ class _Replay:
         for number, (engine_key, record) in enumerate(records, 1):
             revision = int.from_bytes(engine_key[MAIN_IN_RECORD_KEY])
             if revision != self._revision:
-                has_enough = self._event_bytes >= _PREFERRED_BYTES and self._event_count >= _FEW_EVENTS
-                is_full = len(self.stops) == len(self._capacity)
-                if has_enough or is_full or number > limit or read_bytes >= _BYTES_PER_REPLAY:
+                if self._has_enough or number > limit or read_bytes >= _BYTES_PER_REPLAY:
                     return self._revision
                 self._revision, self._previous_bytes = revision, 0
             create, mod, version, lease, key_bytes = read_head(record)
             value_at = HEAD_BYTES + key_bytes
             if watchers := watchers_of(key := record[HEAD_BYTES:value_at]):
-                if self.is_slice_over(len(watchers)):
-                    yield
+                slice_bytes += len(watchers) * _EVENT_BYTES
                 kv = m.KeyValue(key, create, mod, version, record[value_at:], lease)
                 if loaded_bytes := self._add(kv, watchers, pool):
                     self._previous_bytes += loaded_bytes
@@ -447,7 +442,9 @@ class _Replay:
         shared: SharedEvent | None = None
         for watcher in watchers:
             stream = watcher.stream
-            if not watcher.next_revision <= revision < self.stops.get(stream, revision + 1) or not watcher.wants(kv):
+            if revision < watcher.next_revision or (stream in self.stops and revision >= self.stops[stream]):
+                continue
+            if watcher.has_filters and not watcher.wants(kv):
                 continue
             if shared is None:
                 shared = SharedEvent(kv) if len(kv.value) < POOLED_BYTES_MIN else pool.share(kv)
@@ -459,9 +456,12 @@ class _Replay:
             self.events[watcher].append(shared)
             if not self._capacity[stream].take(shared):
                 self.stops[stream] = revision + 1
+                self._has_enough |= len(self.stops) == len(self._capacity)
         if shared is not None:
             self._event_count += 1
             self._event_bytes += shared.size_bytes
+            if self._event_bytes >= _PREFERRED_BYTES and self._event_count >= _FEW_EVENTS:
+                self._has_enough = True
         return loaded_bytes
 
     def _abandon(self, watcher: Watcher) -> None:

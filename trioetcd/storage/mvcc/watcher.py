@@ -81,6 +81,7 @@ class Watcher:
 
     __slots__ = (
         "fragment",
+        "has_filters",
         "id",
         "idle",
         "is_exact",
@@ -103,6 +104,7 @@ class Watcher:
         self.range_end = end_of(request.range_end)
         self.next_revision = next_revision  # earlier changes were already delivered or precede the start
         self.place = 0  # in the line of unsynced watchers; set only by `Unsynced`
+        self.has_filters = bool(request.filters)
         self.no_put = m.FilterType.NOPUT in request.filters
         self.no_delete = m.FilterType.NODELETE in request.filters
         self.prev_kv = request.prev_kv
