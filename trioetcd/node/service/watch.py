@@ -60,7 +60,7 @@ class WatchSession(OpenWatch):
         self._sending: WatchDelivery | None = None  # its send is complete when the next message is requested
         self._sending_since = 0.0
         self._is_leaderless = False
-        self._stream = WatchStream(machine.watch_hub, self._note_queued)
+        self._stream = WatchStream(machine.watch_hub, self._note_queued, client=context.flow.client)
         self._sender: InlineSender | None = None  # present while a task waits in `receive` and has not been woken
         self._error: Exception | None = None  # from sending inline; raised by `receive`
         self._held: WatchMessage | None = None  # dequeued but not yet sent

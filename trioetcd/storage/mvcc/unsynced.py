@@ -1,22 +1,14 @@
-"""The watchers that wait for history, and the order of their replays.
+"""The watchers that wait for history, and the lanes in which they wait.
 
 One replay reads a stretch of history for all watchers that wait in it, so its duration grows with their number. Clients
 are therefore sorted into *lanes* by their number of unsynced watchers. Each lane has its own replays, and the lanes'
 slices alternate, so a client with few watchers never waits for one with many. A lane for each client would be simpler,
 but thousands of clients that resume together would then each read the history.
-
-Within a lane, replays start, in turn, at the watcher that
-
-1. is furthest behind, so that it joins those ahead of it and they share the remaining replays,
-2. is furthest ahead, so that a nearly current watcher never waits for the replay of old history,
-3. is first in line, so that a stream of new watchers at either end cannot starve those in between. It keeps that
-   place until it passes the revision at which it joined the line, and takes along all watchers that it meets.
 """
 
 from __future__ import annotations
 
 import sys
-from bisect import bisect_left
 from collections.abc import Callable, Hashable
 from itertools import chain, count
 from operator import attrgetter
@@ -29,7 +21,6 @@ LANES: Final = (range(1, 5), range(5, 129), range(129, sys.maxsize))
 ALL_LANES: Final = range(1, sys.maxsize)
 
 _LANE_STARTS: Final = frozenset(lane.start for lane in LANES[1:])
-_NEXT_REVISION: Final[Callable[[Watcher], int]] = attrgetter("next_revision")
 _PLACE: Final[Callable[[Watcher], int]] = attrgetter("place")
 
 
@@ -47,6 +38,7 @@ class Unsynced:
         """Put a watcher at the end of the line, even if it is already in it."""
         self.joined[watcher], watcher.place = revision, next(self._places)
         watchers = self._by_client.setdefault(watcher.stream.client, {})
+        watchers.pop(watcher, None)  # keeps them in order, which makes sorting cheap
         watchers[watcher] = None
         if len(watchers) in _LANE_STARTS:
             self._note_lane_change()
@@ -60,12 +52,5 @@ class Unsynced:
             del self._by_client[watcher.stream.client]
 
     def in_lane(self, lane: range) -> list[Watcher]:
-        return list(chain.from_iterable(one for one in self._by_client.values() if len(one) in lane))
-
-
-def choose(ready: list[Watcher], turn: int, revisions: int) -> list[Watcher]:
-    """Return the watchers that a lane's replay of about `revisions` may serve, ordered by their next revision."""
-    ordered = sorted(sorted(ready, key=_PLACE), key=_NEXT_REVISION)
-    first = (ordered[0], ordered[-1], min(ready, key=_PLACE))[turn % 3].next_revision
-    low, high = (bisect_left(ordered, one, key=_NEXT_REVISION) for one in (first, first + revisions + 1))
-    return ordered[low:high]
+        """Return a lane's watchers, starting with the first in line."""
+        return sorted(chain.from_iterable(one for one in self._by_client.values() if len(one) in lane), key=_PLACE)

@@ -10,7 +10,13 @@ A slow reader therefore uses bounded memory and misses no events, unless compact
 canceled with the compact revision. Compaction does wait for unsynced watchers whose clients are keeping up. A watcher
 with a future start revision is synced but ignores earlier changes.
 
-One replay reads a stretch of history for all watchers that wait in it. `unsynced.py` decides which ones go next.
+One replay reads a stretch of history for all watchers of a lane (`unsynced.py`) that wait in it. A lane's replays
+start, in turn, at the watcher that
+
+1. is furthest behind, so that it joins those ahead of it and they share the remaining replays,
+2. is furthest ahead, so that a nearly current watcher never waits for the replay of old history,
+3. is first in line, so that a stream of new watchers at either end cannot starve those in between. It keeps that
+   place until it passes the revision at which it joined the line, and takes along all watchers that it meets.
 
 All methods are synchronous and run between apply batches. Behavior follows etcd's watchable store and watch server,
 including fixes made after 3.5.1 (progress before a future start revision, and deletions at the compact revision).
@@ -18,10 +24,11 @@ including fixes made after 3.5.1 (progress before a future start revision, and d
 
 from __future__ import annotations
 
-import sys
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Sequence
 from itertools import islice
+from operator import attrgetter
 from typing import Final, NamedTuple, Protocol
 
 from trioetcd.api import messages as m
@@ -29,7 +36,7 @@ from trioetcd.storage.mvcc.compaction import HistoryReader
 from trioetcd.storage.mvcc.deletion import PendingDeletion
 from trioetcd.storage.mvcc.records import HEAD_BYTES, read_head
 from trioetcd.storage.mvcc.revision import MAIN_IN_RECORD_KEY, main_of
-from trioetcd.storage.mvcc.unsynced import ALL_LANES, Unsynced, choose
+from trioetcd.storage.mvcc.unsynced import ALL_LANES, Unsynced
 from trioetcd.storage.mvcc.versions import Change, Versions
 from trioetcd.storage.mvcc.watch_delivery import POOLED_BYTES_MIN, EventPool, SharedEvent, WatchDelivery
 from trioetcd.storage.mvcc.watcher import Receiver, Watcher, WatcherSet
@@ -37,6 +44,7 @@ from trioetcd.storage.mvcc.watcher import Receiver, Watcher, WatcherSet
 INVALID_ID: Final = -1
 """The watch ID in responses that are not specific to one watcher."""
 
+_NEXT_REVISION: Final[Callable[[Watcher], int]] = attrgetter("next_revision")
 _WATCHERS_PER_SLICE: Final = 512
 _SCANNED_PER_SLICE: Final = 4_096
 _NOTIFIED_INLINE_MAX: Final = 1_000
@@ -50,7 +58,7 @@ _FEW_EVENTS: Final = 32
 A few large values are still delivered together, as they are by etcd."""
 _CHANGES_PER_SLICE: Final = 500
 _BYTES_PER_SLICE: Final = 4 << 20
-_EVENT_BYTES: Final = 1 << 10
+_EVENT_BYTES: Final = 2 << 10
 _RESPONSE_BYTES: Final = 32 << 10
 """Matching or delivering an event for one watcher, and sending a response, count like these numbers of bytes."""
 
@@ -262,33 +270,26 @@ class WatchHub(HistoryReader):
         def is_due(watcher: Watcher) -> bool:
             return watcher.stream not in refused if self._is_compacted(watcher) else self._is_ready(watcher)
 
-        due = yield from self._scan(lane, is_due)
-        yield from self._cancel_compacted(due, refused)
-        if due := [one for one in due if one in self._unsynced]:
-            # More of them may have been compacted or have filled their queues between the slices so far.
-            chosen = filter(self._is_ready, choose(due, self._replays[lane], limit))
-            yield from self._replay(list(islice(chosen, _WATCHERS_PER_SLICE)), limit)
-            due = (yield from self._scan(lane, is_due, count_max=1)) if self._unsynced else []
-        self._replays[lane] = self._replays[lane] + 1 if due else 0
-        return bool(due)
-
-    def _scan(
-        self, lane: range, is_wanted: Callable[[Watcher], bool], count_max: int = sys.maxsize
-    ) -> Generator[None, None, list[Watcher]]:
-        watchers = self._line.in_lane(lane)
-        found: list[Watcher] = []
-        for start in range(0, len(watchers), _SCANNED_PER_SLICE):
-            if start:
-                yield
-            found += islice(filter(is_wanted, watchers[start : start + _SCANNED_PER_SLICE]), count_max - len(found))
-            if len(found) == count_max:
-                break
-        return found
+        line = self._line.in_lane(lane)  # a watcher that joins later causes another call
+        ordered = sorted(line, key=_NEXT_REVISION)
+        if late := bisect_left(ordered, self._store.compact_revision, key=_NEXT_REVISION):
+            yield from self._cancel_compacted((yield from _scan(ordered[:late], is_due, late)), refused)
+        candidates = (ordered, ordered[::-1], line)[self._replays[lane] % 3]
+        for chosen in (yield from _scan(candidates, self._is_ready, 1)):
+            low = bisect_left(ordered, chosen.next_revision, key=_NEXT_REVISION)
+            high = bisect_left(ordered, chosen.next_revision + limit + 1, key=_NEXT_REVISION)
+            batch = yield from _scan(ordered[low:high], self._is_ready, _WATCHERS_PER_SLICE)
+            if high - low > _SCANNED_PER_SLICE:  # some may have been compacted, or served in another lane, meanwhile
+                batch = [*filter(self._is_ready, batch)]
+            yield from self._replay(batch, limit)
+        has_more = bool(self._unsynced and (yield from _scan(line, is_due, 1)))
+        self._replays[lane] = self._replays[lane] + 1 if has_more else 0
+        return has_more
 
     def _replay(self, ready: list[Watcher], limit: int) -> Generator[None, None, None]:
         if not ready:
             return
-        first = ready[0].next_revision
+        first = min(map(_NEXT_REVISION, ready))
         replay, newest = _Replay(ready, self._previous_in_store), self._store.written_revision
         self._replaying.update(ready)
         try:
@@ -311,20 +312,21 @@ class WatchHub(HistoryReader):
     def _is_ready(self, watcher: Watcher) -> bool:
         """Return whether the watcher's queue has capacity and its next revision is in the engine."""
         return (
-            watcher.stream.has_capacity
+            watcher in self._unsynced
+            and watcher.stream.has_capacity
             and watcher.next_revision <= self._store.written_revision
             and not self._is_compacted(watcher)
             and watcher not in self._replaying
         )
 
     def _is_compacted(self, watcher: Watcher) -> bool:
-        return watcher.next_revision < self._store.compact_revision and watcher not in self._keeping_up
+        is_late = watcher.next_revision < self._store.compact_revision
+        return is_late and watcher in self._unsynced and watcher not in self._keeping_up
 
     def _cancel_compacted(self, watchers: list[Watcher], refused: set[Receiver]) -> Generator[None, None, None]:
         """Cancel those of `watchers` whose next revision is compacted, and add their streams to `refused`."""
-        compacted = self._store.compact_revision
-        for number, watcher in enumerate([one for one in watchers if one.next_revision < compacted], 1):
-            if watcher in self._unsynced and self._is_compacted(watcher):
+        for number, watcher in enumerate(watchers, 1):
+            if self._is_compacted(watcher):
                 refused.add(watcher.stream)
                 watcher.stream.cancel_compacted(watcher, self._store.compact_revision)
             if not number % _WATCHERS_PER_SLICE:
@@ -387,6 +389,20 @@ class WatchHub(HistoryReader):
                     self.add(watcher)
         if self._unsynced:
             self.wake()
+
+
+def _scan(
+    watchers: list[Watcher], is_wanted: Callable[[Watcher], bool], count_max: int
+) -> Generator[None, None, list[Watcher]]:
+    """Return the first watchers that are wanted. There may be thousands with full queues before them."""
+    found: list[Watcher] = []
+    for start in range(0, len(watchers), _SCANNED_PER_SLICE):
+        if start:
+            yield
+        found += islice(filter(is_wanted, watchers[start : start + _SCANNED_PER_SLICE]), count_max - len(found))
+        if len(found) == count_max:
+            break
+    return found
 
 
 class _Replay:
