@@ -174,7 +174,7 @@ class _Call(UnaryCall):
         member.calls[self] = None
         try:
             if tries_inline:
-                self.start()
+                self.start(0)
             else:
                 self.is_waiting = False
                 self._start_task(serve)
