@@ -352,7 +352,9 @@ class GrpcSession(Session, InlineReceiver):
             if type(event) is Stream:
                 if event.is_closed:  # reset by a later frame of the same read
                     continue
-                if (connection.unsent_bytes or connection.outgoing_bytes) and not backpressure.has_capacity:
+                if backpressure.postponed_bytes or (  # a request must not pass those that are postponed
+                    (connection.unsent_bytes or connection.outgoing_bytes) and not backpressure.has_capacity
+                ):
                     backpressure.postpone_request(event, self._begin)
                 else:
                     self._begin(event)
