@@ -79,7 +79,7 @@ async def test_only_root_sees_clients_that_the_file_does_not_name(autojump_clock
         }
         assert samples == {
             ("limits",): 1,
-            ("calls", "default", ""): 2,
+            ("calls", "default", ""): 1,
             ("calls", "user", 'a"\n}'): 0,
             ("calls", "address", "10.0.0.0/24"): 1,
             ("refusals", "default", ""): 0,

@@ -96,6 +96,13 @@ async def test_further_watchers_are_refused_until_one_ends(autojump_clock, tmp_p
         assert (await callers[3].watch())[0] == ""
 
 
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+async def test_a_watch_on_a_new_stream_is_one_call(autojump_clock, tmp_path, protocol):
+    async with limited(tmp_path, "default: {calls-per-second: 1}") as world:
+        assert [(await (await world.connect(protocol)).watch())[0] for _ in range(2)] == ["", REFUSED]
+        assert sum(world.client("10.0.0.1").calls.values()) == 2
+
+
 async def test_a_refused_watcher_leaves_its_stream_open_and_a_loop_of_them_is_paced(autojump_clock, tmp_path):
     async with limited(tmp_path, "default: {watchers: 1}") as world:
         caller = await world.connect("grpc")
@@ -107,7 +114,7 @@ async def test_a_refused_watcher_leaves_its_stream_open_and_a_loop_of_them_is_pa
         assert trio.current_time() - began_at >= 4 * limiter.PAUSE_SECONDS
         await ask(world.member, m.PutRequest(key=b"a"))
         assert (await receive(), len(caller.response.events)) == ("", 1)
-        assert world.client("10.0.0.1").calls == {"Watch": 67}
+        assert world.client("10.0.0.1").calls == {"Watch": 66}
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
@@ -337,7 +344,7 @@ async def test_the_librarys_watches_all_resume_despite_a_rate_limit(autojump_clo
         await ask(world.member, m.PutRequest(key=b"a", value=b"v"))
         await trio.sleep(60)
         assert values == [b"v"] * 10
-        assert 0 < world.client("10.0.0.1").refusals < 200
+        assert 0 < world.client("10.0.0.1").refusals < 100
 
 
 async def test_reconnecting_keeps_the_allowance_and_the_table_stays_bounded(autojump_clock, tmp_path, monkeypatch):

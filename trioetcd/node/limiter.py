@@ -28,7 +28,8 @@ from trioetcd.node.calls import CallContext, WouldBlock
 from trioetcd.node.charges import Charges, Refused
 
 LOGIN: Final = "Authenticate"
-RENEWAL: Final = "LeaseKeepAlive"
+_RENEWAL: Final = "LeaseKeepAlive"
+_WATCH: Final = "Watch"
 
 PAUSE_SECONDS: Final = 0.5
 """The delay of a repeated refusal. It is shorter than an allowance takes to fill, so it costs a client no calls."""
@@ -65,8 +66,7 @@ class Limiter(Charges):
         if client.allowance is not None:
             client.allowance.totals.calls += 1
             if not _is_allowed(client, client.allowance, name, context.flow, is_watcher=is_watcher):
-                client.allowance.totals.refusals += 1
-                raise self._refusal(client, size_bytes + _CALL_BYTES)
+                raise self._refusal(client, client.allowance, size_bytes)
         return client
 
     async def settle(self, name: str, context: CallContext, /) -> CallContext:
@@ -76,6 +76,15 @@ class Limiter(Charges):
         await authenticator.wait_known(context)
         # The call is charged to its address if the token is still unknown, so the token must not become valid later.
         return context if authenticator.is_known(context) else context._replace(token="")
+
+    def charge_watcher(self, context: CallContext, *, is_first: bool) -> None:
+        """A stream's first watcher is part of the call that opened it. Otherwise a rate of 1 would allow no watch."""
+        if not is_first:
+            self.charge(_WATCH, context, 0, is_watcher=True)
+            return
+        client = self._identify(_WATCH, context)
+        if client.allowance is not None and (client.is_blocked or _has_all_watchers(client, client.allowance)):
+            raise self._refusal(client, client.allowance, 0)
 
     def watching(self, context: CallContext, count_watchers: Callable[[], int]) -> AbstractContextManager[None]:
         """During the block, count a stream's watchers for its client. The stream's transport ends it."""
@@ -94,13 +103,14 @@ class Limiter(Charges):
                 raise WouldBlock("the entry that grants the token is not applied here yet")
         return self.clients.assign(context.flow, "")
 
-    def _refusal(self, client: Client, size_bytes: int) -> Refused:
+    def _refusal(self, client: Client, allowance: Allowance, size_bytes: int) -> Refused:
         now = trio.current_time()
         is_repeated = now - client.refused_at < 2 * PAUSE_SECONDS
         client.refused_at = now
         client.refusals += 1
+        allowance.totals.refusals += 1
         is_paused = is_repeated and self._paused_bytes < PAUSED_BYTES_MAX
-        return Refused(partial(self._pause, size_bytes) if is_paused else None)
+        return Refused(partial(self._pause, size_bytes + _CALL_BYTES) if is_paused else None)
 
     async def _pause(self, size_bytes: int) -> None:
         if self._paused_bytes >= PAUSED_BYTES_MAX:
@@ -112,14 +122,18 @@ class Limiter(Charges):
             self._paused_bytes -= size_bytes
 
 
+def _has_all_watchers(client: Client, allowance: Allowance) -> bool:
+    return allowance.entry.watchers is not None and client.watchers >= allowance.entry.watchers
+
+
 def _is_allowed(client: Client, allowance: Allowance, name: str, flow: Flow, *, is_watcher: bool) -> bool:
     entry = allowance.entry
     if entry.blocked and not (name == LOGIN and entry.kind == "default"):
         return False
-    if name == RENEWAL:
+    if name == _RENEWAL:
         return True
     if name != LOGIN and flow.counted_for and not allowance.take_place(flow):  # a closed flow would never leave
         return False
-    if is_watcher and entry.watchers is not None and client.watchers >= entry.watchers:
+    if is_watcher and _has_all_watchers(client, allowance):
         return False
     return allowance.take_call(trio.current_time())

@@ -50,6 +50,7 @@ class WatchSession(OpenWatch):
         fragment_bytes_max: int,
     ) -> None:
         self._limiter = limiter
+        self._creations = 0
         self._authenticator = authenticator
         self._context = context
         self._headers = headers
@@ -75,9 +76,10 @@ class WatchSession(OpenWatch):
             self._stream.request_progress()
 
     def _create(self, request: m.WatchCreateRequest) -> None:
+        self._creations += 1
         try:
             if self._limiter is not None:
-                self._limiter.charge("Watch", self._context, 0, is_watcher=True)
+                self._limiter.charge_watcher(self._context, is_first=self._creations == 1)
             self._authenticator.check(self._context, request)
         except Refused as refusal:
             self._stream.refuse(refusal.as_reason)
