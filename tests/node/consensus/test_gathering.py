@@ -34,9 +34,18 @@ async def test_a_batch_waits_for_the_end_of_a_burst_of_requests(nursery: trio.Nu
 
 async def test_a_batch_stops_waiting_for_more_requests_at_its_size_limit(nursery: trio.Nursery) -> None:
     waiting = [0] * 4
-    nursery.start_soon(lambda: arrive(waiting, size=20, times=1000, turns=1))
+    nursery.start_soon(lambda: arrive(waiting, size=64, times=1000, turns=1))
     await gather(waiting)
-    assert 512 <= len(waiting) < 600
+    assert 512 <= len(waiting) < 512 + 3 * 64
+    nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("size", [2, 8, 20])
+async def test_a_steady_flood_of_costly_requests_delays_a_batch_only_briefly(nursery: trio.Nursery, size: int) -> None:
+    waiting = [0] * 4
+    nursery.start_soon(lambda: arrive(waiting, size=size, times=1000, turns=1))
+    await gather(waiting)
+    assert len(waiting) <= 4 + 20 * size
     nursery.cancel_scope.cancel()
 
 

@@ -18,12 +18,16 @@ import trio
 _BURST_MIN: Final = 4
 _BURST_MAX: Final = 512
 """Stop waiting at this batch size, beyond which the per-request share of a round's cost is negligible."""
+_GROWTH_SHARE_MIN: Final = 0.125
+"""A flood of costly calls adds only a few in each iteration, and would otherwise hold up a round for hundreds."""
 
 
 async def gather(waiting: Sized) -> None:
-    """Yield until `waiting` stops growing. This is a checkpoint only during a burst."""
+    """Yield until `waiting` stops growing quickly. This is a checkpoint only during a burst."""
     before = 0
-    while _BURST_MIN <= len(waiting) < _BURST_MAX and len(waiting) - before >= _BURST_MIN // 2:
-        before = len(waiting)
+    while _BURST_MIN <= (count := len(waiting)) < _BURST_MAX:
+        if count - before < max(_BURST_MIN // 2, _GROWTH_SHARE_MIN * count):
+            return
+        before = count
         await trio.lowlevel.checkpoint()
         await trio.lowlevel.checkpoint()
