@@ -16,6 +16,8 @@ from trioetcd.node.calls import CallContext
 _PLAIN: Final[HeaderList] = ((b"Content-Type", b"text/plain; charset=utf-8"),)
 _METRICS: Final[HeaderList] = ((b"Content-Type", CONTENT_TYPE),)
 _EXPVAR: Final[HeaderList] = ((b"Content-Type", b"application/json; charset=utf-8"),)
+_REPORT_COST: Final = 1024
+"""Generating a page that describes the whole member, which takes a few milliseconds (`fairness/flows.py`)."""
 
 
 class Page:
@@ -23,11 +25,14 @@ class Page:
 
     is_stream = False
 
-    def __init__(self, cors: Cors, fields: HeaderList, body: Callable[[Request], bytes]) -> None:
+    def __init__(self, cors: Cors, fields: HeaderList, body: Callable[[Request], bytes], *, cost: int = 0) -> None:
         self._head = Head(cors, 200, fields)
+        self._cost = cost
         self._body = body
 
-    async def handle(self, connection: ServerConnection, request: Request, _: CallContext) -> None:
+    async def handle(self, connection: ServerConnection, request: Request, anonymous: CallContext) -> None:
+        if self._cost:
+            await anonymous.flow.wait_turn(self._cost)
         await connection.respond_prepared(self._head.prepared(request.headers), self._body(request))
 
 
@@ -65,7 +70,9 @@ def get_pages(member: FrontendMember, cors: Cors) -> dict[str, Page | HealthHand
     pages: dict[str, Page | HealthHandler] = {
         "/version": Page(cors, JSON, lambda _: version_body(member)),
         "/debug/vars": Page(cors, _EXPVAR, lambda _: vars_body(member)),
-        "/debug/tasks": Page(cors, _PLAIN, lambda request: member.debug_tasks(as_json="json" in request.query)),
+        "/debug/tasks": Page(
+            cors, _PLAIN, lambda request: member.debug_tasks(as_json="json" in request.query), cost=_REPORT_COST
+        ),
         "/health": HealthHandler(cors, _PLAIN, HealthPage(member).check),
     }
     for path, rows in checks.items():
@@ -77,4 +84,4 @@ def get_pages(member: FrontendMember, cors: Cors) -> dict[str, Page | HealthHand
 
 def metrics_page(member: FrontendMember, cors: Cors) -> Page:
     """Return the `/metrics` endpoint, which accepts any method."""
-    return Page(cors, _METRICS, lambda _: member.metrics_text())
+    return Page(cors, _METRICS, lambda _: member.metrics_text(), cost=_REPORT_COST)

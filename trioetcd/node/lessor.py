@@ -247,6 +247,9 @@ class Lessor(LeaseListener):
             return list(self._machine.leases.all)
         return [lease.id for lease in sorted(self._leases.all.values(), key=_expiry)]
 
+    def lease_count(self) -> int:
+        return len(self._machine.leases.all)
+
     def key_count(self, lease_id: int) -> int:
         """Number of keys attached to a lease, on any member."""
         lease = self._machine.leases.find(lease_id)

@@ -282,7 +282,7 @@ class KvService:
         if not is_read_only(request):
             admitted = self._writes.admit(request, context, has_waited=has_waited)
             if depends_on_data:
-                check_work(self._machine.store, request)
+                check_work(self._machine.store, request, context.flow.charge)
             self._quota.check_alarm(request)
             self._proposals.enqueue(admitted, waiter)
             return True

@@ -26,6 +26,8 @@ from trioetcd.node.space.quota import Quota
 from trioetcd.parking import Waiter
 
 _KEYS_PER_CHECKPOINT: Final = 1_000
+_LISTED_COST: Final = 2
+"""Listing one lease or key (`fairness/flows.py`). It is charged in advance, because lists are not sliced."""
 KEYS_LISTED_MAX: Final = 200_000
 """Maximum keys listed for one lease. They are encoded without yielding, which takes about 80 ms at this limit."""
 
@@ -125,12 +127,15 @@ class LeaseService:
         self, request: m.LeaseTimeToLiveRequest, context: CallContext
     ) -> m.LeaseTimeToLiveResponse:
         """Return a lease's remaining time and, optionally, its keys. The TTL is -1 if the lease does not exist."""
-        if request.keys and (count := self._lessor.key_count(request.ID)) > KEYS_LISTED_MAX:
+        count = self._lessor.key_count(request.ID) if request.keys else 0
+        if count > KEYS_LISTED_MAX:
             raise ApiError(
                 Code.RESOURCE_EXHAUSTED,
                 f"etcdserver: the lease has {count} keys, but at most {KEYS_LISTED_MAX} can be listed: "
                 "use range requests, which return each key's lease",
             )
+        if count:
+            await context.flow.wait_turn(_LISTED_COST * count)
         await self._primary.refuse_on_standby()
         response = await self._leader_calls.call(
             lambda: self._primary.time_to_live(request),
@@ -146,6 +151,7 @@ class LeaseService:
 
     async def lease_leases(self, request: m.LeaseLeasesRequest, context: CallContext) -> m.LeaseLeasesResponse:
         """List the leases in the local state. The leader sorts them by expiry."""
+        await context.flow.wait_turn(_LISTED_COST * self._lessor.lease_count())
         self._authenticator.check(context, request)
         leases = [m.LeaseStatus(ID=one) for one in self._lessor.lease_ids()]
         return m.LeaseLeasesResponse(header=self._headers.current(), leases=leases)

@@ -7,7 +7,7 @@ the same outcome for a committed entry.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate, zip_longest
 from typing import Final
 
@@ -213,8 +213,8 @@ def keys_compared(store: Versions, compare: m.Compare) -> int:
     return min(count, 1) if tests_existence(compare) and count <= HELD_KEYS_MAX // 2 else count
 
 
-def check_work(store: Versions, request: m.TxnRequest) -> None:
-    """Reject a writing transaction that would stall every member."""
+def check_work(store: Versions, request: m.TxnRequest, charge: Callable[[int], None] = lambda _: None) -> None:
+    """Reject a writing transaction that would stall every member. `charge` gets the number of keys that this visits."""
     work = _Work(store)
     work.add_txn(request)
     if work.keys_read > KEYS_READ_MAX:
@@ -235,6 +235,7 @@ def check_work(store: Versions, request: m.TxnRequest) -> None:
             f"etcdserver: too many range deletions for a transaction of {work.operations} operations: "
             "split it into smaller transactions",
         )
+    charge(work.keys_read)
     if work.copied_keys and _records_exceed(store, work.copied_keys, COPIED_BYTES_MAX):
         raise ApiError(
             Code.INVALID_ARGUMENT,
