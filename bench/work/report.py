@@ -46,7 +46,7 @@ def count_work(name: str, lines: Sequence[str]) -> dict[str, Work]:
         folder = Path(directory)
         servers, certificates = secured_cluster(name, 3, folder)
         settings = {
-            "members": [_flags(server.command) for server in servers],
+            "members": [flags_of(server.command) for server in servers],
             "ports": [server.client_port for server in servers],
             "http_ports": [server.http_port for server in servers],
             "tls": certificates.variables,
@@ -71,7 +71,7 @@ def count_work(name: str, lines: Sequence[str]) -> dict[str, Work]:
     return {line: _per_operation(line, members, calls) for line, members in json.loads(done.stdout).items()}
 
 
-def _flags(command: Sequence[str]) -> dict[str, str]:
+def flags_of(command: Sequence[str]) -> dict[str, str]:
     pairs = (part[2:].partition("=") for part in command if part.startswith("--"))
     return {name: value or "true" for name, _, value in pairs}
 
