@@ -73,7 +73,7 @@ ROWS = {
     V2_HISTORY: Row("storage.v2.events.HISTORY_MAX", ("storage/v2/events.py",)),
     "Cached HTTP/2 request headers": Row(lambda _: 2 * constant("net.http2.headers._CACHED_HEADS_MAX")),
     "Cached HTTP/1.1 request headers": Row("net.http11.header_cache.HEADS_MAX"),
-    "TLS handshakes in progress": Row("net.tls.server.HANDSHAKES_MAX"),
+    "TLS handshakes in progress": Row(lambda _: 2 * constant("net.tls.server.HANDSHAKES_MAX")),
     "Refusals that are being delayed": Row("node.limiter.PAUSED_BYTES_MAX"),
     "Remembered clients that have no connection": Row("fairness.clients.DISCONNECTED_MAX"),
     "Large requests being decoded": Row("frontend.large_requests.CONCURRENCY_MAX"),

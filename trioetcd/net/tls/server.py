@@ -30,9 +30,9 @@ HANDSHAKE_SECONDS: Final = 10.0
 """The handshake deadline, measured from when the connection is accepted."""
 
 HANDSHAKES_MAX: Final = 512
-"""The limit on concurrent handshakes, each of which uses about 50 kB. Further connections wait."""
+"""The places in each of two pools. A handshake holds one and uses about 50 kB. Further connections wait."""
 _FIRST_HANDSHAKES: Final = 16
-"""Half of the places are for each client's first handshakes, so that one client's stalled ones cannot hold them all."""
+"""One pool is for each client's first handshakes, so that one client's stalled ones cannot hold all places."""
 
 HTTP1: Final[tuple[str, ...]] = ("http/1.1",)
 HTTP1_OR_2: Final[tuple[str, ...]] = ("h2", "http/1.1")
@@ -62,7 +62,7 @@ class TlsServer:
         self._log = log
         self._throttle = Throttle(interval_seconds=_LOG_SECONDS, clock=trio.current_time)
         self.handshake_seconds = handshake_seconds
-        self._first_places, self._further_places = FairLock(HANDSHAKES_MAX // 2), FairLock(HANDSHAKES_MAX // 2)
+        self._first_places, self._further_places = FairLock(HANDSHAKES_MAX), FairLock(HANDSHAKES_MAX)
         self._handshakes: dict[Client, int] = {}  # running or waiting; without zeros
         self._cpu_lock = FairLock()  # one handshake step per scheduler iteration, so requests run in between
         self._presented = PresentedCertificates(endpoint)
