@@ -271,7 +271,8 @@ async def test_v2_users_are_clients_once_their_password_is_verified(autojump_clo
         ann, impostor = await world.connect("v2", token="ann:pw"), await world.connect("v2", "10.0.0.3", "ann:no")
         assert [await ann.put(), await ann.put()] == [REFUSED] * 2
         assert await impostor.put() == "The request requires user authentication"
-        assert (world.client("ann").calls, world.client("10.0.0.3").calls) == ({"v2 PUT": 2}, {"Authenticate": 1})
+        assert world.client("ann").calls == {"v2 PUT": 2}
+        assert world.client("10.0.0.3").calls == {"Authenticate": 1, "v2 PUT": 1}
         assert await (await world.connect("v2", token="root:pw")).put() == ""
         assert world.client("root").allowance is None
 

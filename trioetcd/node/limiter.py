@@ -2,11 +2,11 @@
 
     call                   blocked    calls per second    connections    watchers
     a lease renewal        yes
-    a login                yes [1]    yes
+    a login [1]            yes        yes
     a new watcher          yes        yes                 yes            yes
     any other              yes        yes                 yes
 
-[1] Not by the default, which must not keep root, or a user that has an entry, from proving its name.
+[1] The default never refuses a login. Any login may be root's, because its name is only claimed.
 
 A client that retries immediately would cost as much when refused as when served, so repeated refusals are delayed.
 """
@@ -128,7 +128,9 @@ def _has_all_watchers(client: Client, allowance: Allowance) -> bool:
 
 def _is_allowed(client: Client, allowance: Allowance, name: str, flow: Flow, *, is_watcher: bool) -> bool:
     entry = allowance.entry
-    if entry.blocked and not (name == LOGIN and entry.kind == "default"):
+    if name == LOGIN and entry.kind == "default":
+        return True
+    if entry.blocked:
         return False
     if name == _RENEWAL:
         return True

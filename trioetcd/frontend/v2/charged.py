@@ -50,18 +50,18 @@ class ChargedHandler:
     async def _charge(self, request: Request, context: CallContext, *, is_watcher: bool) -> Client:
         """A password that must be checked costs the address a login first, as in the v3 API."""
         size_bytes = len(request.target) + ((request.body_bytes or 0) if request.body is None else len(request.body))
-        user = None
+        user, is_rejected = None, False
         if self._auth.is_enabled:
             caller = self._responder.caller_of(request, context)
             user = self._auth.recognize(caller)
             if user is None and basic_credentials(caller.authorization) is not None:
-                address = self._charge_to(None, LOGIN, context, 0)
-                if (user := await self._auth.verify(caller)) is None:
-                    if address.is_blocked:  # by the default, which allows only the login
-                        raise Refused
-                    self._responder.rejected.add(request)
-                    return address
-        return self._charge_to(user, _NAMES.get(request.method, "v2"), context, size_bytes, is_watcher=is_watcher)
+                self._charge_to(None, LOGIN, context, 0)
+                user = await self._auth.verify(caller)
+                is_rejected = user is None
+        client = self._charge_to(user, _NAMES.get(request.method, "v2"), context, size_bytes, is_watcher=is_watcher)
+        if is_rejected:
+            self._responder.rejected.add(request)
+        return client
 
     def _charge_to(
         self, user: User | None, name: str, context: CallContext, size_bytes: int, *, is_watcher: bool = False
