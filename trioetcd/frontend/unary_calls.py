@@ -16,7 +16,7 @@ from typing import Final, Never
 
 import trio
 
-from trioetcd.api.errors import ApiError, Code
+from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.services import Rpc
 from trioetcd.fairness.flows import Client
 from trioetcd.frontend.errors import deadline_exceeded, unimplemented
@@ -142,7 +142,7 @@ class UnaryCall(Waiter):
             if refusal.pause is None:
                 self.fail(refusal)
             else:
-                self.is_waiting, self._rest = False, partial(self._refuse_later, refusal.pause)
+                self.is_waiting, self._rest = False, partial(self._refuse_later, refusal.pause, refusal.kind)
                 self.respond_later()
             return
         try:
@@ -214,17 +214,17 @@ class UnaryCall(Waiter):
         except Refused as refusal:
             if refusal.pause is None:
                 raise
-            await self._refuse_later(refusal.pause)
+            await self._refuse_later(refusal.pause, refusal.kind)
         return await self._serve()
 
-    async def _refuse_later(self, pause: Callable[[], Awaitable[None]]) -> Never:
+    async def _refuse_later(self, pause: Callable[[], Awaitable[None]], kind: ErrorKind) -> Never:
         try:
             await pause()
         finally:
             self._began_at = self._rpc.clock()  # the pause must not be reported as a slow request
             if self._observed is not None:
                 self._observed = self._began_at, self._observed[1]
-        raise Refused
+        raise Refused(kind=kind)
 
     async def _serve(self) -> object:
         await trio.lowlevel.checkpoint_if_cancelled()  # also if the deadline has passed and the call never blocks

@@ -16,9 +16,12 @@ from trioetcd.node.calls import CallContext
 class Refused(ApiError):
     """A client is blocked or over a limit. If `pause` is set, await it before responding, to slow down a retry loop."""
 
-    def __init__(self, pause: Callable[[], Awaitable[None]] | None = None) -> None:
-        super().__init__(*ErrorKind.REQUEST_TOO_MANY_REQUESTS.value)
+    def __init__(
+        self, pause: Callable[[], Awaitable[None]] | None = None, kind: ErrorKind = ErrorKind.REQUEST_TOO_MANY_REQUESTS
+    ) -> None:
+        super().__init__(*kind.value)
         self.pause = pause
+        self.kind = kind
 
 
 class Charges(Protocol):

@@ -20,6 +20,7 @@ from typing import Final
 
 import trio
 
+from trioetcd.api.errors import ErrorKind
 from trioetcd.fairness.clients import Clients
 from trioetcd.fairness.flows import OWN, Client, Flow, OpenStream
 from trioetcd.fairness.limits import Allowance
@@ -66,7 +67,7 @@ class Limiter(Charges):
         if client.allowance is not None:
             client.allowance.totals.calls += 1
             if not _is_allowed(client, client.allowance, name, context.flow, is_watcher=is_watcher):
-                raise self._refusal(client, client.allowance, size_bytes)
+                raise self._refusal(client, client.allowance, name, context, size_bytes)
         return client
 
     async def settle(self, name: str, context: CallContext, /) -> CallContext:
@@ -84,7 +85,7 @@ class Limiter(Charges):
             return
         client = self._identify(_WATCH, context)
         if client.allowance is not None and (client.is_blocked or _has_all_watchers(client, client.allowance)):
-            raise self._refusal(client, client.allowance, 0)
+            raise self._refusal(client, client.allowance, _WATCH, context, 0)
 
     def watching(self, context: CallContext, count_watchers: Callable[[], int]) -> AbstractContextManager[None]:
         """During the block, count a stream's watchers for its client. The stream's transport ends it."""
@@ -103,14 +104,22 @@ class Limiter(Charges):
                 raise WouldBlock("the entry that grants the token is not applied here yet")
         return self.clients.assign(context.flow, "")
 
-    def _refusal(self, client: Client, allowance: Allowance, size_bytes: int) -> Refused:
+    def _refusal(
+        self, client: Client, allowance: Allowance, name: str, context: CallContext, size_bytes: int
+    ) -> Refused:
         now = trio.current_time()
         is_repeated = now - client.refused_at < 2 * PAUSE_SECONDS
         client.refused_at = now
         client.refusals += 1
         allowance.totals.refusals += 1
         is_paused = is_repeated and self._paused_bytes < PAUSED_BYTES_MAX
-        return Refused(partial(self._pause, size_bytes + _CALL_BYTES) if is_paused else None)
+        pause = partial(self._pause, size_bytes + _CALL_BYTES) if is_paused else None
+        # An expired token counts against its address. Its user logs in again only if the error says so.
+        has_invalid_token = context.token is not None and self._machine.auth.enabled and not client.is_user
+        may_log_in = allowance.entry.kind == "default" or not allowance.entry.blocked
+        if has_invalid_token and may_log_in and name != LOGIN:
+            return Refused(pause, ErrorKind.INVALID_AUTH_TOKEN)
+        return Refused(pause)
 
     async def _pause(self, size_bytes: int) -> None:
         if self._paused_bytes >= PAUSED_BYTES_MAX:
