@@ -31,6 +31,7 @@ _UNREACHABLE_SECONDS: Final = 5.0
 """How long new watches, and streams that require a leader, wait while no member is reachable."""
 _PROGRESS_RETRY_SECONDS: Final = 0.5
 """etcd silently drops a progress request while any watch on the stream is catching up."""
+_TOO_MANY: Final = ApiError.of(ErrorKind.REQUEST_TOO_MANY_REQUESTS)
 
 
 class Subscriber(Protocol):
@@ -169,6 +170,9 @@ class Broadcaster:
             while (url := next((one for one in self._upstream.urls if one not in errors), None)) is not None:
                 error = errors[url] = await self._follow(url, requires_leader=requires_leader)
                 if self._responses > responses:
+                    # A member ends an open stream with this error only if its client is blocked.
+                    for session in list(self.sessions) if error == _TOO_MANY else ():
+                        session.fail(error)
                     await trio.sleep(Backoff(self._upstream.random).next_seconds())
                     return
             waited, no_leader = trio.current_time() - started, ApiError.of(ErrorKind.NO_LEADER)
