@@ -16,7 +16,7 @@ from typing import Final
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.api.errors import ApiError, Code
+from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.proto_codec import encoded_size
 from trioetcd.client.transport.channel import STALE_TOKEN
 from trioetcd.node.calls import CallContext
@@ -33,6 +33,7 @@ _ENTRY_BYTES: Final = 512  # approximate memory per queue entry, and per watcher
 _RECIPIENT_BYTES: Final = 16
 _FILTER_OF: Final[dict[int, int]] = {m.EventType.PUT: m.FilterType.NOPUT, m.EventType.DELETE: m.FilterType.NODELETE}
 _DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
+_RESUMABLE: Final = (*STALE_TOKEN, ErrorKind.REQUEST_TOO_MANY_REQUESTS.message)
 
 
 class Watches:
@@ -164,8 +165,8 @@ class ProxiedWatch(OpenWatch):
         reason = response.cancel_reason
         if not watcher.is_created:
             self._finish_create(watcher, header, reason)
-        elif reason.endswith(STALE_TOKEN):
-            self.fail(ApiError(Code.UNAVAILABLE, reason))  # makes the client log in again and resume
+        elif reason.endswith(_RESUMABLE):
+            self.fail(ApiError(Code.UNAVAILABLE, reason))  # makes the client resume, after a login or a backoff
         else:
             del self._watchers[watcher.id]
             self._canceled_ids.add(watcher.id)
