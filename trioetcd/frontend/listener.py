@@ -165,7 +165,12 @@ class ClientListener:
             self._limit.release(slot)
 
     async def _serve_connection(self, stream: trio.abc.Stream, tls: TlsListener | None, slot: Slot) -> None:
-        flow = self._clients.open_flow(remote_host(stream))
+        try:
+            flow = self._clients.open_flow(remote_host(stream))
+        except OSError as error:  # without its address, its requests would escape their client's limits
+            self._log.debug("client connection failed during setup", reason=str(error))
+            await trio.aclose_forcefully(stream)
+            return
         current_flow.set(flow)
         try:
             try:

@@ -327,11 +327,11 @@ def has_hung_up(stream: trio.abc.Stream) -> bool:
 
 
 def remote_host(stream: trio.abc.Stream) -> str:
-    """Return the IP address of an accepted connection, or an empty string if it has none or is already broken."""
-    try:
-        name = stream.socket.getpeername() if isinstance(stream, trio.SocketStream) else None
-    except OSError:
-        return ""
+    """Return the IP address of an accepted connection, or an empty string if it has none.
+
+    Raises `OSError` if the connection has been reset, although its data may still be readable.
+    """
+    name = stream.socket.getpeername() if isinstance(stream, trio.SocketStream) else None
     return str(name[0]).removeprefix("::ffff:") if isinstance(name, tuple) else ""
 
 
