@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from functools import partial
+from itertools import groupby
 from random import Random
 
 import pytest
@@ -63,9 +64,30 @@ async def test_a_client_spends_one_budget_per_iteration_however_many_connections
             iterations.submit(flow, "heavy")
     iterations.submit(Flow(Client("light"), turns), "light")
     await wait_all_tasks_blocked()
-    assert iterations.order.index("light") == max(len(steps) for steps in iterations.steps) - 1 == BUDGET // STEP_COST
+    assert iterations.order.index("light") == BUDGET // STEP_COST
+    assert max(len(steps) for steps in iterations.steps[1:60]) == BUDGET // STEP_COST
     assert len(iterations.order) == 10_001
     assert sum(map(bool, iterations.steps)) <= 1.02 * 10_000 * STEP_COST / BUDGET, "a lone client has every iteration"
+
+
+async def test_a_client_gets_four_budgets_per_iteration_only_while_it_is_alone(turns, iterations):
+    heavy = Flow(Client("heavy"), turns)
+    for _ in range(300):
+        iterations.submit(heavy, "heavy", BUDGET)
+    while len(iterations.order) < 100:
+        await trio.lowlevel.checkpoint()
+    iterations.submit(Flow(Client("light"), turns), "light")
+    await wait_all_tasks_blocked()
+    sizes = [steps.count("heavy") for steps in iterations.steps if "heavy" in steps]
+    runs = [(size, len([*run])) for size, run in groupby(sizes)]
+    assert [size for size, _ in runs[:4]] == [1, 4, 1, 4]
+    assert runs[2] == (1, 32)
+
+
+async def test_a_turn_that_has_begun_may_overdraw_one_budget(turns):
+    flow = Flow(Client("heavy"), turns)
+    assert sum(flow.continue_turn(STEP_COST) for _ in range(10_000)) == 2 * BUDGET // STEP_COST
+    assert not flow.take_turn(STEP_COST)
 
 
 async def test_a_light_connection_waits_for_one_turn_of_its_clients_heavy_one(turns, iterations):

@@ -324,7 +324,7 @@ class AssembledComponents(Components):
             config,
             is_replaying=lambda: (self.machine.applied.term, self.machine.applied.index) <= recovered_end,
             secrets=environment.secrets,
-            clock=trio.current_time,
+            clock=trio.lowlevel.current_clock().current_time,
             wall_seconds=environment.wall_seconds,
             read_file=environment.read_file,
         )

@@ -54,6 +54,7 @@ class Clients:
         client = flow.client
         if client.name != user or not client.is_user:
             client = flow.client = self._find(user, is_user=True) if user else flow.address
+            flow.credentials = None
             if flow.counted_for:  # otherwise it has closed
                 self._join(flow, client)
                 if user and flow.address in flow.counted_for:

@@ -39,7 +39,8 @@ class Client:
     def __init__(self, name: str, *, is_user: bool = False) -> None:
         self.name: Final = name
         self.is_user: Final = is_user
-        self.spent = 0  # exceeds the budget while the client is in debt; reduced only by `Turns`
+        self.spent = 0  # above the budget in debt, and below zero with credit; reduced only by `Turns`
+        self.is_renewing = False  # `Turns` will reduce `spent` in the next iteration
         self.is_root = False  # as of its latest call
         self.allowance: Allowance | None = None  # None if no entry of the limits file applies
         self.calls: Final[defaultdict[str, int]] = defaultdict(int)  # by RPC, including refused calls
@@ -72,6 +73,11 @@ class Client:
 class Scheduler(Protocol):
     """Implemented by `Turns`."""
 
+    latest: Client | None
+    """The client that took the latest turn."""
+
+    def switch_to(self, client: Client) -> None: ...
+
     def renew(self, client: Client) -> None: ...
 
     def defer(self, flow: Flow, step: Callable[[], object], *, first: bool) -> None: ...
@@ -80,12 +86,13 @@ class Scheduler(Protocol):
 class Flow:
     """One connection's claim to its client's turns. Its deferred steps run in order."""
 
-    __slots__ = ("_scheduler", "address", "client", "counted_for", "waiting_since", "was_held")
+    __slots__ = ("_scheduler", "address", "client", "counted_for", "credentials", "waiting_since", "was_held")
 
     def __init__(self, address: Client, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
         self.address: Final = address
         self.client = address  # or the verified user of the latest call
+        self.credentials: object = None  # those that verified `client`, if it may be assumed for the next call
         self.counted_for: set[Client] = set()  # the clients whose `connections` include it; empty once it has closed
         self.waiting_since: float | None = None  # set while it has deferred steps, except during its turn
         self.was_held = False  # it has waited so long that its client may have given up (`hangups.py`)
@@ -93,10 +100,26 @@ class Flow:
     def take_turn(self, cost: int) -> bool:
         """Charge for a step and return True, or return False if the step must be deferred."""
         client = self.client
+        if client is not self._scheduler.latest:
+            self._scheduler.switch_to(client)
         if client.spent >= BUDGET or self.waiting_since is not None:
             return False
         client.spent += cost
-        if 2 * client.spent >= BUDGET:  # renewing early costs a light client one task wake-up in dozens of calls
+        if 2 * client.spent >= BUDGET and not client.is_renewing:
+            self._scheduler.renew(client)
+        return True
+
+    def continue_turn(self, cost: int) -> bool:
+        """Like `take_turn`, for a further step of a turn that has begun. It may overdraw the budget by as much again.
+
+        Stopping exactly at the budget would split a connection's bursts into ever smaller ones, each with its own
+        system calls.
+        """
+        client = self.client
+        if client.spent >= 2 * BUDGET:
+            return False
+        client.spent += cost
+        if 2 * client.spent >= BUDGET and not client.is_renewing:
             self._scheduler.renew(client)
         return True
 
@@ -104,7 +127,7 @@ class Flow:
         """Charge for work whose cost is known only afterward."""
         client = self.client
         client.spent += cost
-        if 2 * client.spent >= BUDGET:
+        if 2 * client.spent >= BUDGET and not client.is_renewing:
             self._scheduler.renew(client)
 
     def defer(self, step: Callable[[], object], *, first: bool = False) -> None:
@@ -133,11 +156,14 @@ class _Unscheduled(Flow):
 
     def __init__(self) -> None:
         self.client = self.address = Client("")  # type: ignore[misc] # `Flow.__init__` needs a scheduler
-        self.waiting_since, self.was_held = None, False
+        self.credentials = self.waiting_since = None
+        self.was_held = False
         self.counted_for = set()
 
     def take_turn(self, cost: int) -> bool:  # noqa: ARG002 # an override
         return True
+
+    continue_turn = take_turn
 
     def charge(self, cost: int) -> None:
         """Do nothing."""

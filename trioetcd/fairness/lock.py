@@ -17,11 +17,13 @@ class FairLock:
 
     async def __aenter__(self) -> None:
         await trio.lowlevel.checkpoint_if_cancelled()
+        flow = current_flow.get()
+        flow.take_turn(0)  # the holder's work is not charged, but other clients are no longer alone
         if self._free:
             self._free -= 1
             await trio.lowlevel.cancel_shielded_checkpoint()
             return
-        flow, task = current_flow.get(), trio.lowlevel.current_task()
+        task = trio.lowlevel.current_task()
         tasks = self._waiting.items_of(flow)
         tasks.append(task)
 

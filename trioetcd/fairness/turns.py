@@ -6,11 +6,14 @@ flood has sent. With one, a step runs immediately while its client has budget le
 
 Trio does not report iterations. A budget therefore runs down over any number of them, and is renewed in the iteration
 after half of it is spent. A step's cost may be known only afterward, so a client can go into debt and skip turns.
+
+Short iterations mean small batches, which cost a flood a tenth of its rate. So a client that has been alone for a while
+gets several budgets at a time. That lengthens only the first iteration that a newcomer waits for.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import deque
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final
@@ -23,8 +26,13 @@ from trioetcd.fairness.queue import FairQueue
 from trioetcd.hangups import HELD_SECONDS
 
 _BUDGETS_PER_ITERATION: Final = 4
-"""Further busy clients wait for the next iteration, so that Raft's ticks are on time however many there are."""
+"""Further busy clients wait for the next iteration, so that Raft's ticks are on time however many there are.
+
+A client that is alone gets all of them.
+"""
 _DEBT_BUDGETS_MAX: Final = 16
+_ALONE_AFTER_ITERATIONS: Final = 32
+"""More than an ordinary call of another client needs to finish."""
 
 
 class Turns(Scheduler):
@@ -34,13 +42,19 @@ class Turns(Scheduler):
         """`outbox` sends the responses of an iteration's steps when its block ends."""
         self._outbox = outbox or nullcontext()
         self._deferred: FairQueue[Callable[[], object]] = FairQueue()
-        self._renewing: OrderedDict[Client, None] = OrderedDict()  # includes every client that has deferred steps
+        self._renewing: deque[Client] = deque()  # includes every client that has deferred steps
         self._idle = trio.lowlevel.ParkingLot()
+        self.latest: Client | None = None
+        self._iterations_alone = 0
+
+    def switch_to(self, client: Client) -> None:
+        self.latest, self._iterations_alone = client, 0
 
     def renew(self, client: Client) -> None:
         """Renew a client's budget in the next iteration."""
-        if client not in self._renewing:
-            self._renewing[client] = None
+        if not client.is_renewing:
+            client.is_renewing = True
+            self._renewing.append(client)
             self._idle.unpark_all()
 
     def defer(self, flow: Flow, step: Callable[[], object], *, first: bool) -> None:
@@ -67,15 +81,17 @@ class Turns(Scheduler):
     def _serve_clients(self) -> None:
         budget, waiting = flows.BUDGET, self._deferred.clients
         cost_left = _BUDGETS_PER_ITERATION * budget
+        self._iterations_alone = self._iterations_alone + 1 if len(self._renewing) == 1 else 0
+        granted = cost_left if self._iterations_alone > _ALONE_AFTER_ITERATIONS else budget
         for _ in range(len(self._renewing)):
-            client = next(iter(self._renewing))
-            client.spent = debt = min(max(client.spent - budget, 0), _DEBT_BUDGETS_MAX * budget)
+            client = self._renewing.popleft()
+            client.spent = debt = min(max(client.spent - granted, budget - granted), _DEBT_BUDGETS_MAX * budget)
             while client.spent < budget and client in waiting:
                 self._serve_flow(client)
             if 2 * client.spent >= budget:
-                self._renewing.move_to_end(client)
+                self._renewing.append(client)
             else:
-                del self._renewing[client]
+                client.is_renewing = False
             cost_left -= client.spent - debt
             if cost_left <= 0:
                 return

@@ -59,9 +59,13 @@ class Limiter(Charges):
         is_watcher: bool = False,
     ) -> Client:
         """`is_assigned` is for the v2 API, which has its own users and has called `Clients.assign`."""
-        client = context.flow.client
-        if (client.is_user or self._machine.auth.enabled) and not is_assigned:
-            client = self._identify(name, context)
+        client, auth = context.flow.client, self._machine.auth
+        if (client.is_user or auth.enabled) and not is_assigned:
+            # Verifying every call would cost a small one 7%. A limited client's expired token must be noticed, though.
+            credentials = (context.token, context.certificate_user, auth.revision)
+            if credentials != context.flow.credentials or client.allowance is not None or name == LOGIN:
+                client = self._identify(name, context)
+                context.flow.credentials = credentials if client.is_user else None
         client.calls[name] += 1
         client.received_bytes += size_bytes
         if client.allowance is not None:

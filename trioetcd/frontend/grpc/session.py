@@ -338,16 +338,16 @@ class GrpcSession(Session, InlineReceiver):
         return self._output.is_blocked or connection.fault is not None or has_backlog
 
     def _dispatch(self, events: list[Event]) -> None:
-        """Handle events until the client's budget is spent.
+        """Handle events until the client has overdrawn its budget.
 
         The rest goes first in the connection's next turn, and so before its next read. That matters, because parsing
         more input would change the streams of the events that are left.
         """
-        connection, backpressure = self.connection, self.backpressure
+        connection, backpressure, flow = self.connection, self.backpressure, self._flow
         self._is_dispatching = True
         for index, event in enumerate(events):
-            if not self._flow.take_turn(CALL_COST):
-                self._flow.defer(partial(self._dispatch_deferred, events[index:]), first=True)
+            if not flow.continue_turn(CALL_COST):
+                flow.defer(partial(self._dispatch_deferred, events[index:]), first=True)
                 break
             if type(event) is Stream:
                 if event.is_closed:  # reset by a later frame of the same read

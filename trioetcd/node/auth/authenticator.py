@@ -98,7 +98,8 @@ class Authenticator:
 
     def is_known(self, context: CallContext) -> bool:
         """Return whether this member has applied the entry that granted the caller's token."""
-        return context.token is None or self._tokens.awaited_index(context.token) <= self.machine.applied.index
+        index = 0 if context.token is None else self._tokens.awaited_index(context.token)
+        return not index or index <= self.machine.applied.index
 
     async def wait_known(self, context: CallContext) -> None:
         """Wait until the entry that granted the token is applied, so that a new token works on every member.

@@ -67,7 +67,9 @@ class KeptTokens:
         return kept
 
     def awaited_index(self, token: str) -> int:
-        """Return the index after the dot, or 0 if the token is malformed."""
+        """Return the index after the dot, or 0 if the token is known or malformed."""
+        if token in self._kept:
+            return 0
         letters, _, index = token.partition(".")
         if not letters or not index.isascii() or not index.isdigit() or len(index) > _INDEX_DIGITS_MAX:
             return 0

@@ -29,17 +29,15 @@ class AuthStore(Component):
     def __init__(self, *, engine: Reader, writes: PendingWrites, leases: Leases) -> None:
         self._state = AuthState(engine=engine, writes=writes)
         self._access = Access(state=self._state, leases=leases)
-        self.enabled: bool = self._state.enabled  # cached for fast access; updated by `apply`
+        # Every call reads these two, so they are copies that `apply` and `replace` update.
+        self.enabled: bool = self._state.enabled
+        self.revision: int = self._state.revision
+        """The auth revision, which starts at 1 and increases when users or roles change or auth is disabled."""
         self.changes = dict.fromkeys(CHANGES, self.apply)
         self._tokens: TokenStore = NoTokenStore()
 
     def set_token_store(self, tokens: TokenStore) -> None:
         self._tokens = tokens
-
-    @property
-    def revision(self) -> int:
-        """The auth revision, which starts at 1 and increases when users or roles change or auth is disabled."""
-        return self._state.revision
 
     # -- apply
 
@@ -50,7 +48,7 @@ class AuthStore(Component):
         bcrypt hash. Plaintext passwords are ignored.
         """
         response = CHANGES[type(request)](self._state, self._tokens, request)
-        self.enabled = self._state.enabled
+        self.enabled, self.revision = self._state.enabled, self._state.revision
         return response
 
     def grant_token(self, request: TokenGranted, index: int) -> m.AuthenticateResponse:
@@ -153,7 +151,7 @@ class AuthStore(Component):
         """Replace the whole auth state with a copy of another cluster's."""
         former_users, was_enabled = list(self.users()), self.enabled
         self._state.replace(users=users, roles=roles, revision=revision, enabled=enabled)
-        self.enabled = enabled
+        self.enabled, self.revision = enabled, self._state.revision
         self._notify_changes(former_users, was_enabled=was_enabled)
 
     def _notify_changes(self, former_users: Iterable[User], *, was_enabled: bool) -> None:
