@@ -58,7 +58,7 @@ def parse_arguments(benchmarks: Sequence[tuple[str, str]], arguments: Sequence[s
     lines = WORK_LINES if given["benchmarks"] == ("work",) else LINES
     known = {"benchmarks": names, "lines": lines, "scenarios": SCENARIOS}
     given["lines"] = given["lines"] or (lines if lines is WORK_LINES else STANDARD_LINES)
-    with_revisions = {"workloads", "work", "stress", "clients", "load", "maintenance", "standby"}
+    with_revisions = {"workloads", "work", "stress", "flood-rates", "clients", "load", "maintenance", "standby"}
     if not with_revisions.issuperset(given["benchmarks"]):
         known["servers"] = KINDS
     if given["fsync_ms"] and given["benchmarks"] != ("workloads",):
@@ -102,7 +102,7 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
         type=_names,
         help=f"any of {', '.join(LINES)} (default: all but compact); for `work`: {', '.join(WORK_LINES)}",
     )
-    add("--turns", type=int, default=3, help="alternating turns into which each measurement is divided (default: 3)")
+    add("--turns", type=int, default=3, help="alternating turns per measurement, also for `flood-rates` (default: 3)")
     add("--objects", type=int, default=20_000, help="number of objects (default: 20,000)")
     add("--fsync-ms", type=float, default=0.0, help="latency to add to every fsync; requires strace")
     add(
@@ -111,7 +111,7 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
         help="write a py-spy profile of each member and line to DIR/profiles; for `work`, list the costliest functions",
     )
 
-    add = parser.add_argument_group("options for `stress`").add_argument
+    add = parser.add_argument_group("options for `stress` and `flood-rates`").add_argument
     add(
         "--scenarios",
         type=_scenarios,

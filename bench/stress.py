@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from bench.clusters import secured_cluster
 from bench.floods import report as floods
 from bench.go_generator import LOADS, GoGenerator
-from bench.measure import status_bytes, wait_until_idle
+from bench.measure import BenchError, status_bytes, wait_until_idle
 from bench.options import Options
 from bench.tables import Figures, table
 from tests.harness.calls import status, wait_for, wait_leader
@@ -82,6 +82,13 @@ def measure(options: Options) -> dict[str, Any]:
                     samples[name][kind].append(figures)
                     print(f"round {number + 1}  {kind:8}  {name}  {figures}", flush=True)
     return {"settings": {"members": 3, "rounds": options.rounds, "scale": options.scale}, "samples": samples}
+
+
+def measure_rates(options: Options) -> dict[str, Any]:
+    names = [name for name in options.scenarios if name in floods.SCENARIOS]
+    if not names:
+        raise BenchError("`flood-rates` runs only the scenarios that are named `heavy-*`")
+    return floods.compare_rates(names, options.kinds, seconds=options.seconds, turns=options.turns)
 
 
 def _run_round(name: str, kind: str, options: Options) -> Iterator[Figures]:

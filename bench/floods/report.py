@@ -8,10 +8,11 @@ from __future__ import annotations
 import statistics
 import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import closing
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from itertools import product
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import trustme
 
@@ -19,7 +20,7 @@ from bench.clusters import configure
 from bench.floods.connections import Connection, GrpcConnection, Poller
 from bench.floods.traffic import FLOODS, Flood, Traffic
 from bench.measure import BenchError, precise_cpu_seconds, wait_until_idle
-from bench.tables import Figures, number_text, table
+from bench.tables import Figures, Labels, Samples, comparisons, table
 from tests.harness.certificates import Certificates
 from tests.harness.servers import Server, running
 
@@ -32,8 +33,36 @@ _SCENARIO_SECONDS_MAX: Final = 300
 
 
 def run_round(scenario: str, kind: str, seconds: float) -> Iterator[Figures]:
-    """Yield each shape's figures. The flood runs for a third of `seconds` alone, and as long with a light client."""
-    flood, deadline = SCENARIOS[scenario], time.monotonic() + _SCENARIO_SECONDS_MAX + 3 * seconds
+    """Yield each shape's figures. The light client calls for a third of `seconds`."""
+    with _cells(scenario, kind, _SCENARIO_SECONDS_MAX + 3 * seconds) as cells:
+        for connections, cell in cells.items():
+            yield {"connections": connections} | cell.run_shared(seconds / 3)
+
+
+def compare_rates(scenarios: Sequence[str], kinds: Sequence[str], *, seconds: float, turns: int) -> dict[str, Any]:
+    """Run each flood alone. The servers alternate, because a host's speed can halve from one minute to the next."""
+    samples: Samples = {kind: {} for kind in kinds}
+    labels: Labels = {}
+    seconds_max = _SCENARIO_SECONDS_MAX * turns + 3 * seconds * len(kinds)
+    for scenario in scenarios:
+        with ExitStack() as stack:
+            cells = {kind: stack.enter_context(_cells(scenario, kind, seconds_max)) for kind in kinds}
+            for connections, turn in product(cells[kinds[0]], range(turns)):
+                labels[line := f"{scenario} {connections}"] = (scenario, str(connections))
+                for kind in kinds[::-1] if turn % 2 else kinds:
+                    samples[kind].setdefault(line, []).append(cells[kind][connections].run_alone(seconds / turns))
+    return {"settings": {"members": 1, "turns": turns}, "samples": samples, "labels": labels}
+
+
+def rates_page(result: dict[str, Any]) -> str:
+    columns = {"rate": "calls/s", "cpu_us": "CPU µs/call"}
+    return comparisons(result["samples"], result["labels"], columns).replace(" callers ", " conns   ")
+
+
+@contextmanager
+def _cells(scenario: str, kind: str, seconds_max: float) -> Iterator[dict[int, _Cell]]:
+    """Start a server, and yield a cell for each number of connections."""
+    flood, deadline = SCENARIOS[scenario], time.monotonic() + seconds_max
 
     def wait(urgent: Connection | None) -> None:
         if time.monotonic() > deadline:
@@ -48,10 +77,11 @@ def run_round(scenario: str, kind: str, seconds: float) -> Iterator[Figures]:
         with running(server):
             traffic = Traffic(poller, wait)
             traffic.prepare(server.client_port)
-            for size, connections in _SHAPES:
-                if connections == size or not flood.needs_handshakes:
-                    cell = _Cell(server, port, traffic, flood, size=size, connections=connections)
-                    yield {"connections": connections} | cell.run_alone(seconds / 3) | cell.run_shared(seconds / 3)
+            yield {
+                connections: _Cell(server, port, traffic, flood, size=size, connections=connections)
+                for size, connections in _SHAPES
+                if connections == size or not flood.needs_handshakes
+            }
 
 
 class _Cell:
@@ -79,6 +109,7 @@ class _Cell:
         elapsed, cpu = time.monotonic() - began, precise_cpu_seconds(self._pid) - cpu_before
         for connection in heavy:
             connection.close()
+        wait_until_idle([self._pid])
         calls, failed = sum(one.succeeded for one in heavy), sum(one.failed for one in heavy)
         if not calls:
             raise BenchError("every call of the flood failed")
@@ -115,17 +146,12 @@ def page(samples: dict[str, dict[str, list[Figures]]]) -> str:
         if (runs := [run for run in all_runs if run["connections"] == connections])
     ]
     light = ("light call, CPU ms: median (max)", "refused / light calls")
-    return table(("flood", "connections", "server", *light, "alone: calls/s", "CPU µs/call", "refused"), rows)
+    return table(("flood", "connections", "server", *light), rows)
 
 
 def _summary(runs: list[Figures]) -> tuple[str, ...]:
-    def median(name: str) -> float:
-        return statistics.median(run[name] for run in runs)
-
+    median = statistics.median(run["wait_ms"] for run in runs)
     return (
-        f"{median('wait_ms'):,.0f} ({max(run['worst_ms'] for run in runs):,.0f})",
+        f"{median:,.0f} ({max(run['worst_ms'] for run in runs):,.0f})",
         f"{sum(run['refused'] for run in runs)} / {sum(run['calls'] for run in runs)}",
-        number_text(median("rate")),
-        number_text(median("cpu_us")),
-        f"{median('flood_refused'):.0%}",
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from bench import stress
+from bench.floods import report as floods
 from bench.options import parse_arguments
 from tests.harness.tiers import require
 
@@ -34,10 +35,15 @@ def test_a_write_flood_causes_no_errors_and_the_report_shows_the_request_count()
 def test_a_heavy_scenario_reports_each_number_of_connections():
     result = run("heavy-reads")
     runs = result["samples"]["heavy-reads"]["trioetcd"]
-    assert [(one["connections"], one["refused"], one["flood_refused"]) for one in runs] == [
-        (10, 0, 0),
-        (100, 0, 0),
-        (1, 0, 0),
-    ]
+    assert [(one["connections"], one["refused"]) for one in runs] == [(10, 0), (100, 0), (1, 0)]
     assert all(one["wait_ms"] > 0 for one in runs)
     assert stress.page(result).count("| heavy-reads ") == 3
+
+
+def test_a_flood_that_is_alone_is_measured_in_turns_and_is_not_refused():
+    result = floods.compare_rates(["heavy-reads"], ["trioetcd"], seconds=0.2, turns=2)
+    lines = result["samples"]["trioetcd"]
+    assert {line: [turn["flood_refused"] for turn in turns] for line, turns in lines.items()} == {
+        f"heavy-reads {connections}": [0, 0] for connections in (10, 100, 1)
+    }
+    assert floods.rates_page(result).count("| heavy-reads ") == 3
