@@ -89,7 +89,7 @@ class ClientListener:
         self._runs_turns = clients is None
         self._clients = clients or Clients(outbox=None if self._reader is None else self._reader.outbox)
         self._isolates_errors = isolates_errors
-        self._sessions: set[Session] = set()
+        self._sessions: dict[Session, None] = {}  # ordered, so that simulations are repeatable
         self._accepting = trio.CancelScope()
         self._grace = trio.CancelScope()
 
@@ -180,11 +180,11 @@ class ClientListener:
                 return
             session = self._make_session(stream, flow)
             slot.activity, slot.close = partial(_activity, session, stream, flow), session.close_idle
-            self._sessions.add(session)
+            self._sessions[session] = None
             try:
                 await session.run()
             finally:
-                self._sessions.discard(session)
+                del self._sessions[session]
         except Exception as error:
             if not self._isolates_errors or is_fatal(error):
                 raise

@@ -35,7 +35,7 @@ from trioetcd.node.methods import InlineSender
 _GONE: Final = (HttpError, trio.BrokenResourceError)
 _FIRST_RESPONSE_SECONDS: Final = 0.05
 _UNBATCHED: Final = (16, 2 * STEP_COST)
-_BATCHED: Final = (BATCHED_PER_ITERATION, STEP_COST // 2)
+_BATCHED: Final = (BATCHED_PER_ITERATION, STEP_COST // 4)
 """The requests that a stream handles in one turn, so that a burst cannot block other tasks, and the cost of each."""
 
 

@@ -18,8 +18,11 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.node.calls import CallContext
 from trioetcd.proxy.upstream import RPC_BY_NAME, STREAM_ERRORS, Upstream
 
-_LEASES_PER_STREAM: Final = 64
-"""etcd, and trioetcd before 0.4.0, serve a stream's renewals one at a time, so a large batch uses several streams."""
+_LEASES_PER_STREAM: Final = 32
+"""etcd, and trioetcd before 0.4.0, serve a stream's renewals one at a time, so a large batch uses several streams.
+
+Reading the responses of one stream also takes an event loop iteration each.
+"""
 
 _RPC: Final = RPC_BY_NAME["LeaseKeepAlive"]
 _DENIED: Final = ApiError.of(ErrorKind.PERMISSION_DENIED)

@@ -6,6 +6,7 @@ from abc import abstractmethod
 from typing import Final
 
 from trioetcd.api.errors import ApiError, Code
+from trioetcd.fairness.flows import CALL_COST
 from trioetcd.frontend.grpc.framing import PREFIX_BYTES, MessageReader, Packed
 from trioetcd.frontend.grpc.session import GrpcSession, Method
 from trioetcd.frontend.grpc.status import internal
@@ -74,6 +75,7 @@ class _PartialRequest(StreamOwner):
             return
         self.abandon()
         session.connection.take(stream)
+        self._context.flow.charge(CALL_COST)  # its headers may have been charged many turns ago
         self._method.serve(session, stream, self._context, message)
 
     def abandon(self) -> None:

@@ -61,6 +61,8 @@ _PING: Final = b"are you?"
 _CANCELED_TASKS_MAX: Final = 256
 """Reading pauses while a connection has this many more tasks than open streams. This bounds the work that a client can
 leave behind by resetting streams, without limiting how often it cancels calls."""
+_EVENT_COST: Final = 1
+"""An event that starts no call, such as one of thousands of lease renewals, is charged where it is consumed."""
 _DRAINING: Final = State.DRAINING
 
 MakeSession = Callable[[trio.abc.Stream], Session]
@@ -70,7 +72,7 @@ class Sessions:
     """The connections of a listener, grouped by when their timers must be checked."""
 
     def __init__(self) -> None:
-        self.busy: Final[set[GrpcSession]] = set()  # checked on every tick
+        self.busy: Final[dict[GrpcSession, None]] = {}  # checked on every tick, in a repeatable order
         self.idle: Final[dict[GrpcSession, float]] = {}  # time of the next keepalive ping, roughly ascending
         self.is_memory_short = False  # see `SharedMemory`
 
@@ -163,7 +165,7 @@ class GrpcSession(Session, InlineReceiver):
 
     async def run(self) -> None:
         """Serve until a disconnect, a protocol error or a graceful shutdown, then close the connection."""
-        self._sessions.busy.add(self)
+        self._sessions.busy[self] = None
         try:
             async with trio.open_nursery() as nursery:
                 self.tasks.nursery = nursery
@@ -174,7 +176,7 @@ class GrpcSession(Session, InlineReceiver):
                 if self.tasks.count:
                     nursery.cancel_scope.cancel()
         finally:
-            self._sessions.busy.discard(self)
+            self._sessions.busy.pop(self, None)
             self._sessions.idle.pop(self, None)
             self._abandon_all()
             self.connection.drop()
@@ -266,14 +268,14 @@ class GrpcSession(Session, InlineReceiver):
         if self.connection.output:
             self.flush()
         if self in self._sessions.busy and self.is_idle:
-            self._sessions.busy.discard(self)
+            self._sessions.busy.pop(self, None)
             self._sessions.idle[self] = self._silence.ping_at
 
     def note_busy(self) -> None:
         """Request regular `tick` calls until the session is idle again."""
         if self in self._sessions.idle:  # a closed session is in neither group
             del self._sessions.idle[self]
-            self._sessions.busy.add(self)
+            self._sessions.busy[self] = None
 
     # -- used by methods
 
@@ -346,7 +348,8 @@ class GrpcSession(Session, InlineReceiver):
         connection, backpressure, flow = self.connection, self.backpressure, self._flow
         self._is_dispatching = True
         for index, event in enumerate(events):
-            if not flow.continue_turn(CALL_COST):
+            kind = type(event)  # a reset only ends work, so it never waits
+            if kind is not StreamReset and not flow.continue_turn(CALL_COST if kind is Stream else _EVENT_COST):
                 flow.defer(partial(self._dispatch_deferred, events[index:]), first=True)
                 break
             if type(event) is Stream:
