@@ -184,9 +184,9 @@ async def test_members_upgrade_and_roll_back_one_by_one_and_then_know_every_dire
 async def test_a_restarting_member_knows_its_peers_before_they_can_connect(autojump_clock, monkeypatch):
     answers = OwnAddress._answers
 
-    async def slowly(self):
+    async def slowly(self, last_index):
         await trio.sleep(0.5)
-        return await answers(self)
+        return await answers(self, last_index)
 
     logs = Logs()
     async with logs.cluster(snapshot_count=5) as cluster:

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from bench.floods.connections import Call, Connection, GrpcConnection, JsonConnection, Poller
 from bench.floods.traffic import GET, Flood, Traffic
-from tests.fairness.stepped import SteppedMembers
+from tests.bench.stepped import SteppedMembers
 from tests.harness.certificates import Certificates
 from tests.harness.servers import cluster_of
 from trioetcd.api import messages as m

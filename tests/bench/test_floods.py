@@ -11,7 +11,7 @@ import pytest
 
 from bench.floods.connections import Call, JsonConnection
 from bench.floods.traffic import FLOODS, GET, LIST, PUT, Flood
-from tests.fairness.flooded import PROTOCOLS, Wait, stepped_cluster
+from tests.bench.flooded import PROTOCOLS, Wait, stepped_cluster
 from trioetcd.api import messages as m
 from trioetcd.fairness import flows, lock
 from trioetcd.node.consensus import waiting_writes
