@@ -338,15 +338,16 @@ class Steps:
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["killed", "loses its disk again", "the leader is killed", "all are killed"])
 async def test_a_replacement_survives_a_fault_at_every_step(autojump_clock, monkeypatch, fault):
-    """The steps are enumerated until a replacement finishes before it reaches the step."""
-    interrupted = set()
+    """The number of steps varies, so the enumeration ends after three replacements in a row have had too few."""
+    interrupted, finished = set(), 0
     for number in count(1):
         with monkeypatch.context() as patches:
             async with healing_cluster() as cluster:
                 steps = await replace_with_fault(cluster, patches, fault, number)
-        if len(steps) < number:
+        finished = finished + 1 if len(steps) < number else 0
+        if finished == 3:
             break
-        interrupted.add(steps[number - 1])
+        interrupted.update(steps[number - 1 : number])
     assert {"apply REMOVE_NODE", "apply ADD_LEARNER_NODE", "apply ADD_NODE"} < interrupted
     assert any(step.startswith("sync") for step in interrupted) == (fault == "killed")
 
