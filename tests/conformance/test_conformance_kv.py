@@ -81,7 +81,8 @@ PUT = (
     case("a value of 100 kB", put("big", "x" * 100_000), get("big"), put("big", "")),
     case("just below the largest request", put("big", b"x" * 1_572_800), put("big", "")),
     case("the largest request", put("big", b"x" * 1_572_837), put("big", "")),
-    case("a byte more than the largest request", put("big", b"x" * 1_572_839), put("big", "")),
+    # etcd counts its request ID, which takes 7 to 10 bytes, depending on the ID of the member.
+    case("four bytes more than the largest request", put("big", b"x" * 1_572_841), put("big", "")),
     case("a request that is too large", put("big", b"x" * 1_600_000), get("big")),
     case("a request above the gateway's size limit", put("big", b"x" * 3_145_728), get("big")),
 )
