@@ -8,8 +8,8 @@ its latest call. Wherever work queues up, clients take turns, and so do the flow
     slices, password checks, TLS handshakes     a round-robin lock (`lock.py`)
     applying writes                             a window per client (`node/consensus/waiting_writes.py`)
 
-All three are work-conserving, so a client that is alone gets the whole member. Work is counted rather than timed, which
-keeps simulations repeatable.
+A client that is alone gets every iteration and every turn at a lock. Its window still applies, because a later write
+cannot pass those in the log. Work is counted rather than timed, which keeps simulations repeatable.
 
 The operator can also see each client's load (`clients.py`), and limit or block a client (`limits.py`).
 """

@@ -39,7 +39,7 @@ class FairLock:
         if not clients:
             self._free += 1
             return
-        own = current_flow.get().client  # it has just had a turn, also in the eyes of a client that came meanwhile
+        own = current_flow.get().client  # it has just had a turn, so a client that arrived meanwhile goes first
         flow, tasks = self._waiting.next_of(next((one for one in clients if one is not own), own))
         trio.lowlevel.reschedule(tasks.popleft())
         self._waiting.end_turn(flow)

@@ -1,6 +1,6 @@
 """Gives each client a budget of work in each iteration of the event loop.
 
-A call needs several iterations, so it is as slow as those are long. Without a budget, an iteration serves all that a
+A call needs several iterations, so long ones raise its latency. Without a budget, an iteration serves all that a
 flood has sent. With one, a step runs immediately while its client has budget left, and is otherwise deferred to
 `Turns.run`. A deferred socket is not read, so the excess stays in the kernel and TCP slows the client down.
 

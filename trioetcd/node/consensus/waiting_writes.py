@@ -61,8 +61,8 @@ class WaitingWrites:
     def may_use_reserve(self, flow: Flow, free: int, reserved: int) -> bool:
         """Return whether a write may take one of the last `free` places.
 
-        A client may as long as it holds fewer places than are free, so every further flood gets half of the rest. A
-        light connection of a heavy client may in the same way, but only from the first half of the reserve.
+        A client is admitted while it holds fewer places than are free, so each further flood gets half of the rest. The
+        same rule admits a light connection of a heavy client, but only to the first half of the reserve.
         """
         flows = self._queue.queues_of_client(flow)
         if len(flows.get(flow, ())) < free - reserved // 2:
