@@ -128,20 +128,22 @@ class Backpressure:
 class _Postponed(StreamOwner):
     """A request that waits until the connection's output has drained."""
 
-    __slots__ = ("_backpressure", "_begin", "_bytes", "_stream")
+    __slots__ = ("_backpressure", "_begin", "_bytes", "_has_ended", "_stream")
 
     def __init__(self, backpressure: Backpressure, stream: Stream, begin: Callable[[Stream], None]) -> None:
         self._backpressure = backpressure
         self._begin = begin
         self._stream = stream
         self._bytes = 0
+        self._has_ended = stream.ended  # `Stream.ended` is ahead of this while events wait for the connection's turn
         self._hold(_STREAM_BYTES + len(stream.body))
 
     def _hold(self, size: int) -> None:
         self._backpressure.postponed_bytes += size - self._bytes
         self._bytes = size
 
-    def data_received(self, data: bytes, *, ended: bool) -> None:  # noqa: ARG002 # `Stream.ended` records it
+    def data_received(self, data: bytes, *, ended: bool) -> None:
+        self._has_ended = ended
         if self._backpressure.refuses(self._stream):
             self._stream.owner = None
             self.abandon()
@@ -156,10 +158,32 @@ class _Postponed(StreamOwner):
 
     def begin(self) -> None:
         """Serve the request, unless it has been canceled."""
+        stream = self._stream
         self._hold(0)
-        if not self._stream.is_closed:
-            self._stream.owner = None
-            self._begin(self._stream)
+        stream.owner = None  # a reset that is still to be dispatched must not make it hold memory again
+        if stream.is_closed:
+            return
+        if stream.ended and not self._has_ended:
+            stream.owner = _Ending(stream, self._begin)
+        else:
+            self._begin(stream)
+
+
+class _Ending(StreamOwner):
+    """A request whose last frames are parsed but not yet dispatched. A method would take its body to be complete."""
+
+    __slots__ = ("_begin", "_stream")
+
+    def __init__(self, stream: Stream, begin: Callable[[Stream], None]) -> None:
+        self._begin = begin
+        self._stream = stream
+
+    def data_received(self, data: bytes, *, ended: bool) -> None:
+        stream = self._stream
+        stream.body += data
+        if ended and not stream.is_closed:
+            stream.owner = None
+            self._begin(stream)
 
 
 class Uploads:
