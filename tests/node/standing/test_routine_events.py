@@ -174,6 +174,8 @@ async def _run(seed, releases):
             listed = tuple(one._replace(name=f"twin-{one.name}") for one in member.config.initial_cluster)
             member.config = replace(member.config, name=f"twin-{member.name}", initial_cluster=listed)
         await start_together(twin.members)
+        for member in twin.members:  # rule 5 does not cover a member that has never had a leader
+            await keys_of(member.client)
         if random.random() < 0.5:
             await twin.client.put("key-twin", "value")
         for member in cluster.members:

@@ -159,6 +159,16 @@ def test_the_check_finds_the_faults_of_the_previous_release(case):
     assert "has stopped" in run_case(case, "0.6.0")[0]
 
 
+async def test_a_member_that_never_had_a_leader_exits_at_its_namesake_and_starts_once_its_name_is_right(autojump_clock):
+    async with MemoryCluster(3, seed=1) as first, MemoryCluster(3, seed=2, start=False) as second:
+        member = second.members[0]
+        with stale_name(second, peer_url(member), first.members[0]):
+            await start_together([member])
+        assert "is already running at" in str(failure_of(member))
+        await start_together(second.members)
+        assert [await harm_to(one, set()) for one in (first, second)] == [None, None]
+
+
 def main():
     argparse.ArgumentParser(description=__doc__).parse_args()
     failures = 0
