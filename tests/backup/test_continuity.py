@@ -172,6 +172,35 @@ async def test_a_backup_that_missed_the_previous_generation_does_not_hide_a_repl
     assert archive.restore().startswith("Warning: the backup cannot confirm")
 
 
+@pytest.mark.parametrize("is_restored", [False, True])
+@pytest.mark.parametrize(("before", "after"), [(0, 1), (1, 9), (9, 1)])
+@pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
+async def test_a_backup_that_resumes_is_compared_with_what_a_second_one_recorded_meanwhile(
+    autojump_clock, archive, pair, monkeypatch, has_identity, is_restored, before, after
+):
+    """The first backup compares the source only with its own last generation. The source's writes continue that."""
+    async with archive.recording():
+        await archive.write(3)
+    remembered = archive.job()._read_previous()
+    older = await save_snapshot(pair.source_client, pair.snapshot.with_name("older"))
+    async with archive.recording():
+        for _ in range(5):
+            await pair.source_client.put("second", "backup")
+    if is_restored:
+        await replace_source(pair, older)
+    await archive.write(before)
+    monkeypatch.setattr("trioetcd.backup.job.Backup._read_previous", lambda _: remembered)
+    async with archive.recording():
+        await archive.write(after)
+    output = archive.restore(code=None)
+    if is_restored:
+        assert (REPLACED if before < 5 else "cannot confirm") in output
+        assert "generation-000002" in output
+    else:
+        assert f"Restored revision {10 + before + after} " in output
+        assert output.startswith("Restored") == has_identity
+
+
 @pytest.mark.slow(unless={"is_running": False})
 @pytest.mark.parametrize("recovery", ["force", "restore"])
 @pytest.mark.parametrize("is_running", [False, True], ids=["restarted backup", "running backup"])

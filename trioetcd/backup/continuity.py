@@ -8,7 +8,8 @@ etcd and releases before 0.5.0 have no identity, so their data must be the evide
 newest change in the new snapshot that the previous generation should have too. An encrypted backup cannot read that
 generation, and a public checksum would confirm guesses about values, so the comparison is left to the reader.
 
-A lower revision alone proves nothing here, because two backups may have run at once during a redeployment.
+A lower revision alone proves nothing here, because two backups may have run at once during a redeployment. Each of them
+compares the source only with its own previous generation, so the reader also compares the one that got furthest.
 
 Damage can remove the evidence, or a generation that held another source's data. Unless the remaining identities prove
 that nothing was lost across such a break, the operator must choose.
@@ -83,6 +84,7 @@ def last_history(generations: Sequence[Generation]) -> list[Generation]:
 def breaks(survey: Survey) -> Iterator[Break]:
     """Yield the breaks, oldest first."""
     generations, seen = survey.complete, set()
+    first = 0  # the index of the current source's first generation
     for index, later in enumerate(generations):
         history = later.manifest.history
         if history in seen:
@@ -94,8 +96,14 @@ def breaks(survey: Survey) -> Iterator[Break]:
         if index:
             named = [one for one in generations if one.number == later.manifest.previous]
             before.insert(0, furthest(named or last_history(generations[:index])))
-        if before:
-            yield _break_across(hidden, before, later) if hidden else _break_between(before[0], later)
+        if not before:
+            continue
+        found = _break_across(hidden, before, later) if hidden else _break_between(before[0], later)
+        if index and not found.link.needs_choice:
+            found = _include_further(found, furthest(generations[first:index]))
+        if found.link.needs_choice:
+            first = index
+        yield found
 
 
 def is_one_source(survey: Survey, first: int, last: int) -> bool:
@@ -121,7 +129,21 @@ def _break_between(earlier: Generation, later: Generation) -> Break:
     manifest = later.manifest
     if manifest.is_continuation:
         return Break(earlier, Link.CONTINUES, later)
-    if manifest.is_replacement or manifest.source_id != earlier.manifest.source_id:
+    return Break(earlier, Link.REPLACED, later) if manifest.is_replacement else _compare(earlier, later)
+
+
+def _include_further(found: Break, other: Generation) -> Break:
+    """Check a generation that the writer did not compare, if it has revisions beyond the one that it did compare."""
+    later = found.later
+    if other.end.revision <= found.earlier.end.revision or _ends_within(other, later) or _ends_within(later, other):
+        return found
+    second = _compare(other, later)
+    return found if second.link is Link.CONTINUES else second
+
+
+def _compare(earlier: Generation, later: Generation) -> Break:
+    manifest = later.manifest
+    if manifest.source_id != earlier.manifest.source_id:
         return Break(earlier, Link.REPLACED, later)
     try:
         with earlier.keeping(), later.keeping():
