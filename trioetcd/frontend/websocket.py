@@ -136,7 +136,7 @@ class WebSocketHandler:
         if not _is_handshake(request.headers):
             await connection.respond_prepared(self._bad_handshake.prepared(request.headers), b"Bad Request\n")
             return
-        stream, early = connection.hijack()
+        stream, early = await connection.hijack()
         if early:  # the protocol requires clients to wait for the handshake response
             return
         await stream.send_all(_accept(request.headers))

@@ -388,11 +388,15 @@ class ServerConnection:
     def detach(self) -> trio.abc.Stream:
         """Release the stream with the current request pushed back onto it, for the WebSocket handshake."""
         head = self._current_request().head_bytes()
-        stream, received = self.hijack()
+        stream, received = self._release()
         return ReplayStream(stream, first=head + received)
 
-    def hijack(self) -> tuple[trio.abc.Stream, bytes]:
+    async def hijack(self) -> tuple[trio.abc.Stream, bytes]:
         """Release the stream, and return it with any data received after the current request."""
+        await self._incoming.stop_watch()  # the reaper starts reading if the request has waited for a while
+        return self._release()
+
+    def _release(self) -> tuple[trio.abc.Stream, bytes]:
         self._current_request()
         self._state, self._request, self._last = TRANSITIONS[self._state]["detach"], None, True
         return self._stream, self._reader.leftover
