@@ -8,9 +8,12 @@ from unittest.mock import patch
 import trio
 from trio_websocket import wrap_client_stream
 
-from tests.fairness.limited import CREATE
+from tests.fairness.limited import CREATE, limited
 from tests.fairness.test_deferred_requests import member_and_server
+from tests.frontend.grpc.rig import GrpcClient
 from trioetcd.api import json_codec
+from trioetcd.api import messages as m
+from trioetcd.api.errors import Code
 from trioetcd.fairness import flows
 from trioetcd.frontend.routes import Routes
 
@@ -38,3 +41,21 @@ async def test_a_websocket_whose_handshake_waited_stays_open(autojump_clock, mon
         websocket = await wrap_client_stream(server.nursery, stream, "localhost", "/v3/watch")
         await websocket.send_message(json_codec.encode(CREATE))
         assert json.loads(await websocket.get_message())["result"]["created"]
+
+
+async def test_a_call_that_waited_after_it_was_parsed_keeps_its_deadline(autojump_clock, tmp_path):
+    async with limited(tmp_path, size=3) as world:
+        client = GrpcClient(await world.dial("10.0.0.1"))
+        world.nursery.start_soon(client.run)
+        await trio.sleep(1)
+        for other in world.cluster.others(world.member):
+            await other.stop()
+        for _ in range(500):
+            client.prepare("/etcdserverpb.KV/Range", m.RangeRequest(key=b"k", serializable=True), end=True)
+        put = client.prepare("/etcdserverpb.KV/Put", m.PutRequest(key=b"k"), end=True, grpc_timeout="1S")
+        await client.flush()
+        while not world.client("10.0.0.1").calls:
+            await trio.lowlevel.checkpoint()
+        await wait_without_turns(autojump_clock, 1)
+        await client.until(lambda: client.answers[put].has_ended)
+        assert client.answers[put].status[0] == Code.DEADLINE_EXCEEDED

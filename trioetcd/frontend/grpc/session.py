@@ -375,6 +375,7 @@ class GrpcSession(Session, InlineReceiver):
                 if isinstance(event, StreamReset):  # the connection no longer lists such a stream
                     _abandon(event.stream)
             return
+        self.note_busy()  # a tick may have found no call with a deadline since these events were parsed
         try:
             self._dispatch(events)
         except Exception as error:  # noqa: BLE001 # raised again by `run`
