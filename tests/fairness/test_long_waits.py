@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import json
+import select
+import socket
+from contextlib import closing
 from unittest.mock import patch
 
+import pytest
 import trio
 from trio_websocket import wrap_client_stream
 
@@ -15,7 +19,10 @@ from trioetcd.api import json_codec
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.fairness import flows
+from trioetcd.fairness.flows import Flow
+from trioetcd.fairness.turns import Turns
 from trioetcd.frontend.routes import Routes
+from trioetcd.net.sockets import EpollReader, LeanSocketStream
 
 
 async def wait_without_turns(clock, seconds):
@@ -59,3 +66,34 @@ async def test_a_call_that_waited_after_it_was_parsed_keeps_its_deadline(autojum
         await wait_without_turns(autojump_clock, 1)
         await client.until(lambda: client.answers[put].has_ended)
         assert client.answers[put].status[0] == Code.DEADLINE_EXCEEDED
+
+
+@pytest.mark.skipif(not hasattr(select, "epoll"), reason="requires epoll")
+async def test_sockets_that_waited_are_not_all_read_in_one_iteration(nursery):
+    class Receiver:
+        def data_received(self, _):
+            flow.charge(flows.BUDGET)
+            reads[-1] += 1
+            return True
+
+    async def receive():
+        flows.current_flow.set(Flow(flow.client, turns))
+        near, far = socket.socketpair()
+        near.setblocking(False)
+        with far, closing(LeanSocketStream(near, reader=reader)) as stream:
+            far.send(b"requests")
+            reader.mark_readable(stream.fileno())  # as after a read that filled its buffer
+            await stream.receive_inline(Receiver())
+
+    turns, reads = Turns(), [0]
+    flow = Flow(flows.Client("heavy"), turns)
+    await nursery.start(turns.run)
+    flow.charge(8 * flows.BUDGET)
+    with closing(EpollReader()) as reader:
+        async with trio.open_nursery() as connections:
+            for _ in range(20):
+                connections.start_soon(receive)
+            while sum(reads) < 20:
+                reads.append(0)
+                await trio.lowlevel.checkpoint()
+    assert max(reads) <= 2  # this task may run before one iteration's read, and after the next one's

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+import outcome
 import trio
 
 from trioetcd.fairness.flows import STEP_COST, current_flow
@@ -156,8 +157,29 @@ class LeanSocketStream(InlineStream):
         while not self._should_return:
             await reader.wait(self._fd, self._serve)
             if not self._should_return:
-                await self._flow.wait_turn(2 * STEP_COST)
-                self._read()
+                if self._flow.take_turn(2 * STEP_COST):
+                    self._read()
+                else:
+                    await self._read_in_turn()
+
+    async def _read_in_turn(self) -> None:
+        """Read as a deferred step. `wait_turn` would admit hundreds of reads before any is charged for its requests."""
+        done = trio.Event()
+        result: outcome.Outcome[bool] = outcome.Value(False)
+
+        def read() -> None:
+            nonlocal result
+            if not done.is_set():  # otherwise the task was canceled
+                self._flow.charge(2 * STEP_COST)
+                result = outcome.capture(self._read)
+                done.set()
+
+        self._flow.defer(read)
+        try:
+            await done.wait()
+        finally:
+            done.set()
+        result.unwrap()
 
     def _serve(self) -> bool:
         """Read once, now or in the connection's turn. Return True to wake the connection's task."""
