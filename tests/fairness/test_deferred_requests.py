@@ -4,29 +4,19 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from contextlib import asynccontextmanager
 from random import Random
 
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from tests.frontend.grpc.rig import framed, serving
+from tests.fairness.real_time import member_and_server
+from tests.frontend.grpc.rig import framed
 from trioetcd.api import messages as m
 from trioetcd.fairness import flows
 from trioetcd.hangups import HELD_SECONDS
-from trioetcd.testing.cluster import MemoryCluster
 
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
-
-
-@asynccontextmanager
-async def member_and_server(clock, *, tcp):
-    async with MemoryCluster(1) as cluster:
-        clock.rate, clock.autojump_threshold = 1, float("inf")  # real sockets need real time
-        async with serving(cluster.members[0].view, tcp=tcp) as server:
-            yield cluster.members[0], server
-        clock.rate, clock.autojump_threshold = 0, 0
 
 
 @pytest.mark.parametrize("tcp", [False, True])

@@ -13,7 +13,7 @@ import trio
 from trio_websocket import wrap_client_stream
 
 from tests.fairness.limited import CREATE, limited
-from tests.fairness.test_deferred_requests import member_and_server
+from tests.fairness.real_time import member_and_server
 from tests.frontend.grpc.rig import GrpcClient
 from trioetcd.api import json_codec
 from trioetcd.api import messages as m
