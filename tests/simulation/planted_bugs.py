@@ -171,7 +171,14 @@ BUGS = [
     # Disk errors
     Bug("monitor-stops-member", "supervisor", "role is Role.ADVISORY and not is_fatal(error)", "False"),
     Bug("lost-directory-unnoticed", "directories", "one not in self._known or identity == self._known[one]", "True"),
-    Bug("read-only-disk-unexplained", "filesystem", "number == errno.EROFS", "False"),
+    Bug(
+        "read-only-disk-unexplained",
+        "filesystem",
+        "number == errno.EROFS",
+        "False",
+        "tests/node/maintenance/test_resource_remedies.py"
+        "::test_a_member_starts_again_once_the_cause_of_a_failed_write_is_fixed",
+    ),
     # Watches
     Bug(
         "compaction-awaits-every-watcher",
