@@ -73,6 +73,8 @@ BUGS = [
         "wal_writer",
         "max(entries[0].index - self.entries[0].index, 0)",
         "entries[0].index - self.entries[0].index",
+        "tests/node/consensus/test_wal_writer.py"
+        "::test_entries_from_a_later_term_replace_conflicting_entries_in_a_wal_batch",
     ),
     Bug("wal-not-synced", "log", "(self._file or self._opened).sync()", "pass"),
     Bug("wal-keeps-overwritten-entries", "reading", "self._count = end", "self._count = max(end, self._count)"),
@@ -704,6 +706,7 @@ BUGS = [
         "snapshotting",
         "async with self._engine_lock, self._write_behind.paused():",
         "async with self._write_behind.paused():",
+        "tests/node/consensus/test_applier.py::test_installing_a_snapshot_waits_while_the_storage_engine_is_in_use",
     ),
     Bug(
         "received-marker-leaves-last-index-behind",
