@@ -26,6 +26,7 @@ from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.output.display import Display
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import OPTIONS, Settings, take_settings
+from trioetcd.cli.process.interrupts import run_interruptibly
 from trioetcd.client import AuthFailed, Client, DeadlineExceeded, EtcdError, Unavailable, connect
 from trioetcd.client.client import open_channel
 from trioetcd.error_groups import first_error
@@ -142,7 +143,7 @@ def connected(function: Callable[..., Awaitable[None]], *, has_deadline: bool = 
             if seconds is None:
                 seconds = Settings.COMMAND_SECONDS if has_deadline else inf
             try:
-                trio.run(partial(_run, settings, seconds, partial(function, **arguments)))
+                run_interruptibly(partial(_run, settings, seconds, partial(function, **arguments)))
             except BaseExceptionGroup as group:  # from a command that runs several tasks
                 raise first_error(group) from None
         except Refusal as refusal:

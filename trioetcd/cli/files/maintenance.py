@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 import shlex
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import click
-import trio
 
 from trioetcd.api.errors import ApiError
 from trioetcd.cli.ctl.arguments import Unreadable
@@ -17,6 +17,7 @@ from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.cli.files.waiting import when_free
 from trioetcd.cli.process.cleanup import exit_on_signals
+from trioetcd.cli.process.interrupts import run_interruptibly
 from trioetcd.config import LogConfig
 from trioetcd.config.layout import Layout
 from trioetcd.config.version import API_VERSION
@@ -42,7 +43,8 @@ def defragment(data_dir: Path, *, wait_seconds: float) -> None:
     with when_free(member.held, wait_seconds):
         engine = folder.open(create=False)
         try:
-            trio.run(defragment_stopped, StateMachine.open(engine=engine), directory, log.bind(data_dir=str(data_dir)))
+            machine = StateMachine.open(engine=engine)
+            run_interruptibly(partial(defragment_stopped, machine, directory, log.bind(data_dir=str(data_dir))))
         except BaseExceptionGroup as group:
             error = sole_error(group)
             raise click.ClickException(str(error.__cause__)) if isinstance(error, ApiError) else error from None

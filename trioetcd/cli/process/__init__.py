@@ -1,4 +1,4 @@
-"""Process-level support for a member: signals, systemd, memory settings and log files."""
+"""Process-level support for members and commands: signals, systemd, memory settings and log files."""
 
 from typing import Final
 
