@@ -12,6 +12,7 @@ import subprocess
 import sys
 import termios
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -233,9 +234,12 @@ def test_member_list_defaults_to_table_format_only_on_a_terminal(
     fcntl.ioctl(there, termios.TIOCSWINSZ, struct.pack("4H", 24, 200, 0, 0))
     monkeypatch.delenv("COLUMNS", raising=False)
     process = start(server, "member", "list", stdout=there)
-    shown = os.read(here, 10_000)
-    process.communicate(timeout=60)
     os.close(there)
+    shown = b""
+    with suppress(OSError):  # Linux reports the end of the output as EIO
+        while piece := os.read(here, 10_000):
+            shown += piece
+    process.communicate(timeout=60)
     os.close(here)
     assert " started │ " in shown.decode()
 
