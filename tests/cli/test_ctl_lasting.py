@@ -121,12 +121,14 @@ def test_an_unreachable_endpoint_is_reported_in_the_connection_error(server: Ser
 def test_periodic_snapshots_are_saved_and_the_oldest_removed(server: Server, tmp_path: Path) -> None:
     (tmp_path / "a-note.snap").touch()
     process = start(server, "snapshot", "save", str(tmp_path / "a.snap"), "--every", "1s", "--keep", "2")
-    saved = [line.removeprefix("Snapshot saved at ") for line in lines(process, 6)[::2]]
-    lines(process, 1)  # the fourth snapshot has started, so the first has been removed
-    end(process)
+    printed = lines(process, 7)  # the fourth snapshot has been saved, so the first has been removed
+    process.send_signal(signal.SIGINT)
+    printed += process.stdout.read().splitlines()  # more may have been saved before the signal arrived
+    process.communicate(timeout=60)
+    saved = [line.removeprefix("Snapshot saved at ") for line in printed[::2]]
     left = {str(path) for path in tmp_path.iterdir()}
     assert saved[0] not in left
-    assert saved[2] in left
+    assert saved[-2] in left
     assert str(tmp_path / "a-note.snap") in left
 
 
