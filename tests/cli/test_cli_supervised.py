@@ -116,6 +116,9 @@ def test_sigterm_stops_the_first_process_of_a_container(tmp_path: Path, command:
         else:
             wait_for(lambda: client.get_value("copy"), "the copy", seconds_max=60)
         first = int(Path(f"/proc/{container.pid}/task/{container.pid}/children").read_text())
+        if command == "serve":  # Python does not run a handler for a signal that arrives just before a blocking read
+            status = Path(f"/proc/{first}/status")
+            wait_for(lambda: "(sleeping)" in status.read_text() or None, "the read of the pipe", seconds_max=60)
         os.kill(first, signal.SIGTERM)
         assert container.wait(20) == 128 + signal.SIGTERM
 
