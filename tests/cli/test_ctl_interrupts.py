@@ -78,7 +78,8 @@ def test_ctrl_c_ends_a_watch_whose_output_nobody_reads(server: MemoryServer) -> 
     with server.connect() as client:
         revision = client.put("w", "v" * 1_000_000).header.revision
     process = python(server, "-m", "trioetcd", "watch", "w", f"--rev={revision}")
-    assert process.stdout.readline() == "PUT\n"
+    # Wait until the write of the value has begun. Python would not notice a signal that arrives just before it.
+    assert process.stdout.read(7) == "PUT\nw\nv"
     process.send_signal(signal.SIGINT)
     assert outcome(process) == (5, "")
 
