@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
+from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from io import BufferedIOBase
+from random import Random
 
 import pytest
 import trio
@@ -13,8 +16,12 @@ from trio.testing import MockClock
 from tests.backup.backups import Backups
 from tests.backup.mistakes import hidden_identity, replace_source, run_seed
 from tests.standby.rig import Pair, machine_of, save_snapshot, start_again, stop_all
+from trioetcd.backup.recording import Schedule
+from trioetcd.backup.retention import Now, delete_expired
+from trioetcd.client import connect
 from trioetcd.client.blocks import background
 from trioetcd.standby.source import Source
+from trioetcd.testing.member import _dial
 
 REPLACED = "wiped, restored or replaced"
 
@@ -199,6 +206,91 @@ async def test_a_backup_that_resumes_is_compared_with_what_a_second_one_recorded
     else:
         assert f"Restored revision {10 + before + after} " in output
         assert output.startswith("Restored") == has_identity
+
+
+@asynccontextmanager
+async def cut_off_backup(archive, pair, *, snapshot_seconds):
+    """Run a backup that loses the source at revision 5. Yield a snapshot of that state, and a way to reconnect."""
+    network, (member,) = pair.source.network, pair.source.members
+    dial = partial(_dial, network.host("first"))
+    options = {"open_stream": dial, "random": Random(0), "retry_seconds": 5, "transport": "grpc"}
+    async with connect([member.client_url], **options) as client, background() as nursery:
+        first = Backups(pair._replace(source_client=client))
+        first.store, first.encrypt = archive.store, archive.encrypt
+        nursery.start_soon(first.job(upload_seconds=1, snapshot_seconds=snapshot_seconds).run)
+        await trio.sleep(1)
+        await archive.write(3)
+        await trio.sleep(3)
+        older = await save_snapshot(pair.source_client, pair.snapshot.with_name("older"))
+        network.block_dials("first", member.name)
+        await member.stop()
+        await member.start()
+        await pair.source_client.get("reconnect")
+        yield older, partial(network.block_dials, "first", member.name, is_blocked=False)
+
+
+async def record_meanwhile(archive, pair, *, unseen):
+    """Let a second backup start after `unseen` writes, and record up to revision 15."""
+    for _ in range(unseen):
+        await pair.source_client.put("second", "backup")
+    async with archive.recording(upload_seconds=1):
+        for _ in range(10 - unseen):
+            await pair.source_client.put("second", "backup")
+        await trio.sleep(2)
+
+
+@pytest.mark.slow(unless={"unseen": 5, "writes": 2})
+@pytest.mark.parametrize("is_restored", [False, True])
+@pytest.mark.parametrize("rotates", [False, True])
+@pytest.mark.parametrize(("unseen", "writes"), [(0, 0), (0, 2), (0, 20), (5, 2)])
+@pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
+async def test_a_backup_that_reconnects_is_compared_with_what_a_second_one_recorded_meanwhile(
+    autojump_clock, archive, pair, is_restored, rotates, unseen, writes
+):
+    """The source is restored to the first backup's last revision, so that one sees no gap."""
+    async with cut_off_backup(archive, pair, snapshot_seconds=60 if rotates else 10_000) as (older, reconnect):
+        await record_meanwhile(archive, pair, unseen=unseen)
+        if is_restored:
+            await replace_source(pair, older)
+        reconnect()
+        await trio.sleep(70)
+        await archive.write(writes)
+        await trio.sleep(3)
+    assert len(archive.numbers()) == 2 + rotates
+    if not is_restored:
+        assert archive.restore().startswith(f"Restored revision {15 + writes} ")
+        return
+    for output in (archive.restore(code=1), archive.verify(1, "--restore")):
+        assert "two backups recorded different data" in output
+    offered = re.findall(r"generation-0*(\d+): revisions \d+ to (\d+)", archive.restore(code=1))
+    assert {int(last) for _, last in offered} == {15, 5 + writes}
+    for number, last in offered:
+        assert f"Restored revision {last} " in archive.restore(f"--generation={number}")
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+@pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
+async def test_a_second_backup_is_still_compared_after_the_first_ones_generation_has_expired(
+    autojump_clock, archive, pair, is_restored
+):
+    async with cut_off_backup(archive, pair, snapshot_seconds=10_000) as (older, reconnect):
+        await record_meanwhile(archive, pair, unseen=0)
+        if is_restored:
+            await replace_source(pair, older)
+        await trio.sleep(100)
+        await archive.write(3)
+        await pair.source_client.compact(8, physical=True)
+        reconnect()
+        await trio.sleep(15)
+        await archive.write(2)
+        await trio.sleep(3)
+    schedule, now = Schedule(snapshot_seconds=1000, retention_seconds=100), Now(pair.runtime.now_ms(), 0)
+    delete_expired(archive.store, schedule=schedule, now=now, running=3, log=pair.runtime.log)
+    assert archive.numbers() == [2, 3]
+    if is_restored:
+        assert REPLACED in archive.restore(code=1)
+    else:
+        assert archive.restore().startswith("Restored revision 20 ")
 
 
 @pytest.mark.slow(unless={"is_running": False})

@@ -10,6 +10,7 @@ generation, and a public checksum would confirm guesses about values, so the com
 
 A lower revision alone proves nothing here, because two backups may have run at once during a redeployment. Each of them
 compares the source only with its own previous generation, so the reader also compares the one that got furthest.
+The writer cannot know what the other backup records afterwards, so the reader compares their last identities too.
 
 Damage can remove the evidence, or a generation that held another source's data. Unless the remaining identities prove
 that nothing was lost across such a break, the operator must choose.
@@ -32,6 +33,7 @@ from trioetcd.storage.changes import Changes, Delete, Revision, revision_of
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import REVISION_BYTES, main_revision
+from trioetcd.storage.identity.history import Relation, compare
 
 
 class Link(Enum):
@@ -41,11 +43,12 @@ class Link(Enum):
     UNPROVEN = "the backup cannot confirm that the source kept all of its history until {}"
     UNRELATED = "the backup cannot tell whether {} has the same source, because none of the earlier data remained"
     REPLACED = "the source was wiped, restored or replaced before {}"
+    PARTED = "the source was restored, and two backups recorded different data from {} on"
     HIDDEN = "damage could hide that the source was wiped or restored before {}"
 
     @property
     def needs_choice(self) -> bool:
-        return self in (Link.UNRELATED, Link.REPLACED, Link.HIDDEN)
+        return self in (Link.UNRELATED, Link.REPLACED, Link.PARTED, Link.HIDDEN)
 
 
 class Break(NamedTuple):
@@ -101,6 +104,8 @@ def breaks(survey: Survey) -> Iterator[Break]:
         found = _break_across(hidden, before, later) if hidden else _break_between(before[0], later)
         if index and not found.link.needs_choice:
             found = _include_further(found, furthest(generations[first:index]))
+        if not found.link.needs_choice:
+            found = _include_concurrent(found, generations[first:])
         if found.link.needs_choice:
             first = index
         yield found
@@ -127,7 +132,8 @@ def _break_across(hidden: list[Remains], before: list[Generation], later: Genera
 
 def _break_between(earlier: Generation, later: Generation) -> Break:
     manifest = later.manifest
-    if manifest.is_continuation:
+    # Retention may have deleted the generation that the writer compared, and left that of another backup.
+    if manifest.is_continuation and (earlier.number == manifest.previous or _are_in_line(earlier, later)):
         return Break(earlier, Link.CONTINUES, later)
     return Break(earlier, Link.REPLACED, later) if manifest.is_replacement else _compare(earlier, later)
 
@@ -135,10 +141,32 @@ def _break_between(earlier: Generation, later: Generation) -> Break:
 def _include_further(found: Break, other: Generation) -> Break:
     """Check a generation that the writer did not compare, if it has revisions beyond the one that it did compare."""
     later = found.later
-    if other.end.revision <= found.earlier.end.revision or _ends_within(other, later) or _ends_within(later, other):
+    if other.end.revision <= found.earlier.end.revision or _are_in_line(other, later):
         return found
     second = _compare(other, later)
     return found if second.link is Link.CONTINUES else second
+
+
+def _include_concurrent(found: Break, generations: Sequence[Generation]) -> Break:
+    """Check the backups that kept recording after the break. One that missed a restore of the source sees no gap."""
+    later = found.later
+    newest = {one.manifest.history: one for one in overlapping(generations)}
+    own = newest.get(later.manifest.history, later)
+    for history, other in newest.items():
+        is_concurrent = history < later.manifest.history and other.end.latest_ms >= later.manifest.created_ms
+        if is_concurrent and (_contradicts(other, own) or _contradicts(own, other)):
+            return Break(other, Link.PARTED, later)
+    return found
+
+
+def _contradicts(one: Generation, other: Generation) -> bool:
+    """Return whether the identity in `one` proves that the source abandoned revisions that `other` has."""
+    outdated = msgspec.structs.replace(one.read_history(), origin=0)  # the source has continued since
+    return compare(other.read_history(), other.end.revision, outdated) is Relation.DIVERGED
+
+
+def _are_in_line(one: Generation, other: Generation) -> bool:
+    return _ends_within(one, other) or _ends_within(other, one)
 
 
 def _compare(earlier: Generation, later: Generation) -> Break:
@@ -157,7 +185,7 @@ def _compare(earlier: Generation, later: Generation) -> Break:
             return Break(earlier, Link.UNPROVEN, later)
         return Break(earlier, Link.HIDDEN, later, error)
     is_unseen = link is Link.UNPROVEN and not manifest.previous
-    if is_unseen and (_ends_within(earlier, later) or _ends_within(later, earlier)):
+    if is_unseen and _are_in_line(earlier, later):
         link = Link.CONTINUES
     return Break(earlier, link, later)
 

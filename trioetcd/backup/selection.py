@@ -94,9 +94,10 @@ def latest(survey: Survey, warn: Callable[[str], None]) -> Point:
     newest.check_key()
     for one in breaks(survey):
         if one.link.needs_choice:
+            other = one.later if one.earlier is newest else newest
             raise BackupError(
                 f"{one.describe()}, so the latest state may not be the one you want: {_CHOOSE}"
-                f"\n  {one.earlier.describe()}\n  {newest.describe()}"
+                f"\n  {one.earlier.describe()}\n  {other.describe()}"
             )
         if one.link is Link.UNPROVEN:
             warn(f"{one.describe()}; the data before that is in {one.earlier.name}")
