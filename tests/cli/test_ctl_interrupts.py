@@ -99,3 +99,26 @@ def test_ctrl_c_in_a_pipeline_does_not_store_the_truncated_input(
     assert outcome(process)[0] == 5
     with server.connect() as client:
         assert client.get_value("k") is None
+
+
+@pytest.mark.slow
+def test_ctrl_c_at_the_end_of_the_input_stops_an_import_that_is_connected(server: MemoryServer) -> None:
+    script = """
+import signal, sys
+from trioetcd.cli import main
+from trioetcd.cli.ctl import export_import
+
+def interrupted(text, numbered=export_import._numbered):
+    yield from numbered(text)
+    signal.raise_signal(signal.SIGINT)
+
+export_import._numbered = interrupted
+main(sys.argv[1:])
+"""
+    for prefix in "abcdef":  # Trio runs the command and the delivery of the signal in random order
+        process = python(server, "-c", script, "import")
+        process.stdin.writelines(f'{{"key": "{prefix}{number}", "value": "v"}}\n' for number in range(150))
+        process.stdin.close()
+        assert outcome(process)[0] == 5
+        with server.connect() as client:
+            assert client.get(prefix, prefix=True, count_only=True).count == 100

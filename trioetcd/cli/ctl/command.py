@@ -26,7 +26,7 @@ from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.output.display import Display
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import OPTIONS, Settings, take_settings
-from trioetcd.cli.process.interrupts import run_interruptibly
+from trioetcd.cli.process.interrupts import raise_if_interrupted, run_interruptibly
 from trioetcd.client import AuthFailed, Client, DeadlineExceeded, EtcdError, Unavailable, connect
 from trioetcd.client.client import open_channel
 from trioetcd.error_groups import first_error
@@ -74,6 +74,7 @@ class Invocation:
             yield
         finally:
             self.deadline.deadline = before + trio.current_time() - began_at
+        raise_if_interrupted()
 
     @asynccontextmanager
     async def at(self, endpoint: str) -> AsyncIterator[Client]:

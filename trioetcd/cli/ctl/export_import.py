@@ -22,6 +22,7 @@ from trioetcd.cli.ctl.json_lines import KeyLine, LeaseLine, LineError, key_line,
 from trioetcd.cli.ctl.progress import Progress
 from trioetcd.cli.input_file import InputFile
 from trioetcd.cli.output_file import output_file
+from trioetcd.cli.process.interrupts import raise_if_interrupted
 from trioetcd.client import Client, EtcdError, LeaseNotFound, put_op
 
 _OPS_MAX: Final = 100
@@ -73,6 +74,7 @@ async def _export(client: Client, prefix: bytes, write: Callable[[bytes], object
     pairs: list[m.KeyValue] = []
 
     async def flush() -> None:
+        raise_if_interrupted()
         ttls = await _granted_ttls(client, {pair.lease for pair in pairs} - written)
         moved: list[m.KeyValue] = []
         for pair in pairs:
@@ -136,6 +138,7 @@ async def _import(client: Client, lines: Iterable[LeaseLine | KeyLine], count: _
     size = 0
 
     async def flush() -> None:
+        raise_if_interrupted()
         await _grant_all(client, new_leases)
         try:
             await _put_all(client, batch.values())

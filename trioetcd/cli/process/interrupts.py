@@ -32,6 +32,35 @@ def run_interruptibly(function: Callable[[], Awaitable[None]]) -> None:
     trio.run(run)
 
 
+def raise_if_interrupted() -> None:
+    """Call this after reading input. Ctrl-C also kills the producer of a pipeline, which looks like the input's end."""
+    if isinstance(handler := signal.getsignal(signal.SIGINT), _DeferringHandler):
+        handler.deliver(inspect.currentframe())
+
+
+class _DeferringHandler:
+    """Handles SIGINT by calling Trio's handler later, either from the event loop or from a timer."""
+
+    def __init__(self, trio_handler: Callable[[int, FrameType | None], object]) -> None:
+        self._trio_handler = trio_handler
+        self._token = trio.lowlevel.current_trio_token()
+        self._is_pending = False
+
+    def __call__(self, _number: int, _frame: FrameType | None) -> None:
+        if not self._is_pending:
+            self._is_pending = True
+            signal.signal(signal.SIGALRM, lambda _number, frame: self.deliver(frame))
+            signal.setitimer(signal.ITIMER_REAL, _BLOCKED_SECONDS)
+            self._token.run_sync_soon(lambda: self.deliver(inspect.currentframe()))
+
+    def deliver(self, frame: FrameType | None) -> None:
+        """Trio's handler notifies the main task if `frame` belongs to the loop itself, and raises otherwise."""
+        if self._is_pending:
+            signal.setitimer(signal.ITIMER_REAL, 0)
+            self._is_pending = False
+            self._trio_handler(signal.SIGINT, frame)
+
+
 @contextmanager
 def _deferred_interrupts() -> Iterator[None]:
     on_interrupt = signal.getsignal(signal.SIGINT)
@@ -39,29 +68,13 @@ def _deferred_interrupts() -> Iterator[None]:
     if sys.platform == "win32" or not is_main_thread or not callable(on_interrupt):
         yield
         return
-    token, on_alarm = trio.lowlevel.current_trio_token(), signal.getsignal(signal.SIGALRM)
-    is_pending = False
-
-    def defer(_number: int, _frame: FrameType | None) -> None:
-        nonlocal is_pending
-        if not is_pending:
-            is_pending = True
-            signal.signal(signal.SIGALRM, lambda _number, frame: deliver(frame))
-            signal.setitimer(signal.ITIMER_REAL, _BLOCKED_SECONDS)
-            token.run_sync_soon(lambda: deliver(inspect.currentframe()))
-
-    def deliver(frame: FrameType | None) -> None:
-        """Trio's handler notifies the main task if `frame` belongs to the loop itself, and raises otherwise."""
-        nonlocal is_pending
-        if is_pending:
-            is_pending = False
-            signal.setitimer(signal.ITIMER_REAL, 0)
-            signal.signal(signal.SIGALRM, on_alarm)
-            on_interrupt(signal.SIGINT, frame)
-
-    signal.signal(signal.SIGINT, defer)
+    handler, on_alarm = _DeferringHandler(on_interrupt), signal.getsignal(signal.SIGALRM)
+    signal.signal(signal.SIGINT, handler)
     try:
         yield
     finally:
         signal.signal(signal.SIGINT, on_interrupt)
-        deliver(inspect.currentframe())
+        try:
+            handler.deliver(inspect.currentframe())
+        finally:
+            signal.signal(signal.SIGALRM, on_alarm)
