@@ -150,7 +150,7 @@ def _include_further(found: Break, other: Generation) -> Break:
 def _include_concurrent(found: Break, generations: Sequence[Generation]) -> Break:
     """Check the backups that kept recording after the break. One that missed a restore of the source sees no gap."""
     later = found.later
-    newest = {one.manifest.history: one for one in overlapping(generations)}
+    newest = {one.manifest.history: one for one in reversed(overlapping(generations))}
     own = newest.get(later.manifest.history, later)
     for history, other in newest.items():
         is_concurrent = history < later.manifest.history and other.end.latest_ms >= later.manifest.created_ms
