@@ -293,6 +293,28 @@ async def test_a_second_backup_is_still_compared_after_the_first_ones_generation
         assert archive.restore().startswith("Restored revision 20 ")
 
 
+@pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
+async def test_a_damaged_identity_does_not_make_two_overlapping_backups_contradict_each_other(
+    autojump_clock, archive, pair
+):
+    """The first backup follows a restore that loses nothing, and only its damaged identity has that marker."""
+    async with archive.recording(upload_seconds=1):
+        await archive.write(3)
+        await trio.sleep(3)
+        await replace_source(pair, await save_snapshot(pair.source_client, pair.snapshot.with_name("current")))
+        await trio.sleep(5)
+        await archive.write(3)
+        await trio.sleep(3)
+        async with archive.recording(upload_seconds=1):
+            await archive.write(3)
+            await trio.sleep(3)
+    assert archive.numbers() == [1, 2]
+    newest = max(name for name in archive.generation(1).names if name.startswith("history-"))
+    archive.store.delete(f"generation-000001/{newest}")
+    archive.store.create(f"generation-000001/{newest}", b"damaged")
+    assert archive.restore().startswith("Restored revision 11 ")
+
+
 @pytest.mark.slow(unless={"is_running": False})
 @pytest.mark.parametrize("recovery", ["force", "restore"])
 @pytest.mark.parametrize("is_running", [False, True], ids=["restarted backup", "running backup"])

@@ -162,7 +162,11 @@ def _include_concurrent(found: Break, generations: Sequence[Generation]) -> Brea
 def _contradicts(one: Generation, other: Generation) -> bool:
     """Return whether the identity in `one` proves that the source abandoned revisions that `other` has."""
     outdated = msgspec.structs.replace(one.read_history(), origin=0)  # the source has continued since
-    return compare(other.read_history(), other.end.revision, outdated) is Relation.DIVERGED
+    damage: list[BackupError] = []
+    history = other.read_history(damage.append)
+    # An earlier identity lacks the markers of the restores that the backup went on to follow.
+    revision = min(other.end.revision, history.revision) if damage else other.end.revision
+    return compare(history, revision, outdated) is Relation.DIVERGED
 
 
 def _are_in_line(one: Generation, other: Generation) -> bool:
