@@ -10,9 +10,8 @@ from __future__ import annotations
 import inspect
 import signal
 import sys
-import threading
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from types import FrameType
 from typing import Final
 
@@ -64,12 +63,15 @@ class _DeferringHandler:
 @contextmanager
 def _deferred_interrupts() -> Iterator[None]:
     on_interrupt = signal.getsignal(signal.SIGINT)
-    is_main_thread = threading.current_thread() is threading.main_thread()
-    if sys.platform == "win32" or not is_main_thread or not callable(on_interrupt):
+    handler = None
+    if sys.platform != "win32" and callable(on_interrupt):
+        with suppress(ValueError):  # only the main thread can set handlers, and only it is interrupted
+            signal.signal(signal.SIGINT, deferring := _DeferringHandler(on_interrupt))
+            handler = deferring
+    if handler is None:
         yield
         return
-    handler, on_alarm = _DeferringHandler(on_interrupt), signal.getsignal(signal.SIGALRM)
-    signal.signal(signal.SIGINT, handler)
+    on_alarm = signal.getsignal(signal.SIGALRM)
     try:
         yield
     finally:
