@@ -5,6 +5,8 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sys
+from contextlib import closing
+from itertools import count
 from pathlib import Path
 from random import Random
 
@@ -100,6 +102,32 @@ def test_a_newer_leveldb_log_is_discarded_if_a_crash_emptied_the_older_log(tmp_p
     engine.close()
 
 
+@pytest.mark.parametrize("listing", [0, 1])
+@pytest.mark.parametrize("uses_barrier", [False, True])
+def test_a_log_that_a_flush_deletes_during_a_sync_is_not_taken_for_damage(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, listing: int, uses_barrier: bool
+) -> None:
+    """A defragmentation flushes from another thread, which replaces the log just after the directory was listed."""
+    engine = LevelEngine.open(tmp_path / "db", create=True)
+    engine.write([(b"a", b"1")])
+    iterdir, listings = Path.iterdir, count()
+
+    def list_and_flush(directory: Path) -> list[Path]:
+        files = list(iterdir(directory))
+        if next(listings) == listing:
+            engine.flush()
+        return files
+
+    with monkeypatch.context() as patch, closing(engine):
+        patch.setattr(Path, "iterdir", list_and_flush)
+        engine.write([(b"b", b"2")], sync=not uses_barrier)
+        if uses_barrier:
+            engine.barrier()()
+        assert next(listings) > listing
+    with closing(LevelEngine.open(tmp_path / "db", create=False)) as engine:
+        assert list(engine.range(b"", None)) == [(b"a", b"1"), (b"b", b"2")]
+
+
 def test_a_checksum_error_names_the_corrupt_table_file(tmp_path: Path) -> None:
     engine = LevelEngine.open(tmp_path / "db", create=True)
     for number in range(1000):
@@ -149,7 +177,7 @@ def test_the_database_opens_intact_after_the_writing_process_is_killed(tmp_path:
             assert int(found) >= written, "writes that completed before SIGKILL were lost"
             written = int(found)
             for _ in range(chance.randrange(1, 30)):
-                writer.stdout.readline()
+                assert writer.stdout.readline(), "the writer subprocess failed"
                 written += 20
             written -= 20  # the last line was printed before its writes
             writer.kill()

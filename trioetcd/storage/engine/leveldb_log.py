@@ -18,6 +18,7 @@ corruption, and no file is modified.
 
 from __future__ import annotations
 
+import errno
 import os
 import struct
 from collections.abc import Sequence
@@ -66,9 +67,13 @@ def sync_logs(directory: Path) -> None:
 
 def end_of_logs(directory: Path) -> LogPosition:
     """Return the current end of the log. No write may be in progress."""
-    files = _log_files(directory)
-    number = max(files)
-    return LogPosition(number, files[number].stat().st_size)
+    files = None
+    while files != (files := _log_files(directory)):
+        # A flush in another thread may have started a new log, and deleted the one that was listed.
+        with suppress(FileNotFoundError):
+            if number := max(files, default=0):
+                return LogPosition(number, files[number].stat().st_size)
+    raise FileNotFoundError(errno.ENOENT, "the database has no log file", str(directory))
 
 
 def note_synced(directory: Path, end: LogPosition) -> None:
