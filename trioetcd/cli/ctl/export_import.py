@@ -74,7 +74,6 @@ async def _export(client: Client, prefix: bytes, write: Callable[[bytes], object
     pairs: list[m.KeyValue] = []
 
     async def flush() -> None:
-        raise_if_interrupted()
         ttls = await _granted_ttls(client, {pair.lease for pair in pairs} - written)
         moved: list[m.KeyValue] = []
         for pair in pairs:
