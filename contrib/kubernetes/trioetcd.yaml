@@ -66,7 +66,7 @@ spec:
             matchLabels: {app: trioetcd}
       containers:
         - name: trioetcd
-          image: trioetcd:0.7.0
+          image: trioetcd:0.8.0
           imagePullPolicy: Never  # the image is not in any public registry; use IfNotPresent with your own
           args:
             - serve

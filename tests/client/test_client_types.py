@@ -1,4 +1,4 @@
-"""What a type checker accepts: the programs of 0.6.0's manual, and typed values."""
+"""What a type checker accepts: the programs in the manuals of earlier releases, and typed values."""
 
 from __future__ import annotations
 
@@ -84,11 +84,11 @@ def rejected() -> None:
 
 @pytest.fixture(scope="module")
 def programs():
-    pages = [f"{RELEASES['0.6.0']}:docs/{page}.md" for page in ("CLIENT", "RECIPES")]
+    pages = [f"{RELEASES[release]}:docs/{page}.md" for release in ("0.6.0", "0.7.0") for page in ("CLIENT", "RECIPES")]
     shown = subprocess.run(["git", "-C", REPOSITORY, "show", *pages], capture_output=True, text=True, check=False)
     if shown.returncode:
-        raise Unavailable("0.6.0 is not in the git history of this checkout")
-    found = re.findall(r"^```python\n(.*?)^```$", shown.stdout, re.MULTILINE | re.DOTALL)
+        raise Unavailable("the earlier releases are not in the git history of this checkout")
+    found = dict.fromkeys(re.findall(r"^```python\n(.*?)^```$", shown.stdout, re.MULTILINE | re.DOTALL))
     assert len(found) > 40
     return [*found, ANNOTATED_FOR_0_6_0, TYPED_VALUES]
 

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.record import parameters
+from tests.harness.releases import RELEASES
 from trioetcd.api.schema import bytes_, int64, message
 from trioetcd.testing.network import MemoryNetwork
 
@@ -31,7 +32,7 @@ def accepts_old_calls(old: list[str], new: list[str]) -> bool:
     return is_kept and requires_no_more and is_in_order
 
 
-@pytest.mark.parametrize("version", ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"])
+@pytest.mark.parametrize("version", RELEASES)
 def test_the_public_api_is_backward_compatible_with_each_release(version: str) -> None:
     broken = []
     for line in Path(__file__).with_name(f"api-{version}.txt").read_text().splitlines():

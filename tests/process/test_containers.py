@@ -17,7 +17,7 @@ from trioetcd.config.sources import gather
 
 pytestmark = pytest.mark.process
 
-IMAGE = "trioetcd:0.7.0"
+IMAGE = "trioetcd:0.8.0"
 
 
 def placed(text: str, places: dict[str, str]) -> str:
