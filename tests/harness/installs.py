@@ -28,7 +28,7 @@ INSTALL_SECONDS_MAX = 300
 def python_etcd3() -> Path:
     """Return a PYTHONPATH entry for python-etcd3. It uses grpcio, protobuf and six from this environment."""
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", ".", *PYTHON_ETCD3]
-    return _installed("python-" + "-".join(PYTHON_ETCD3), pip)
+    return installed("python-" + "-".join(PYTHON_ETCD3), pip)
 
 
 def node_etcd3() -> Path:
@@ -37,7 +37,7 @@ def node_etcd3() -> Path:
     npm = require("npm")
     name = "node-" + "-".join(NODE_ETCD3).replace("/", "-")
     return (
-        _installed(name, [npm, "install", "--no-audit", "--no-fund", "--ignore-scripts", *NODE_ETCD3]) / "node_modules"
+        installed(name, [npm, "install", "--no-audit", "--no-fund", "--ignore-scripts", *NODE_ETCD3]) / "node_modules"
     )
 
 
@@ -52,7 +52,7 @@ def conda_program(name: str) -> str:
         return path
     package = CONDA_PACKAGES[name]
     command = [require("micromamba"), "create", "--quiet", "--yes", "--prefix=./env", "-c", "conda-forge", package]
-    return str(_installed(package.replace("=", "-"), command) / "env/bin" / name)
+    return str(installed(package.replace("=", "-"), command) / "env/bin" / name)
 
 
 def promtool() -> str:
@@ -63,14 +63,14 @@ def promtool() -> str:
     require("apt-get")
     # Installing the package would start a Prometheus server. Debian 12 has no separate package for the tool.
     script = "(apt-get -qq download promtool || apt-get -qq download prometheus) && dpkg-deb -x ./*.deb ."
-    return str(_installed("promtool", ["sh", "-c", script]) / "usr/bin/promtool")
+    return str(installed("promtool", ["sh", "-c", script]) / "usr/bin/promtool")
 
 
 def prometheus_package() -> Path:
     """Return a directory with the unpacked files of Debian's Prometheus, including promtool."""
     require("apt-get")
     script = "apt-get -qq download prometheus && (apt-get -qq download promtool 2>/dev/null || true)"
-    return _installed("prometheus", ["sh", "-c", f"{script} && for one in *.deb; do dpkg-deb -x $one .; done"])
+    return installed("prometheus", ["sh", "-c", f"{script} && for one in *.deb; do dpkg-deb -x $one .; done"])
 
 
 def guest_kernel() -> Path:
@@ -78,16 +78,17 @@ def guest_kernel() -> Path:
     require("apt-get")
     kernel = "$(apt-cache depends linux-image-amd64 | awk '/Depends/ {print $2}')"
     script = f"apt-get -qq download busybox-static {kernel} && for one in *.deb; do dpkg-deb -x $one .; done"
-    return _installed("kernel", ["sh", "-ec", script])
+    return installed("kernel", ["sh", "-ec", script])
 
 
-def _installed(name: str, command: list[str]) -> Path:
+def installed(name: str, command: list[str], *, seconds_max: float = INSTALL_SECONDS_MAX) -> Path:
+    """Return a directory of the cache, after running `command` in it unless it has already succeeded there."""
     folder = cache_folder() / name
     folder.mkdir(parents=True, exist_ok=True)
     done = folder / "installed"
     with (cache_folder() / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # Another process may be installing the same package.
         if not done.exists():
-            subprocess.run(command, cwd=folder, check=True, timeout=INSTALL_SECONDS_MAX)
+            subprocess.run(command, cwd=folder, check=True, timeout=seconds_max)
             done.touch()
     return folder
