@@ -95,5 +95,6 @@ nav:
   - Developing:
       - docs/ARCHITECTURE.md
       - trioetcd/raft/DESIGN.md
+      - trioetcd/node/standing/DESIGN.md
       - docs/TESTING.md
       - CONTRIBUTING.md

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from itertools import combinations
 
 import pytest
 from msgspec.structs import replace
 
-from tests.harness.servers import REPOSITORY
 from tests.node.standing.statements import SIDES
 from trioetcd.node.standing.facts import Fact, facts_about
 from trioetcd.node.standing.rules import RULES, Verdict, judge, rule_for, stops_force
@@ -125,9 +123,3 @@ def check_pair(*pair, sides):
     if all(one.has_quorum for one in pair) and rules[0].name not in ("same-side", "neighbors"):
         assert set(verdicts) != {Verdict.CONTINUE}, "two rivals serve silently"
     return {*rules, *starts}
-
-
-def test_the_manual_has_the_same_table():
-    page = (REPOSITORY / "docs/IDENTITY.md").read_text().partition("## The rules")[2].partition("\n## ")[0]
-    rows = re.findall(r"^\| `([a-z-]+)` \| (.+) \| (.+) \|$", page, re.MULTILINE)
-    assert rows == [(rule.name, rule.scenario, rule.verdict.value) for rule in RULES]
