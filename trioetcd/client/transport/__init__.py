@@ -60,5 +60,9 @@ class Untouched(Exception):
     """The server did not process the request, so even a write is safe to retry."""
 
 
+class CannotConnect(Exception):
+    """No connection could be opened: nothing was sent."""
+
+
 class NoGrpc(Untouched):
     """The endpoint does not serve gRPC."""

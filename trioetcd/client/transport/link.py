@@ -17,7 +17,7 @@ import trio
 
 from trioetcd.client.blocks import Tasks
 from trioetcd.client.errors import DeadlineExceeded, EtcdError, Unavailable
-from trioetcd.client.transport import BROKEN, Messages, NoGrpc, ServerGone, ServerSilent, Untouched
+from trioetcd.client.transport import BROKEN, CannotConnect, Messages, NoGrpc, ServerGone, ServerSilent, Untouched
 from trioetcd.client.transport.contact import Contact
 from trioetcd.client.transport.endpoints import Endpoint, OpenStream
 from trioetcd.client.transport.grpc_transport import GrpcConnection
@@ -37,10 +37,6 @@ IDLE_SECONDS_MAX: Final = 60.0
 _CANNOT_CONNECT: Final = (OSError, trio.BrokenResourceError, trio.TooSlowError)
 _MAYBE_REJECTED: Final = "if the server rejected our certificate, its log has the reason"
 """Servers check CRLs after the TLS handshake, and then close the connection without an alert."""
-
-
-class CannotConnect(Exception):
-    """No connection could be opened: nothing was sent."""
 
 
 class Unresponsive(CannotConnect):

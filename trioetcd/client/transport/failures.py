@@ -1,0 +1,97 @@
+"""Decides what a failure means. Transports, recipes and commands all base their retries on `meaning_of`.
+
+    meaning        examples                                              what may follow
+    FINAL          permission denied, compacted, a full database         nothing: report it
+    NOT_APPLIED    no connection, `too many requests`, `no leader`       any request may be repeated
+    UNKNOWN        a broken connection, a timeout, a proxy's 502 page    only a request that is harmless to apply twice
+
+A proxy's 503 page is UNKNOWN too, because some proxies send it after they have forwarded the request.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from enum import Enum
+from random import Random
+from typing import Final, TypeVar
+
+from trioetcd.api.errors import ErrorKind
+from trioetcd.client.backoff import Backoff
+from trioetcd.client.errors import DeadlineExceeded, EtcdError, Unavailable
+from trioetcd.client.transport import BROKEN, CannotConnect, Untouched
+
+T = TypeVar("T")
+E = TypeVar("E", bound=EtcdError)
+
+
+class Meaning(Enum):
+    """What a failure says about its request."""
+
+    FINAL = "final"
+    NOT_APPLIED = "not applied"
+    UNKNOWN = "unknown"
+
+    def allows_retry(self, *, repeatable: bool) -> bool:
+        """Return True if another attempt is safe and may succeed. `repeatable` means harmless to apply twice."""
+        return self is Meaning.NOT_APPLIED or (repeatable and self is Meaning.UNKNOWN)
+
+
+FAILURES: Final = (EtcdError, CannotConnect, Untouched, *BROKEN)
+"""Every exception that reports a failed request. Only `EtcdError` leaves the client."""
+
+_TOO_MANY: Final = ErrorKind.REQUEST_TOO_MANY_REQUESTS.message
+_BY_MESSAGE: Final = {
+    _TOO_MANY: Meaning.NOT_APPLIED,
+    ErrorKind.NO_LEADER.message: Meaning.NOT_APPLIED,
+    ErrorKind.NOT_SUPPORTED_FOR_LEARNER.message: Meaning.NOT_APPLIED,
+    # etcd sends these with general codes while it stops or changes its leader.
+    ErrorKind.CANCELED.message: Meaning.UNKNOWN,
+    ErrorKind.REQUEST_CANCELLED.message: Meaning.UNKNOWN,
+    "context canceled": Meaning.UNKNOWN,
+    "grpc: the client connection is closing": Meaning.UNKNOWN,
+    "raft proposal dropped": Meaning.UNKNOWN,
+    "raft: stopped": Meaning.UNKNOWN,
+}
+_KNOWN: Final = "_meaning"
+
+
+def meaning_of(error: BaseException) -> Meaning:
+    """Return what an exception means for the request that raised it. Any unknown exception is final."""
+    if isinstance(error, CannotConnect | Untouched):
+        return Meaning.NOT_APPLIED
+    if isinstance(error, BROKEN):
+        return Meaning.UNKNOWN
+    if not isinstance(error, EtcdError):
+        return Meaning.FINAL
+    by_type = Meaning.UNKNOWN if isinstance(error, Unavailable | DeadlineExceeded) else Meaning.FINAL
+    return vars(error).get(_KNOWN) or _BY_MESSAGE.get(error.message, by_type)
+
+
+def with_meaning(error: E, meaning: Meaning) -> E:
+    """Record a meaning that only the sender can know, such as that of several attempts together. Return `error`."""
+    vars(error)[_KNOWN] = meaning
+    return error
+
+
+def is_final(error: BaseException) -> bool:
+    """Return True if another attempt would fail too. Nothing else may end work in the background."""
+    return meaning_of(error) is Meaning.FINAL
+
+
+def is_over_limit(error: BaseException) -> bool:
+    """Return True for `too many requests`. A caller that is waiting gets this error, so that it can slow down."""
+    return isinstance(error, EtcdError) and error.message == _TOO_MANY
+
+
+async def persist(
+    call: Callable[[], Awaitable[T]], random: Random, *, repeatable: bool, deadline: float = math.inf
+) -> T:
+    """Retry `call` with backoff while its failures allow that. After `deadline`, raise the last one."""
+    backoff = Backoff(random)
+    while True:
+        try:
+            return await call()
+        except EtcdError as error:
+            if not (meaning_of(error).allows_retry(repeatable=repeatable) and await backoff.wait_until(deadline)):
+                raise
