@@ -41,10 +41,10 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import ENCLOSING_LEASES, HAS_OWN_DEADLINE, Tasks
-from trioetcd.client.errors import DeadlineExceeded, EtcdError, Unavailable
-from trioetcd.client.transport import BROKEN, Messages, NoGrpc, Untouched, tracing
-from trioetcd.client.transport.endpoints import Endpoint, parse_endpoints
-from trioetcd.client.transport.link import CannotConnect, Link, Unresponsive, reason_of
+from trioetcd.client.errors import DeadlineExceeded, EtcdError, FailedPrecondition, Unavailable
+from trioetcd.client.transport import BROKEN, CannotConnect, Messages, NoGrpc, Untouched, tracing
+from trioetcd.client.transport.endpoints import Endpoint, adoptable, parse_endpoints
+from trioetcd.client.transport.link import Link, Unresponsive, reason_of
 from trioetcd.client.transport.links import Links
 from trioetcd.client.transport.login import Logins
 from trioetcd.client.transport.methods import METHODS, Method
@@ -422,12 +422,16 @@ class Channel:
     async def sync_endpoints(self) -> None:
         """Replace the endpoints with the client URLs of the voting members.
 
-        Raises EtcdError if the member list cannot be fetched.
+        Raises EtcdError if the member list cannot be fetched, or if following it would give up TLS.
         """
         listed = await self.call(m.MemberListRequest(linearizable=True), m.MemberListResponse)
         urls = [url for member in listed.members if member.name and not member.isLearner for url in member.clientURLs]
-        if urls:
-            self._links.replace(parse_endpoints(urls))
+        if not urls:
+            return
+        if not (endpoints := adoptable(self._links.given, parse_endpoints(urls))):
+            message = f"keeping the current endpoints, because the members advertise none with TLS: {', '.join(urls)}"
+            raise FailedPrecondition(Code.FAILED_PRECONDITION, message)
+        self._links.replace(endpoints)
 
     def retry_deadline(self) -> float:
         return trio.current_time() + self._retry_seconds

@@ -126,6 +126,12 @@ def parse_endpoints(texts: Sequence[str], *, scheme: str = "http") -> tuple[Endp
     return tuple(parse_endpoint(text, scheme=scheme) for text in texts)
 
 
+def adoptable(given: Sequence[Endpoint], advertised: Sequence[Endpoint]) -> list[Endpoint]:
+    """Return the advertised endpoints that a client may use. One that was given only TLS endpoints keeps to TLS."""
+    requires_tls = all(endpoint.tls for endpoint in given)
+    return [endpoint for endpoint in advertised if endpoint.tls or not requires_tls]
+
+
 def network(tls: Tls | ssl.SSLContext | None, *, has_grpc: bool) -> OpenStream:
     """Return a function that opens TCP or Unix connections, with TLS if the endpoint requires it.
 

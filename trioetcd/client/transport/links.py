@@ -25,6 +25,8 @@ class Links:
     ) -> None:
         self.tasks = tasks
         """The client's own tasks. Only simulated links have none."""
+        self.given: Final = tuple(endpoints)
+        """The endpoints that the client started with."""
         self._make_link = make_link
         self._known: dict[Endpoint, Link] = {}
         self._followers: dict[Callable[[], None], Link] = {}
