@@ -19,9 +19,11 @@ from trioetcd.api import json_codec
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.fairness import flows
+from trioetcd.fairness.clients import Clients
 from trioetcd.fairness.flows import Flow
 from trioetcd.fairness.turns import Turns
 from trioetcd.frontend.routes import Routes
+from trioetcd.net.http11 import Limits
 from trioetcd.net.sockets import EpollReader, LeanSocketStream
 
 
@@ -48,6 +50,41 @@ async def test_a_websocket_whose_handshake_waited_stays_open(autojump_clock, mon
         websocket = await wrap_client_stream(server.nursery, stream, "localhost", "/v3/watch")
         await websocket.send_message(json_codec.encode(CREATE))
         assert json.loads(await websocket.get_message())["result"]["created"]
+
+
+@pytest.mark.parametrize("first", ["a request", "an idle period", "the gRPC preface"])
+async def test_a_connection_does_not_time_out_while_it_waits_for_its_turn(autojump_clock, monkeypatch, first):
+    def open_flow(clients, host, open_flow=Clients.open_flow):
+        opened.append(open_flow(clients, host))
+        return opened[-1]
+
+    async def until_waiting():
+        while not opened or opened[0].waiting_since is None:
+            await trio.lowlevel.checkpoint()
+
+    async def read_response():
+        assert (await stream.receive_some()).startswith(b"HTTP/1.1 200")
+
+    opened, request = [], b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n"
+    monkeypatch.setattr(Clients, "open_flow", open_flow)
+    async with member_and_server(autojump_clock, tcp=True) as (_, server), await server.dial() as stream:
+        client = GrpcClient(stream)
+        if first == "an idle period":
+            await stream.send_all(request)
+            await read_response()
+            await trio.sleep(0.6)
+            autojump_clock.jump(Limits().idle_seconds - 5)
+        with patch.object(flows, "BUDGET", 0):
+            await (client.flush() if first == "the gRPC preface" else stream.send_all(request))
+            await until_waiting()
+            await wait_without_turns(autojump_clock, 15)
+        if first == "the gRPC preface":
+            server.nursery.start_soon(client.run)
+            call = await client.start("/etcdserverpb.KV/Range", m.RangeRequest(key=b"k", serializable=True), end=True)
+            await client.until(lambda: client.answers[call].has_ended)
+            assert client.answers[call].status[0] == Code.OK
+        else:
+            await read_response()
 
 
 async def test_a_call_that_waited_after_it_was_parsed_keeps_its_deadline(autojump_clock, tmp_path):

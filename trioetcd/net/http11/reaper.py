@@ -10,6 +10,7 @@ from typing import Final
 
 import trio
 
+from trioetcd.fairness.flows import current_flow
 from trioetcd.net.http11.server import ServerConnection
 from trioetcd.net.http11.states import Phase
 from trioetcd.net.sockets import pace
@@ -23,6 +24,8 @@ class Reaper:
     Connections are checked every `sweep_seconds`, which sets the precision of the timeouts. A request that spans two
     sweeps gets a task that detects disconnects, so fast requests never pay for one. Idle and waiting connections are
     skipped until they time out or become active again.
+
+    A connection that waits for its client's turn may have a complete request that is unread, so its timeouts wait too.
     """
 
     def __init__(self, *, sweep_seconds: float = _SWEEP_SECONDS) -> None:
@@ -51,16 +54,18 @@ class Reaper:
                 if not self._active and not self._idle:
                     self._work = trio.Event()
                     await self._work.wait()
+                previous = trio.current_time()
                 await trio.sleep(self._sweep_seconds)
-                for guard in self._sweep(nursery, trio.current_time()):
+                for guard in self._sweep(nursery, previous, trio.current_time()):
                     pace(partial(self._close, guard))  # thousands that were opened together time out together
 
-    def _sweep(self, nursery: trio.Nursery, now: float) -> list[_Guard]:
+    def _sweep(self, nursery: trio.Nursery, previous: float, now: float) -> list[_Guard]:
         """Check the connections and return those that have timed out."""
         overdue = []
         for guard in list(takewhile(lambda guard: self._idle[guard] <= now, self._idle)):
-            del self._idle[guard]
-            overdue.append(guard)
+            if guard.flow.waiting_since is None:
+                del self._idle[guard]
+                overdue.append(guard)
         for guard in list(self._active):
             connection = guard.connection
             seen = phase, _ = connection.phase, connection.requests_served
@@ -72,6 +77,8 @@ class Reaper:
             elif phase is Phase.BUSY:
                 if connection.watch_disconnect(nursery, guard.scope):
                     self._deactivate(guard)
+            elif guard.flow.waiting_since is not None:
+                guard.since += now - previous
             elif now - guard.since >= connection.limits.head_seconds:
                 self._deactivate(guard)
                 overdue.append(guard)
@@ -96,10 +103,11 @@ class Reaper:
 class _Guard:
     """A connection's phase and request count at the last sweep, and the time they last changed."""
 
-    __slots__ = ("connection", "scope", "seen", "since")
+    __slots__ = ("connection", "flow", "scope", "seen", "since")
 
     def __init__(self, connection: ServerConnection, scope: trio.CancelScope) -> None:
         self.connection = connection
+        self.flow = current_flow.get()
         self.scope = scope
         self.seen: tuple[Phase, int] | None = None
         self.since = trio.current_time()
