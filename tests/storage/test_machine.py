@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Sequence
 from unittest.mock import Mock
 
 import pytest
 
 from tests.storage.applying import do
+from trioetcd import garbage
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.raft.types import ConfState
@@ -405,3 +407,16 @@ def test_repeated_range_reads_are_served_from_the_cache(machine: StateMachine, e
     assert engine.gets == asked, (
         "a range request after a put read from the storage engine; the put must update the cache"
     )
+
+
+def test_the_state_that_a_snapshot_replaces_is_freed_without_the_garbage_collector() -> None:
+    """A member freezes the objects of its startup, so the collector would never visit this state."""
+    machine = StateMachine.open(engine=MemoryEngine())
+    do(machine, m.LeaseGrantRequest(ID=1, TTL=5), m.PutRequest(key=b"k", lease=1), m.PutRequest(key=b"k", lease=1))
+    do(machine, m.CompactionRequest(revision=3))
+    parts = (machine.store, machine.store.index, machine.store.compaction, machine.leases, machine.v2, machine.auth)
+    references = [*map(weakref.ref, (*parts, machine.engine))]
+    del parts
+    with garbage.paused():
+        machine.reload(MemoryEngine())
+        assert [one() for one in references if one() is not None] == []

@@ -541,7 +541,7 @@ class StateMachine:
         `scanned` is the result of calling `scan` on the new engine. `store`, `leases` and the other components are
         replaced with new objects. Watch streams stay open and catch up from the new store.
         """
-        leases, components, flusher = self.leases, self._components, self._engine.flusher
+        store, leases, components, flusher = self.store, self.leases, self._components, self._engine.flusher
         self._load(engine, scanned)
         if flusher is not None:
             self._engine.start_buffering(flusher)
@@ -549,6 +549,10 @@ class StateMachine:
         for name, component in self._components.items():
             component.take_over(components[name])
         self.watch_hub.rebind(self.store)
+        # The garbage collector never visits what a member loaded at startup (`garbage.py`), so leave it no cycles.
+        store.retire()
+        for component in components.values():
+            component.changes = {}
 
     @property
     def used_bytes(self) -> int:

@@ -18,6 +18,10 @@ class MvccStore(Versions):
         super().__init__(**parts)
         self.compaction_hashes = CompactionHashes(self)
 
+    def retire(self) -> None:
+        """Break the store's only reference cycle, once it has been replaced. Reads in progress are unaffected."""
+        del self.compaction_hashes
+
     def compact(self, main: int) -> None:
         """Schedule a compaction. `compaction_hashes.run_slice` must finish before `compaction.run_slice` runs."""
         compacted = self.compact_revision

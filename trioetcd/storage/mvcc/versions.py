@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Final, TypeVar
 
 from trioetcd.api import messages as m
@@ -110,7 +111,7 @@ class Versions:
         self._writes = writes
         self._leases = leases
         self.counts = counts
-        self.cache: Final = RecordCache(self._read, cache_bytes)
+        self.cache: Final = RecordCache(partial(_read, writes), cache_bytes)
         self.compaction = Compaction(engine=engine, writes=writes, counts=counts, scanned=scanned, cache=self.cache)
         self.sizes: Final = scanned.sizes
         self.heads: Final = scanned.heads
@@ -294,12 +295,6 @@ class Versions:
         """Return the version stored at a packed revision."""
         return decode_record(self.cache.load(rev))
 
-    def _read(self, rev: int) -> bytes:
-        raw = self._writes.get(record_key(rev))
-        if raw is None:
-            raise _missing(rev)
-        return raw
-
     def check_revision(self, main: int) -> None:
         """Raise COMPACTED or FUTURE_REV unless revision `main` (> 0) is readable."""
         if main > self.revision:
@@ -341,6 +336,13 @@ class Versions:
         self._write(rev, encode_record(0, 0, 0, 0, b"", b""))
         self.position = position_after(self.revision)
         self.compact(self.revision)
+
+
+def _read(writes: PendingWrites, rev: int) -> bytes:
+    raw = writes.get(record_key(rev))
+    if raw is None:
+        raise _missing(rev)
+    return raw
 
 
 def _missing(rev: int) -> LookupError:
