@@ -47,6 +47,8 @@ PARTIAL = "Partially received unary gRPC requests"
 UNREAD = "gRPC responses that the client has not read"
 POSTPONED = "gRPC calls that wait for that reason"
 WATCH_QUEUE = "Events queued for a watch stream, a lock or an election"
+ALL_WATCH_QUEUES = "Unsent events of all watch streams"
+WATCH_SHARE = "A watch stream's share, while the member's limit is exceeded"
 V2_QUEUE = "Events queued for a v2 watch"
 PIECE = "The piece of a large watch response that is being sent"
 
@@ -103,6 +105,8 @@ ROWS = {
     WATCH_QUEUE: Row(
         "storage.mvcc.watch_stream.BYTES_MAX", ("storage/mvcc/watch_stream.py", "node/service/concurrency.py")
     ),
+    ALL_WATCH_QUEUES: Row("storage.mvcc.watch_stream.ALL_BYTES_MAX", copies=2),
+    WATCH_SHARE: Row("storage.mvcc.watch_stream.SHARE_BYTES", copies=4),
     "The previous values of one watched revision": Row("storage.mvcc.watch_hub.PREVIOUS_BYTES_MAX"),
     V2_QUEUE: Row("storage.v2.watchers.WAITING_BYTES_MAX", ("storage/v2/watchers.py",)),
     PIECE: Row("net.sockets.pieces.PIECE_BYTES", ("net/sockets/pipe.py",), copies=8),

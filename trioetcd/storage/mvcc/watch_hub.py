@@ -99,6 +99,7 @@ class WatchHub(HistoryReader):
         self._replays: Counter[range] = Counter()  # in each lane, since the last time that no watcher was ready
         self._progress_requested: dict[Receiver, None] = {}
         self.events_sent = 0  # total dequeued for sending since startup
+        self.unsent_bytes = 0  # queued or being sent, on all streams; changed only by `WatchStream`
         self._listener: CatchUpListener | None = None
 
     def set_listener(self, listener: CatchUpListener) -> None:
@@ -176,13 +177,17 @@ class WatchHub(HistoryReader):
         if self._synced:
             matched, has_all_previous = self._match(changes)
             for number, (watcher, events) in enumerate(matched.items()):
-                admits = watcher.stream.admits(events)
-                if admits and number < _NOTIFIED_INLINE_MAX and (has_all_previous or not watcher.prev_kv):
-                    watcher.stream.push_events(watcher, events, self._store.revision)
+                stream = watcher.stream
+                if (
+                    number < _NOTIFIED_INLINE_MAX
+                    and stream.admits(events)
+                    and (has_all_previous or not watcher.prev_kv)
+                ):
+                    stream.push_events(watcher, events, self._store.revision)
                 else:
                     self._synced.remove(watcher)
                     watcher.next_revision = events[0].mod_revision
-                    if admits:
+                    if stream.has_capacity:
                         self._keeping_up[watcher] = None
                     self._unsync(watcher)
         if self._progress_requested:

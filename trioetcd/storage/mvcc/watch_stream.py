@@ -16,6 +16,13 @@ __all__ = ["INVALID_ID", "SharedEvent", "WatchDelivery", "WatchHub", "WatchStatu
 
 EVENTS_MAX: Final = 4096
 BYTES_MAX: Final = 10 << 20
+ALL_BYTES_MAX: Final = 64 << 20
+SHARE_BYTES: Final = 128 << 10
+"""What a stream may queue while the unsent responses of all streams exceed `ALL_BYTES_MAX`.
+
+A share for each client would let its unread streams silence its healthy ones. Closing unread streams would make
+kube-apiserver list everything again.
+"""
 AUTO_ID: Final = 0
 
 _EMPTY_RANGE: Final = "mvcc: watcher range is empty"
@@ -28,8 +35,9 @@ class WatchStream:
     """A client's watchers and its bounded queue of outgoing responses.
 
     `wake` is called when the queue becomes nonempty, and the sender then calls `take` until it returns None. The queue
-    is limited by `events_max` and `bytes_max`, which one revision may exceed. Responses to client requests bypass the
-    limits, so stop reading requests while `has_capacity` is false. A member's `wake` is `WatchSession._note_queued`.
+    is limited by `events_max` and by `bytes_max` or `SHARE_BYTES`, which one revision may exceed. Responses to client
+    requests bypass the limits, so stop reading requests while `has_capacity` is false. A member's `wake` is
+    `WatchSession._note_queued`.
     """
 
     def __init__(
@@ -46,6 +54,7 @@ class WatchStream:
         self._wake = wake
         self._events_max = events_max
         self._bytes_max = bytes_max
+        self._share_bytes = min(bytes_max, SHARE_BYTES)
         self._watchers: dict[int, Watcher] = {}
         self._compacted_ids: set[int] = set()  # as in etcd, these IDs stay reserved until the client cancels them
         self._next_id = 0
@@ -53,6 +62,7 @@ class WatchStream:
         self._queue: deque[tuple[WatchDelivery, int]] = deque()  # with its size in bytes
         self._queued_events = 0  # a delivery without events counts as one
         self._queued_bytes = 0
+        self._sending_bytes = 0  # of the response that `take` returned last; the hub still counts it as unsent
         hub.add_stream(self)
 
     # -- client requests
@@ -127,27 +137,39 @@ class WatchStream:
             self._hub.remove(watcher)
         self._watchers.clear()
         self._queue.clear()
+        self._hub.unsent_bytes -= self._queued_bytes + self._sending_bytes
+        self._queued_events = self._queued_bytes = self._sending_bytes = 0
         self._hub.remove_stream(self)
         self._wake = _ignore  # break the reference cycle with the stream's owner
 
     # -- sending
 
     def take(self) -> WatchDelivery | None:
-        """Dequeue the next response, or return None if the queue is empty."""
+        """Dequeue the next response, or return None if the queue is empty. The previous one must have been sent."""
+        hub = self._hub
+        hub.unsent_bytes -= self._sending_bytes
         if not self._queue:
+            self._sending_bytes = 0
             return None
-        had_capacity = self.has_capacity
-        delivery, size_bytes = self._queue.popleft()
-        self._queued_events -= len(delivery.events) or 1
-        self._queued_bytes -= size_bytes
-        self._hub.events_sent += len(delivery.events)
-        if not had_capacity and self.has_capacity and self._hub.has_unsynced:
-            self._hub.wake()
+        # Not `has_capacity`: the queue also counts as full if it was so before other streams released their bytes.
+        was_full = self._queued_bytes >= self._share_bytes or self._queued_events >= self._events_max
+        delivery, self._sending_bytes = self._queue.popleft()
+        events = len(delivery.events)
+        self._queued_events -= events or 1
+        self._queued_bytes -= self._sending_bytes
+        hub.events_sent += events
+        if was_full and self.has_capacity and hub.has_unsynced:
+            hub.wake()
         return delivery
 
     @property
     def has_capacity(self) -> bool:
-        return self._queued_events < self._events_max and self._queued_bytes < self._bytes_max
+        return self._queued_events < self._events_max and (
+            self._queued_bytes < self._share_bytes or self._free_bytes() > 0
+        )
+
+    def _free_bytes(self) -> int:
+        return (self._bytes_max if self._hub.unsent_bytes < ALL_BYTES_MAX else self._share_bytes) - self._queued_bytes
 
     @property
     def is_up_to_date(self) -> bool:
@@ -176,7 +198,7 @@ class WatchStream:
         return self._hub.is_synced(watcher) and watcher.next_revision <= revision + 1
 
     def capacity(self) -> Capacity:
-        return Capacity(self._events_max - self._queued_events, self._bytes_max - self._queued_bytes)
+        return Capacity(self._events_max - self._queued_events, self._free_bytes())
 
     def admits(self, events: Sequence[SharedEvent]) -> bool:
         if not self.has_capacity:
@@ -184,7 +206,7 @@ class WatchStream:
         if events[0].mod_revision == events[-1].mod_revision:
             return True
         size = sum(event.size_bytes for event in events)
-        return self._queued_events + len(events) <= self._events_max and self._queued_bytes + size <= self._bytes_max
+        return self._queued_events + len(events) <= self._events_max and size <= self._free_bytes()
 
     def push_events(self, watcher: Watcher, events: Sequence[SharedEvent], revision: int) -> None:
         watcher.idle = False
@@ -206,6 +228,7 @@ class WatchStream:
         self._queue.append((delivery, size_bytes))
         self._queued_events += len(delivery.events) or 1
         self._queued_bytes += size_bytes
+        self._hub.unsent_bytes += size_bytes
         if was_empty:
             self._wake()
 

@@ -1,0 +1,96 @@
+"""Unread watch streams share one budget, and the streams that are being read continue beside them."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from tests.buffers.held import held_bytes
+from tests.buffers.rows import PIECE, ROWS
+from tests.frontend.stalled_watchers import V3_WATCHERS
+from tests.storage.mvcc.watching import World, drain, put, watch
+from trioetcd.storage.mvcc import watch_stream
+from trioetcd.storage.mvcc.watch_stream import SHARE_BYTES
+from trioetcd.testing.cluster import MemoryCluster
+
+VALUES = [b"%08d" % number * 1_000 for number in range(250)]
+"""Too small for the watchers' events to be shared."""
+BUDGET_BYTES = 1 << 20
+
+
+@pytest.fixture(autouse=True)
+def small_budget(monkeypatch):
+    monkeypatch.setattr(watch_stream, "ALL_BYTES_MAX", BUDGET_BYTES)
+
+
+@pytest.mark.parametrize("protocol", V3_WATCHERS)
+async def test_unread_replays_stay_small_and_lose_nothing(autojump_clock, protocol):
+    async with MemoryCluster(1) as cluster:
+        member, streams = cluster.members[0], 20
+        cluster.network.buffer_bytes //= 16
+        for value in VALUES:
+            await member.client.put("k", value)
+        await trio.sleep(5)
+        before, readers = held_bytes(member), []
+        for _ in range(streams):
+            readers.append(await V3_WATCHERS[protocol](await cluster.network.dial("client", member.client_url), 1))
+            await trio.sleep(0.1)
+        events_bytes = 2 * (2 * BUDGET_BYTES + streams * 2 * SHARE_BYTES)  # as values, and encoded
+        bytes_max = events_bytes + streams * ROWS[PIECE].limit() * ROWS[PIECE].copies
+        assert held_bytes(member) - before < bytes_max < streams * sum(map(len, VALUES))
+
+        read = await V3_WATCHERS[protocol](await cluster.network.dial("client", member.client_url), 1)
+        assert await read(len(VALUES)) == VALUES
+        assert await readers[-1](len(VALUES)) == VALUES
+
+
+def stall(world):
+    """Return a stream whose unread events exceed the budget."""
+    stream = world.stream()
+    stream.create(watch(key=b"stalled"))
+    world.do(put(b"stalled", bytes(BUDGET_BYTES)))
+    return stream
+
+
+def test_a_response_counts_until_it_has_been_sent():
+    world = World()
+    other = world.stream()
+    other.create(watch(key=b"k"))
+    world.do(put(b"k", bytes(SHARE_BYTES)))
+    stream = stall(world)
+    assert stream.take().created
+    assert stream.take().events
+    assert not other.has_capacity
+    assert stream.take() is None
+    assert other.has_capacity
+
+
+def test_a_watcher_resumes_if_the_budget_was_freed_while_its_queue_was_full():
+    class Listener:
+        wakes = 0
+
+        def note_lagging_watcher(self):
+            self.wakes += 1
+
+    world = World()
+    world.hub.set_listener(listener := Listener())
+    stalled, stream = stall(world), world.stream()
+    stream.create(watch(key=b"k"))
+    world.do(put(b"k", bytes(SHARE_BYTES)))
+    world.do(put(b"k"))
+    assert (world.hub.unsynced_count, listener.wakes) == (1, 0)
+    stalled.close()
+    drain(stream)
+    assert listener.wakes
+    assert world.hub.unsent_bytes == 0
+
+
+def test_compaction_waits_for_a_reader_whose_batch_exceeds_its_share():
+    world = World()
+    stall(world)
+    stream = world.stream()
+    stream.create(watch(key=b"k"))
+    drain(stream)
+    world.do(*(put(b"k", bytes(SHARE_BYTES // 2)) for _ in range(4)))
+    assert world.hub.unsynced_count == 1
+    assert world.hub.awaits_history(world.machine.store.revision)
