@@ -75,6 +75,7 @@ nav:
       - docs/MONITORING.md
       - docs/BUFFERS.md
       - docs/UPGRADING.md
+      - docs/UPGRADING_OLDER.md
       - docs/BACKUP.md
       - docs/STANDBY.md
   - Python:
