@@ -74,6 +74,7 @@ BANS = (
         owners=(
             "production/environment.py",
             "cli/process/allocator.py",
+            "cli/process/descendants.py",
             "cli/process/log_control.py",
             "cli/replication/runtime.py",
             "cli/ctl/snapshot.py",

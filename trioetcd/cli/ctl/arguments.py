@@ -57,7 +57,7 @@ class CtlCommand(click.Command):
 
     `needs` and `needs_code` are the error message and exit code for a wrong number of arguments. With `ignores_more`,
     extra arguments only cause a warning. Everything after the first `before_command` arguments is passed through
-    unparsed, as a command to execute.
+    unparsed, as a command to execute, except under the name `etcdctl`, which reads flags anywhere before `--`.
     """
 
     def __init__(
@@ -103,7 +103,8 @@ class CtlCommand(click.Command):
         arguments = end = 0
         for start, end, flag, option, value in scan(self.get_params(ctx), args):
             if not flag:
-                if arguments == self._before_command:
+                if arguments == self._before_command and not is_etcdctl():
+                    self._warn_of_own_flags(ctx, args[start:])
                     return [*plain, "--", *args[start:]], switches
                 arguments += 1
             if option is None:
@@ -120,6 +121,16 @@ class CtlCommand(click.Command):
                 plain += [flag] if boolean else []
         return plain + args[end:], switches
 
+    def _warn_of_own_flags(self, ctx: click.Context, words: list[str]) -> None:
+        """The values are omitted, because one may be a password."""
+        own = [token.flag for token in scan(self.params, words) if token.option and token.flag.startswith("--")]
+        for flag in dict.fromkeys(own):
+            click.echo(
+                f"Warning: {flag} is passed to {words[0]}, and does not apply to {ctx.info_name}. Move it before "
+                f"{words[0]} to apply it, or put -- before {words[0]} to silence this warning.",
+                err=True,
+            )
+
     def _refusal_of(self, error: click.UsageError, ctx: click.Context) -> Unreadable:
         match error:
             case click.NoSuchOption():
@@ -134,6 +145,12 @@ class CtlCommand(click.Command):
             case click.BadParameter() if not isinstance(error, click.MissingParameter):
                 return Unreadable(error.format_message(), Exit.BAD_ARGUMENTS, ctx)
         return Unreadable(self._needs or error.format_message(), self._needs_code, ctx)
+
+
+def is_etcdctl() -> bool:
+    """Return True if the program was invoked through a link named `etcdctl`."""
+    context = click.get_current_context(silent=True)
+    return context is not None and context.find_root().info_name == "etcdctl"
 
 
 def command(name: str | None = None, **settings: Any) -> Callable[[Callable[..., Any]], CtlCommand]:

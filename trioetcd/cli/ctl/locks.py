@@ -14,6 +14,7 @@ from trioetcd.api import messages as m
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
+from trioetcd.cli.ctl.locked_command import run_locked
 from trioetcd.client import LeaseLost
 from trioetcd.client.blocks import background
 
@@ -44,7 +45,8 @@ async def _until_signal(hold: Callable[[], Awaitable[None]]) -> None:
 async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int) -> None:
     """Hold the lock NAME until interrupted, or while COMMAND runs.
 
-    COMMAND runs with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment, and its exit code is passed through.
+    COMMAND runs with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment, and its exit code is passed through. A signal
+    is passed on to all its processes, and the lock is kept until they have exited. Put flags before COMMAND.
     """
     call.lift_timeout()
     exit_code: int | None = None
@@ -55,12 +57,7 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int) 
             if command:
                 key = os.fsdecode(held.key)
                 environment = os.environ | {"ETCD_LOCK_KEY": key, "ETCD_LOCK_REV": str(held.revision)}
-                try:
-                    # The command inherits this process's descriptors, because `<(...)` passes a pipe as one.
-                    done = await trio.run_process([*command], env=environment, check=False, close_fds=False)
-                except OSError as error:
-                    raise Refusal(f"{error.filename or command[0]}: {error.strerror or error}") from None
-                exit_code = done.returncode if done.returncode >= 0 else 128 - done.returncode
+                exit_code = await run_locked(command, environment)
             else:
                 exit_code = 0
                 call.display.show(await call.client.get(held.key))

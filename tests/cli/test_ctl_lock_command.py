@@ -1,0 +1,209 @@
+"""`lock NAME COMMAND`: every process of the command runs under the lock, and flags reach the right program."""
+
+from __future__ import annotations
+
+import os
+import pty
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from tests.harness.calls import wait_for
+from trioetcd.cli import main
+from trioetcd.testing.server import MemoryServer
+
+pytestmark = pytest.mark.process
+
+SECONDS_MAX = 60
+PROGRAM = """
+import sys
+from trioetcd.cli import main
+from trioetcd.cli.ctl import locked_command
+locked_command._GRACE_SECONDS = 0.2
+{}
+main(sys.argv[1:])
+"""
+WITHOUT_PROC = "from trioetcd.cli.process import descendants; descendants._has_proc = lambda: False"
+WITH_TERMINAL = "import fcntl, termios; fcntl.ioctl(0, termios.TIOCSCTTY, 0)"
+STEP = """
+trap 'trap "" INT TERM; touch cleaning; read _ < finish; touch cleaned; exit' INT TERM
+echo $$ > pid; mv pid started
+while :; do sleep 0.05; done
+"""
+"""Its cleanup lasts until the test writes to the pipe `finish`."""
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[MemoryServer]:
+    with MemoryServer() as server:
+        yield server
+
+
+@pytest.fixture(autouse=True)
+def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("step").write_text(STEP)
+    os.mkfifo("finish")
+
+
+def until(condition: Callable[[], object], what: str) -> None:
+    wait_for(lambda: condition() or None, what, seconds_max=SECONDS_MAX)
+
+
+def is_running(pid: int) -> bool:
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+    except OSError:
+        return False
+
+
+def holders(server: MemoryServer) -> list[int]:
+    with server.connect() as client:
+        return [pair.lease for pair in client.get(f"{Path.cwd().name}/", prefix=True).kvs]
+
+
+@contextmanager
+def locked(server: MemoryServer, script: str, *, setup: str = "", **options: object) -> Iterator[subprocess.Popen[str]]:
+    """Run a script under a lock until its step has started."""
+    line = [sys.executable, "-c", PROGRAM.format(setup), f"--endpoints={server.endpoints[0]}", "lock", Path.cwd().name]
+    with (
+        Path("errors").open("w") as errors,
+        subprocess.Popen([*line, "sh", "-c", script], stderr=errors, start_new_session=True, **options) as process,
+    ):
+        try:
+            until(lambda: Path("started").exists() or process.poll() is not None, "the step")
+            assert Path("started").exists(), Path("errors").read_text()
+            yield process
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            if Path("started").exists() and is_running(step()):
+                os.kill(step(), signal.SIGKILL)
+
+
+def step() -> int:
+    return int(Path("started").read_text())
+
+
+def wait_for_notice() -> None:
+    until(lambda: "keeping the lock until" in Path("errors").read_text(), "the notice")
+
+
+@pytest.mark.parametrize(
+    ("script", "setup", "number"),
+    [
+        pytest.param("sh step; touch next", "", signal.SIGTERM, id="step"),
+        pytest.param("(setsid sh step &); sleep 100", "", signal.SIGHUP, id="orphan", marks=pytest.mark.slow),
+        pytest.param("sh step; touch next", WITHOUT_PROC, signal.SIGINT, id="ps", marks=pytest.mark.slow),
+    ],
+)
+def test_a_signal_reaches_the_current_step_and_the_lock_outlasts_its_cleanup(
+    server: MemoryServer, script: str, setup: str, number: int
+) -> None:
+    with locked(server, script, setup=setup) as process:
+        process.send_signal(number)
+        wait_for_notice()
+        assert len(holders(server)) == 1
+        Path("finish").write_text("\n")
+        assert process.wait(SECONDS_MAX) == 5
+    assert (Path("cleaned").exists(), Path("next").exists(), holders(server)) == (True, False, [])
+    assert "Warning" not in Path("errors").read_text()
+
+
+@pytest.mark.slow
+def test_the_lease_is_renewed_during_the_cleanup(server: MemoryServer) -> None:
+    with locked(server, "sh step; true") as process, server.connect() as client:
+        process.terminate()
+        wait_for_notice()
+        (lease,) = holders(server)
+        seen = [client.lease_time_to_live(lease).TTL]
+        until(lambda: seen.append(client.lease_time_to_live(lease).TTL) or seen[-1] > seen[-2], "a renewal")
+
+
+@pytest.mark.slow
+def test_another_signal_after_the_notice_kills_the_processes(server: MemoryServer) -> None:
+    with locked(server, "sh step; true") as process:
+        process.terminate()
+        wait_for_notice()
+        process.terminate()
+        assert (process.wait(SECONDS_MAX), is_running(step()), holders(server)) == (5, False, [])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_stopping", [False, True])
+def test_no_step_outlives_a_lost_lease(server: MemoryServer, *, is_stopping: bool) -> None:
+    with locked(server, "sh step; true") as process, server.connect() as client:
+        if is_stopping:
+            process.terminate()
+            wait_for_notice()
+        client.lease_revoke(*holders(server))
+        assert (process.wait(SECONDS_MAX), is_running(step())) == (1, False)
+    assert Path("errors").read_text().endswith("Error: session expired\n")
+
+
+@pytest.mark.slow
+def test_the_lock_outlasts_the_step_of_a_script_that_was_killed(server: MemoryServer) -> None:
+    with locked(server, "echo $$ > shell; sh step; true") as process:
+        os.kill(int(Path("shell").read_text()), signal.SIGKILL)
+        wait_for_notice()
+        assert len(holders(server)) == 1
+        Path("finish").write_text("\n")
+        assert process.wait(SECONDS_MAX) == 137
+
+
+@pytest.mark.slow
+def test_a_command_that_exits_normally_may_leave_a_daemon_behind(server: MemoryServer) -> None:
+    with locked(server, "sh step & until test -e started; do sleep 0.05; done; exit 7") as process:
+        assert (process.wait(SECONDS_MAX), is_running(step()), Path("cleaning").exists()) == (7, True, False)
+
+
+@pytest.mark.slow
+def test_orphans_do_not_remain_as_zombies(server: MemoryServer) -> None:
+    with locked(server, "(true & echo $! > orphan); sh step"):
+        until(lambda: not Path("/proc", Path("orphan").read_text().strip()).exists(), "the orphan's removal")
+
+
+@pytest.mark.slow
+def test_a_command_reads_the_terminal_and_ctrl_c_is_not_sent_twice(server: MemoryServer) -> None:
+    """A second signal would end the steps of the cleanup. A background job ignores Ctrl-C, so it needs one."""
+    script = "sleep 100 & read word < /dev/tty; echo $word > typed; trap 'touch twice' TERM; trap : INT; sh step"
+    keyboard, terminal = pty.openpty()
+    os.write(keyboard, b"hello\n")
+    try:
+        with locked(server, script, setup=WITH_TERMINAL, stdin=terminal) as process:
+            os.write(keyboard, b"\x03")
+            wait_for_notice()
+            Path("finish").write_text("\n")
+            assert process.wait(SECONDS_MAX) == 5
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
+    assert (Path("typed").read_text(), Path("cleaned").exists(), Path("twice").exists()) == ("hello\n", True, False)
+
+
+@pytest.mark.parametrize(
+    ("program", "words", "arguments", "warns"),
+    [
+        ("etcdctl", "l sh record a --ttl=30 --endpoints={}", "a", False),
+        ("etcdctl", "l --endpoints={} -- sh record --ttl=30", "--ttl=30", False),
+        ("trioetcd", "--endpoints={} l sh record --password=secret", "--password=secret", True),
+        ("trioetcd", "--endpoints={} l -- sh record --password=secret", "--password=secret", False),
+        ("trioetcd", "--endpoints={} l sh record -w --other --help", "-w --other --help", False),
+    ],
+)
+def test_a_flag_after_the_command(
+    server: MemoryServer, program: str, words: str, arguments: str, *, warns: bool
+) -> None:
+    Path("record").write_text('echo "$@" > arguments')
+    line = ["lock", *words.format(server.endpoints[0]).split()]
+    with MemoryServer() as other, other.connect() as client:
+        done = CliRunner().invoke(main, line, prog_name=program, env={"ETCDCTL_ENDPOINTS": other.endpoints[0]})
+        assert (done.exit_code, client.get("k").header.revision) == (0, 1), done.output
+    assert Path("arguments").read_text() == f"{arguments}\n"
+    assert ("--password is passed to sh" in done.stderr, "secret" in done.stderr) == (warns, False)
