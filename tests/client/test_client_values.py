@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, make_dataclass
 from datetime import date, datetime
 from enum import StrEnum
+from ipaddress import IPv4Address
+from pathlib import Path
 from typing import Any, Generic, NamedTuple, TypeVar
 from zoneinfo import ZoneInfo
 
@@ -22,6 +24,7 @@ from tests.client.flavors import FLAVORS, for_each_client
 from tests.harness.servers import lone_member, running
 from trioetcd.api import messages as m
 from trioetcd.client import FutureRevision, InvalidValue, decode_value, put_op
+from trioetcd.client.core.values import encode_value
 from trioetcd.client.core.watch import Revisions
 from trioetcd.testing.server import MemoryServer
 from trioetcd.testing.virtual import VirtualEtcd
@@ -311,6 +314,55 @@ def test_pydantic_validators_run_and_their_errors_do_not_quote_the_value(kind, t
     with pytest.raises(InvalidValue, match=r"greater than or equal to 0") as raised:
         decode_value(m.KeyValue(value=template % b'{"name":"a","data":"","tries":-12345}'), kind)
     assert "12345" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "invalid"),
+    [
+        (pydantic.HttpUrl, pydantic.HttpUrl("https://example.com/a"), b'"secret"'),
+        (Path, Path("a/b"), b"1"),
+        (list[IPv4Address], [IPv4Address("127.0.0.1")], b'["secret"]'),
+        (Upload := make_dataclass("Upload", [("to", Path), ("data", bytes)]), Upload(Path("a"), b"\xff"), b"{}"),
+        (pydantic.PositiveInt, 1, b"-1"),
+        (dict[str, pydantic.PositiveInt], {"a": 1}, b'{"a":-1}'),
+        (tuple[pydantic.PositiveInt, bytes], (1, b"\xff"), b'[-1,""]'),
+    ],
+)
+def test_a_class_or_a_constraint_that_only_pydantic_knows_is_a_value_type(kind, value, invalid):
+    assert decode_value(m.KeyValue(value=encode_value(value, kind)), kind) == value
+    with pytest.raises(InvalidValue) as raised:
+        decode_value(m.KeyValue(value=invalid), kind)
+    assert "secret" not in str(raised.value)
+
+
+def record_of(**fields):
+    return make_dataclass("Record", [(name, kind, None) for name, kind in fields.items()])
+
+
+@pytest.mark.parametrize(
+    ("other", "stored", "warns"),
+    [(Job, b"YWJjZA==", False), (Path, b"YWJjZA==", False), (Checked, b"YWJjZA==", False), (Model, b"abcd", True)],
+)
+def test_each_type_keeps_its_encoding_of_bytes_and_a_mix_with_a_model_warns_once(caplog, other, stored, warns):
+    kind = record_of(data=bytes, other=other | None)
+    for _ in range(2):
+        assert encode_value(kind(b"abcd")) == b'{"data":"%s","other":null}' % stored
+    assert ["pydantic.Base64Bytes" in record.message for record in caplog.records] == [True] * warns
+
+
+@pytest.mark.parametrize("other", [Job, Checked, Model])
+def test_the_declaration_that_the_warning_names_has_one_encoding(caplog, other):
+    stored = encode_value(record_of(data=bytes, other=Job | None)(b"abcd\xff\xfe\xfd"))
+    kind = record_of(data=pydantic.Base64Bytes, other=other | None)
+    assert decode_value(m.KeyValue(value=stored), kind) == kind(b"abcd\xff\xfe\xfd")
+    assert encode_value(kind(b"abcd\xff\xfe\xfd")) == stored
+    assert not caplog.records
+
+
+def test_bytes_that_only_a_model_holds_cause_no_warning(caplog):
+    kind = pydantic.create_model("Text", data=(list[bytes], ...))
+    assert encode_value(record_of(text=kind)(kind(data=[b"abcd"]))) == b'{"text":{"data":["abcd"]}}'
+    assert not caplog.records
 
 
 @for_each_client

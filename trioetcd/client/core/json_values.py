@@ -1,43 +1,28 @@
-"""Converts typed values to and from JSON. msgspec does the work, unless a type has Pydantic's validators.
+"""Encodes typed values as JSON, and refuses those that would not read back equal.
 
 Encoders alter what JSON cannot express: infinity becomes null, a tuple becomes a list, and a secret becomes asterisks.
 No list of such cases would be complete, so each value is decoded again and compared before it is written.
-
-Pydantic is never imported here. An application that has one of its types has already imported it.
 """
 
 from __future__ import annotations
 
 import dataclasses
-import inspect
-import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
-from functools import lru_cache, partial
-from typing import Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
+from functools import lru_cache
+from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
 
 import msgspec
 
+from trioetcd.client.core.json_codecs import UNUSABLE_TYPE, Codec, codec_of, is_record
 
-class _Codec(NamedTuple):
-    encode: Callable[[Any], bytes]
-    decode: Callable[[bytes], Any]
-
-
-_UNTYPED: Final = _Codec(msgspec.json.encode, msgspec.json.decode)
-UNUSABLE_TYPE: Final = (TypeError, NameError, AttributeError, SyntaxError)
-"""Raised for a type that has no decoder, or whose annotations cannot be evaluated."""
-
-
-def decoder(kind: Any) -> Callable[[bytes], Any]:
-    """Return a function that decodes and validates a `kind`. Raises one of `UNUSABLE_TYPE` if there is none."""
-    return _codec(kind).decode
+_UNTYPED: Final = Codec(msgspec.json.encode, msgspec.json.decode)
 
 
 def encode(value: object, kind: Any) -> bytes:
     """Encode a value that reads back equal as a `kind`, or as its own type if that is None."""
-    if kind is None and not _is_record(type(value)):
+    if kind is None and not is_record(type(value)):
         if not isinstance(value, Mapping | list | int | float):
             raise TypeError(
                 "expected bytes or str for a value, or a dataclass, a msgspec.Struct, a Pydantic model, a dict, a list "
@@ -45,14 +30,10 @@ def encode(value: object, kind: Any) -> bytes:
             )
         return _checked(_plain(value), _UNTYPED)
     try:
-        codec = _codec(kind or getattr(value, "__orig_class__", type(value)))
+        codec = codec_of(kind or getattr(value, "__orig_class__", type(value)))
     except UNUSABLE_TYPE:  # no `value_type` can read this record, but other programs can
         return _checked(msgspec.to_builtins(value, str_keys=True), _UNTYPED, tuples_are_lists=True)
     return _checked(value, codec)
-
-
-def _is_record(kind: object) -> bool:
-    return any(hasattr(kind, name) for name in ("__dataclass_fields__", "__struct_fields__", "__pydantic_validator__"))
 
 
 def _plain(value: object) -> object:
@@ -61,10 +42,10 @@ def _plain(value: object) -> object:
         return {key: _plain(item) for key, item in value.items()}
     if isinstance(value, list):
         return [*map(_plain, value)]
-    return msgspec.json.decode(encode(value, None)) if _is_record(type(value)) else value
+    return msgspec.json.decode(encode(value, None)) if is_record(type(value)) else value
 
 
-def _checked(value: object, codec: _Codec, *, tuples_are_lists: bool = False) -> bytes:
+def _checked(value: object, codec: Codec, *, tuples_are_lists: bool = False) -> bytes:
     refusal = "this value cannot be stored, because it would not read back equal"
     try:
         data = codec.encode(value)
@@ -88,7 +69,7 @@ def _differences(before: Any, after: Any, path: str, lists: tuple[type, ...]) ->
         return  # while daylight saving time begins or ends, `==` is false across time zones
     parts: tuple[Any, Any] | None = None
     loose: Mapping[str, bool] = {}
-    if type(before) is type(after) and _is_record(type(before)):
+    if type(before) is type(after) and is_record(type(before)):
         kind: Any = type(before)
         parts, loose = (_fields(before), _fields(after)), _loose_fields(kind)
     elif isinstance(before, Mapping) and isinstance(after, Mapping):
@@ -129,54 +110,3 @@ def _fields(record: Any) -> dict[str, Any]:
     if isinstance(record, msgspec.Struct):
         return msgspec.structs.asdict(record)
     return {**vars(record), **(record.model_extra or {})}
-
-
-@lru_cache(maxsize=256)
-def _codec(kind: Any) -> _Codec:
-    parts = _parts(kind, []) if "pydantic" in sys.modules else []
-    validated = [part for part in parts if hasattr(part, "__pydantic_validator__")]
-    if not validated:
-        _refuse_unknown_classes(msgspec.inspect.type_info(kind))
-        return _Codec(msgspec.json.encode, msgspec.json.Decoder(kind).decode)
-    pydantic = sys.modules["pydantic"]
-    try:
-        adapter = pydantic.TypeAdapter(kind)
-    except pydantic.PydanticUserError as error:
-        raise TypeError(error.message) from error
-    # Fields are written under their names, which Pydantic accepts beside their aliases since version 2.11.
-    options = {"by_name": True} if "by_name" in inspect.signature(adapter.validate_json).parameters else {}
-
-    def validate(method: Callable[..., Any], data: object) -> Any:
-        try:
-            return method(data, **options)
-        except pydantic.ValidationError as error:  # its own text quotes the value, which a mirror would log
-            found = (f"{one['msg']} - at `{'.'.join(map(str, ('$', *one['loc'])))}`" for one in error.errors())
-            raise ValueError("; ".join(found)) from None
-
-    if bytes in parts and all(map(dataclasses.is_dataclass, validated)):
-        # 0.6.0 stored every dataclass with msgspec, which writes bytes as base64. Pydantic would read them as text.
-        unvalidated = msgspec.json.Decoder(kind).decode
-        as_data = partial(msgspec.to_builtins, builtin_types=[bytes])
-        return _Codec(msgspec.json.encode, lambda data: validate(adapter.validate_python, as_data(unvalidated(data))))
-    return _Codec(partial(adapter.dump_json, round_trip=True, warnings=False), partial(validate, adapter.validate_json))
-
-
-def _parts(kind: Any, found: list[Any]) -> list[Any]:
-    """Add a type to `found`, with its arguments and the types of its fields."""
-    if kind not in found:
-        found.append(kind)
-        inner = [*get_args(kind)]
-        with suppress(*UNUSABLE_TYPE):  # not a class, or one whose annotations the decoder will report
-            inner += get_type_hints(get_origin(kind) or kind).values()
-        for part in inner:
-            _parts(part, found)
-    return found
-
-
-def _refuse_unknown_classes(info: object) -> None:
-    """A decoder would accept them, and then reject every value. A record's fields may be unused, so they pass."""
-    if isinstance(info, msgspec.inspect.CustomType) and info.cls is not object:
-        raise TypeError(f"make {info.cls.__name__} a dataclass, a msgspec.Struct or a Pydantic model")
-    for name in ("item_type", "value_type"):
-        if hasattr(info, name):
-            _refuse_unknown_classes(getattr(info, name))

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from types import UnionType
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, Protocol, cast, get_origin
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Generic, Protocol, cast, get_origin
 
 from trioetcd.api import messages as m
 from trioetcd.client.errors import InvalidValue
@@ -102,7 +102,9 @@ def _decoder(value_type: object) -> Callable[[bytes], Any]:
     while hasattr(kind, "__supertype__"):  # a `NewType`
         kind = kind.__supertype__
     origin = get_origin(kind) or kind
-    if not isinstance(origin, type) or origin is UnionType:  # in a union, text could be JSON or not
+    if (
+        not (isinstance(origin, type) or origin is Annotated) or origin is UnionType
+    ):  # in a union, text could be JSON or not
         raise TypeError(f"expected a class for value_type, such as int or list[Job], not {value_type!r:.60}")
     return _decoder_of_class(kind)
 
@@ -111,9 +113,9 @@ def _decoder(value_type: object) -> Callable[[bytes], Any]:
 def _decoder_of_class(kind: Any) -> Callable[[bytes], Any]:
     if _is_raw(kind):
         return (lambda data: kind(data.decode())) if issubclass(kind, str) else kind
-    from trioetcd.client.core import json_values
+    from trioetcd.client.core import json_codecs
 
     try:
-        return json_values.decoder(kind)
-    except json_values.UNUSABLE_TYPE as error:
+        return json_codecs.codec_of(kind).decode
+    except json_codecs.UNUSABLE_TYPE as error:
         raise TypeError(f"{_name_of(kind)} cannot be a value_type: {error}") from error
