@@ -76,6 +76,23 @@ def test_a_restore_does_not_delete_data_written_by_a_concurrent_restore(
     assert tree(data_dir) == ["lock", "member", "member/precious"]
 
 
+def test_a_restore_does_not_delete_the_wal_of_a_concurrent_restore(
+    file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    command, results = ("utl", "snapshot", "restore", file, "--wal-dir", tmp_path / "wal", "--data-dir"), {}
+    swap_in = LevelEngineFolder.swap_in
+
+    def restore_meanwhile(folder: LevelEngineFolder, index: int) -> None:
+        monkeypatch.setattr(LevelEngineFolder, "swap_in", swap_in)
+        results["second"] = run(*command, tmp_path / "second")
+        swap_in(folder, index)
+
+    monkeypatch.setattr(LevelEngineFolder, "swap_in", restore_meanwhile)
+    assert run(*command, tmp_path / "first").exit_code == 0
+    assert f"WAL directory {tmp_path / 'wal'} is in use" in results["second"].output
+    assert run("check", tmp_path / "first", "--wal-dir", tmp_path / "wal").exit_code == 0
+
+
 def test_a_member_refuses_to_start_on_a_data_dir_left_by_a_killed_restore(
     file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

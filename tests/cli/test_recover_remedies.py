@@ -10,6 +10,7 @@ import subprocess
 from contextlib import nullcontext
 from dataclasses import replace
 from hashlib import sha256
+from pathlib import Path
 from unittest.mock import patch
 
 import pytest
@@ -35,6 +36,10 @@ from trioetcd.storage.schema import POSITION
 def run_shell_commands(advice):
     for command in re.findall(r"^  ((?:cp|rm|ln) .*)$", advice, re.MULTILINE):
         subprocess.run(command, shell=True, check=True)
+
+
+def links_in(directory):
+    return [path for path in Path(directory).rglob("*") if path.is_symlink()]
 
 
 @pytest.mark.parametrize("size", [2, 3])
@@ -68,7 +73,7 @@ async def test_starting_a_majority(autojump_clock, tmp_path, count, remedy):
         await cluster.members[1].client.put("later", "value")
 
 
-@pytest.mark.parametrize("state", ["working directory", "earlier copy", "separate WAL"])
+@pytest.mark.parametrize("state", ["working directory", "earlier copy", "separate WAL", "member", "member/db"])
 async def test_the_backup_is_a_complete_data_directory(autojump_clock, tmp_path, monkeypatch, state):
     async with cluster_on(tmp_path / "a folder", 2, Lines()) as cluster:
         await write_witness(cluster)
@@ -80,6 +85,8 @@ async def test_the_backup_is_a_complete_data_directory(autojump_clock, tmp_path,
             directory = "."
         elif state == "earlier copy":
             directory.with_name(f"{directory.name}.copy").mkdir()
+        elif state.startswith("member"):  # moved to another disk, and linked
+            (directory / state).symlink_to((directory / state).rename(tmp_path / "another disk"))
         else:
             member.config = replace(member.config, wal_dir=member.config.wal_directory.rename(tmp_path / "wal"))
             run_shell_commands(run("recover", directory).replace("WAL-DIR", str(member.config.wal_dir)))
@@ -88,6 +95,7 @@ async def test_the_backup_is_a_complete_data_directory(autojump_clock, tmp_path,
         (copy,) = (shlex.split(line)[-1] for line in advice.splitlines() if line.startswith("  cp "))
         await start_forced(cluster, advice)
         await member.stop()
+        assert links_in(copy) == []
         assert "1 of 2 voters survive" in run("recover", copy)
 
 

@@ -8,6 +8,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from contextlib import ExitStack, suppress
 from itertools import count
 from pathlib import Path
@@ -343,6 +344,16 @@ def test_data_dir_conversion_holds_the_etcd_database_lock_until_the_wal_is_moved
 
     convert_in_place(MemberConfig(data_dir=data_dir), Probing(), null_logger())
     assert checked == [data_dir / "member"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="a process without the lock is found through /proc")
+def test_converting_a_copy_does_not_take_the_wal_of_the_running_original(killed_etcd: Path, tmp_path: Path) -> None:
+    data_dir = shutil.copytree(killed_etcd, tmp_path / "copy")
+    wal_dir = (data_dir / "member" / "wal").rename(tmp_path / "wal")
+    before = files(wal_dir)
+    with next(wal_dir.glob("*.wal")).open("r+b"), pytest.raises(StartRefused, match=f"in use by process {os.getpid()}"):
+        convert_in_place(MemberConfig(data_dir=data_dir, wal_dir=wal_dir), OsFileSystem(), null_logger())
+    assert files(wal_dir) == before
 
 
 def test_a_data_dir_is_converted_again_after_its_member_subdirectory_is_replaced(

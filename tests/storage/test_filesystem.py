@@ -139,6 +139,28 @@ def test_the_directory_lock_is_released_when_the_holding_process_is_killed(tmp_p
             assert (tmp_path / "lock").read_text() == f"{os.getpid()}\n"
 
 
+def test_a_wal_directory_has_one_writer_and_may_be_a_data_directory(fs: FileSystem, tmp_path: Path) -> None:
+    fs.make_directory(tmp_path)
+    with fs.lock(tmp_path), fs.lock_wal(tmp_path), pytest.raises(DirectoryInUse), fs.lock_wal(tmp_path):
+        pass
+    with fs.lock_wal(tmp_path):
+        pass
+
+
+def test_a_reader_or_a_namesake_of_a_segment_does_not_prevent_the_wal_lock(tmp_path: Path) -> None:
+    segment, namesake = tmp_path / "wal" / "0-0.wal", tmp_path / "0-0.wal"
+    segment.parent.mkdir()
+    segment.touch()
+    with segment.open("rb"), namesake.open("wb"), OsFileSystem().lock_wal(segment.parent):
+        assert list(segment.parent.iterdir()) == [segment]
+
+
+def test_a_wal_can_be_used_where_directories_cannot_be_locked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("fcntl.flock", Mock(side_effect=OSError(errno.ENOLCK, "No locks available")))
+    with OsFileSystem().lock_wal(tmp_path / "wal"):
+        assert (tmp_path / "wal").is_dir()
+
+
 def test_a_disk_failure_message_suggests_a_fix() -> None:
     full = DiskFailure(Path("/wal"), "writing", OSError(errno.ENOSPC, "No space left on device"))
     assert str(full) == (

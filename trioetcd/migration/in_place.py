@@ -27,7 +27,7 @@ from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.config.layout import MEMBER, Layout
 from trioetcd.log import Logger
 from trioetcd.migration.importing import Progress, import_source
-from trioetcd.node.startup.ownership import CONVERTED, OWNER_FILE, lock_out_etcd, needs_conversion
+from trioetcd.node.startup.ownership import CONVERTED, OWNER_FILE, lock_out_etcd, lock_wal, needs_conversion
 from trioetcd.node.startup.restore import Identity
 from trioetcd.storage.etcd_files.membership import members_of, never_had_leader
 from trioetcd.storage.etcd_files.source import Source, open_source
@@ -51,7 +51,10 @@ def convert(config: MemberConfig, filesystem: FileSystem, log: Logger, *, progre
         wal_dir = _separate_wal_dir(config)
         if not (data_dir / CONVERTED).exists():
             started_ns = _last_etcd_start_ns(data_dir)
-            _build(locked.enter_context(open_source(data_dir, wal_directory=wal_dir)), config, wal_dir, log, progress)
+            source = locked.enter_context(open_source(data_dir, wal_directory=wal_dir))
+            if wal_dir is not None:  # `data_dir` may be a copy, and the original's etcd may still write there
+                lock_wal(filesystem, wal_dir, locked)
+            _build(source, config, wal_dir, log, progress)
             if _last_etcd_start_ns(data_dir) != started_ns:
                 raise StartRefused("etcd was started during the conversion: stop it, and keep it from restarting")
             lock_out_etcd(filesystem, data_dir)

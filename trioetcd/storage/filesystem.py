@@ -25,6 +25,7 @@ from typing import Final, NamedTuple, Protocol
 
 from trioetcd.config import how_to_replace
 from trioetcd.storage import syscalls
+from trioetcd.storage.open_files import find_writer
 
 DIRECTORY_MODE: Final = 0o700
 FILE_MODE: Final = 0o600
@@ -213,6 +214,13 @@ class FileSystem(Protocol):
         """Lock a directory exclusively. Raises `DirectoryInUse` if another process holds the lock."""
         ...
 
+    def lock_wal(self, path: Path, /) -> AbstractContextManager[None]:
+        """Create a WAL directory if it is missing, and lock it. Raises `DirectoryInUse` if it has another writer.
+
+        This lock is independent of `lock`, because one directory can hold both the data and the WAL.
+        """
+        ...
+
 
 def read_file(fs: FileSystem, path: Path, bytes_max: int) -> bytes:
     """Read up to `bytes_max` bytes from the start of a file."""
@@ -336,6 +344,23 @@ class OsFileSystem:
     def lock(self, path: Path, /) -> AbstractContextManager[None]:
         return lock_directory(path)
 
+    @contextmanager
+    def lock_wal(self, path: Path, /) -> Iterator[None]:
+        """Lock the directory itself, because a lock file could not be created on a full disk."""
+        try:
+            self.make_directory(path)
+            descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        except OSError as error:
+            raise DiskFailure(path, "creating", error) from error
+        try:
+            is_taken = not _try_lock(descriptor)
+            writer = find_writer(list(path.glob("*.wal")))  # etcd and releases before 0.8.0 do not take this lock
+            if is_taken or writer is not None:
+                raise DirectoryInUse(path, writer or "")
+            yield
+        finally:
+            os.close(descriptor)
+
     def free_bytes(self, path: Path, /) -> int | None:
         """Return the space that this user can still allocate on the disk of `path`, or None if it reports no size."""
         usage = shutil.disk_usage(path)
@@ -385,6 +410,18 @@ def _lock(path: Path, descriptor: int, *, shared: bool) -> None:
         except BlockingIOError:
             raise DirectoryInUse(path, os.pread(descriptor, 32, 0).decode("ascii", "replace").strip()) from None
         raise DirectoryInUse(path, "") from None  # a reader holds it, so the file names an earlier process
+
+
+def _try_lock(directory: int) -> bool:
+    """Return False if another process has locked an open directory. Some network file systems lock only files."""
+    try:
+        syscalls.lock_nowait(directory)
+    except BlockingIOError:
+        return False
+    except OSError as error:
+        if error.errno not in syscalls.UNSUPPORTED_ERRNOS | {errno.EBADF, errno.EISDIR, errno.ENOLCK}:
+            raise
+    return True
 
 
 class ReadOnlyFileSystem(OsFileSystem):

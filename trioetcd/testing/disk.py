@@ -11,7 +11,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from copy import copy
 from functools import cache
 from pathlib import Path
@@ -109,6 +109,12 @@ class MemoryFileSystem:
         finally:
             if boot == self.boots:
                 self._locked.discard(path)
+
+    def lock_wal(self, path: Path, /) -> AbstractContextManager[None]:
+        """Create a directory if it is missing, and hold a lock on it that is independent of `lock`."""
+        if path not in self._directories:
+            self.make_directory(path)
+        return self.lock(path / "*.wal")
 
     def free_inodes(self, _path: Path, /) -> None:
         """Return None, because the number of files is not limited."""

@@ -162,7 +162,9 @@ def _backup_command(data_dir: Path) -> str:
     if data_dir.name in ("", "..") or data_dir.is_symlink():
         data_dir = data_dir.resolve()
     copies = (Path(f"{data_dir}.copy{number if number > 1 else ''}") for number in count(1))
-    options = "-aL" if (Layout(data_dir).wal).is_symlink() else "-a"
+    layout = Layout(data_dir)
+    has_links = any(one.is_symlink() for one in (layout.member, layout.database, layout.snapshots, layout.wal))
+    options = "-aL" if has_links else "-a"  # a copied link would still lead to the files that the force changes
     return shlex.join(["cp", options, str(data_dir), str(next(one for one in copies if not one.exists()))])
 
 

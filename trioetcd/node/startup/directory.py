@@ -39,7 +39,13 @@ from trioetcd.node.startup.joining import Joining
 from trioetcd.node.startup.log_end import is_unused, read_log_end
 from trioetcd.node.startup.marks import clear_mark, read_directory_id, read_mark, write_directory_id, write_mark
 from trioetcd.node.startup.own_record import chosen_peer_urls
-from trioetcd.node.startup.ownership import check_not_truncated_by_etcd, check_owner, lock_out_etcd, write_owner
+from trioetcd.node.startup.ownership import (
+    check_not_truncated_by_etcd,
+    check_owner,
+    lock_out_etcd,
+    lock_wal,
+    write_owner,
+)
 from trioetcd.raft import decode_conf_change
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import Entry, EntryType, HardState, SnapshotMetadata
@@ -140,6 +146,7 @@ class DataDirectory:
         self.found: Directory | None = None
         if WriteAheadLog.exists(filesystem, config.wal_directory):
             self._lock()
+            lock_wal(filesystem, config.wal_directory, stack)
             self._open()
 
     async def resolve_flags(self) -> MemberConfig:
@@ -258,6 +265,8 @@ class DataDirectory:
         else:
             self._discard_blank(self._files)
         engine = make_engine(config, environment, self._open_files)
+        if self._files is None:  # not earlier, or a refusal for a missing WAL would leave an empty one behind
+            lock_wal(filesystem, config.wal_directory, self._stack)
         if joining is not None and config.force_new_cluster:  # or the next restart would leave the cluster again
             write_note(config, filesystem)
         clear_mark(filesystem, config.data_dir)

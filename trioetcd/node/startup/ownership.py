@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import shlex
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
 from trioetcd.config import StartRefused
 from trioetcd.config.layout import MEMBER, Layout
 from trioetcd.log import Logger
-from trioetcd.storage.filesystem import LOCK_FILE, TEMPORARY_SUFFIX, FileSystem, read_file, replace_file
+from trioetcd.storage.filesystem import LOCK_FILE, TEMPORARY_SUFFIX, DirectoryInUse, FileSystem, read_file, replace_file
 
 OWNER_FILE: Final = "trioetcd-format"
 UNFINISHED_OWNER_FILE: Final = OWNER_FILE + TEMPORARY_SUFFIX
@@ -91,6 +92,20 @@ def lock_out_etcd(filesystem: FileSystem, data_dir: Path) -> None:
     """Keep etcd from starting on this directory. It would mistake our WAL for a damaged one and truncate it."""
     filesystem.make_directory(Layout(data_dir).member)
     filesystem.make_directory(data_dir / ETCD_GUARD)
+
+
+def lock_wal(filesystem: FileSystem, wal_dir: Path, stack: ExitStack) -> None:
+    """Lock a WAL directory until `stack` closes, or raise `StartRefused`.
+
+    The data directory's lock is not enough: a copy of that directory leads to the same WAL, by a flag or a symlink.
+    """
+    try:
+        stack.enter_context(filesystem.lock_wal(wal_dir))
+    except DirectoryInUse as error:
+        raise StartRefused(
+            f"WAL directory {wal_dir} is in use by process {error.holder or 'unknown'}: give each data directory its "
+            "own --wal-dir. To run a copy of a member, copy its WAL directory too"
+        ) from error
 
 
 def check_not_truncated_by_etcd(filesystem: FileSystem, wal_dir: Path) -> None:

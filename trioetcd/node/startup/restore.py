@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
 from hashlib import sha256
 from typing import Final, NamedTuple
 
@@ -18,7 +18,7 @@ from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import Logger
 from trioetcd.node.startup.bootstrap import encode_identity
 from trioetcd.node.startup.initial_cluster import initial_members, own_member
-from trioetcd.node.startup.ownership import RESTORING, is_empty, lock_out_etcd, write_owner
+from trioetcd.node.startup.ownership import RESTORING, is_empty, lock_out_etcd, lock_wal, write_owner
 from trioetcd.raft.types import HardState, SnapshotMetadata
 from trioetcd.storage.engine.folder import EngineFolder
 from trioetcd.storage.filesystem import FileSystem
@@ -111,7 +111,9 @@ def restore(
 
 @contextmanager
 def _claim(config: MemberConfig, filesystem: FileSystem) -> Iterator[None]:
-    with filesystem.lock(config.data_dir):
+    with filesystem.lock(config.data_dir), ExitStack() as stack:
+        if not config.wal_directory.resolve().is_relative_to(config.data_dir.resolve()):  # which must stay empty
+            lock_wal(filesystem, config.wal_directory, stack)
         require_empty(config, filesystem)  # another process may have used the directory before we got the lock
         yield
 
