@@ -33,6 +33,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: Two clusters have accepted different writes. Choose one, and replace the members of the other.
+      - alert: TrioetcdForeignPeer
+        expr: trioetcd_foreign_peers > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: Another cluster serves at a member's peer URL, so clients may see two stores. The log names the URL.
       - alert: TrioetcdQuotaNearlyFull
         expr: etcd_mvcc_db_total_size_in_use_in_bytes{job="trioetcd"} / (etcd_server_quota_backend_bytes > 0) > 0.85
         for: 10m

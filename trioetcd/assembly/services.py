@@ -110,7 +110,7 @@ def make_services(
             driver=components.driver,
             leadership=components.leadership,
             membership=components.membership,
-            conflicts=components.standing.conflicts,
+            standing=components.standing,
             writes=writes,
             headers=headers,
             defragmenter=components.defragmenter,

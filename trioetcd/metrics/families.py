@@ -44,6 +44,11 @@ SERVER_GAUGES: Final = (
         "1 while this member and a peer each have writes that the other lacks.",
         lambda s: s.has_history_conflict,
     ),
+    Row(
+        "trioetcd_foreign_peers",
+        "The number of other members' peer URLs at which a cluster with another history has a quorum.",
+        lambda s: s.foreign_peers,
+    ),
     Row("etcd_server_has_leader", "Whether or not a leader exists. 1 is existence, 0 is not.", lambda s: s.has_leader),
     Row(
         "etcd_server_is_leader", "Whether or not this member is a leader. 1 if is, 0 otherwise.", lambda s: s.is_leader

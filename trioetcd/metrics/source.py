@@ -50,6 +50,7 @@ class ServerMetrics(NamedTuple):
     health_failures: int = 0
     is_applying_snapshot: bool = False
     has_history_conflict: bool = False
+    foreign_peers: int = 0
     known_peers: Series = _EMPTY
     alarms: Series = _EMPTY
     features: Series = _EMPTY

@@ -80,6 +80,9 @@ class Meetings:
         """Like `meet`, but let that member judge `own`."""
         return await self._visit(Visit(dialed_url=url, peer_urls=own.peer_urls, process=self._process, statement=own))
 
+    async def fetch(self, url: str) -> Statement | None:
+        return await self._fetcher.fetch(url)
+
     async def _visit(self, visit: Visit) -> Statement | None:
         if not is_peer_url(url := visit.dialed_url):  # a member update may contain any URL
             return None

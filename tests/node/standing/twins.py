@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -37,6 +38,10 @@ def configure(member, **settings):
 
 def is_marked(member):
     return member.filesystem.exists(MARK_FILE)
+
+
+def foreign_peers(member):
+    return int(re.search(rb"^trioetcd_foreign_peers (\d+)", member.view.metrics_text(), re.MULTILINE)[1])
 
 
 async def start_together(members):

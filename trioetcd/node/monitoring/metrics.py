@@ -84,6 +84,7 @@ class MemberMetricsSource:
             health_failures=self._health_failures,
             is_applying_snapshot=components.snapshotter.is_installing,
             has_history_conflict=bool(components.standing.conflicts.current()),
+            foreign_peers=len(components.standing.foreign_peers.urls()),
             known_peers={(local, f"{member.id:x}"): 1 for member in components.machine.members.members()},
             alarms={(f"{one.memberID:x}", m.AlarmType(one.alarm).name): 1 for one in components.machine.alarms.get()},
             features=self._features,

@@ -21,7 +21,7 @@ from trioetcd.node.service.headers import Headers
 from trioetcd.node.service.writes import Writes
 from trioetcd.node.space.defragment import Defragmenter
 from trioetcd.node.space.quota import Quota
-from trioetcd.node.standing.conflicts import Conflicts
+from trioetcd.node.standing.reports import Standing
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
 
@@ -39,7 +39,7 @@ class MaintenanceService:
         driver: RaftDriver,
         leadership: Leadership,
         membership: MembershipView,
-        conflicts: Conflicts,
+        standing: Standing,
         writes: Writes,
         headers: Headers,
         durations: Durations,
@@ -52,7 +52,7 @@ class MaintenanceService:
         self._driver = driver
         self._leadership = leadership
         self._membership = membership
-        self._conflicts = conflicts
+        self._standing = standing
         self._writes = writes
         self._headers = headers
         self._durations = durations
@@ -90,10 +90,10 @@ class MaintenanceService:
     def _errors(self) -> list[str]:
         """Return status errors in etcd's format: a missing leader, then each alarm in protobuf text format.
 
-        Conflicts between histories follow.
+        Conflicts and splits between histories follow.
         """
         missing = [] if self._leadership.has_leader else [ErrorKind.NO_LEADER.message]
-        return missing + [_text_of(alarm) for alarm in self._machine.alarms.get()] + self._conflicts.current()
+        return missing + [_text_of(alarm) for alarm in self._machine.alarms.get()] + self._standing.errors()
 
     async def alarm(self, request: m.AlarmRequest, context: CallContext) -> m.AlarmResponse:
         """List, activate or deactivate alarms. As in etcd, all three go through Raft."""

@@ -24,6 +24,7 @@ from trioetcd.log import Logger
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.membership import MembershipView
 from trioetcd.node.standing.conflicts import HOW_TO_CHOOSE, Conflicts
+from trioetcd.node.standing.foreign_peers import ForeignPeers
 from trioetcd.node.standing.rules import Stop
 from trioetcd.parking import Signal
 from trioetcd.raft import LogLost, RawNode
@@ -74,6 +75,7 @@ class Standing:
         self._leaderless_seconds = LEADERLESS_TIMEOUTS * election_timeout_seconds
         self._log = log
         self.conflicts = Conflicts(log)
+        self.foreign_peers = ForeignPeers(log)
         self.has_suspects = Signal()
         self._suspects: set[int] = set()
         self._headers: dict[int, ClaimHeader] = {}  # each known peer's latest
@@ -99,6 +101,10 @@ class Standing:
     @property
     def is_stopping(self) -> bool:
         return self._verdict is not None
+
+    def errors(self) -> list[str]:
+        """Return the conflicts and splits that `endpoint status` reports."""
+        return self.conflicts.current() + self.foreign_peers.errors()
 
     def _end(self, verdict: LogLost | Yielded) -> None:
         self._verdict = self._verdict or verdict

@@ -80,3 +80,7 @@ class StatementSource(Protocol):
     async def exchange(self, url: str, own: Statement) -> Statement | None:
         """Return the statement of the member at a peer URL, or None if it gives none. If they meet, it judges `own`."""
         ...
+
+    async def fetch(self, url: str) -> Statement | None:
+        """Like `exchange`, but without a meeting, so that neither member judges the other."""
+        ...

@@ -1,7 +1,11 @@
 """Exchanges statements with the peers that are on another side, and acts on the verdicts (`rules.py`).
 
-A healthy cluster exchanges nothing. A refused connection makes its peer a suspect, and a suspect is sent this member's
-statement and responds with its own. Each judges the other only if they meet (`peer/meetings.py`).
+A refused connection makes its peer a suspect, and a suspect is sent this member's statement and responds with its own.
+Each judges the other only if they meet (`peer/meetings.py`). Whatever the verdict, another history with a quorum at a
+listed URL is reported (`foreign_peers.py`).
+
+No connection is refused at a member's second URL, or if a name changes while its streams stay open. Every listed URL is
+therefore also asked for its statement now and then.
 
 For a week after a forced start, the members also poll the addresses of the former members. Those may know none of the
 current members, or may have been forced too, and then no connection would ever be refused.
@@ -26,6 +30,7 @@ from trioetcd.storage.machine import StateMachine
 
 PAUSE_SECONDS: Final = 1.0
 POLL_SECONDS: Final = 4.0
+SWEEP_SECONDS: Final = 20.0
 
 
 class Survey:
@@ -64,6 +69,7 @@ class Survey:
         """Question suspects and former members until cancelled."""
         task_status.started()
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._sweep)
             while True:
                 if urls := self._take_urls():
                     for url in urls:
@@ -88,22 +94,43 @@ class Survey:
 
     def _take_urls(self) -> list[str]:
         suspects, machine = self._standing.take_suspects(), self._machine
+        self._standing.foreign_peers.keep(self._listed_urls())
         current = {url for one in machine.members.members() for url in one.peer_urls}
-        listed = [url for one in self._membership.peers() if one.id in suspects for url in one.urls]
-        return listed + [url for url in machine.lineage.record.guarded_urls(self._wall_seconds()) if url not in current]
+        suspected = [url for one in self._membership.peers() if one.id in suspects for url in one.urls]
+        former = [url for url in machine.lineage.record.guarded_urls(self._wall_seconds()) if url not in current]
+        return suspected + self._standing.foreign_peers.urls() + former
+
+    def _listed_urls(self) -> list[str]:
+        return [url for one in self._membership.peers() for url in one.urls]
+
+    async def _sweep(self) -> None:
+        while True:
+            await trio.sleep(SWEEP_SECONDS)
+            async with trio.open_nursery() as nursery:
+                for url in self._listed_urls():
+                    nursery.start_soon(self._check, url)
+
+    async def _check(self, url: str) -> None:
+        other = await self._source.fetch(url)
+        if url not in self._standing.foreign_peers.urls():  # those are being questioned, which shows more
+            self._standing.foreign_peers.note(url, self._describe(has_quorum=False), other)
 
     async def _question(self, url: str) -> None:
         own = await self.respond(None)
-        if (other := await self._source.exchange(url, own)) is not None:
-            self._judge(self._describe(has_quorum=own.has_quorum), other)  # a write may have arrived meanwhile
+        other = await self._source.exchange(url, own)
+        own = self._describe(has_quorum=own.has_quorum)  # a write may have arrived meanwhile
+        verdict = None if other is None else self._judge(own, other)
+        if url in self._listed_urls():
+            self._standing.foreign_peers.note(url, own, other, is_conflict=isinstance(verdict, Conflict))
         self._questioning.remove(url)
 
-    def _judge(self, own: Statement, other: Statement) -> None:
-        match judge(own, other):
+    def _judge(self, own: Statement, other: Statement) -> Stop | Conflict | None:
+        match verdict := judge(own, other):
             case Stop() as stop:
                 self._standing.stop(stop)
             case Conflict(reason):
                 self._standing.conflicts.note(reason)
+        return verdict
 
     async def _confirm_quorum(self) -> bool:
         if self._leadership.has_leader and not self._standing.is_stopping:
