@@ -155,7 +155,7 @@ async def test_reads_but_not_writes_are_retried_after_a_broken_connection() -> N
         assert members == ["one", "two"]
 
 
-async def test_reads_but_not_writes_are_retried_after_a_no_leader_error() -> None:
+async def test_a_write_that_a_member_without_a_leader_refuses_goes_to_the_next_member() -> None:
     members: list[str] = []
 
     async def handle(call: Call) -> None:
@@ -166,8 +166,8 @@ async def test_reads_but_not_writes_are_retried_after_a_no_leader_error() -> Non
             await call.refuse(ApiError.of(ErrorKind.NO_LEADER))
 
     async with cluster_of(handle) as (client, _):
-        with pytest.raises(etcd.Unavailable, match=r"^etcdserver: no leader$"):
-            await client.txn(success=[etcd.put_op("k", "v")])
+        await client.txn(success=[etcd.put_op("k", "v")])
+        assert members == ["one", "two"]
         members.clear()
         await client.txn(success=[etcd.get_op("k")])
         assert members == ["two"], "the next call must skip the member that reported no leader"

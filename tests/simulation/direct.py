@@ -6,6 +6,7 @@ the receiver's inbox. Snapshots, forwarded lease calls and hashes still use the 
 
 from __future__ import annotations
 
+import math
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -140,6 +141,7 @@ async def renew_together(member: ThreadedMember, lease_ids: list[int], token: st
 class _DirectLink:
     closed = False
     shared = None
+    reconnected_at = math.inf  # there is neither another endpoint nor another connection to move to
 
     def __init__(self, cluster: MemoryCluster, url: str, random: Random) -> None:
         self._cluster = cluster

@@ -30,6 +30,7 @@ from trioetcd.client.recipes.queue import Contention, Queue
 from trioetcd.client.recipes.registration import Registration, open_registration
 from trioetcd.client.recipes.returns import Returns
 from trioetcd.client.recipes.transaction import Attempts, Transaction
+from trioetcd.client.transport.addresses import Addresses
 from trioetcd.client.transport.channel import AuthSession, Caller, Channel, Credentials
 from trioetcd.client.transport.endpoints import OpenStream, network, parse_endpoints, split_endpoints
 from trioetcd.client.transport.link import Link, Transport
@@ -139,8 +140,9 @@ async def open_channel(
     urls, in_urls = split_endpoints(endpoints)
     credentials = in_urls if credentials is None else credentials
     places = parse_endpoints(urls, scheme="http" if tls is None else "https")
-    open_grpc = open_stream or network(tls, has_grpc=True)
-    open_stream = open_stream or network(tls, has_grpc=False)
+    addresses = Addresses()
+    open_grpc = open_stream or network(tls, has_grpc=True, addresses=addresses)
+    open_stream = open_stream or network(tls, has_grpc=False, addresses=addresses)
     json_calls = trio.CapacityLimiter(connections_max)
     async with background() as nursery:
         tasks = Tasks(nursery)
@@ -150,6 +152,7 @@ async def open_channel(
                 Link,
                 open_stream=open_stream,
                 open_grpc=open_grpc,
+                addresses=addresses,
                 dial_seconds=dial_seconds,
                 transport=transport,
                 json_calls=json_calls,

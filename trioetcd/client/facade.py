@@ -24,7 +24,7 @@ from typing import Any, ClassVar, Final, Generic, TypeVar
 from trioetcd import client as core
 from trioetcd.api import messages as m
 from trioetcd.client.blocks import Actor, Closed
-from trioetcd.client.core.keys import Text, TextMapping
+from trioetcd.client.core.keys import Text, TextDict, TextMapping
 from trioetcd.client.core.values import V, Value, encode_value
 from trioetcd.client.recipes.key_queue import Ownership
 from trioetcd.client.recipes.lock_attempt import Attempt
@@ -238,7 +238,7 @@ class MirrorFacade(Facade[RunnerT, core.Mirror[V]], TextMapping[V]):
         return self._contents().revision
 
     @property
-    def errors(self) -> dict[bytes, core.InvalidValue]:
+    def errors(self) -> TextDict[core.InvalidValue]:
         """The keys that are missing from the mapping because their values do not decode as `value_type`."""
         return self._contents().errors
 

@@ -116,3 +116,26 @@ class TextMapping(Mapping[Any, V]):  # with `bytes` keys, mypy would reject `"te
             return self[key]
         except KeyError:
             return default
+
+
+class TextDict(dict[bytes, V]):
+    """A dictionary whose keys are bytes, and may also be looked up as text."""
+
+    def __contains__(self, key: object) -> bool:
+        return super().__contains__(_as_key(key))
+
+    def __getitem__(self, key: Text) -> V:
+        return super().__getitem__(_as_key(key))
+
+    @overload
+    def get(self, key: Text, default: None = None, /) -> V | None: ...
+    @overload
+    def get(self, key: Text, default: V, /) -> V: ...
+    @overload
+    def get(self, key: Text, default: T, /) -> V | T: ...
+    def get(self, key: Text, default: object = None, /) -> object:
+        return super().get(_as_key(key), default)
+
+
+def _as_key(key: object) -> Any:
+    return to_bytes(key) if isinstance(key, str) else key

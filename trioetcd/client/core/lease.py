@@ -26,15 +26,17 @@ from trioetcd.api.errors import ErrorKind
 from trioetcd.api.go_compat.text import lease_text
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import (
+    CLEANUP_SECONDS,
     ENCLOSING_LEASES,
     HAS_OWN_DEADLINE,
     PATIENCE_SECONDS,
     background,
     wait_cleanup,
 )
-from trioetcd.client.errors import DeadlineExceeded, EtcdError, LeaseLost, Unavailable
+from trioetcd.client.errors import EtcdError, LeaseLost, LeaseNotFound
 from trioetcd.client.transport.channel import Caller, ClientClosed
 from trioetcd.client.transport.contact import LOGGER
+from trioetcd.client.transport.failures import is_final, is_over_limit
 from trioetcd.error_groups import sole_error
 
 _REVOKE_SECONDS: Final = (0.5, 5.0)
@@ -55,6 +57,7 @@ class Lease:
         self.lost = trio.Event()
         """An event that is set if the lease is lost. The lease's block is then cancelled."""
         self._deleted_key: bytes | None = None
+        self._renewal_error: EtcdError | None = None  # since the last successful renewal
         self._channel = channel
         self._renewed_at = granted_at  # never later than the server's renewal time
         self._expiry = trio.CancelScope(deadline=granted_at + ttl_seconds)
@@ -77,9 +80,8 @@ class Lease:
     def lost_error(self) -> LeaseLost:
         if self._deleted_key is not None:
             return LeaseLost(f"the key {self._deleted_key!r} was deleted, or its lease {lease_text(self.id)} ended")
-        return LeaseLost(
-            f"the lease {lease_text(self.id)} ended, or could not be kept alive for its {self.ttl_seconds} s"
-        )
+        message = f"the lease {lease_text(self.id)} ended, or could not be kept alive for its {self.ttl_seconds} s"
+        return LeaseLost(message if self._renewal_error is None else f"{message}: {self._renewal_error}")
 
     def abandon(self, *, deleted_key: bytes | None = None) -> None:
         """Set `lost` and cancel the block. `deleted_key` names the cause if the lease itself may still exist."""
@@ -140,8 +142,12 @@ class Lease:
 
         async def attempt() -> None:
             nonlocal exists
-            with suppress(EtcdError):  # the next attempt follows on schedule
+            try:
                 exists = await self._send_keep_alive()
+            except EtcdError as error:  # the next attempt follows on schedule, because giving up loses the lease anyway
+                self._renewal_error = error
+            else:
+                self._renewal_error = None
                 done.set()
                 attempts.cancel_scope.cancel()
 
@@ -217,20 +223,29 @@ async def _grant_new(channel: Caller, grant: m.LeaseGrantRequest, rng: Random) -
         await wait_cleanup(channel.tasks.start_cleanup(partial(_revoke, channel, grant.ID, rng, PATIENCE_SECONDS)))
         raise
     except EtcdError as error:
-        if error.message != _EXISTS:
-            raise
-        return m.LeaseGrantResponse(ID=grant.ID, TTL=(await keep_alive(channel, grant.ID)).TTL)
+        if error.message == _EXISTS:
+            return m.LeaseGrantResponse(ID=grant.ID, TTL=(await keep_alive(channel, grant.ID)).TTL)
+        if not (is_final(error) or is_over_limit(error)):
+            channel.tasks.start_cleanup(partial(_revoke, channel, grant.ID, rng, CLEANUP_SECONDS))
+        raise
 
 
 async def _revoke(channel: Caller, lease_id: int, random: Random, seconds_max: float = math.inf) -> None:
     """Retry until a server has revoked the lease or refused to. In that case, the lease expires by itself."""
     backoff, started_at = Backoff(random), trio.current_time()
     shortest, longest = _REVOKE_SECONDS
-    with trio.move_on_after(seconds_max), suppress(EtcdError, ClientClosed):
+    with trio.move_on_after(seconds_max), suppress(ClientClosed):
         while True:
             # The timeout grows, so that a slow cluster can respond. On timeout, the channel moves to the next endpoint.
             with trio.move_on_after(min(max(shortest, (trio.current_time() - started_at) / 4), longest)):
-                with suppress(Unavailable, DeadlineExceeded):
+                try:
                     await channel.call(m.LeaseRevokeRequest(ID=lease_id), m.LeaseRevokeResponse, repeatable=True)
+                except LeaseNotFound:
+                    return
+                except EtcdError as error:
+                    if is_final(error):
+                        LOGGER.warning("the lease %s is left to expire: %r", lease_text(lease_id), error)
+                        return
+                else:
                     return
                 await trio.sleep(backoff.next_seconds())

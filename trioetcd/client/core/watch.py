@@ -23,15 +23,15 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import Reads, pop_nowait
-from trioetcd.client.errors import Compacted, DeadlineExceeded, EtcdError, RolledBack, Unavailable, error_of_reason
-from trioetcd.client.transport import BROKEN, Messages, Untouched
-from trioetcd.client.transport.channel import STALE_TOKEN, Caller
+from trioetcd.client.errors import Compacted, EtcdError, RolledBack, Unavailable, error_of_reason
+from trioetcd.client.transport import Messages
+from trioetcd.client.transport.channel import Caller
+from trioetcd.client.transport.contact import LOGGER
+from trioetcd.client.transport.failures import FAILURES, is_final, is_over_limit
 from trioetcd.client.transport.grpc_watches import FellBehind
 
 _EVENT_TYPES: Final = {int(kind): kind for kind in m.EventType}
 """Converts decoded integers to enum members, so that `event.type is EventType.DELETE` works."""
-_BROKEN: Final = (*BROKEN, Untouched, Unavailable, DeadlineExceeded)
-"""Errors after which another attempt, at the same or another endpoint, may succeed."""
 
 
 class Watch:
@@ -56,6 +56,7 @@ class Watch:
         self._progress: deque[m.WatchResponse] = deque(maxlen=1)  # for `next_response`, until newer events arrive
         self._watch_id = 0
         self._failure: EtcdError | None = None
+        self._is_limited = False  # refused since the last response, and logged
         self._connection = AsyncExitStack()
         self._messages: Messages | None = None
         self._reads = Reads("watch")
@@ -121,7 +122,9 @@ class Watch:
             attempts -= 1
             try:
                 await self._connect()
-            except _BROKEN as error:
+            except FAILURES as error:
+                if is_final(error) or is_over_limit(error):
+                    raise
                 if attempts <= 0 and not await self._backoff.wait_until(deadline):
                     if isinstance(error, Unavailable):
                         raise
@@ -185,7 +188,7 @@ class Watch:
             raise self._failure
         try:
             if self._messages is None:
-                await self._reconnect()
+                await self._connect()
             else:
                 response = await self._next_response(self._messages)
                 self._backoff.reset()
@@ -193,38 +196,27 @@ class Watch:
                 return response
         except FellBehind:  # the next call recreates the watch at `next_revision`
             await self._disconnect()
-        except _BROKEN as error:
+        except FAILURES as error:
             self._messages = None
-            # Passing the error on lets the channel move away from the endpoint that failed.
+            # Passing the error on lets the channel leave an endpoint that failed, or replace a stale token.
             await self._connection.__aexit__(type(error), error, error.__traceback__)
+            if isinstance(error, EtcdError) and is_final(error):
+                self._failure = error
+                raise
             if not self.reconnects:
                 raise Unavailable(Code.UNAVAILABLE, f"the watch was interrupted: {error}") from error
+            if is_over_limit(error) and not self._is_limited:
+                self._is_limited = True
+                LOGGER.warning("the watch on %r is refused, and keeps retrying: %s", self._request.key, error)
             await trio.sleep(self._backoff.next_seconds())
         return None
-
-    async def _reconnect(self) -> None:
-        """All watches resume together after an outage, which can exceed a limit that the client otherwise keeps."""
-        try:
-            await self._connect()
-        except EtcdError as error:
-            if error.message != ErrorKind.REQUEST_TOO_MANY_REQUESTS.message:
-                raise
-            self._failure = None
-            raise Unavailable(Code.UNAVAILABLE, error.message) from error
 
     async def _connect(self) -> None:
         """Open a stream and wait until the watch is created. Close the stream on failure."""
         async with AsyncExitStack() as connection:
             request = m.WatchRequest(create_request=self._create_request())
             messages = await connection.enter_async_context(self._channel.stream(request))
-            try:
-                response = await self._next_response(messages)
-            except EtcdError as error:
-                refused = self._refused(error)
-                if refused is error:
-                    raise
-                raise refused from error
-            self._take(response)
+            self._take(await self._next_response(messages))
             await self._check_rollback()
             self._connection = connection.pop_all()
             self._messages = messages
@@ -239,7 +231,7 @@ class Watch:
         header = (await self._channel.call(request, m.RangeResponse)).header
         if header is not None and header.revision < seen:
             message = f"the cluster went back from revision {seen} to {header.revision}: it was restored or replaced"
-            raise self._refused(RolledBack(Code.OUT_OF_RANGE, message, header.revision))
+            raise RolledBack(Code.OUT_OF_RANGE, message, header.revision)
 
     def _create_request(self) -> m.WatchCreateRequest:
         original = self._request
@@ -265,7 +257,8 @@ class Watch:
         revision = response.header.revision if response.header is not None else 0
         self._highest_revision = max(self._highest_revision, revision)
         if response.canceled:
-            raise self._refused(_cancellation(response))
+            raise _cancellation(response)
+        self._is_limited = False
         if response.created:
             self._next_revision = self._next_revision or revision + 1
         elif response.events:
@@ -275,14 +268,6 @@ class Watch:
             self._next_revision = max(self._next_revision, _revision_of(response.events[-1]) + 1)
         else:
             self._next_revision = max(self._next_revision, revision + 1)
-
-    def _refused(self, error: EtcdError) -> EtcdError:
-        """Return the error to raise, and record it as permanent unless a retry can succeed."""
-        if error.message in STALE_TOKEN and self._channel.has_credentials:
-            return Unavailable(Code.UNAVAILABLE, error.message)
-        if not isinstance(error, _BROKEN):
-            self._failure = error
-        return error
 
 
 class Revisions:

@@ -10,7 +10,7 @@ from trioetcd.client.core.calls import Calls
 from trioetcd.client.core.keys import Text, to_bytes
 from trioetcd.client.core.txn import create_revision_of, put_op
 from trioetcd.client.errors import FailedPrecondition
-from trioetcd.client.recipes.deletions import abandon_if_deleted, revision_of, wait_deleted
+from trioetcd.client.recipes.deletions import abandon_if_deleted, read_key, revision_of, wait_deleted
 
 
 class Barrier:
@@ -39,5 +39,7 @@ class Barrier:
 
     async def wait(self) -> None:
         """Wait until the barrier is not held."""
-        while (found := await self._calls.get(self._key)).kvs:
+        found = await self._calls.get(self._key)
+        while found.kvs:
             await wait_deleted(self._calls, self._key, seen_at=revision_of(found))
+            found = await read_key(self._calls, self._key)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
+from functools import partial
 from typing import Final
 
 import trio
@@ -12,7 +13,8 @@ from trioetcd.api import messages as m
 from trioetcd.client.blocks import background
 from trioetcd.client.core.calls import Calls
 from trioetcd.client.core.lease import Lease
-from trioetcd.client.errors import Compacted, DeadlineExceeded, Unavailable
+from trioetcd.client.errors import Compacted, EtcdError
+from trioetcd.client.transport.failures import is_final, persist
 
 _RETRY_SECONDS: Final = 0.5
 _WATCH_DELAY_SECONDS: Final = 0.1
@@ -23,17 +25,25 @@ async def wait_deleted(calls: Calls, key: bytes, *, seen_at: int) -> None:
     """Wait until a key that existed at revision `seen_at` has been deleted. Outages are retried until cancellation."""
     while True:
         try:
-            with suppress(Compacted):
-                async with calls.watch(key, start_revision=seen_at + 1, filters=[m.FilterType.NOPUT]) as watch:
-                    await anext(watch)
-                return
-            found = await calls.get(key, keys_only=True)
-        except (Unavailable, DeadlineExceeded):
+            async with calls.watch(key, start_revision=seen_at + 1, filters=[m.FilterType.NOPUT]) as watch:
+                await anext(watch)
+        except Compacted:
+            pass
+        except EtcdError as error:
+            if is_final(error):
+                raise
             await trio.sleep(_RETRY_SECONDS)
-            continue
+        else:
+            return
+        found = await read_key(calls, key)  # this also serves a client that is at its limit of watchers
         if not found.kvs or found.kvs[0].create_revision > seen_at:
             return
         seen_at = revision_of(found)
+
+
+async def read_key(calls: Calls, key: bytes) -> m.RangeResponse:
+    """Read a key without its value. Outages are retried until cancellation."""
+    return await persist(partial(calls.get, key, keys_only=True), calls._random, repeatable=True)  # noqa: SLF001 # the client's own recipe
 
 
 @asynccontextmanager

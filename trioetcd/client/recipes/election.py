@@ -90,7 +90,7 @@ class Observation:
         await trio.lowlevel.checkpoint()
         while not self._unread:
             if self._watch is None:
-                await self._reload()
+                await self._queue.persist(self._reload)
             leader = min(self._candidates.values(), key=lambda kv: kv.create_revision, default=None)
             if leader is not None and leader != self._last_leader:
                 self._last_leader = leader

@@ -21,15 +21,15 @@ from typing import Final, NamedTuple, TypeVar
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.client.backoff import Backoff
 from trioetcd.client.core.calls import Calls
 from trioetcd.client.core.keys import Text, prefix_end, to_bytes
 from trioetcd.client.core.lease import Lease
 from trioetcd.client.core.txn import create_revision_of, get_op, put_op
 from trioetcd.client.core.values import Value
-from trioetcd.client.errors import Compacted, DeadlineExceeded, LeaseLost, LockTimeout, Unavailable
+from trioetcd.client.errors import Compacted, LeaseLost, LockTimeout
 from trioetcd.client.recipes.deletions import abandon_if_deleted, revision_of, wait_deleted
 from trioetcd.client.transport.channel import Caller
+from trioetcd.client.transport.failures import persist
 
 T = TypeVar("T")
 
@@ -107,15 +107,15 @@ class KeyQueue:
         waiting. If it is deleted during the block, the lease is abandoned.
         """
         place = await self._enter(self._key_of(lease.id), lease.id, value)
-        found = await self._repeat(self.candidates)
+        found = await self.persist(self.candidates)
         while ahead := [pair for pair in found.kvs if pair.create_revision < place.revision]:
             if trio.current_time() >= deadline:
                 raise LockTimeout(f"the lock {self.name!r} is held by another client")
             with trio.move_on_at(deadline):
                 await wait_deleted(self._calls, max(ahead, key=_CREATED).key, seen_at=revision_of(found))
-            found = await self._repeat(self.candidates)
+            found = await self.persist(self.candidates)
         if not place.is_among(found):  # a reader of a read-write lock is not one of its own candidates
-            found = await self._repeat(lambda: self._range(m.RangeRequest(key=place.key)))
+            found = await self.persist(lambda: self._range(m.RangeRequest(key=place.key)))
             if not place.is_among(found):
                 raise LeaseLost(f"the key {place.key!r} was deleted while waiting in the queue")
         async with abandon_if_deleted(self._calls, place.key, seen_at=revision_of(found), lease=lease):
@@ -173,7 +173,7 @@ class KeyQueue:
             success=[put_op(key, value, lease=lease), get_op(key)],
             failure=[get_op(key)],  # no put, so that a delayed retry cannot overwrite a proclaimed value
         )
-        response = await self._repeat(lambda: self._txn(request))
+        response = await self.persist(lambda: self._txn(request))
         found = response.responses[-1].response_range
         assert found is not None, "the last part of both branches is a range"
         return Place(key, found.kvs[0].create_revision, lease)
@@ -184,10 +184,6 @@ class KeyQueue:
     async def _range(self, request: m.RangeRequest) -> m.RangeResponse:
         return await self.channel.call(request, m.RangeResponse)
 
-    async def _repeat(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def persist(self, call: Callable[[], Awaitable[T]]) -> T:
         """Retry until a server responds. The caller's timeout or lease bounds the wait."""
-        backoff = Backoff(self._random)
-        while True:
-            with suppress(Unavailable, DeadlineExceeded):
-                return await call()
-            await trio.sleep(backoff.next_seconds())
+        return await persist(call, self._random, repeatable=True)

@@ -32,13 +32,14 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import Closed, acquire_thread_lock, background, beside
-from trioetcd.client.core.keys import Text, TextMapping, to_bytes, to_int
+from trioetcd.client.core.keys import Text, TextDict, TextMapping, to_bytes, to_int
 from trioetcd.client.core.scan import Scan
 from trioetcd.client.core.values import V, check_value_type, decode_value
 from trioetcd.client.core.watch import Watch
-from trioetcd.client.errors import Compacted, DeadlineExceeded, FutureRevision, InvalidValue, Unavailable
+from trioetcd.client.errors import Compacted, FutureRevision, InvalidValue
 from trioetcd.client.recipes.deletions import revision_of
 from trioetcd.client.transport.contact import LOGGER
+from trioetcd.client.transport.failures import is_final
 from trioetcd.delays import DoublingDelay
 
 Schedule = Callable[[Callable[[], None]], object]
@@ -90,10 +91,10 @@ class Contents(TextMapping[V]):
         return f"<{type(self).__name__} of {len(self)} keys at revision {self.revision}>"
 
     @property
-    def errors(self) -> dict[bytes, InvalidValue]:
+    def errors(self) -> TextDict[InvalidValue]:
         """The keys that are missing from the mapping because their values do not decode as `value_type`."""
         with self._lock:
-            return {key: error for key, (_, error) in self._invalid.items()}
+            return TextDict({key: error for key, (_, error) in self._invalid.items()})
 
     def pair(self, key: Text) -> m.KeyValue:
         """Return a key with its revisions, version and lease. Raises KeyError."""
@@ -390,13 +391,11 @@ class Follower(Generic[V]):
                             await _change(mirror, partial(mirror.apply, revision))
             except (Compacted, FutureRevision):
                 continue  # the next read includes whatever was missed
-            except (Unavailable, DeadlineExceeded):
-                if not mirror.revision:
+            except Exception as error:
+                if is_final(error) or not mirror.revision:
+                    mirror._stop(error)
                     raise
                 await trio.sleep(self._backoff.next_seconds())
-            except Exception as error:
-                mirror._stop(error)
-                raise
 
     @contextmanager
     def _following(self, mirror: Mirror[V]) -> Iterator[None]:

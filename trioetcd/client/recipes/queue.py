@@ -25,10 +25,11 @@ from trioetcd.client.core.keys import Text, to_bytes
 from trioetcd.client.core.lease import Lease
 from trioetcd.client.core.txn import create_revision_of, delete_op, get_op, lease_of, mod_revision_of, put_op
 from trioetcd.client.core.values import V, check_value_type, decode_value, encode_value
-from trioetcd.client.errors import DeadlineExceeded, LeaseLost, LeaseNotFound, PermissionDenied, Unavailable
+from trioetcd.client.errors import EtcdError, LeaseLost, LeaseNotFound, PermissionDenied
 from trioetcd.client.recipes.backlog import COUNTER, Backlog, item_key
 from trioetcd.client.recipes.deletions import abandon_if_deleted, revision_of
 from trioetcd.client.recipes.returns import Returns
+from trioetcd.client.transport.failures import is_final, persist
 
 T = TypeVar("T")
 
@@ -138,8 +139,8 @@ class Queue(Generic[V]):
 
     async def _restore(self, key: bytes, value: bytes) -> None:
         """A slow producer may have chosen the same key since the item was removed. The item then loses its place."""
-        if not await self._calls.put_if_absent(key, value):
-            await self._append(value)
+        if not await persist(partial(self._calls.put_if_absent, key, value), self._random, repeatable=False):
+            await persist(partial(self._append, value), self._random, repeatable=False)
 
     async def _append(self, encoded: bytes) -> None:
         while True:
@@ -214,8 +215,9 @@ class Queue(Generic[V]):
                         async with self._deliver(lease, keys, taken, counts=counts) as claim:
                             yield claim
                         return
-            except (LeaseLost, LeaseNotFound, Unavailable, DeadlineExceeded):
-                if is_delivered or not has_waited:
+            except EtcdError as error:
+                is_lost = isinstance(error, LeaseLost | LeaseNotFound)
+                if is_delivered or not has_waited or (is_final(error) and not is_lost):
                     raise
             await trio.sleep(backoff.next_seconds())
 
@@ -235,7 +237,10 @@ class Queue(Generic[V]):
             # No other claim has this revision, and `put` never uses the suffix 0.
             writes.append(put_op(item_key(destination, revision, 0), item.value))
         is_ours = [mod_revision_of(item.key) == item.mod_revision, *(lease_of(key) == lease for key in keys.claims)]
-        if not (await self._calls.txn(compare=is_ours, success=writes)).succeeded:
+        finish = partial(self._calls.txn, compare=is_ours, success=writes)  # giving up would repeat the work
+        if not (
+            await persist(finish, self._random, repeatable=False, deadline=self._channel.retry_deadline())
+        ).succeeded:
             raise LeaseLost(f"the item {item.key!r} was changed or removed by another client during processing")
 
     async def _with_claim_prefixes(self, take: Callable[[Sequence[bytes]], Awaitable[T]]) -> T:

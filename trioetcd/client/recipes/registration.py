@@ -15,16 +15,15 @@ from trioetcd.client.core.keys import Text, to_bytes
 from trioetcd.client.core.lease import Lease
 from trioetcd.client.core.values import Value, encode_value
 from trioetcd.client.errors import (
-    DeadlineExceeded,
     EtcdError,
     LeaseLost,
     LeaseNotFound,
     PermissionDenied,
     ResourceExhausted,
-    Unavailable,
 )
 from trioetcd.client.recipes.deletions import revision_of, wait_deleted
 from trioetcd.client.transport.channel import Caller, is_refused_by_learners
+from trioetcd.client.transport.failures import is_final, is_over_limit
 
 
 class Registration:
@@ -77,9 +76,9 @@ class Registration:
 
     def _is_transient(self, error: EtcdError) -> bool:
         """Before the first write, an error that needs an operator goes to the caller."""
-        if isinstance(error, ResourceExhausted) or is_refused_by_learners(error):
+        if isinstance(error, ResourceExhausted) or is_over_limit(error) or is_refused_by_learners(error):
             return self._was_written
-        return isinstance(error, Unavailable | DeadlineExceeded)
+        return not is_final(error)
 
     async def _notice_deletion(self, revision: int) -> None:
         """Request a write once the key is deleted. Restoring an overwritten key would make two instances fight."""

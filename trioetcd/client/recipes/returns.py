@@ -13,9 +13,10 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.client.blocks import PATIENCE_SECONDS, Tasks, wait_cleanup
-from trioetcd.client.errors import DeadlineExceeded, EtcdError, Unavailable
+from trioetcd.client.errors import EtcdError, Unavailable
 from trioetcd.client.transport.channel import ClientClosed
 from trioetcd.client.transport.contact import LOGGER
+from trioetcd.client.transport.failures import Meaning, meaning_of
 
 Write = Callable[[bytes, bytes], Awaitable[object]]
 
@@ -47,7 +48,7 @@ class Returns:
                 outcomes.append(response := await transaction())
             except Exception as error:  # noqa: BLE001 # raised in the caller
                 outcomes.append(error)
-                if isinstance(error, Unavailable | DeadlineExceeded):  # a cancelled caller never sees it
+                if meaning_of(error) is Meaning.UNKNOWN:  # a cancelled caller never sees it
                     LOGGER.warning("`get` may have lost an item of the queue %r: %r", queue, error)
             else:
                 if is_abandoned and response.succeeded:
@@ -94,8 +95,11 @@ class Returns:
 
 
 async def _put_back(item: m.KeyValue, write: Write) -> None:
-    """The write is not repeated once it was sent: the item may have returned, and been delivered since."""
+    """The write is not repeated if it may have been applied: the item may have returned, and been delivered since."""
     try:
         await write(item.key, item.value)
     except (EtcdError, ClientClosed) as error:
         LOGGER.warning("a cancelled `get` may have lost the item %r: %r", item.key, error)
+    except trio.Cancelled:
+        LOGGER.warning("a cancelled `get` may have lost the item %r: the client was closed", item.key)
+        raise

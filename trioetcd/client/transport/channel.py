@@ -1,6 +1,6 @@
 """Sends calls to a working endpoint: failover, retries and auth tokens.
 
-This module is the only place that decides which calls are retried:
+`failures` decides what a failure means, and this module acts on it:
 
     connecting failed, or the server        any call moves to the next endpoint, because no server processed it
     refused the stream
@@ -8,7 +8,11 @@ This module is the only place that decides which calls are retried:
     the connection broke after sending      reads are retried, first at the same endpoint if the connection was reused;
                                             a write raises Unavailable, because it may have been applied
     no endpoint agrees on TLS or gRPC       raises Unavailable immediately, with the reasons
-    the server returned UNAVAILABLE         reads are retried for `retry_seconds`; a write raises the server's error
+    the outcome is unknown, as after a      reads are retried for `retry_seconds`; a write raises that error
+    proxy's error page
+    the member has no leader                any call is retried for `retry_seconds`
+    the server's timeout expired, or the    the call raises that error; work in the background retries by itself
+    client is over a limit
     a learner refused the call              any call moves to the next endpoint, if there is one
     the token is invalid or outdated        any call is retried for `retry_seconds`, and at least once, each time with
                                             a new token that all calls share (`login`)
@@ -44,6 +48,7 @@ from trioetcd.client.blocks import ENCLOSING_LEASES, HAS_OWN_DEADLINE, Tasks
 from trioetcd.client.errors import DeadlineExceeded, EtcdError, FailedPrecondition, Unavailable
 from trioetcd.client.transport import BROKEN, CannotConnect, Messages, NoGrpc, Untouched, tracing
 from trioetcd.client.transport.endpoints import Endpoint, adoptable, parse_endpoints
+from trioetcd.client.transport.failures import FAILURES, Meaning, blames_endpoint, is_final, meaning_of, with_meaning
 from trioetcd.client.transport.link import Link, Unresponsive, reason_of
 from trioetcd.client.transport.links import Links
 from trioetcd.client.transport.login import Logins
@@ -154,9 +159,10 @@ class AuthSession:
         self.token: str | None = None if credentials is not None else ""
 
     def may_renew(self, token: str, error: EtcdError) -> bool:
-        """If authenticating again can fix `error`, discard `token` and return True."""
+        """If authenticating again can fix `error`, discard `token`, record that, and return True."""
         if self.credentials is None or error.message not in STALE_TOKEN:
             return False
+        with_meaning(error, Meaning.NOT_APPLIED)
         if self.token == token:  # otherwise another call has already replaced it
             self.token = None
         return True
@@ -231,9 +237,9 @@ class Channel:
                 except trio.Cancelled:
                     self._links.note_stall(preferred, started_at)
                     raise
-                except (Untouched, *BROKEN, EtcdError) as error:
+                except FAILURES as error:
                     preferred.note_error(error)
-                    self._record_or_raise(preferred, error, [], repeatable=may_repeat)
+                    self._record_or_raise(preferred, error, [], started_at, repeatable=may_repeat)
             return await self._call(request, response_type, token, repeatable=may_repeat)
         except EtcdError as error:
             if not self._session.may_renew(token, error):
@@ -293,7 +299,12 @@ class Channel:
         session, deadline = self._session, self.retry_deadline()
         while session.token is None:
             self._logins = self._logins or Logins(self._links, self._log_in)
-            await self._logins.join(deadline)
+            try:
+                await self._logins.join(deadline)
+            except EtcdError as error:
+                if not is_final(error):
+                    with_meaning(error, Meaning.NOT_APPLIED)  # the request that needs the token was not sent
+                raise
         return session.token
 
     async def _log_in(self) -> None:
@@ -320,7 +331,8 @@ class Channel:
                 return await self._try_endpoints(request, response_type, token, repeatable=repeatable)
             except _AllEndpointsFailed as error:
                 failure = error
-        raise Unavailable(failure.code, failure.message) from failure.__cause__
+        meaning = Meaning.UNKNOWN if repeatable else Meaning.NOT_APPLIED
+        raise with_meaning(Unavailable(failure.code, failure.message), meaning) from failure.__cause__
 
     async def _try_endpoints(self, request: object, response_type: type[T], token: str, *, repeatable: bool) -> T:
         """Try each endpoint once. Raises `_AllEndpointsFailed` if the call can be retried."""
@@ -333,36 +345,38 @@ class Channel:
             except trio.Cancelled:
                 self._links.note_stall(link, started_at)
                 raise
-            except (CannotConnect, *BROKEN, EtcdError) as error:
-                self._record_or_raise(link, error, failures, repeatable=repeatable)
-                self._links.avoid(link)
+            except FAILURES as error:
+                self._record_or_raise(link, error, failures, started_at, repeatable=repeatable)
+                self._links.avoid(link, started_at)
                 if link.closed:
                     break
             else:
                 self._links.preferred = link
                 assert isinstance(response, response_type)
                 return response
-        if all(_is_final(failure) for failure in failures):
-            raise _unavailable(_NO_ENDPOINT, failures) from failures[-1]
+        if all(_is_mismatch(failure) for failure in failures):
+            raise with_meaning(_unavailable(_NO_ENDPOINT, failures), Meaning.NOT_APPLIED) from failures[-1]
         raise _AllEndpointsFailed(failures) from failures[-1]
 
-    def _record_or_raise(self, link: Link, error: Exception, failures: list[Exception], *, repeatable: bool) -> None:
+    def _record_or_raise(
+        self, link: Link, error: Exception, failures: list[Exception], started_at: float, *, repeatable: bool
+    ) -> None:
         """Append `error` to `failures` if the call can move to another endpoint; otherwise raise."""
-        if isinstance(error, CannotConnect | Untouched):
-            failures.append(_at(link, "cannot connect", error))
-        elif isinstance(error, BROKEN):
-            failures.append(_at(link, "the connection broke", error))
-            if not repeatable:
-                self._links.avoid(link)
-                raise _unavailable("the request may or may not have taken effect", failures) from error
-        elif isinstance(error, Unavailable):
-            self._links.avoid(link)
-            failures.append(error)
-            if not (repeatable or (error.message == _LEARNER and len(self._links) > 1)):
-                raise error
-        else:
+        if not blames_endpoint(error):
             self._links.preferred = link
             raise error
+        may_retry = meaning_of(error).allows_retry(repeatable=repeatable)
+        if isinstance(error, EtcdError):
+            self._links.avoid(link, started_at)
+            failures.append(error)
+            is_stuck = error.message == _LEARNER and len(self._links) == 1 and not repeatable
+            if not may_retry or is_stuck or isinstance(error, DeadlineExceeded):
+                raise error
+            return
+        failures.append(_at(link, "the connection broke" if isinstance(error, BROKEN) else "cannot connect", error))
+        if not may_retry:
+            self._links.avoid(link, started_at)
+            raise _unavailable("the request may or may not have taken effect", failures) from error
 
     @asynccontextmanager
     async def stream(self, request: object) -> AsyncIterator[Messages]:
@@ -410,8 +424,9 @@ class Channel:
                 is_open = True
                 with self._links.following(link, messages.leave) if can_resume else nullcontext():
                     yield messages
-        except (CannotConnect, Untouched, Unavailable, *BROKEN):
-            self._links.avoid(link)
+        except FAILURES as error:
+            if blames_endpoint(error):
+                self._links.avoid(link, started_at)
             raise
         except trio.Cancelled:
             # Cancellation is the normal end of a stream. `Watch` passes it on only while waiting to be created.
@@ -505,7 +520,7 @@ def _at(link: Link, what: str, cause: Exception) -> Exception:
     return error
 
 
-def _is_final(failure: BaseException | None) -> bool:
+def _is_mismatch(failure: BaseException | None) -> bool:
     """Return True for a TLS, certificate or protocol mismatch, which retrying cannot fix."""
     while failure is not None and not isinstance(failure, TlsFailure | WrongScheme | NoGrpc):
         failure = failure.__cause__

@@ -29,6 +29,8 @@ class Contact:
         self._error = ""  # the latest one
         self._wasted_seconds = 0.0  # by the calls that were cancelled since the last response
         self._abandoned_at = -math.inf
+        self.needs_reconnect = False
+        """True after a failure that another connection may avoid, until the next response."""
 
     @property
     def seconds_since(self) -> float:
@@ -52,6 +54,7 @@ class Contact:
     def served(self) -> None:
         """Record a response."""
         self._at, self._failed_at, self._wasted_seconds = self._now(), -math.inf, 0.0
+        self.needs_reconnect = False
         if not self._is_serving:
             LOGGER.info("connected to %s" if self._is_serving is None else "%s is available again", self._url)
             self._is_serving = True
@@ -64,13 +67,15 @@ class Contact:
     def abandoned(self, seconds: float) -> bool:
         """Record that a caller gave up after waiting this long. Return True if the endpoint may be frozen."""
         now = self._now()
-        if seconds >= STALL_SECONDS:
-            self._failed_at = now
         self._wasted_seconds += min(seconds, now - self._abandoned_at)  # concurrent waits count once
         self._abandoned_at = now
-        return max(seconds, self._wasted_seconds) >= _WASTED_SECONDS_MAX
+        wasted_seconds = max(seconds, self._wasted_seconds)
+        if wasted_seconds >= STALL_SECONDS:
+            self._failed_at, self.needs_reconnect = now, True
+        return wasted_seconds >= _WASTED_SECONDS_MAX
 
-    def failed(self, reason: str) -> None:
+    def failed(self, reason: str, *, needs_reconnect: bool) -> None:
+        self.needs_reconnect |= needs_reconnect
         self._failed_at, self._error = self._now(), reason
         if self._is_serving is not False:
             LOGGER.warning("%s is unavailable: %r", self._url, reason)  # quoted, because a server wrote parts of it

@@ -12,8 +12,9 @@ from urllib.parse import unquote, urlsplit
 
 import trio
 
+from trioetcd.client.transport.addresses import Addresses
 from trioetcd.client.transport.tls import Tls
-from trioetcd.net.sockets import LeanSocketStream, connect, take_socket
+from trioetcd.net.sockets import LeanSocketStream, take_socket
 
 if TYPE_CHECKING:
     from trioetcd.client.transport.secure import SecureConnector
@@ -132,7 +133,7 @@ def adoptable(given: Sequence[Endpoint], advertised: Sequence[Endpoint]) -> list
     return [endpoint for endpoint in advertised if endpoint.tls or not requires_tls]
 
 
-def network(tls: Tls | ssl.SSLContext | None, *, has_grpc: bool) -> OpenStream:
+def network(tls: Tls | ssl.SSLContext | None, *, has_grpc: bool, addresses: Addresses | None = None) -> OpenStream:
     """Return a function that opens TCP or Unix connections, with TLS if the endpoint requires it.
 
     With `has_grpc`, ALPN offers only HTTP/2, because servers that are offered both may prefer HTTP/1.1. Connecting then
@@ -145,12 +146,13 @@ def network(tls: Tls | ssl.SSLContext | None, *, has_grpc: bool) -> OpenStream:
         return SecureConnector(tls, has_grpc=has_grpc)
 
     connector = None if tls is None else make_connector()
+    addresses = addresses or Addresses()
 
     async def open_stream(endpoint: Endpoint) -> trio.abc.Stream:
         if endpoint.is_path:
             sock = take_socket(await trio.open_unix_socket(endpoint.host))
         else:
-            sock = take_socket(await connect(endpoint.host, endpoint.port))
+            sock = take_socket(await addresses.connect(endpoint.host, endpoint.port))
             _keep_alive(sock)
         if not endpoint.tls:
             return LeanSocketStream(sock)

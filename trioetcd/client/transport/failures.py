@@ -16,7 +16,7 @@ from enum import Enum
 from random import Random
 from typing import Final, TypeVar
 
-from trioetcd.api.errors import ErrorKind
+from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.errors import DeadlineExceeded, EtcdError, Unavailable
 from trioetcd.client.transport import BROKEN, CannotConnect, Untouched
@@ -53,11 +53,16 @@ _BY_MESSAGE: Final = {
     "raft proposal dropped": Meaning.UNKNOWN,
     "raft: stopped": Meaning.UNKNOWN,
 }
+_OUTAGE_STATUSES: Final = (408, 429, 500, 502, 503, 504)
 _KNOWN: Final = "_meaning"
 
 
 def meaning_of(error: BaseException) -> Meaning:
     """Return what an exception means for the request that raised it. Any unknown exception is final."""
+    return getattr(error, _KNOWN, None) or _usual_meaning(error)
+
+
+def _usual_meaning(error: BaseException) -> Meaning:
     if isinstance(error, CannotConnect | Untouched):
         return Meaning.NOT_APPLIED
     if isinstance(error, BROKEN):
@@ -65,12 +70,12 @@ def meaning_of(error: BaseException) -> Meaning:
     if not isinstance(error, EtcdError):
         return Meaning.FINAL
     by_type = Meaning.UNKNOWN if isinstance(error, Unavailable | DeadlineExceeded) else Meaning.FINAL
-    return vars(error).get(_KNOWN) or _BY_MESSAGE.get(error.message, by_type)
+    return _BY_MESSAGE.get(error.message, by_type)
 
 
 def with_meaning(error: E, meaning: Meaning) -> E:
     """Record a meaning that only the sender can know, such as that of several attempts together. Return `error`."""
-    vars(error)[_KNOWN] = meaning
+    setattr(error, _KNOWN, meaning)
     return error
 
 
@@ -82,6 +87,16 @@ def is_final(error: BaseException) -> bool:
 def is_over_limit(error: BaseException) -> bool:
     """Return True for `too many requests`. A caller that is waiting gets this error, so that it can slow down."""
     return isinstance(error, EtcdError) and error.message == _TOO_MANY
+
+
+def blames_endpoint(error: BaseException) -> bool:
+    """Return True if another endpoint or connection may do better."""
+    return _usual_meaning(error) is not Meaning.FINAL and not is_over_limit(error)
+
+
+def error_of_page(status: int, text: str) -> EtcdError | None:
+    """Return the error for an HTTP status with which a proxy reports an outage, or None for any other status."""
+    return Unavailable(Code.UNAVAILABLE, text) if status in _OUTAGE_STATUSES else None
 
 
 async def persist(

@@ -24,6 +24,7 @@ from trioetcd.api import proto_codec
 from trioetcd.api.errors import Code
 from trioetcd.client.errors import ProtocolError, error_of
 from trioetcd.client.transport import Messages, NoGrpc, Untouched
+from trioetcd.client.transport.failures import error_of_page
 from trioetcd.client.transport.grpc_watches import SharedWatches
 from trioetcd.client.transport.methods import Method
 from trioetcd.client.transport.tracing import TRACEPARENT
@@ -56,12 +57,8 @@ _CODE_OF_STATUS: Final = {
     b"400": Code.INTERNAL,
     b"401": Code.UNAUTHENTICATED,
     b"403": Code.PERMISSION_DENIED,
-    b"429": Code.UNAVAILABLE,
-    b"502": Code.UNAVAILABLE,
-    b"503": Code.UNAVAILABLE,
-    b"504": Code.UNAVAILABLE,
 }
-"""gRPC's standard mapping from a proxy's HTTP status to a gRPC status."""
+"""gRPC's standard mapping from a proxy's HTTP status to a gRPC status, apart from outages."""
 
 
 class GrpcConnection:
@@ -87,6 +84,7 @@ class GrpcConnection:
         self._is_sending = False  # the writer is blocked on the socket
         self._unsent: bytes | memoryview = b""
         self._watches: dict[str | None, SharedWatches] = {}  # by auth token
+        self._is_retired = False
         self._slot_waiters = trio.lowlevel.ParkingLot()  # calls blocked by the server's concurrent stream limit
         self._has_received = False
         self._is_suspect = False  # a call was cancelled, and the server has sent nothing since
@@ -100,6 +98,22 @@ class GrpcConnection:
     def usable(self) -> bool:
         """True if the connection accepts new calls."""
         return not self._http.is_draining
+
+    @property
+    def is_busy(self) -> bool:
+        """True while calls or streams are open."""
+        return bool(self._http.streams)
+
+    def retire(self) -> None:
+        """Accept no new calls, and close once the open ones have finished. Watches leave when they fall quiet."""
+        self._http.is_draining = self._is_retired = True
+        self._failure = "the connection was being replaced"
+        self._admit()
+        self._close_if_drained()
+
+    def _close_if_drained(self) -> None:
+        if self._is_retired and not self._http.streams:
+            self._tasks.cancel_scope.cancel()
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Drive the connection until it closes or fails, then close the stream.
@@ -164,7 +178,7 @@ class GrpcConnection:
         watches = self._watches.get(token)
         if watches is None or watches.is_over:
             watches = SharedWatches(lambda first: self._own_stream(method, first, token))
-            self._watches = {token: watches}  # streams with older tokens keep running
+            self._watches = {key: one for key, one in self._watches.items() if not one.is_over} | {token: watches}
             self._tasks.start_soon(watches.run)
         return watches
 
@@ -184,6 +198,7 @@ class GrpcConnection:
             self._http.cancel(stream)
             self.flush()
             self._admit()
+            self._close_if_drained()
 
     async def wait_update(self, stream: ClientStream) -> None:
         """Wait until a stream receives data or closes."""
@@ -235,6 +250,8 @@ class GrpcConnection:
             block = self._encode_block(method.grpc_path, token, requires_leader=requires_leader)
         if traceparent := TRACEPARENT.get():
             block = Block(block.data + encode_block([(b"traceparent", traceparent)]).data)
+        if timeout := method.timeout():
+            block = Block(block.data + encode_block([(b"grpc-timeout", timeout)]).data)
         ends = is_fully_read or method.has_one_request
         data = _framed(request)
         stream = http.open(block, data, ends=ends, is_fully_read=is_fully_read)
@@ -266,7 +283,7 @@ class GrpcConnection:
             trio.lowlevel.reschedule(task)
 
     def _error_of(self, stream: ClientStream) -> Exception:
-        if stream.reset_code is not None:
+        if stream.reset_code is not None and not _is_page(stream):
             if stream.is_untouched:
                 return Untouched("the server refused the stream")
             cause = self._http.goodbye or (self._failure if not self.usable else f"code {stream.reset_code}")
@@ -279,10 +296,13 @@ class GrpcConnection:
             code = int(status[:3]) or Code.UNKNOWN  # status OK without a response message is an error
             return error_of(code, message or "the server sent neither a response nor an error message")
         http_status = head.get(b":status", b"")
+        if http_status == b"200" and head.get(b"content-type", b"").startswith(_CONTENT_TYPE):
+            return trio.BrokenResourceError("the call was interrupted: its response has no status")
+        text = f"HTTP {http_status.decode('latin-1')} where gRPC was expected"
         if http_status in _NOT_SERVED:
-            return NoGrpc(f"HTTP {http_status.decode()} where gRPC was expected")
-        code = _CODE_OF_STATUS.get(http_status, Code.UNKNOWN)
-        return error_of(code, f"HTTP {http_status.decode('latin-1')} where gRPC was expected")
+            return NoGrpc(text)
+        outage = error_of_page(int(http_status[:3]), text) if http_status.isdigit() else None
+        return outage or error_of(_CODE_OF_STATUS.get(http_status, Code.UNKNOWN), text)
 
     # -- the connection
 
@@ -364,6 +384,9 @@ class GrpcConnection:
         while True:
             self._has_received = False
             await trio.sleep(_SILENCE_SECONDS)
+            if self._is_retired and not self._has_received:  # moving a busy watch would discard a transfer
+                for watches in self._watches.values():
+                    watches.leave(Untouched("the client has replaced this connection, because a call failed on it"))
             if self._has_received or not (self._http.streams or self._is_suspect):
                 silent_seconds = 0.0
                 continue
@@ -396,9 +419,9 @@ class GrpcMessages(Messages):
         if self._messages:
             await trio.lowlevel.checkpoint()
         while not self._messages:
-            if self._stream.parts:
+            if self._stream.parts and not _is_page(self._stream):
                 self._split(self._connection.take(self._stream))
-            elif self._stream.is_closed:
+            elif self._stream.is_closed or self._stream.parts:
                 error = self._connection.error_of(self._stream)
                 if error is not None:
                     raise error
@@ -421,6 +444,11 @@ class GrpcMessages(Messages):
                 break
             self._messages.append(bytes(partial[_PREFIX_BYTES:end]))
             del partial[:end]
+
+
+def _is_page(stream: ClientStream) -> bool:
+    """Return True if the response's body is a proxy's error page instead of gRPC messages."""
+    return stream.head is not None and stream.head.get(b":status") != b"200"
 
 
 def _framed(request: object) -> bytes:

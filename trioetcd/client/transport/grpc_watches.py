@@ -109,9 +109,7 @@ class SharedWatches:
         except Exception as failure:  # noqa: BLE001 # re-raised by each watch's `receive`
             error = failure
         finally:
-            self.is_over = True
-            for watch in (*self._waiting, *self._created.values()):
-                watch.end(error)
+            self.leave(error)
 
     @asynccontextmanager
     async def watch(self, request: m.WatchRequest) -> AsyncIterator[OneWatch]:
@@ -124,6 +122,13 @@ class SharedWatches:
             yield watch
         finally:
             self._abandon(watch)
+
+    def leave(self, error: Exception) -> None:
+        """Close the stream, and pass `error` to every watch."""
+        for watch in (*self._waiting, *self._created.values()):
+            watch.end(error)
+        self.is_over = True
+        self._scope.cancel()
 
     def _create_next(self) -> None:
         """Send the create request of the first waiting watch."""

@@ -28,7 +28,9 @@ _REQUIRE_LEADER: Final = (b"Grpc-Metadata-hasleader", b"true")
 class JsonConnection:
     """An HTTP/1.1 connection to the JSON gateway."""
 
-    def __init__(self, stream: trio.abc.Stream, *, authority: str) -> None:
+    def __init__(self, stream: trio.abc.Stream, *, authority: str, generation: int = 0) -> None:
+        self.generation = generation
+        """The number of times that the link had replaced its connections before this one."""
         self._http = ClientConnection(stream, host=authority)
         self.since = trio.current_time()
         """The time at which the connection became idle."""
@@ -39,8 +41,11 @@ class JsonConnection:
 
     async def call(self, method: Method, request: object, token: str | None) -> Any:
         """Send a unary request. After a cancellation, the connection cannot be reused."""
+        headers = _headers(token)
+        if timeout := method.timeout():
+            headers.append((b"Grpc-Timeout", timeout))
         with _failures():
-            response = await self._http.request("POST", method.json_path, _headers(token), _encoded(request))
+            response = await self._http.request("POST", method.json_path, headers, _encoded(request))
         self.since = trio.current_time()
         if response.status != 200:
             raise error_of_body(response.status, response.body)

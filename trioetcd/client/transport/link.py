@@ -5,25 +5,33 @@
 
 HTTP/2 is tried first. Over TLS it is negotiated with ALPN. Over plaintext, an HTTP/2 server sends its preface before
 any request, while other servers close the connection or respond in HTTP/1.1. The link then falls back to JSON.
+
+An endpoint may stand for several members, as a TCP balancer or a name with several addresses does. Only a new
+connection can then reach another member, so `reconnect_if_failed` replaces the connections.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from typing import TYPE_CHECKING, Any, Final, Literal, cast
 
 import trio
 
+from trioetcd.api import messages as m
 from trioetcd.client.blocks import Tasks
-from trioetcd.client.errors import DeadlineExceeded, EtcdError, Unavailable
+from trioetcd.client.errors import EtcdError
 from trioetcd.client.transport import BROKEN, CannotConnect, Messages, NoGrpc, ServerGone, ServerSilent, Untouched
+from trioetcd.client.transport.addresses import Addresses
 from trioetcd.client.transport.contact import Contact
 from trioetcd.client.transport.endpoints import Endpoint, OpenStream
+from trioetcd.client.transport.failures import FAILURES, blames_endpoint
 from trioetcd.client.transport.grpc_transport import GrpcConnection
 from trioetcd.client.transport.methods import Method
 from trioetcd.client.transport.scheme import WrongScheme, refuse_wrong_scheme
 from trioetcd.client.transport.silence import Expectation, SilenceWatch
+from trioetcd.delays import DoublingDelay
 
 if TYPE_CHECKING:
     from trioetcd.client.transport.grpc_watches import OneWatch, OpenMessages
@@ -33,6 +41,11 @@ Transport = Literal["auto", "grpc", "json"]
 
 IDLE_SECONDS_MAX: Final = 60.0
 """The maximum idle time of a pooled connection. Some servers and proxies close idle connections after 60 s."""
+
+_REPLACE_SECONDS: Final = (1.0, 16.0)
+"""The least time between replacements of open connections. It grows, because handshakes add to an overload."""
+_RETIRED_MAX: Final = 8
+"""Long streams keep replaced connections open."""
 
 _CANNOT_CONNECT: Final = (OSError, trio.BrokenResourceError, trio.TooSlowError)
 _MAYBE_REJECTED: Final = "if the server rejected our certificate, its log has the reason"
@@ -60,6 +73,7 @@ class Link:
         *,
         open_stream: OpenStream,
         open_grpc: OpenStream,
+        addresses: Addresses,
         dial_seconds: float,
         transport: Transport,
         json_calls: trio.CapacityLimiter,
@@ -69,9 +83,11 @@ class Link:
         self.contact = Contact(endpoint.url)
         self._open_stream = open_stream
         self._open_grpc = open_grpc
+        self._addresses = addresses
         self._dial_seconds = dial_seconds
         self._transport = transport
         self._json_calls = json_calls
+        self._json_renewals = trio.CapacityLimiter(json_calls.total_tokens)  # they must not wait behind slow calls
         self._tasks = tasks
         self._has_grpc = transport != "json"
         self._grpc: GrpcConnection | None = None
@@ -79,6 +95,12 @@ class Link:
         self._kept: list[JsonConnection] = []
         self._has_responded = False  # the server has responded over HTTP/1.1 since the last failure
         self._silence = SilenceWatch(self._is_alive, tasks)
+        self._retired: list[GrpcConnection] = []
+        self._generation = 0
+        self._replace_delay = DoublingDelay(*_REPLACE_SECONDS)
+        self._may_replace_at = -math.inf
+        self.reconnected_at = -math.inf
+        """The failure of a request that started earlier says nothing about the current connections."""
         self.closed = False
 
     @property
@@ -103,11 +125,33 @@ class Link:
 
     def note_error(self, error: Exception) -> None:
         """Record what an error reveals about the endpoint."""
-        if isinstance(error, (CannotConnect, Unavailable, *BROKEN)):
-            if not self.closed:
-                self.contact.failed(reason_of(error))
-        elif isinstance(error, EtcdError) and not isinstance(error, DeadlineExceeded):
-            self.contact.served()
+        if not blames_endpoint(error):
+            if isinstance(error, EtcdError):
+                self.contact.served()
+        elif not (self.closed or isinstance(error, Untouched)):
+            is_stream_reset = self.shared is not None and not isinstance(error, EtcdError)
+            self.contact.failed(reason_of(error), needs_reconnect=not is_stream_reset)
+
+    def reconnect_if_failed(self) -> None:
+        """If the endpoint has not responded since a failure, send further calls on new connections.
+
+        Calls in progress finish on the old ones.
+        """
+        if not self.contact.needs_reconnect:
+            return
+        now = self.reconnected_at = trio.current_time()
+        self._addresses.avoid(self.endpoint.host, self.endpoint.port)
+        self._retired = [connection for connection in self._retired if connection.is_busy]
+        shared = self.shared
+        if not (shared or self._kept) or now < self._may_replace_at or len(self._retired) >= _RETIRED_MAX:
+            return
+        if now > self._may_replace_at + _REPLACE_SECONDS[1]:
+            self._replace_delay.reset()
+        self._may_replace_at = now + self._replace_delay.next_seconds()
+        self._generation += 1
+        if shared is not None:
+            shared.retire()
+            self._retired.append(shared)
 
     async def _call(self, method: Method, request: object, token: str | None, *, repeatable: bool) -> Any:
         while self._has_grpc and (taken := await self._take_grpc()) is not None:
@@ -123,7 +167,7 @@ class Link:
                 if connection.usable or not (repeatable and was_kept):
                     raise
         self._raise_if_closed()
-        async with self._json_calls:
+        async with self._json_renewals if isinstance(request, m.LeaseKeepAliveRequest) else self._json_calls:
             return await self._call_json(method, request, token, repeatable=repeatable)
 
     async def _call_json(self, method: Method, request: object, token: str | None, *, repeatable: bool) -> Any:
@@ -162,8 +206,9 @@ class Link:
         except NoGrpc as error:
             self._note_no_grpc(error)
             raise
-        except (CannotConnect, Unavailable, *BROKEN) as error:
-            self.note_error(error)
+        except FAILURES as error:
+            if blames_endpoint(error):
+                self.note_error(error)
             raise
         finally:
             if connection is not None and not isinstance(connection, GrpcConnection):
@@ -249,7 +294,7 @@ class Link:
         """Return a reusable connection from the pool, closing any stale ones."""
         while self._kept:
             connection = self._kept.pop()
-            if trio.current_time() - connection.since < IDLE_SECONDS_MAX and connection.reusable:
+            if trio.current_time() - connection.since < IDLE_SECONDS_MAX and self._is_current(connection):
                 return connection
             await connection.discard()
         return None
@@ -316,7 +361,10 @@ class Link:
     def _speak_json(self, stream: trio.abc.Stream) -> JsonConnection:
         from trioetcd.client.transport.json_transport import JsonConnection  # noqa: PLC0415 # only needed without gRPC
 
-        return JsonConnection(stream, authority=self.endpoint.authority)
+        return JsonConnection(stream, authority=self.endpoint.authority, generation=self._generation)
+
+    def _is_current(self, connection: JsonConnection) -> bool:
+        return connection.generation == self._generation and connection.reusable
 
     async def _refuse_wrong_scheme(self) -> None:
         """Raise CannotConnect if the URL's scheme does not match the server's use of TLS."""
@@ -326,7 +374,7 @@ class Link:
             raise CannotConnect(str(error)) from error
 
     async def _put_back(self, connection: JsonConnection) -> None:
-        if connection.reusable and not self.closed and self._transport != "grpc":
+        if self._is_current(connection) and not self.closed and self._transport != "grpc":
             self._kept.append(connection)
         else:
             await connection.discard()

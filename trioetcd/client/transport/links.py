@@ -53,23 +53,24 @@ class Links:
         known = ", ".join(link.endpoint.url for link in self._active)
         raise ValueError(f"{url!r} is not an endpoint of this client: expected one of {known}")
 
-    def avoid(self, link: Link) -> None:
+    def avoid(self, link: Link, started_at: float) -> None:
         """Stop preferring an endpoint that failed. Repeated failures of one endpoint cause only one failover.
 
         If possible, choose one that has not just failed itself. Otherwise a few short timeouts on healthy members would
-        lead back to a frozen one.
+        lead back to a frozen one. An endpoint that has failed before, or is the only one, gets new connections.
         """
-        if link is self.preferred:
+        if link is self.preferred and started_at >= link.reconnected_at:
             self.preferred = min(self.in_order()[1:], key=lambda other: other.contact.is_suspect, default=link)
+            self.preferred.reconnect_if_failed()
 
     def note_stall(self, link: Link, started_at: float) -> None:
         """Record that a caller gave up on a request. If the endpoint has fallen silent, its followers leave too."""
         now = trio.current_time()
-        if len(self._active) == 1 or not link.contact.abandoned(now - started_at):
+        if started_at < link.reconnected_at or not link.contact.abandoned(now - started_at):
             return
-        self.avoid(link)
+        self.avoid(link, started_at)
         is_silent = link.contact.seconds_since >= (now - started_at) / 2
-        if is_silent and now >= self._moved_at + _MOVE_INTERVAL_SECONDS:
+        if is_silent and len(self._active) > 1 and now >= self._moved_at + _MOVE_INTERVAL_SECONDS:
             for leave in [leave for leave, followed in self._followers.items() if followed is link]:
                 self._moved_at = now
                 leave()

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any, Final, NamedTuple
+
+import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.services import RPCS
+
+_TIMEOUT_MAX: Final = 10**8  # the header has at most eight digits
 
 
 class Method(NamedTuple):
@@ -25,6 +30,16 @@ class Method(NamedTuple):
     """Whether gRPC calls send the `hasleader` metadata. By default, only streams do."""
     shares_stream: bool = True
     """False gives a Watch call its own gRPC stream, on which the caller can `send` further requests."""
+
+    def timeout(self) -> bytes | None:
+        """Return the `grpc-timeout` for the current task's deadline, if this is a unary RPC.
+
+        It ends a little later than the deadline, even if the clocks drift, so the caller is cancelled first.
+        """
+        if self.is_streamed or (deadline := trio.current_effective_deadline()) == math.inf:
+            return None
+        milliseconds = max(deadline - trio.current_time(), 0) * 1001 + 2
+        return b"%dm" % milliseconds if milliseconds < _TIMEOUT_MAX else None
 
 
 _READS: Final = (

@@ -9,6 +9,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.schema import message, nested, string, uint32
 from trioetcd.client.errors import EtcdError, ProtocolError, error_of
+from trioetcd.client.transport.failures import error_of_page
 
 _SPEAKS_TLS: Final = b"Client sent an HTTP request to an HTTPS server"
 
@@ -72,12 +73,13 @@ def error_of_body(status: int, body: bytes) -> EtcdError:
         parsed = ErrorBody()  # for example a stream error, a proxy's error page or a plain-text 404
     if body.startswith(_SPEAKS_TLS):
         return ProtocolError(Code.UNKNOWN, "the server uses TLS: use https://, not http://")
-    if parsed.code:
+    if 0 < parsed.code <= max(Code):  # a proxy's JSON page may have its HTTP status there
         return error_of(parsed.code, parsed.message or parsed.error)
-    return _error_of_stream_body(body) or ProtocolError(
-        Code.UNKNOWN,
-        f"the server returned HTTP {status} with {body[:200]!r} instead of an etcd JSON error; check that this is a "
-        "member's client URL",
+    text = f"the server returned HTTP {status} with {body[:200]!r} instead of an etcd JSON error"
+    return (
+        _error_of_stream_body(body)
+        or error_of_page(status, text)
+        or ProtocolError(Code.UNKNOWN, f"{text}; check that this is a member's client URL")
     )
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import trio
@@ -18,18 +18,28 @@ _FAMILY_DISABLED: Final = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 """The errors for an IPv6 address on a host without IPv6, where `localhost` often still resolves to `::1` too."""
 
 
-async def connect(host: str, port: int) -> trio.SocketStream:
-    """Open a TCP connection. Raises `ConnectionRefusedError` if all usable addresses refuse, or else `OSError`."""
+async def connect(
+    host: str,
+    port: int,
+    *,
+    arrange: Callable[[Sequence[str]], Sequence[str]] = tuple,
+    on_connect: Callable[[str], None] = lambda _: None,
+) -> trio.SocketStream:
+    """Open a TCP connection. Raises `ConnectionRefusedError` if all usable addresses refuse, or else `OSError`.
+
+    `arrange` orders the host's addresses, and `on_connect` gets the address of the connection.
+    """
     begin_step(f"the DNS lookup of {host}", is_lookup=True)
-    addresses = await addresses_of(host)
+    addresses = arrange(await addresses_of(host))
     begin_step(f"the TCP connection to {' or '.join(addresses)}")
-    streams: list[trio.SocketStream] = []
+    streams: list[tuple[str, trio.SocketStream]] = []
     try:
         failures = await _race(addresses, port, streams)
         if streams:
-            return streams.pop(0)
+            on_connect(streams[0][0])
+            return streams.pop(0)[1]
     finally:
-        for stream in streams:
+        for _, stream in streams:
             stream.socket.close()
     tried = [one for one in failures if one.errno not in _FAMILY_DISABLED]
     is_refused = tried and all(isinstance(one, ConnectionRefusedError) for one in tried)
@@ -37,13 +47,13 @@ async def connect(host: str, port: int) -> trio.SocketStream:
     raise kind(", ".join(one.strerror or str(one) for one in failures) or f"{host} has no address")
 
 
-async def _race(addresses: Sequence[str], port: int, streams: list[trio.SocketStream]) -> list[OSError]:
+async def _race(addresses: Sequence[str], port: int, streams: list[tuple[str, trio.SocketStream]]) -> list[OSError]:
     """Try the addresses until one connects. Add the connections to `streams`, and return the failures."""
     failures: list[OSError] = []
 
     async def attempt(address: str, failed: trio.Event) -> None:
         try:
-            streams.append(await trio.open_tcp_stream(address, port))
+            streams.append((address, await trio.open_tcp_stream(address, port)))
         except OSError as error:
             cause = first_error(error.__cause__ or error)  # Trio wraps the system's error, possibly in a group
             failures.append(cause if isinstance(cause, OSError) else error)
