@@ -1,16 +1,17 @@
-"""Leaves a member so far behind that it needs a snapshot."""
+"""Leaves a member behind: in applying its log, or so far that it needs a snapshot."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any
 
 import pytest
 import trio
 
-from trioetcd.node.consensus import archive
+from trioetcd.node.consensus import applier, archive
 from trioetcd.peer.timeouts import DEFAULT_TIMEOUTS
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
@@ -21,6 +22,18 @@ SETTINGS: dict[str, Any] = {"snapshot_count": 5, "snapshot_catchup_entries": 2}
 def always_send_snapshots(monkeypatch: pytest.MonkeyPatch) -> None:
     """Treat a large store like a small one, whose leader never serves entries from its WAL."""
     monkeypatch.setattr(archive, "SNAPSHOT_BYTES_MIN", math.inf)
+
+
+def slow_down_applier(monkeypatch: pytest.MonkeyPatch, member: MemoryMember, *, entry_seconds: float) -> None:
+    """Make each entry take this long to apply, although the database is not stalled."""
+
+    async def apply_slowly(apply: Any, *arguments: Any) -> None:
+        await trio.sleep(entry_seconds)
+        await apply(*arguments)
+
+    monkeypatch.setattr(applier, "SLICE_ENTRIES_MAX", 1)
+    for name in ("_apply_entries", "_apply_conf_change"):
+        monkeypatch.setattr(member.parts.applier, name, partial(apply_slowly, getattr(member.parts.applier, name)))
 
 
 async def put_many(cluster: MemoryCluster, number: int, *, prefix: str = "") -> None:

@@ -42,6 +42,7 @@ class World:
         self.term += 1
         state = StateType.LEADER if member_id == SELF else StateType.FOLLOWER
         self.leadership.update(lead=member_id, state=state, term=self.term)
+        self.do(m.AlarmRequest())  # stands for the leader's first entry
         assert self.lessor.term == (
             self.term if member_id == SELF else None
         )  # detected on the next access, such as the expiry check
@@ -244,20 +245,19 @@ def test_a_renewed_lease_is_still_checkpointed() -> None:
     assert not world.lessor._clearing, "the lessor must stop tracking a lease once its checkpoint has been cleared"
 
 
-def test_a_former_leaders_keep_alive_does_not_hide_a_checkpoint_of_the_new_leader() -> None:
+@pytest.mark.parametrize(("earlier", "last", "expected"), [(300, 0, 1000), (0, 300, 301)])
+def test_a_new_leader_uses_the_checkpoints_that_it_applies_after_its_election(earlier, last, expected) -> None:
     world = World(checkpoints=True)
     world.lead(OTHER)
     world.grant(1, 1000)
-    former_term = world.term
+    world.do(LeasesRemaining(term=world.term, checkpoints=[m.LeaseCheckpoint(ID=1, remaining_TTL=earlier)]))
+    world.leadership.update(lead=SELF, state=StateType.LEADER, term=world.term + 1)
+    world.now += 2000
+    assert (world.lessor.term, world.expired(), world.lessor.take_checkpoints(500)) == (None, [], [])
+    world.do(LeasesRemaining(term=world.term, checkpoints=[m.LeaseCheckpoint(ID=1, remaining_TTL=last)]))
     world.lead()
-    world.now += INTERVAL
-    taken = world.lessor.take_checkpoints(500)
-    cleared = LeasesRemaining(term=former_term, checkpoints=[m.LeaseCheckpoint(ID=1, remaining_TTL=0)])
-    do(world.machine, cleared, term=former_term)
-    world.do(LeasesRemaining(term=world.term, checkpoints=taken))
-    lease = world.lessor.find(1)
-    assert lease.remaining_ttl_seconds == 701
-    assert world.lessor.is_checkpointed(lease), "a keep-alive must clear the checkpoint, or the lease may expire early"
+    assert world.remaining(1) == expected
+    assert world.lessor.is_checkpointed(world.lessor.find(1)) == bool(last)
 
 
 def test_no_remaining_ttl_is_recorded_when_checkpoints_are_disabled(world: World) -> None:

@@ -43,7 +43,7 @@ from trioetcd.peer.transport import Transport
 from trioetcd.raft import Ready, decode_conf_change_entry
 from trioetcd.raft.types import NORMAL, ConfChangeType, Entry, HardState, Message, MessageType
 from trioetcd.storage.identity.claims import BOOTSTRAP_TERM
-from trioetcd.storage.internal_ops import AlarmEnded, AlarmRaised, TokenGranted
+from trioetcd.storage.internal_ops import AlarmRaised, TokenGranted
 from trioetcd.storage.leases import Lease
 from trioetcd.storage.machine import AppliedPosition, StateMachine
 from trioetcd.storage.mvcc.obsolete import ObsoleteRecords
@@ -173,6 +173,7 @@ class Monitor:
                 (Proposals, "enqueue", self._on_submitted),
                 (Proposals, "note_snapshot", self._on_outcomes_hidden),
                 (QuotaMonitor, "__init__", self._on_quota_monitor),
+                (QuotaMonitor, "_disarm", self._on_disarming),
                 (AutoCompactor, "_compact", self._on_auto_compaction),
                 (RevisionTimes, "__init__", self._on_revision_times_loaded),
                 (RevisionTimes, "sample", self._on_revision_sampled),
@@ -231,29 +232,28 @@ class Monitor:
             assert quota.limit_bytes <= TIGHT_QUOTA_BYTES, (
                 f"a NOSPACE alarm was raised although usage was far below the quota: {op}"
             )
-        elif isinstance(op, AlarmEnded):
-            self._check_disarming(self._quota_monitors[proposals], op)
 
     def _on_quota_monitor(self, _: None, monitor: QuotaMonitor, **__: object) -> None:
         self._quota_monitors[monitor._proposals] = monitor
 
-    def _check_disarming(self, monitor: QuotaMonitor, op: AlarmEnded) -> None:
-        machine = monitor._machine
-        self.note("alarm disarmed", monitor._member_id)
-        is_manual = self.checkpoints[machine.applied.index].alarms.get((NOSPACE, op.member_id))
-        assert op.alarm == NOSPACE and not is_manual, f"a manual or CORRUPT alarm was auto-disarmed: {op}"  # noqa: PT018
-        is_full = 100 * machine.used_bytes >= DISARM_PERCENT * monitor._quota.limit_bytes
-        assert not is_full, f"a NOSPACE alarm was disarmed before enough space was freed: {op}"
-        is_responsible = op.member_id == monitor._member_id or machine.members.get(op.member_id) is None
-        assert is_responsible, f"a member disarmed another member's alarm: {op}"
+    def _on_disarming(self, _: object, monitor: QuotaMonitor, member_id: int, __: int) -> None:
+        machine, leadership = monitor._machine, monitor._leadership
+        self.note("alarm disarmed", leadership.member_id)
+        is_manual = self.checkpoints[machine.applied.index].alarms.get((NOSPACE, member_id))
+        assert not is_manual, f"a manual alarm was auto-disarmed: {member_id:x}"
+        is_full = 100 * machine.used_bytes >= DISARM_PERCENT * (monitor._quota.limit_bytes or math.inf)
+        assert not is_full, f"a NOSPACE alarm was disarmed before enough space was freed: {member_id:x}"
+        is_down = leadership.is_leader and not monitor._is_connected(member_id)
+        is_responsible = member_id == leadership.member_id or machine.members.get(member_id) is None or is_down
+        assert is_responsible, f"a member disarmed a running member's alarm: {member_id:x}"
 
     def _on_promotion(self, _: None, promotion: Promotion, member_id: int) -> None:
         core = promotion._raw_node._core
-        if member_id in core.tracker.progress:
-            learner, leader = self._logs[member_id].last_index, core.tracker.progress[core.id].match
-            assert learner >= 0.9 * leader, (
-                f"a lagging learner was promoted: learner index {learner}, leader index {leader}"
-            )
+        assert member_id in core.tracker.progress, f"a member of unknown progress was promoted: {member_id:x}"
+        learner, leader = self._logs[member_id].last_index, core.tracker.progress[core.id].match
+        assert learner >= 0.9 * leader, (
+            f"a lagging learner was promoted: learner index {learner}, leader index {leader}"
+        )
 
     def _on_auto_compaction(self, _: object, compactor: AutoCompactor, revision: int) -> None:
         if isinstance(compactor._policy, RevisionCompaction):
@@ -287,6 +287,7 @@ class Monitor:
 
     def _on_lessor_promoted(self, _: None, lessor: Lessor, __: int) -> None:
         """Another leader may have renewed a lease. Only checkpoints keep elections from extending it forever."""
+        assert lessor._machine.applied.term == lessor._leadership.term, "lease timers started before renewals could"
         for lease in lessor._machine.leases.all.values():
             actual = lease.expires_at - lessor._clock() - lessor._extension_seconds
             expected = lease.remaining_ttl_seconds or lease.ttl_seconds

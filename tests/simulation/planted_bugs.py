@@ -167,7 +167,7 @@ BUGS = [
         "corrupt-leader-blames-followers", "corruption", "if state != common", "if state != next(iter(states.values()))"
     ),
     Bug("minority-decides-corruption", "corruption", "count <= cluster_size // 2", "count < cluster_size // 2"),
-    Bug("removed-members-alarm-stays", "quota_monitor", " or not self._machine.members.knows(one)", ""),
+    Bug("removed-members-alarm-stays", "quota_monitor", " or is_gone or is_down", ""),
     Bug("operators-alarm-disarmed", "alarms", "kind == alarm and (not is_manual)", "kind == alarm"),
     Bug("disarming-not-stored", "alarms", "self._writes.delete(self._key(member_id, alarm))", "pass"),
     # Disk errors
@@ -659,10 +659,10 @@ BUGS = [
         "node.end_max, node.height = node.end,",
     ),
     Bug(
-        "inherited-checkpoint-taken-for-own",
+        "lease-timers-start-before-the-log-is-applied",
         "lessor",
-        "if self.term is None or self._machine.applied.term == self._term:",
-        "if self.term is None or self._leadership.term == self._term:",
+        " or machine.applied.term != leadership.term",
+        "",
     ),
     Bug(
         "auth-revision-read-after-password-check",

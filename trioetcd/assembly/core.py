@@ -141,6 +141,9 @@ class AssembledComponents(Components):
         self.applier = self._make_applier()
         self._make_auth()
         self.reads = self._make_reads()
+        self.promotion = Promotion(
+            raw_node=self.raw_node, reads=self.reads, reconfiguration=self.reconfiguration, check=self.reconfig_check
+        )
         self.downgrades = Downgrades(machine=self.machine, reads=self.reads, proposals=self.proposals)
         self.lessor = self._make_lessor()
         self.lease_primary = LeasePrimary(
@@ -268,9 +271,6 @@ class AssembledComponents(Components):
             machine=self.machine,
             transport=self._transport,
             clock=trio.current_time,
-        )
-        self.promotion = Promotion(
-            raw_node=self.raw_node, reconfiguration=self.reconfiguration, check=self.reconfig_check
         )
 
     def _make_defragmenter(self, durations: Durations) -> Defragmenter:

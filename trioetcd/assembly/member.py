@@ -258,7 +258,11 @@ class Assembly:
                 random=self._environment.random,
             ).run,
             LeaseExpiry(
-                lessor=components.lessor, leadership=components.leadership, proposals=components.proposals, log=log
+                lessor=components.lessor,
+                leadership=components.leadership,
+                applier=components.applier,
+                proposals=components.proposals,
+                log=log,
             ).run,
             self._lease_forwarder.run,
             self.publisher.run,
@@ -299,21 +303,18 @@ class Assembly:
                 log=log,
             ).run,
             RemovedFiles(machine=machine, write_behind=components.write_behind, run_blocking=run_blocking).run,
+            QuotaMonitor(
+                machine=machine,
+                leadership=components.leadership,
+                proposals=proposals,
+                quota=components.quota,
+                ends_alarm=config.quota_alarm_auto_disarm,
+                is_connected=components.reconfig_check.is_connected,
+                log=log,
+            ).run,
         ]
         if self._reload_limits is not None:
             runs.append(self._reload_limits)
-        if config.quota_bytes is not None:
-            runs.append(
-                QuotaMonitor(
-                    machine=machine,
-                    member_id=recovered.member_id,
-                    proposals=proposals,
-                    quota=components.quota,
-                    ends_alarm=config.quota_alarm_auto_disarm,
-                    check_known=components.known_requests.check,
-                    log=log,
-                ).run
-            )
         if config.auto_compaction is not None:
             runs.append(
                 AutoCompactor(

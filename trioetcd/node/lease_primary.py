@@ -121,7 +121,7 @@ class LeasePrimary:
         """Confirm leadership, wait until all acknowledged writes are applied, and return the term."""
         term = self._lessor.term
         if term is None:
-            raise NotPrimary("this member is not the leader")
+            raise NotPrimary("this member is not the leader, or is still applying the entries of earlier terms")
         try:
             await self._reads.wait_linearizable()
         except ApiError as error:

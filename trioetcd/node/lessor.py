@@ -1,8 +1,9 @@
 """Tracks lease deadlines on the leader and schedules revocations and checkpoints.
 
 Only the leader keeps deadlines. A new leader gives each lease its full or checkpointed TTL plus an election timeout,
-because keep-alives fail while there is no leader. A lease therefore never expires early, and expirations decided by a
-former leader are ignored (`LeaseExpired.term`).
+because keep-alives fail while there is no leader. They also wait until it has applied the entries of earlier terms, so
+its timers start only then. A lease therefore never expires early, and expirations decided by a former leader are
+ignored (`LeaseExpired.term`).
 
 A keep-alive only updates `Lease.expires_at`. When the old deadline comes due, the lease is rescheduled. This makes
 keep-alives O(1), and each lease is checked about once per TTL.
@@ -120,12 +121,15 @@ class Lessor(LeaseListener):
 
     @property
     def term(self) -> int | None:
-        """The current term if this member believes it is the leader, otherwise None. Always None on a standby."""
-        leadership = self._leadership
-        if not leadership.is_leader or self._machine.standby.active:  # a standby starts its timers when promoted
+        """The current term if this member believes it is the leader and has applied an entry of that term, or None.
+
+        Always None on a standby, which starts its timers when it is promoted.
+        """
+        leadership, machine = self._leadership, self._machine
+        if not leadership.is_leader or machine.applied.term != leadership.term or machine.standby.active:
             if self._term is not None:
                 self._demote()
-        elif self._term != leadership.term or self._leases is not self._machine.leases:
+        elif self._term != leadership.term or self._leases is not machine.leases:
             self._promote(leadership.term)
         return self._term
 
@@ -180,19 +184,6 @@ class Lessor(LeaseListener):
         for schedule in (self._expiries, self._checkpoints):
             if len(schedule) > many:
                 schedule.keep(self._is_current)
-
-    def note_checkpointed(self, lease: Lease) -> None:
-        """Handle a former leader's checkpoint that is applied after this member became leader.
-
-        Deadlines were computed from the state applied at promotion. Ignoring later entries from earlier terms could
-        lose an acknowledged keep-alive. If such an entry clears a checkpoint, the lease stays marked, because this
-        member may already have proposed another.
-        """
-        if self.term is None or self._machine.applied.term == self._term:
-            return
-        if lease.remaining_ttl_seconds > 0:
-            self._checkpointed.add(lease.id)
-        lease.expires_at = max(lease.expires_at, self._clock() + self._extension_seconds + _left_seconds(lease))
 
     def _is_current(self, lease: Lease) -> bool:
         """Return whether this lease still exists. Compares by identity, because IDs can be reused."""

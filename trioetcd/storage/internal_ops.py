@@ -74,7 +74,7 @@ class HistoryExpired:
 
 @message("trioetcd.storage.AlarmEnded")
 class AlarmEnded:
-    """Clears an alarm after its cause is resolved."""
+    """Clears an alarm after its cause is resolved. Only releases up to 0.7.0 propose it."""
 
     member_id: int = uint64(1)
     alarm: int = enumeration(2, m.AlarmType)

@@ -152,8 +152,6 @@ class LeaseListener:
 
     def note_revoked(self, lease: Lease) -> None: ...
 
-    def note_checkpointed(self, lease: Lease) -> None: ...
-
 
 class Leases:
     """All leases. Modified only by applying log entries."""
@@ -233,7 +231,6 @@ class Leases:
             if lease is not None:
                 lease.remaining_ttl_seconds = one.remaining_TTL
                 self._store(lease)
-                self._listener.note_checkpointed(lease)
 
     def attach(self, lease_id: int, key: bytes) -> None:
         """Attach a key to a lease, which must exist."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
+from tests.node.lagging import slow_down_applier
 from trioetcd.api import messages as m
 from trioetcd.node.calls import ANYONE
 from trioetcd.node.consensus.lease_clock import LeaseClock
@@ -44,3 +45,21 @@ async def test_a_pause_during_a_stall_is_deducted_once(autojump_clock):
             clock.tick()
     await trio.sleep(0.1)
     assert clock.now() - started == pytest.approx(0.6)
+
+
+async def test_a_new_leader_starts_the_timers_only_once_it_has_applied_its_log(autojump_clock, monkeypatch):
+    async with MemoryCluster(3) as cluster:
+        former = await cluster.wait_leader()
+        successor = cluster.others(former)[0]
+        grant, keep_alive = former.services.lease.lease_grant, successor.services.lease.lease_keep_alive
+        renewed, abandoned = [await grant(m.LeaseGrantRequest(TTL=2), ANYONE) for _ in range(2)]
+        await cluster.wait_converged()
+        slow_down_applier(monkeypatch, successor, entry_seconds=0.3)
+        for _ in range(20):
+            await former.client.put("key", "value")
+        former.parts.driver.transfer_leadership(successor.id)
+        await cluster.wait_for(lambda: successor.is_leader, "the transfer")
+        for _ in range(8):
+            assert (await keep_alive(m.LeaseKeepAliveRequest(ID=renewed.ID), ANYONE)).TTL == 2
+            await trio.sleep(0.5)
+        assert successor.parts.machine.leases.find(abandoned.ID) is None

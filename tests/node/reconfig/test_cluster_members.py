@@ -10,6 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.node.faults import power_off_at
+from tests.node.lagging import slow_down_applier
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import EtcdError
@@ -126,6 +127,23 @@ async def test_a_learner_that_lags_is_not_promoted(autojump_clock: MockClock) ->
         assert await refusal_of(leader, request) == ErrorKind.LEARNER_NOT_READY.message
         cluster.heal()
         await cluster.promote_member(learner)
+
+
+@pytest.mark.parametrize("through", ["leader", "follower"])
+async def test_a_learner_that_never_started_is_not_promoted_before_the_leader_has_applied_its_addition(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, through: str
+) -> None:
+    async with MemoryCluster(3, strict_reconfig_check=False) as cluster:
+        leader = await cluster.wait_leader()
+        follower = cluster.others(leader)[0]
+        await cluster.wait_converged()
+        slow_down_applier(monkeypatch, leader, entry_seconds=1)
+        added = await follower.client.call(m.MemberAddRequest(peerURLs=["http://10.0.0.77:2380"], isLearner=True))
+        assert leader.parts.machine.members.get(added.member.ID) is None
+        request = m.MemberPromoteRequest(ID=added.member.ID)
+        assert await refusal_of(leader if through == "leader" else follower, request) == (
+            ErrorKind.LEARNER_NOT_READY.message
+        )
 
 
 async def test_a_learner_does_not_count_toward_quorum(autojump_clock: MockClock) -> None:

@@ -10,6 +10,7 @@ import trio
 from trioetcd.api.errors import ApiError
 from trioetcd.api.go_compat.text import lease_text
 from trioetcd.log import Logger
+from trioetcd.node.consensus.applier import Applier
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.lessor import REVOKE_RATE, Lessor
@@ -28,9 +29,12 @@ _NAMED_IN_LOG_MAX: Final = 4
 class LeaseExpiry:
     """Proposes the revocations and checkpoints that the lessor reports as due."""
 
-    def __init__(self, *, lessor: Lessor, leadership: Leadership, proposals: Proposals, log: Logger) -> None:
+    def __init__(
+        self, *, lessor: Lessor, leadership: Leadership, applier: Applier, proposals: Proposals, log: Logger
+    ) -> None:
         self._lessor = lessor
         self._leadership = leadership
+        self._applier = applier
         self._proposals = proposals
         self._log = log
 
@@ -39,7 +43,7 @@ class LeaseExpiry:
         task_status.started()
         while True:
             changed = self._leadership.changed
-            if self._lessor.term is None and not self._leadership.is_leader:  # a standby may be promoted at any time
+            if self._lessor.term is None and not self._leadership.is_leader:  # reading `term` drops the old timers
                 await changed.wait()
                 continue
             async with trio.open_nursery() as nursery:
@@ -48,6 +52,8 @@ class LeaseExpiry:
                 nursery.cancel_scope.cancel()  # pending proposals belong to the previous term
 
     async def _lead(self) -> None:
+        while self._lessor.term is None:  # the timers start with the entry that ends this wait
+            await self._applier.wait_applied(self._applier.applied_index + 1)
         while True:
             await trio.sleep(POLL_SECONDS)
             term = self._lessor.term

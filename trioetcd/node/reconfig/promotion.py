@@ -12,6 +12,7 @@ from collections.abc import Awaitable
 from typing import Final
 
 from trioetcd.api.errors import ApiError, Code, ErrorKind
+from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.leader_calls import NotPrimary
 from trioetcd.node.reconfig.changes import Reconfiguration
 from trioetcd.node.reconfig.check import ReconfigCheck
@@ -31,8 +32,11 @@ _NEEDS_CREDENTIALS: Final = (
 class Promotion:
     """Promotes learners. `succeeded` counts the promotions that this member proposed."""
 
-    def __init__(self, *, raw_node: RawNode, reconfiguration: Reconfiguration, check: ReconfigCheck) -> None:
+    def __init__(
+        self, *, raw_node: RawNode, reads: LinearizableReads, reconfiguration: Reconfiguration, check: ReconfigCheck
+    ) -> None:
         self._raw_node = raw_node
+        self._reads = reads
         self._reconfiguration = reconfiguration
         self._check = check
         self.succeeded = 0
@@ -43,11 +47,13 @@ class Promotion:
 
         Raises `NotPrimary`, or `ApiError` if the learner is behind, quorum is at risk, or apply rejects the change.
         """
+        await self._wait_known(member_id)
         self._require_ready(member_id)
         return await self._propose(member_id)
 
     async def promote(self, member_id: int) -> tuple[Member, ...]:
         """Handle a forwarded promotion. PERMISSION_DENIED is raised only after the progress check has passed."""
+        await self._wait_known(member_id)
         self._require_ready(member_id)
         if self._check.requires_credentials:
             raise ApiError(Code.PERMISSION_DENIED, _NEEDS_CREDENTIALS)
@@ -73,13 +79,22 @@ class Promotion:
         self.succeeded += 1
         return members
 
+    async def _wait_known(self, member_id: int) -> None:
+        """Another member may have acknowledged an addition that the leader has not applied yet."""
+        if member_id not in self._raw_node.status().progress:
+            try:
+                await self._reads.wait_linearizable()
+            except ApiError as error:
+                raise NotPrimary(f"leadership was not confirmed: {error.message}") from error
+
     def _require_ready(self, member_id: int) -> None:
-        """Check that the learner has caught up. Apply verifies that it exists and is a learner."""
+        """Check that the member exists and has caught up. Apply verifies that it is a learner."""
         status = self._raw_node.status()
         own = status.progress.get(status.id)
         if own is None:  # this member is a follower, or a leader that has been removed
             raise NotPrimary("this member is not the leader")
         learner = status.progress.get(member_id)
-        if learner is not None and learner.match < READY_SHARE * own.match:
-            self.failures[ErrorKind.LEARNER_NOT_READY.message] += 1
-            raise ApiError.of(ErrorKind.LEARNER_NOT_READY)
+        if learner is None or learner.match < READY_SHARE * own.match:
+            refusal = ErrorKind.MEMBER_NOT_FOUND if learner is None else ErrorKind.LEARNER_NOT_READY
+            self.failures[refusal.message] += 1
+            raise ApiError.of(refusal)

@@ -1,12 +1,14 @@
 """Warns as the database approaches its quota, and disarms NOSPACE once there is space again.
 
-A member disarms its own alarm and those whose member is gone, after a removal or a restore. It disarms none that an
-operator raised to stop writes.
+A member disarms its own alarm and those whose member is gone, after a removal or a restore. The leader also disarms the
+alarm of a member that is down, which raises it again if it is still full when it returns. Only the leader can judge
+that, because a working member needs no connection to the other followers. No member disarms an alarm that an operator
+raised to stop writes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -15,9 +17,10 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
 from trioetcd.log import Logger
 from trioetcd.node.consensus.proposals import Proposals
+from trioetcd.node.leadership import Leadership
 from trioetcd.node.space.quota import Quota
 from trioetcd.slicing.scheduling import run_slices
-from trioetcd.storage.internal_ops import AlarmEnded
+from trioetcd.storage.auth.records import ROOT_USER
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.usage import Usage, estimate_usage, measure_history
 from trioetcd.storage.requests import RaftRequest
@@ -36,19 +39,19 @@ class QuotaMonitor:
         self,
         *,
         machine: StateMachine,
-        member_id: int,
+        leadership: Leadership,
         proposals: Proposals,
         quota: Quota,
         ends_alarm: bool,
-        check_known: Callable[[type], Awaitable[None]],
+        is_connected: Callable[[int], bool],
         log: Logger,
     ) -> None:
         self._machine = machine
-        self._member_id = member_id
+        self._leadership = leadership
         self._proposals = proposals
         self._quota = quota
         self._ends_alarm = ends_alarm
-        self._check_known = check_known
+        self._is_connected = is_connected
         self._log = log
         self._warned_percent = 0
 
@@ -57,17 +60,20 @@ class QuotaMonitor:
         task_status.started()
         while True:
             await trio.sleep(INTERVAL_SECONDS)
-            if self._quota.limit_bytes is None or self._machine.store.compaction.is_recovering:
+            if self._machine.store.compaction.is_recovering:
                 continue
-            percent = 100 * self._machine.used_bytes // self._quota.limit_bytes
+            limit_bytes = self._quota.limit_bytes
+            percent = 0 if limit_bytes is None else 100 * self._machine.used_bytes // limit_bytes
             await self._warn(percent)
-            if percent < DISARM_PERCENT and self._ends_alarm and self._disarmable():
-                await self._disarm(percent)
+            raised = self._machine.alarms.raised_by_members(m.AlarmType.NOSPACE)
+            member_id = next(filter(self._is_responsible_for, raised), None)
+            if percent < DISARM_PERCENT and self._ends_alarm and member_id is not None:
+                await self._disarm(member_id, percent)
 
-    def _disarmable(self) -> list[int]:
-        """Return the member IDs of the alarms that this member is responsible for."""
-        raised = self._machine.alarms.raised_by_members(m.AlarmType.NOSPACE)
-        return [one for one in raised if one == self._member_id or not self._machine.members.knows(one)]
+    def _is_responsible_for(self, member_id: int) -> bool:
+        is_gone = not self._machine.members.knows(member_id)
+        is_down = self._leadership.is_leader and not self._is_connected(member_id)
+        return member_id == self._leadership.member_id or is_gone or is_down
 
     async def _warn(self, percent: int) -> None:
         reached = max((one for one in WARNING_PERCENTS if one <= percent), default=0)
@@ -85,19 +91,17 @@ class QuotaMonitor:
             )
         self._warned_percent = reached
 
-    async def _disarm(self, percent: int) -> None:
+    async def _disarm(self, member_id: int, percent: int) -> None:
+        # This is an operator's request, because `AlarmEnded` would have to wait for every member to report its release.
+        request = m.AlarmRequest(m.AlarmAction.DEACTIVATE, member_id, m.AlarmType.NOSPACE)
         try:
-            await self._check_known(AlarmEnded)
-            if not (member_ids := self._disarmable()):  # an operator intervened during the check
-                return
-            request = AlarmEnded(member_id=member_ids[0], alarm=int(m.AlarmType.NOSPACE))
-            await self._proposals.submit(RaftRequest(request), bounded=False)
+            await self._proposals.submit(RaftRequest(request, ROOT_USER), bounded=False)
         except ApiError as error:
             self._log.warning("failed to disarm the NOSPACE alarm", error=error.message)
             return
         self._log.warning(
             "usage is below the quota again: disarmed the NOSPACE alarm",
-            member_id=f"{request.member_id:x}",
+            member_id=f"{member_id:x}",
             percent_of_quota=percent,
         )
 
