@@ -12,11 +12,10 @@ from click.testing import CliRunner
 
 from tests.fairness.limited import REFUSED, limited
 from trioetcd.cli import main
-from trioetcd.config import ConfigError, StartRefused
+from trioetcd.config import ConfigError
 from trioetcd.config.client_limits import FILE_BYTES_MAX, parse_limits
 from trioetcd.fairness.limits import Entry, Limits
 from trioetcd.node.background.limits_file import POLL_SECONDS
-from trioetcd.testing.cluster import MemoryCluster
 
 TEXT = "default:\n  calls-per-second: 1_000\nusers:\n  zoë:\n    blocked: yes  # for now\n"
 BLOCK = "addresses: {10.0.0.1: {blocked: true}}"
@@ -65,6 +64,12 @@ def test_a_name_is_taken_as_written(name):
         ("users: {}\nusers: {}", "users appears twice"),
         ("default: &a {watchers: 1}\nusers: {b: {watchers: 2, <<: *a}}", "put `<<` first"),
         ('users: {"\\ud800": {}}', "is not a valid name"),
+        ('users:\n  "CORP\\U12345678": {}', "invalid escape or number in line 2"),
+        ('users: {"CORP\\UFFFFFFFF": {}}', "invalid escape or number in line 1"),
+        (
+            "users:\n  u0: &a0 {}\n" + "".join(f"  u{n + 1}: &a{n + 1} {{<<: *a{n}}}\n" for n in range(1100)),
+            "too deeply",
+        ),
         ("addresses: {[2001:db8::1]: {}}", "without brackets"),
         ("addresses: {10.0.0.5/8: {}}", "has host bits set"),
         ("addresses: {example.com: {}}", "expected an IP address"),
@@ -100,18 +105,22 @@ def test_the_narrowest_range_applies():
     assert [limits.of_address(host).name for host in hosts] == [*names, ""]
 
 
-@pytest.mark.parametrize("text", [None, "users: ["])
-async def test_an_unusable_file_refuses_a_start_before_any_file_is_created(autojump_clock, tmp_path, text):
-    file = tmp_path / "limits.yaml"
-    if text is not None:
-        file.write_text(text)
-    async with MemoryCluster(1, start=False, client_limits_file=file) as cluster:
-        (member,) = cluster.members
-        with pytest.raises(StartRefused, match=r"--client-limits-file=.* cannot be read"):
-            await member.start()
-        assert not member.filesystem.exists(member.config.data_dir)
-    result = CliRunner().invoke(main, ["config", "show", f"--client-limits-file={file}"])
-    assert (result.exit_code, "cannot be read" in result.stderr) == (1, True)
+@pytest.mark.parametrize("text", [None, "users: [", 'users: {"CORP\\U12345678": {}}'])
+async def test_a_member_starts_without_limits_if_the_file_is_unusable(autojump_clock, tmp_path, text):
+    async with limited(tmp_path, BLOCK) as world:
+        await world.member.stop()
+        world.file.unlink()
+        if text is not None:
+            world.file.write_text(text)
+        await world.member.start()
+        caller = await world.connect("grpc")
+        assert await caller.put() == ""
+        assert b"\ntrioetcd_client_limits_file_valid 0\n" in (await world.get("/metrics")).body
+        assert "cannot be read" in json.loads((await world.get("/clients")).body)["limits_error"]
+        result = CliRunner().invoke(main, ["config", "show", f"--client-limits-file={world.file}"])
+        assert (result.exit_code, "cannot be read" in result.stderr) == (1, True)
+        await world.limit(BLOCK)
+        assert await caller.put() == REFUSED
 
 
 async def test_an_unusable_file_is_reported_and_the_previous_limits_stay(autojump_clock, tmp_path):
@@ -123,9 +132,10 @@ async def test_an_unusable_file_is_reported_and_the_previous_limits_stay(autojum
             is_valid = b"\ntrioetcd_client_limits_file_valid 1\n" in (await world.get("/metrics")).body
             return await caller.put(), is_valid, json.loads((await world.get("/clients")).body)["limits_error"]
 
-        world.file.write_text("addresses: [")
-        outcome, is_valid, error = await state()
-        assert (outcome, is_valid, "cannot be read as YAML" in error) == (REFUSED, False, True)
+        for text in ('users: {"CORP\\U12345678": {}}', "addresses: ["):
+            world.file.write_text(text)
+            outcome, is_valid, error = await state()
+            assert (outcome, is_valid, "cannot be read as YAML" in error) == (REFUSED, False, True)
         world.file.unlink()
         outcome, is_valid, error = await state()
         assert (outcome, is_valid, "No such file" in error) == (REFUSED, False, True)

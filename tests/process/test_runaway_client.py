@@ -122,7 +122,7 @@ def test_top_works_from_a_blocked_address_and_reports_an_invalid_file(tmp_path: 
         file.write_text("users: [")
         Page("OPERATING.md", tmp_path).wait_for(lambda: "cannot load the client limits" in server.log_tail(), "the log")
         shown = CliRunner().invoke(main, ["top", "--clients", f"--endpoints={server.client_url}"]).stdout
-    assert re.search(r"^127.0.0.1 +address .* blocked\n.*the previous limits still apply: .*YAML", shown, re.MULTILINE)
+    assert re.search(r"^127.0.0.1 +address .* blocked\n.*the limits file is ignored: .*YAML", shown, re.MULTILINE)
 
 
 def test_top_escapes_the_names_of_users(tmp_path: Path) -> None:

@@ -30,10 +30,24 @@ def compose(content: bytes, origin: str) -> yaml.Node | None:
     """Return the root of a document, or None if it is empty. Raises `ConfigError`, which starts with `origin`."""
     text = _decoded(content, origin)
     try:
-        document: yaml.Node | None = yaml.compose(text, Loader=yaml.SafeLoader)
+        document = _root_of(text)
     except (yaml.YAMLError, RecursionError) as error:
         raise ConfigError(f"{origin} cannot be read as YAML: {_syntax_error(error)}") from None
     return None if document is None or document.tag == NULL or document.value == [] else document
+
+
+def _root_of(text: str) -> yaml.Node | None:
+    loader = yaml.SafeLoader(text)
+    try:
+        return loader.get_single_node()
+    except (ValueError, OverflowError) as error:  # PyYAML passes any digits to `chr` and `int`
+        raise yaml.MarkedYAMLError(
+            context="found an invalid escape or number",
+            context_mark=loader.get_mark(),
+            problem="use single quotes around text that has a backslash",
+        ) from error
+    finally:
+        loader.dispose()
 
 
 def _syntax_error(error: Exception) -> str:

@@ -63,7 +63,7 @@ class ClientTables:
                     error = f"{endpoint} leads to member {page['id']}"
                     continue
                 ignored = page.pop("limits_error")
-                table |= page | {"errors": [f"the previous limits still apply: {ignored}"] if ignored else []}
+                table |= page | {"errors": [f"the limits file is ignored: {ignored}"] if ignored else []}
                 return
             table |= {"id": f"{member.ID:x}", "name": name, "count": 0, "clients": [], "errors": [error]}
 

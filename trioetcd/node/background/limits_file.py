@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-from trioetcd.config import ConfigError, StartRefused
+from trioetcd.config import ConfigError
 from trioetcd.config.client_limits import parse_limits, read_limits_file
 from trioetcd.fairness.clients import Clients
 from trioetcd.fairness.limits import Limits
@@ -21,26 +21,17 @@ from trioetcd.node.environment import Environment
 POLL_SECONDS: Final = 0.5
 
 
-def load_at_start(path: Path, environment: Environment) -> tuple[bytes, Limits]:
-    """Return the file's content and its limits. Raises `StartRefused`."""
-    try:
-        content = read_limits_file(path, environment.read_file)
-        return content, parse_limits(content, path)
-    except ConfigError as error:
-        raise StartRefused(str(error)) from error
-
-
 class LimitsFile:
     """Keeps the clients' limits equal to the file's last valid content."""
 
     def __init__(self, path: Path, *, clients: Clients, environment: Environment) -> None:
-        """Raises `StartRefused` if the file cannot be used."""
+        """An unusable file does not refuse the start, because one bad copy would stop every member."""
         self._path = path
         self._clients = clients
         self._environment = environment
-        content, limits = load_at_start(path, environment)
-        self._loaded: bytes | str = content
-        self._set(limits)
+        self._has_loaded = False
+        self._loaded = self._read()
+        self._apply(self._parse(self._loaded))
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Poll until cancelled."""
@@ -51,7 +42,8 @@ class LimitsFile:
             current = await self._environment.probe(self._read)
             # A file that is being written may be empty or cut short, and still valid. So two polls must agree.
             if current == previous != self._loaded:
-                await self._load(current)
+                self._apply(await self._environment.probe(partial(self._parse, current)))
+                await self._clients.enforce_limits()
                 self._loaded = current
             previous = current
 
@@ -62,22 +54,22 @@ class LimitsFile:
         except ConfigError as error:
             return str(error)
 
-    def _parse(self, content: bytes) -> Limits | str:
+    def _parse(self, content: bytes | str) -> Limits | str:
+        """Return the limits, or the reason why the file cannot be used."""
         try:
-            return parse_limits(content, self._path)
+            return content if isinstance(content, str) else parse_limits(content, self._path)
         except ConfigError as error:
             return str(error)
 
-    async def _load(self, content: bytes | str) -> None:
-        limits = content if isinstance(content, str) else await self._environment.probe(partial(self._parse, content))
+    def _apply(self, limits: Limits | str) -> None:
         if isinstance(limits, str):
             self._clients.limits_error = limits
-            self._environment.log.error("cannot load the client limits; keeping the previous ones", error=limits)
-        else:
-            self._set(limits)
-            await self._clients.enforce_limits()
-
-    def _set(self, limits: Limits) -> None:
+            if self._has_loaded:
+                self._environment.log.error("cannot load the client limits; keeping the previous ones", error=limits)
+            else:
+                self._environment.log.error("cannot load the client limits; no limits apply", error=limits)
+            return
+        self._has_loaded = True
         self._clients.set_limits(limits)
         entries = limits.entries()
         blocked = sum(entry.blocked for entry in entries)

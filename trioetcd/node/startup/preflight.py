@@ -15,7 +15,7 @@ Listeners = Sequence[trio.abc.Listener[trio.abc.Stream]]
 
 
 async def check_environment(config: MemberConfig, environment: Environment) -> None:
-    """Fail early if a key or the limits file is unusable, or an address is in use.
+    """Fail early if a key is unusable, or an address is in use.
 
     No files have been created yet, so the next attempt still counts as a first start. The listeners are closed again
     because other starting members would otherwise connect and wait for a response.
@@ -28,10 +28,6 @@ async def check_environment(config: MemberConfig, environment: Environment) -> N
         wall_seconds=environment.wall_seconds,
         read_file=environment.read_file,
     )
-    if config.client_limits_file is not None:
-        from trioetcd.node.background.limits_file import load_at_start  # noqa: PLC0415 # PyYAML is slow to import
-
-        load_at_start(config.client_limits_file, environment)
     async with (
         listening(environment.peer_network or environment.network, config.listen_peer_urls),
         listening(environment.network, config.listen_client_urls + config.listen_client_http_urls),
