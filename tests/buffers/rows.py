@@ -76,6 +76,8 @@ ROWS = {
     "Cached HTTP/2 request headers": Row(lambda _: 2 * constant("net.http2.headers._CACHED_HEADS_MAX")),
     "Cached HTTP/1.1 request headers": Row("net.http11.header_cache.HEADS_MAX"),
     "TLS handshakes in progress": Row(lambda _: 2 * constant("net.tls.server.HANDSHAKES_MAX")),
+    "Calls that wait for their client's rate limit": Row("node.waiting_calls.MEMBER_BYTES_MAX", copies=2),
+    "One client's share of those calls": Row("node.waiting_calls.CLIENT_BYTES_MAX", copies=0),
     "Refusals that are being delayed": Row("node.limiter.PAUSED_BYTES_MAX"),
     "Remembered clients that have no connection": Row("fairness.clients.DISCONNECTED_MAX"),
     "Large requests being decoded": Row("frontend.large_requests.CONCURRENCY_MAX"),

@@ -7,6 +7,7 @@ import json
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 from urllib.parse import unquote
@@ -98,6 +99,14 @@ def _outcome(line: bytes | str) -> str:
 class Caller:
     """One connection. `call`, and the function that `stream` returns, give the next error or an empty string."""
 
+    timeout: str | None = None
+    """The `grpc-timeout` of further calls."""
+
+    @property
+    def metadata(self) -> list[tuple[str, str]]:
+        fields = {"authorization": self.token, "grpc-timeout": self.timeout}
+        return [(name, value) for name, value in fields.items() if value]
+
     async def open(self, world: World, stream, token: str | None):
         self.world, self.raw, self.token = world, stream, token
         return self
@@ -137,7 +146,7 @@ class Grpc(Caller):
 
     async def stream(self, request, *, is_last=False, rpc=None):
         rpc = _rpc_of(request, rpc)
-        call = self.last = self.channel.open(rpc.grpc_path, *([("token", self.token)] if self.token else []))
+        call = self.last = self.channel.open(rpc.grpc_path, *self.metadata)
         call.send(request, is_last=is_last)
 
         async def receive() -> str:
@@ -149,15 +158,22 @@ class Grpc(Caller):
 
         return receive
 
+    async def stream_all(self, requests):
+        """Send requests on one watch stream, and return a function that waits for the next response."""
+        call = self.channel.open("Watch/Watch")
+        for request in requests:
+            call.send(request)
+        return partial(call.receive, m.WatchResponse)
+
 
 class PlainHttp2(Grpc):
     async def stream(self, request, *, is_last=False, rpc=None):
         path, channel = _rpc_of(request, rpc).http_paths[0], self.channel
         send_headers = channel.h2.send_headers
         fields = [(":method", "POST"), (":scheme", "http"), (":path", path), (":authority", "a")]
-        fields += [("authorization", self.token)] if self.token else []
+        fields += self.metadata
         with patch.object(channel.h2, "send_headers", lambda number, _: send_headers(number, fields)):
-            call = channel.open(path)
+            call = self.last = channel.open(path)
         channel.h2.send_data(call._number, json_codec.encode(request), end_stream=True)
         channel.flush()
 
@@ -176,7 +192,7 @@ class Json(Caller):
 
     @property
     def headers(self):
-        return [(b"Authorization", self.token.encode())] if self.token else []
+        return [(name.encode(), value.encode()) for name, value in self.metadata]
 
     async def call(self, request):
         path = _rpc_of(request).http_paths[0]
@@ -188,6 +204,18 @@ class Json(Caller):
 
         async def receive() -> str:
             return _outcome(await exchange.receive_some())
+
+        return receive
+
+    async def stream_all(self, requests):
+        exchange = await self._exchange("POST", "/v3/watch", b"".join(map(json_codec.encode, requests)))
+        await exchange.receive_head()
+        lines = deque()
+
+        async def receive():
+            if not lines:
+                lines.extend((await exchange.receive_some()).splitlines())
+            return json_codec.decode(m.WatchResponse, json.dumps(json.loads(lines.popleft())["result"]).encode())
 
         return receive
 

@@ -12,12 +12,14 @@ from trio_websocket import wrap_client_stream
 
 from tests.fairness.limited import CREATE, PROTOCOLS, REFUSED, limited
 from tests.node.auth.auth_calls import ask, log_in, set_up
+from tests.proxy.rig import cancel, create
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError, connect
 from trioetcd.config.auth import parse_auth_token
 from trioetcd.fairness import clients as clients_module
 from trioetcd.node import limiter
 from trioetcd.node.calls import CallContext
+from trioetcd.storage.mvcc.watch_stream import WatchStream
 
 UNARY = [name for name in PROTOCOLS if name != "websocket"]  # a unary call over a WebSocket has no response
 BLOCK = "addresses: {10.0.0.1: {blocked: true}}"
@@ -47,23 +49,6 @@ async def test_calls_that_are_admitted_several_times_are_counted_once(autojump_c
         for request in (RENEW, m.LockRequest(name=b"a", lease=1), m.StatusRequest(), large) * 2:
             assert await caller.call(request) == ""
         assert world.client("10.0.0.1").calls == {"LeaseKeepAlive": 2, "Lock": 2, "Status": 2, "Txn": 2}
-
-
-@pytest.mark.parametrize("protocol", UNARY)
-async def test_calls_over_the_rate_are_refused_and_not_applied(autojump_clock, tmp_path, protocol):
-    async with limited(tmp_path, "default: {calls-per-second: 5}") as world:
-        caller, other = await world.connect(protocol), await world.connect(protocol, "10.0.0.2")
-        before = world.writes
-        assert [await caller.put() for _ in range(6)] == [""] * 5 + [REFUSED]
-        assert world.writes == before + 5
-        assert await other.put() == ""
-        outcomes = []
-        with trio.move_on_after(10):
-            while True:
-                outcomes.append(await caller.put())
-        assert 45 <= outcomes.count("") <= 50
-        assert outcomes.count(REFUSED) <= 10 / limiter.PAUSE_SECONDS
-        assert world.writes == before + 6 + outcomes.count("")
 
 
 async def test_a_unary_call_over_a_websocket_is_refused_too(autojump_clock, tmp_path):
@@ -99,7 +84,10 @@ async def test_further_watchers_are_refused_until_one_ends(autojump_clock, tmp_p
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_a_watch_on_a_new_stream_is_one_call(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path, "default: {calls-per-second: 1}") as world:
-        assert [(await (await world.connect(protocol)).watch())[0] for _ in range(2)] == ["", REFUSED]
+        began_at = trio.current_time()
+        for seconds in (0, 1):
+            assert (await (await world.connect(protocol)).watch())[0] == ""
+            assert trio.current_time() - began_at == pytest.approx(seconds, abs=0.1)
         assert sum(world.client("10.0.0.1").calls.values()) == 2
 
 
@@ -115,6 +103,37 @@ async def test_a_refused_watcher_leaves_its_stream_open_and_a_loop_of_them_is_pa
         await ask(world.member, m.PutRequest(key=b"a"))
         assert (await receive(), len(caller.response.events)) == ("", 1)
         assert world.client("10.0.0.1").calls == {"Watch": 66}
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+async def test_a_watcher_that_is_refused_on_a_new_stream_each_time_is_paced(autojump_clock, tmp_path, protocol):
+    async with limited(tmp_path, "default: {watchers: 1}") as world:
+        await (await world.connect(protocol)).watch()
+        began_at = trio.current_time()
+        assert [(await (await world.connect(protocol)).watch())[0] for _ in range(5)] == [REFUSED] * 5
+        assert trio.current_time() - began_at >= 4 * limiter.PAUSE_SECONDS
+
+
+async def test_refusing_a_watcher_does_not_visit_the_clients_other_streams(autojump_clock, tmp_path, monkeypatch):
+    async with limited(tmp_path, "default: {watchers: 30}") as world:
+        caller, visited = await world.connect("grpc"), set()
+        assert [(await caller.watch())[0] for _ in range(30)] == [""] * 30
+        count = WatchStream.watcher_count.fget
+        monkeypatch.setattr(WatchStream, "watcher_count", property(lambda one: visited.add(one) or count(one)))
+        assert (await caller.watch())[0] == REFUSED
+        assert len(visited) <= 1
+
+
+async def test_canceled_compacted_and_invalid_watchers_do_not_count(autojump_clock, tmp_path):
+    async with limited(tmp_path, "default: {watchers: 1}") as world:
+        for request in (m.PutRequest(key=b"a"), m.PutRequest(key=b"a"), m.CompactionRequest(revision=3)):
+            await ask(world.member, request)
+        caller = await world.connect("grpc")
+        _, receive = await caller.watch()
+        for request, responses in ((cancel(0), 1), (create(start_revision=1), 2), (create(b"b", range_end=b"a"), 1)):
+            caller.last.send(request)
+            assert REFUSED not in [await receive() for _ in range(responses)]
+            assert (caller.response.canceled, world.client("10.0.0.1").watchers) == (True, 0)
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
@@ -345,7 +364,7 @@ async def test_the_librarys_watches_all_resume_despite_a_rate_limit(autojump_clo
         await ask(world.member, m.PutRequest(key=b"a", value=b"v"))
         await trio.sleep(60)
         assert values == [b"v"] * 10
-        assert 0 < world.client("10.0.0.1").refusals < 100
+        assert world.client("10.0.0.1").refusals == 0
 
 
 async def test_reconnecting_keeps_the_allowance_and_the_table_stays_bounded(autojump_clock, tmp_path, monkeypatch):

@@ -60,6 +60,9 @@ class FakeSession:
         if request.create_request is not None:
             self.tell(WatchDelivery(0, 3, created=True))
 
+    async def submit(self, request: m.WatchRequest) -> None:
+        self.handle(request)
+
     def tell(self, delivery: WatchDelivery | ApiError) -> None:
         self.deliveries.append(delivery)
         self.wake.set()

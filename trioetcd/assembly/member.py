@@ -116,6 +116,7 @@ class Assembly:
 
             self._reload_limits = LimitsFile(path, clients=components.clients, environment=environment).run
         services = make_services(config, environment, components, self.transport, self._lease_forwarder)
+        self._waiting_calls = services.charges.waiting
         self._v2 = V2Services(
             config=config,
             components=components,
@@ -249,6 +250,7 @@ class Assembly:
         return [
             components.compactor.run,
             components.leaderless.run,
+            *(() if self._reload_limits is None else (self._waiting_calls.run,)),
             partial(components.quota.run, self._wait_current),
             WatchCatchUp(machine=components.machine).run,
             ProgressNotifier(

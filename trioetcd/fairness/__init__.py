@@ -11,5 +11,5 @@ its latest call. Wherever work queues up, clients take turns, and so do the flow
 A client that is alone gets every iteration and every turn at a lock. Its window still applies, because a later write
 cannot pass those in the log. Work is counted rather than timed, which keeps simulations repeatable.
 
-The operator can also see each client's load (`clients.py`), and limit or block a client (`limits.py`).
+The operator can also see each client's load (`clients.py`, `ranking.py`), and limit or block a client (`limits.py`).
 """

@@ -94,6 +94,7 @@ class Clients:
             client.allowance = None
         elif client.allowance is None or client.allowance.entry != entry:
             client.allowance = Allowance(entry, self.totals[entry.kind, entry.name])
+        client.update_pace()
 
     def _entry_of(self, client: Client) -> Entry | None:
         if client.is_user:

@@ -29,8 +29,7 @@ BUDGET: Final = 1024
 class OpenStream:
     """A call that lasts until it is ended: a stream, or a wait for a lock, an election or a v2 event."""
 
-    end: Callable[[], None] = lambda: None
-    count_watchers: Callable[[], int] = lambda: 0
+    end: Callable[[], None]
 
 
 class Client:
@@ -43,9 +42,10 @@ class Client:
         self.is_renewing = False  # `Turns` will reduce `spent` in the next iteration
         self.is_root = False  # as of its latest call
         self.allowance: Allowance | None = None  # None if no entry of the limits file applies
+        self.is_paced = False  # it has a rate, or calls that still wait from when it had one
         self.calls: Final[defaultdict[str, int]] = defaultdict(int)  # by RPC, including refused calls
         self.received_bytes = self.sent_bytes = 0
-        self.connections = 0
+        self.connections = self.watchers = self.waiting = 0  # current counts
         self.refusals = 0
         self.refused_at = float("-inf")
         self.streams: Final[dict[OpenStream, None]] = {}  # ordered, so that simulations are repeatable
@@ -54,13 +54,13 @@ class Client:
     def is_blocked(self) -> bool:
         return self.allowance is not None and self.allowance.entry.blocked
 
-    @property
-    def watchers(self) -> int:
-        return sum(stream.count_watchers() for stream in self.streams)
+    def update_pace(self) -> None:
+        has_rate = self.allowance is not None and self.allowance.entry.calls_per_second is not None
+        self.is_paced = has_rate or self.waiting > 0
 
     @contextmanager
     def streaming(self, stream: OpenStream) -> Iterator[None]:
-        """During the block, count the stream's watchers, and end it if this client is blocked."""
+        """During the block, end the stream if this client is blocked."""
         self.streams[stream] = None
         try:
             if self.is_blocked:

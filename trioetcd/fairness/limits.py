@@ -78,17 +78,17 @@ class Allowance:
         self._counted_at = float("-inf")
         self._places: set[object] = set()
 
-    def take_call(self, now: float) -> bool:
-        """Return whether the rate allows another call, and count it if so."""
+    def take_call(self, now: float) -> float:
+        """Count a call and return 0 if the rate allows it. Otherwise return the seconds until it does."""
         rate = self.entry.calls_per_second
         if rate is None:
-            return True
+            return 0
         self._calls_left = min(self._calls_left + (now - self._counted_at) * rate, max(rate, 1))
         self._counted_at = now
         if self._calls_left < 1:
-            return False
+            return (1 - self._calls_left) / rate
         self._calls_left -= 1
-        return True
+        return 0
 
     def take_place(self, connection: object) -> bool:
         """Return whether a connection may make calls. The first to ask keep their places until they `leave`."""

@@ -8,6 +8,7 @@ read, the writer waits and responses stay in the call's buffers.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
@@ -95,23 +96,30 @@ class StreamRpc:
         ended = self._start_timer(context)
         try:
             context = await self._charges.settle(self._rpc.name, context)
-            wire.client = await self._charge(context)
+            deadline = math.inf if timeout_seconds is None else trio.current_time() + timeout_seconds
+            wire.client = await self._admit(context, deadline)
             async with self._open_call(context) as call:
                 pump = Pump(rpc=self._rpc, call=call, wire=wire, calls=self._calls, ended=ended)
-                return await pump.run(timeout_seconds)
+                return await pump.run(None if timeout_seconds is None else deadline - trio.current_time())
         except ApiError as error:  # raised while opening the call; the pump handles later errors
             self._calls.started()
             ended(error.code)
             await wire.fail(error)
         return True
 
-    async def _charge(self, context: CallContext) -> Client:
-        try:
-            return self._charges.charge(self._rpc.name, context, 0)
-        except Refused as refusal:
-            if refusal.pause is not None:
-                await refusal.pause()
-            raise
+    async def _admit(self, context: CallContext, deadline: float) -> Client:
+        """Charge the call, and wait for its turn for as long as its client does."""
+        charges, name = self._charges, self._rpc.name
+        with trio.move_on_at(deadline):
+            try:
+                client = charges.charge(name, context, 0)
+                if client.is_paced and (ticket := charges.queue(client, name, None, context, 0, math.inf)):
+                    await ticket.wait()
+            except Refused as refusal:
+                await refusal.delay()
+                raise
+            return client
+        raise deadline_exceeded()
 
     def _start_timer(self, context: CallContext) -> Callable[[int], None]:
         """Start timing a stream, and return a callback for its final status code."""

@@ -21,7 +21,6 @@ from trioetcd.api.messages import WatchRequest
 from trioetcd.api.services import Rpc
 from trioetcd.frontend.member import Services
 from trioetcd.node.calls import CallContext
-from trioetcd.node.charges import Refused
 from trioetcd.node.methods import Batched, InlineSender, OpenWatch, ServerStreaming, Unary, Watching
 from trioetcd.parking import Signal
 
@@ -32,8 +31,6 @@ BATCHED_PER_ITERATION: Final = 256
 """Keep-alive messages received or sent per stream and event loop iteration. They take a few milliseconds."""
 _STREAMED_PER_ITERATION: Final = 8
 """Responses of a server stream per event loop iteration. A method yields by itself before a large response."""
-_REFUSED_WATCHERS_PER_PAUSE: Final = 16
-"""A pause also delays the cancellations behind a refused watcher, so not every refusal causes one."""
 
 
 class StreamingCall(Protocol):
@@ -125,7 +122,6 @@ def _watch_opener(method: Watching) -> OpenCall:
 class _WatchCall(StreamingCall):
     def __init__(self, session: OpenWatch) -> None:
         self._session = session
-        self._refusals = 0
         self._received = trio.Event()
 
     async def handle(self, request: object) -> None:
@@ -134,12 +130,7 @@ class _WatchCall(StreamingCall):
         while not self._session.accepts_more:
             self._received = trio.Event()
             await self._received.wait()
-        try:
-            self._session.handle(request)
-        except Refused as refusal:
-            self._refusals += 1
-            if refusal.pause is not None and not self._refusals % _REFUSED_WATCHERS_PER_PAUSE:
-                await refusal.pause()
+        await self._session.submit(request)
 
     def finish_requests(self) -> None:
         """Do nothing, because a watch continues after the client stops sending."""

@@ -4,6 +4,9 @@ Each call is a `UnaryCall`. Most are inline: `start` runs when the request arriv
 result sends the response, without a task (`node/calls.py`). A call that cannot finish that way is continued by a task,
 in `resume`. A transport that is already running in a task uses `UnaryRpc.call`, which goes straight to `resume`. Either
 way, the call is charged to its client once, runs the same two steps and ends in `_record`.
+
+A call whose client is over its rate waits for a turn after it is charged (`node/waiting_calls.py`). An inline call
+stays inline while it does.
 """
 
 from __future__ import annotations
@@ -24,8 +27,9 @@ from trioetcd.frontend.member import Services
 from trioetcd.metrics import RpcCalls
 from trioetcd.metrics.rpcs import CallStart
 from trioetcd.node.calls import CallContext, Deferred, WouldBlock, run_two_steps
-from trioetcd.node.charges import Refused, until_blocked
+from trioetcd.node.charges import Refused, seconds_left, until_blocked, wait_seconds
 from trioetcd.node.methods import ServerStreaming, Watching
+from trioetcd.node.waiting_calls import Ticket
 from trioetcd.parking import Waiter
 
 _OK: Final = int(Code.OK)
@@ -85,7 +89,18 @@ class UnaryCall(Waiter):
     never raise: unexpected errors are passed to `abort`.
     """
 
-    __slots__ = ("_began_at", "_context", "_message", "_observed", "_rest", "_rpc", "client", "flow", "is_waiting")
+    __slots__ = (
+        "_began_at",
+        "_context",
+        "_message",
+        "_observed",
+        "_rest",
+        "_rpc",
+        "_ticket",
+        "client",
+        "flow",
+        "is_waiting",
+    )
 
     client: Client  # set once the call has been charged
 
@@ -101,12 +116,17 @@ class UnaryCall(Waiter):
         self.flow = context.flow
         self._began_at = rpc.clock()
         self._rest: Callable[[], Awaitable[object]] | None = None  # set from `defer` until `resume`
+        self._ticket: Ticket | None = None  # set if an inline call has had to wait for its turn
         self.is_waiting = True  # for `wake` or `fail`
 
     # -- for the transport to implement. These may be called before `start` has returned.
 
     def has_hung_up(self) -> bool:
         return False
+
+    def timeout_seconds(self) -> float | None:
+        """Return the timeout of an inline call. Raises ApiError."""
+        return None
 
     def respond(self, response: object) -> None:
         raise NotImplementedError
@@ -127,24 +147,27 @@ class UnaryCall(Waiter):
     def start(self, size_bytes: int) -> None:
         """Run the first step, or call `respond_later` if the call needs a task. `size_bytes` is the request's size."""
         rpc = self._rpc
-        if rpc.method is None:
-            self.is_waiting = False
-            self.refuse(unimplemented(rpc.rpc))
-            return
-        rpc.calls.started_count += 1
-        try:
-            self.client = rpc.charges.charge(rpc.name, self._context, size_bytes)
-        except WouldBlock:
-            self.defer_charge(size_bytes)
-            self.respond_later()
-            return
-        except Refused as refusal:
-            if refusal.pause is None:
-                self.fail(refusal)
-            else:
-                self.is_waiting, self._rest = False, partial(self._refuse_later, refusal.pause, refusal.kind)
+        if self._ticket is None:  # otherwise this is the call's turn
+            if rpc.method is None:
+                self.is_waiting = False
+                self.refuse(unimplemented(rpc.rpc))
+                return
+            rpc.calls.started_count += 1
+            try:
+                self.client = client = rpc.charges.charge(rpc.name, self._context, size_bytes)
+                if client.is_paced and self._queue(size_bytes):
+                    return
+            except WouldBlock:
+                self.defer_charge(size_bytes)
                 self.respond_later()
-            return
+                return
+            except ApiError as error:
+                if isinstance(error, Refused) and error.pause is not None:
+                    self.is_waiting, self._rest = False, partial(self._refuse_later, error.pause, error.kind)
+                    self.respond_later()
+                else:
+                    self.fail(error)
+                return
         try:
             if rpc.steps is None:
                 raise WouldBlock("the RPC has no two-step form")
@@ -157,6 +180,38 @@ class UnaryCall(Waiter):
         else:
             if not waits:
                 self.wake(None)
+
+    def _queue(self, size_bytes: int) -> bool:
+        """Return True if the call must wait, in which case it starts or fails later."""
+        rpc, seconds_max = self._rpc, wait_seconds(self.timeout_seconds())
+        self._ticket = rpc.charges.queue(self.client, rpc.name, self._message, self._context, size_bytes, seconds_max)
+        if self._ticket is not None:
+            self._ticket.notify(self._start_in_turn, self._fail_in_queue, self.has_hung_up)
+        return self._ticket is not None
+
+    def _start_in_turn(self) -> None:
+        self._restart_timer()
+        try:
+            self.start(0)
+        except Exception as error:  # noqa: BLE001 # raised again in the connection's task
+            self.is_waiting = False
+            self.abort(error)
+        if self._rest is None:  # otherwise the connection's later writes wait until a task has resumed this one
+            self._leave_queue()
+
+    def _fail_in_queue(self, error: Exception) -> None:
+        self._restart_timer()
+        self.fail(error)
+
+    def _leave_queue(self) -> None:
+        if self._ticket is not None:
+            self._ticket.leave()
+
+    def _restart_timer(self) -> None:
+        """Leave out a delay that the client's limits caused, so that it is not reported as a slow request."""
+        self._began_at = self._rpc.clock()
+        if self._observed is not None:
+            self._observed = self._began_at, self._observed[1]
 
     def wake(self, value: object) -> None:
         """Pass the result to the call's second step, and send the response."""
@@ -185,6 +240,7 @@ class UnaryCall(Waiter):
         if not self.is_waiting:
             return
         self.is_waiting = False
+        self._leave_queue()
         if not isinstance(error, ApiError):
             self.abort(error)
             return
@@ -198,6 +254,7 @@ class UnaryCall(Waiter):
         """End a call that no task has resumed, because its client is gone. A write may still be applied."""
         if self.is_waiting or self._rest is not None:
             self.is_waiting, self._rest = False, None
+            self._leave_queue()
             self._record(Code.CANCELED)
 
     # -- in a task
@@ -211,19 +268,27 @@ class UnaryCall(Waiter):
         self._context = await rpc.charges.settle(rpc.name, self._context)
         try:
             self.client = rpc.charges.charge(rpc.name, self._context, size_bytes)
+            if self.client.is_paced:
+                await self._wait_turn(size_bytes)
         except Refused as refusal:
             if refusal.pause is None:
                 raise
             await self._refuse_later(refusal.pause, refusal.kind)
         return await self._serve()
 
+    async def _wait_turn(self, size_bytes: int) -> None:
+        rpc, seconds_max = self._rpc, wait_seconds(seconds_left())
+        if ticket := rpc.charges.queue(self.client, rpc.name, self._message, self._context, size_bytes, seconds_max):
+            try:
+                await ticket.wait()
+            finally:
+                self._restart_timer()
+
     async def _refuse_later(self, pause: Callable[[], Awaitable[None]], kind: ErrorKind) -> Never:
         try:
             await pause()
         finally:
-            self._began_at = self._rpc.clock()  # the pause must not be reported as a slow request
-            if self._observed is not None:
-                self._observed = self._began_at, self._observed[1]
+            self._restart_timer()
         raise Refused(kind=kind)
 
     async def _serve(self) -> object:
@@ -242,6 +307,7 @@ class UnaryCall(Waiter):
         """Finish the call in the current task, and return its response. Raises ApiError."""
         rest, self._rest = self._rest, None
         assert rest is not None, "a call is resumed once, after it was deferred"
+        self._leave_queue()
         code, response = int(Code.CANCELED), None  # cancellation may arrive in an exception group
         try:
             response = await (rest() if timeout_seconds is None else _within(timeout_seconds, rest))

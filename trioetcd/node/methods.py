@@ -84,7 +84,11 @@ class OpenWatch(Protocol):
         """Whether to keep reading requests. This backpressure is the only bound on their queued responses."""
 
     def handle(self, request: m.WatchRequest) -> None:
-        """Handle a request, queuing any response for `receive`. Raises `Refused` after queuing such a refusal."""
+        """Handle a request, queuing any response for `receive`."""
+
+    async def submit(self, request: m.WatchRequest) -> None:
+        """Like `handle`, but subject to the client's limits, which may delay or refuse a new watcher."""
+        self.handle(request)
 
     async def receive(self, sender: InlineSender | None = None, /) -> WatchMessage:
         """Wait for the next response. Safe to cancel. Raises `ApiError` if the server terminates the stream."""

@@ -168,7 +168,10 @@ class _GrpcCall(UnaryCall, StreamOwner):
         self._expires: float | None = None
 
     def has_hung_up(self) -> bool:
-        return self._session.has_hung_up()
+        return self._stream.is_closed or self._session.has_hung_up()  # a reset may be waiting to be dispatched
+
+    def timeout_seconds(self) -> float | None:
+        return timeout_seconds(self._stream)
 
     def wake(self, value: object) -> None:
         """Run the second step, postponing it if too much output is already queued."""

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext, suppress
+import math
+from contextlib import suppress
 from http import HTTPStatus
 from typing import Final
 
-from trioetcd.fairness.flows import OWN, Client, OpenStream
+from trioetcd.fairness.flows import OWN, Client
 from trioetcd.frontend.handlers import Handler
 from trioetcd.frontend.v2.forms import Parameters
 from trioetcd.frontend.v2.responses import Responder
 from trioetcd.net.http11 import Request, ServerConnection
 from trioetcd.node.calls import CallContext
-from trioetcd.node.charges import Refused
+from trioetcd.node.charges import WAIT_SECONDS_MAX, Refused
 from trioetcd.node.limiter import LOGIN
 from trioetcd.node.v2.auth import basic_credentials
 from trioetcd.node.v2.records import ROOT, User
@@ -23,7 +24,7 @@ _NAMES: Final = {method: f"v2 {method}" for method in ("GET", "HEAD", "PUT", "PO
 
 
 class ChargedHandler:
-    """Wraps a handler, and refuses a request with status 429 if its client is blocked or over a limit."""
+    """Wraps a handler in the client's limits. A request that they refuse gets status 429."""
 
     def __init__(self, handler: Handler, *, services: V2Services, responder: Responder) -> None:
         self.is_stream = handler.is_stream
@@ -37,14 +38,14 @@ class ChargedHandler:
         try:
             client = await self._charge(request, context, is_watcher=is_watcher)
         except Refused as refusal:
-            if refusal.pause is not None:
-                await refusal.pause()
+            await refusal.delay()
             await self._responder.refuse(connection, request, HTTPStatus.TOO_MANY_REQUESTS.value, refusal.message)
             return
+        client.watchers += is_watcher
         try:
-            with client.streaming(OpenStream(count_watchers=lambda: 1)) if is_watcher else nullcontext():
-                await self._handler.handle(connection, request, context)
+            await self._handler.handle(connection, request, context)
         finally:
+            client.watchers -= is_watcher
             self._responder.rejected.discard(request)
 
     async def _charge(self, request: Request, context: CallContext, *, is_watcher: bool) -> Client:
@@ -55,21 +56,25 @@ class ChargedHandler:
             caller = self._responder.caller_of(request, context)
             user = self._auth.recognize(caller)
             if user is None and basic_credentials(caller.authorization) is not None:
-                self._charge_to(None, LOGIN, context, 0)
+                await self._charge_to(None, LOGIN, context, 0)
                 user = await self._auth.verify(caller)
                 is_rejected = user is None
-        client = self._charge_to(user, _NAMES.get(request.method, "v2"), context, size_bytes, is_watcher=is_watcher)
+        name = _NAMES.get(request.method, "v2")
+        client = await self._charge_to(user, name, context, size_bytes, is_watcher=is_watcher)
         if is_rejected:
             self._responder.rejected.add(request)
         return client
 
-    def _charge_to(
+    async def _charge_to(
         self, user: User | None, name: str, context: CallContext, size_bytes: int, *, is_watcher: bool = False
     ) -> Client:
         if context.flow is not OWN:
             is_root = user is not None and ROOT in (user.roles or ())
             self._limiter.clients.assign(context.flow, "" if user is None else user.name, is_root=is_root)
-        return self._limiter.charge(name, context, size_bytes, is_assigned=True, is_watcher=is_watcher)
+        client = self._limiter.charge(name, context, size_bytes, is_assigned=True)
+        seconds_max = math.inf if is_watcher else WAIT_SECONDS_MAX
+        await self._limiter.wait_turn(client, name, context, size_bytes, seconds_max=seconds_max, is_watcher=is_watcher)
+        return client
 
 
 def _is_watch(request: Request) -> bool:

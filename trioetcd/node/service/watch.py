@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, nullcontext
+from typing import Final
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.proto_codec import encoded_size
+from trioetcd.fairness.flows import Client
 from trioetcd.metrics import Durations
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.background.leaderless import LeaderlessStreams
@@ -21,6 +23,8 @@ from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.watch_delivery import WatchDelivery, split_delivery
 from trioetcd.storage.mvcc.watch_stream import WatchStream
 
+_REFUSALS_PER_DELAY: Final = 16
+"""A delay also holds up the cancellations behind a refused watcher, so not every refusal on a stream causes one."""
 _SHOWN_UNCHANGED = frozenset(
     map(ApiError.of, (ErrorKind.INVALID_AUTH_TOKEN, ErrorKind.AUTH_OLD_REVISION, ErrorKind.USER_EMPTY))
 )
@@ -45,12 +49,15 @@ class WatchSession(OpenWatch):
         headers: Headers,
         durations: Durations,
         authenticator: Authenticator,
-        limiter: Limiter | None,
+        limiter: Limiter,
+        client: Client | None,
         context: CallContext,
         fragment_bytes_max: int,
     ) -> None:
+        """The stream's watchers count for `client`."""
         self._limiter = limiter
-        self._creations = 0
+        self._client = client
+        self._counted_watchers = self._creations = self._refusals = 0
         self._authenticator = authenticator
         self._context = context
         self._headers = headers
@@ -66,6 +73,23 @@ class WatchSession(OpenWatch):
         self._error: Exception | None = None  # from sending inline; raised by `receive`
         self._held: WatchMessage | None = None  # dequeued but not yet sent
 
+    async def submit(self, request: m.WatchRequest) -> None:
+        if request.create_request is not None:
+            self._creations += 1
+            self._count_watchers()
+            try:
+                await self._limiter.admit_watcher(request.create_request, self._context, is_first=self._creations == 1)
+            except Refused as refusal:
+                if not self._refusals % _REFUSALS_PER_DELAY:
+                    await refusal.delay()
+                self._refusals += 1
+                self._stream.refuse(refusal.as_reason)
+                return
+            except WouldBlock:  # auth was enabled after the stream had opened, and the token is unknown
+                self._stream.refuse(ApiError.of(ErrorKind.INVALID_AUTH_TOKEN).as_reason)
+                return
+        self.handle(request)
+
     def handle(self, request: m.WatchRequest) -> None:
         """Handle a request, queuing any response for `receive`. Empty requests are ignored, as in etcd."""
         if request.create_request is not None:
@@ -74,25 +98,22 @@ class WatchSession(OpenWatch):
             self._stream.cancel(request.cancel_request.watch_id)
         elif request.progress_request is not None:
             self._stream.request_progress()
+        self._count_watchers()
 
     def _create(self, request: m.WatchCreateRequest) -> None:
-        self._creations += 1
         try:
-            if self._limiter is not None:
-                self._limiter.charge_watcher(self._context, is_first=self._creations == 1)
             self._authenticator.check(self._context, request)
-        except Refused as refusal:
-            self._stream.refuse(refusal.as_reason)
-            raise
-        except WouldBlock:  # auth was enabled after the stream had opened, and the token is unknown
-            self._stream.refuse(ApiError.of(ErrorKind.INVALID_AUTH_TOKEN).as_reason)
         except ApiError as error:
             self._stream.refuse(_reason(error))
         else:
             self._stream.create(request)
 
-    def count_watchers(self) -> int:
-        return self._stream.watcher_count
+    def _count_watchers(self) -> None:
+        """Update the client's count. A watcher that a compaction has canceled counts until that has been sent."""
+        if self._client is not None:
+            count = self._stream.watcher_count
+            self._client.watchers += count - self._counted_watchers
+            self._counted_watchers = count
 
     @property
     def accepts_more(self) -> bool:
@@ -149,6 +170,7 @@ class WatchSession(OpenWatch):
             self._durations.watch_per_event.observe(seconds / len(delivery.events))
         elif delivery.created or delivery.canceled:
             self._durations.watch_control.observe(seconds)
+            self._count_watchers()
         else:
             self._durations.watch_progress.observe(seconds)
 
@@ -160,6 +182,7 @@ class WatchSession(OpenWatch):
     def close(self) -> None:
         """Cancel all of the stream's watchers."""
         self._stream.close()
+        self._count_watchers()
 
     def _next(self) -> WatchDelivery | None:
         fragment = next(self._fragments, None)
@@ -211,13 +234,14 @@ class WatchService:
             headers=self._headers,
             durations=self._durations,
             authenticator=self._authenticator,
-            limiter=None if is_internal else self._limiter,
+            limiter=self._limiter,
+            client=None if is_internal else self._limiter.client_of_stream(context),
             context=context,
             fragment_bytes_max=self._fragment_bytes_max,
         )
         follow = self._leaderless.on_leader_loss(session.end_leaderless) if context.require_leader else nullcontext()
         try:
-            with follow, nullcontext() if is_internal else self._limiter.watching(context, session.count_watchers):
+            with follow:
                 yield session
         finally:
             session.close()

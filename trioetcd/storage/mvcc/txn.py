@@ -15,7 +15,7 @@ third phase and return None when their `allowance` is None.
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import pairwise, repeat
 from typing import Any, Final
@@ -160,6 +160,11 @@ def is_serializable(request: m.TxnRequest) -> bool:
     """Return whether a read-only transaction may be served from local state."""
     ranges = (op.request_range for op in (*request.success, *request.failure))
     return all(one is not None and one.serializable for one in ranges)
+
+
+def all_hold(compares: Iterable[m.Compare], kv: m.KeyValue) -> bool:
+    """Evaluate comparisons of one existing key."""
+    return all(_holds(compare, kv) for compare in compares)
 
 
 # -- decide
