@@ -7,11 +7,12 @@ from random import Random
 import pytest
 import trio
 
-from tests.fairness.limited import REFUSED, limited
+from tests.fairness.limited import PROTOCOLS, REFUSED, limited
 from tests.node.auth.auth_calls import ask, log_in, set_up
 from tests.proxy.rig import PROXY_URL, create, drain, proxied, values
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError, connect
+from trioetcd.net.http11 import ClientConnection
 
 PUT = m.PutRequest(key=b"a", value=b"v")
 RENEW = m.LeaseKeepAliveRequest(ID=1)
@@ -66,3 +67,37 @@ async def test_watches_that_resume_together_outlast_a_rate_limit(autojump_clock,
             await ask(world.member, m.PutRequest(key=key))
         await trio.sleep(30)
         assert sorted(seen) == keys
+
+
+async def dial_proxy(world):
+    return await world.cluster.network.host("client").dial(PROXY_URL)
+
+
+async def probe(world, path: str) -> int:
+    return (await ClientConnection(await dial_proxy(world), host="a").request("GET", path)).status
+
+
+@pytest.mark.parametrize("protocol", ["grpc", "json"])
+async def test_the_proxy_forwards_its_clients_deadline(autojump_clock, tmp_path, protocol):
+    async with limited(tmp_path, "default: {calls-per-second: 0.01}") as world, proxied(world.cluster):
+        caller = await PROTOCOLS[protocol]().open(world, await dial_proxy(world), None)
+        caller.timeout, began_at = "2S", trio.current_time()
+        assert await caller.put() == REFUSED  # the proxy's check at startup took the only turn
+        assert trio.current_time() - began_at == pytest.approx(1, abs=0.1)
+
+
+@pytest.mark.parametrize("entry", ["calls-per-second: 0.01", "blocked: true"])
+async def test_a_limited_proxy_passes_its_probes_within_the_kubelets_timeout(autojump_clock, tmp_path, entry):
+    async with limited(tmp_path, f"default: {{{entry}}}") as world, proxied(world.cluster):
+        for path in ("/livez", "/health", "/readyz"):
+            with trio.fail_after(1):
+                assert await probe(world, path) == 200
+
+
+async def test_a_limited_proxy_still_reports_a_lost_quorum(autojump_clock, tmp_path):
+    async with limited(tmp_path, "default: {calls-per-second: 0.01}", size=3) as world, proxied(world.cluster):
+        _, *others = world.cluster.members
+        for member in others:
+            await member.stop()
+        await trio.sleep(10)
+        assert [await probe(world, path) for path in ("/livez", "/health", "/readyz")] == [200, 503, 503]

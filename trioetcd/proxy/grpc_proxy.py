@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.services import Rpc
 from trioetcd.config.version import SERVER_VERSION, VersionInfo
 from trioetcd.frontend.clients import METRICS_CONNECTIONS_MAX
@@ -31,11 +32,15 @@ from trioetcd.node.diagnostics.slow_work import SlowWork
 from trioetcd.node.monitoring.calls import CallMonitor, log_calls
 from trioetcd.proxy.registry import Registry
 from trioetcd.proxy.services import RANGE, ProxyServices
-from trioetcd.proxy.upstream import Upstream
+from trioetcd.proxy.upstream import RPC_BY_NAME, Upstream
 
 _PROBED_KEY: Final = b"health"
 _AUTH_REQUIRED: Final = (ErrorKind.USER_EMPTY.message, ErrorKind.PERMISSION_DENIED.message)
 """The proxy has no credentials, so these are the responses of a healthy cluster with auth enabled."""
+_TOO_MANY: Final = ErrorKind.REQUEST_TOO_MANY_REQUESTS.message
+_PROBE_SECONDS: Final = 0.4
+"""A member that limits the proxy refuses a call after half of this, so `/readyz` fits in the kubelet's second."""
+_RENEW: Final = RPC_BY_NAME["LeaseKeepAlive"]
 GRACE_SECONDS: Final = 5.0
 
 
@@ -84,13 +89,30 @@ class ProxyView:
         return False
 
     async def probe_read(self, *, serializable: bool) -> None:
-        """Read one key; raises `ApiError`."""
-        request = m.RangeRequest(key=_PROBED_KEY, keys_only=True, limit=1, serializable=serializable)
+        """Read one key; raises `ApiError`. A limit on the proxy's address is no failure, since a restart keeps it."""
+        context = CallContext(require_leader=not serializable)
         try:
-            await self._upstream.call(RANGE, request, CallContext(require_leader=not serializable))
+            # A refusal says nothing about the quorum. A renewal needs the leader too, and never waits for a turn.
+            if await self._read_is_refused(context, serializable=serializable) and not serializable:
+                await self._upstream.call(_RENEW, m.LeaseKeepAliveRequest(), context)
         except ApiError as error:
-            if error.message not in _AUTH_REQUIRED:
+            if error.message not in (*_AUTH_REQUIRED, _TOO_MANY):
                 raise
+
+    async def _read_is_refused(self, context: CallContext, *, serializable: bool) -> bool:
+        """Try a short deadline first, so that a member that limits the proxy refuses the read soon."""
+        request = m.RangeRequest(key=_PROBED_KEY, keys_only=True, limit=1, serializable=serializable)
+        for seconds in (_PROBE_SECONDS, math.inf):
+            with trio.move_on_after(seconds):
+                try:
+                    await self._upstream.call(RANGE, request, context)
+                    break
+                except ApiError as error:
+                    if error.message == _TOO_MANY:
+                        return True
+                    if error.code is not Code.DEADLINE_EXCEEDED or seconds == math.inf:
+                        raise
+        return False
 
     def count_check(self, page: str, name: str, *, ok: bool) -> None:
         """Do nothing: the proxy has no health check metrics."""
