@@ -35,6 +35,7 @@ async def test_the_table_shows_each_clients_load_with_the_busiest_first(autojump
             "client": "10.0.0.1",
             "kind": "address",
             "calls_per_second": 21,
+            "waiting": 0,
             "refusals_per_second": 0,
             "watchers": 0,
             "connections": 1,
@@ -52,6 +53,28 @@ async def test_the_table_has_only_the_busiest_of_many_clients(autojump_clock, tm
         table = json.loads((await world.get("/clients")).body)
         assert (len(table["clients"]), table["count"]) == (client_table.ROWS_MAX, len(flows) + 2)
         assert table["clients"][0]["client"] == "10.0.0.1"
+
+
+async def test_many_small_callers_do_not_hide_the_heaviest_client_of_each_kind(autojump_clock, tmp_path):
+    async with limited(tmp_path, "addresses: {10.0.0.3: {calls-per-second: 0.1}}") as world:
+        watcher, lister, slowed = [await world.connect("grpc", f"10.0.0.{number}") for number in (1, 2, 3)]
+        await watcher.watch()
+        await lister.put(bytes(10_000))
+        for _ in range(4):
+            await slowed.stream(m.RangeRequest(key=b"b"), is_last=True)
+        small = [world.member.parts.clients.open_flow(f"2001:db8::{number}").client for number in range(300)]
+
+        async def load():
+            await trio.sleep(0.1)
+            await lister.call(m.RangeRequest(key=b"a"))
+            for client in small:
+                client.calls["Range"] += 5
+                client.sent_bytes += 100
+
+        world.nursery.start_soon(load)
+        rows = {row["client"]: row for row in json.loads((await world.get("/clients")).body)["clients"]}
+        assert {"10.0.0.1", "10.0.0.2", "10.0.0.3"} <= rows.keys()
+        assert (len(rows), rows["10.0.0.3"]["waiting"]) == (client_table.ROWS_MAX, 3)
 
 
 async def test_only_root_sees_clients_that_the_file_does_not_name(autojump_clock, tmp_path):

@@ -27,6 +27,7 @@ from trioetcd.cli.ctl.pages import UNREADABLE
 from trioetcd.cli.ctl.settings import Duration
 from trioetcd.cli.ctl.top_clients import ClientTables
 from trioetcd.client import EtcdError
+from trioetcd.fairness.ranking import busiest
 from trioetcd.join.membership import ChangeRefused, list_members
 
 _Row = dict[str, Any]
@@ -59,6 +60,7 @@ _CLIENT_COLUMNS: Final[_Columns] = {
     "KIND": ("kind", escape_line),
     "MEMBER": ("member", escape_line),
     "CALLS/s": ("calls_per_second", "{:.0f}".format),
+    "WAITING": ("waiting", str),
     "REFUSED/s": ("refusals_per_second", "{:.0f}".format),
     "IN/s": ("received_bytes_per_second", lambda size: human_bytes(round(size))),
     "OUT/s": ("sent_bytes_per_second", lambda size: human_bytes(round(size))),
@@ -260,10 +262,8 @@ def _member_lines(rows: Sequence[_Row], *, is_live: bool) -> list[str]:
 def _client_lines(tables: Sequence[_Row], *, is_live: bool) -> list[str]:
     """Return one table for all members, with the busiest clients first."""
     rows = [row | {"member": table["name"]} for table in tables for row in table["clients"]]
-    rows.sort(key=lambda row: (row["calls_per_second"], row["sent_bytes_per_second"]), reverse=True)
     notes = list(_error_lines(tables))
-    if is_live:
-        del rows[max(shutil.get_terminal_size().lines - len(notes) - 3, 1) :]
+    rows = busiest(rows, max(shutil.get_terminal_size().lines - len(notes) - 3, 1) if is_live else len(rows))
     if omitted := sum(table["count"] for table in tables) - len(rows):
         notes.insert(0, f"and {omitted} more with less load")
     return [*_table_lines(rows, _CLIENT_COLUMNS, _CLIENT_DROP_ORDER, is_colored=is_live), *notes]

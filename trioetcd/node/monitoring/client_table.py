@@ -7,12 +7,12 @@ during a measurement share it.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from heapq import nlargest
 from typing import Any, Final, NamedTuple
 
 import trio
 
 from trioetcd.fairness.flows import Client
+from trioetcd.fairness.ranking import busiest, load_of
 from trioetcd.node.calls import CallContext
 from trioetcd.node.components import Components
 
@@ -63,18 +63,18 @@ class ClientTable:
         count = 0
         for number, client in enumerate(clients.all(), start=1):
             row = _row(client, before.get(client) or _Counts({}), seconds)
-            if any(_load(row)):
+            if any(load_of(row)):
                 rows.append(row)
                 count += 1
             if not number % _CLIENTS_PER_ITERATION:
-                rows = nlargest(ROWS_MAX, rows, key=_load)
+                rows = busiest(rows, ROWS_MAX)
                 await trio.lowlevel.checkpoint()
         return {
             "id": f"{self._components.leadership.member_id:x}",
             "name": self._name,
             "limits_error": clients.limits_error or "",
             "count": count,
-            "clients": nlargest(ROWS_MAX, rows, key=_load),
+            "clients": busiest(rows, ROWS_MAX),
         }
 
 
@@ -86,6 +86,7 @@ def _row(client: Client, before: _Counts, seconds: float) -> Row:
         "client": client.name,
         "kind": "user" if client.is_user else "address",
         "calls_per_second": sum(calls.values()) / seconds,
+        "waiting": client.waiting,
         "refusals_per_second": (client.refusals - before.refusals) / seconds,
         "received_bytes_per_second": (client.received_bytes - before.received_bytes) / seconds,
         "sent_bytes_per_second": (client.sent_bytes - before.sent_bytes) / seconds,
@@ -94,7 +95,3 @@ def _row(client: Client, before: _Counts, seconds: float) -> Row:
         "busiest_rpc": max(calls, key=calls.__getitem__, default=""),
         "limit": "blocked" if client.is_blocked else "limited" if is_limited else "",
     }
-
-
-def _load(row: Row) -> tuple[float, ...]:
-    return row["calls_per_second"], row["sent_bytes_per_second"], row["watchers"], row["connections"]

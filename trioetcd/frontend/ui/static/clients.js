@@ -9,6 +9,7 @@ const COLUMNS = [
   ["Client", (row) => row.client],
   ["Kind", (row) => row.kind],
   ["Calls/s", (row) => count(row.calls_per_second)],
+  ["Waiting", (row) => count(row.waiting)],
   ["Refused/s", (row) => count(row.refusals_per_second)],
   ["In/s", (row) => size(row.received_bytes_per_second)],
   ["Out/s", (row) => size(row.sent_bytes_per_second)],
@@ -35,7 +36,7 @@ export class ClientsView {
         if (!document.hidden) {
           const { clients, count: all, limits_error: ignored } = await get("clients", signal);
           const shown = clients.length < all ? `, showing the ${count(clients.length)} busiest` : "";
-          this.draw(clients, plural(all, "client") + shown, ignored && `The previous limits still apply: ${ignored}`);
+          this.draw(clients, plural(all, "client") + shown, ignored && `The limits file is ignored: ${ignored}`);
         }
       } catch (error) {
         if (signal.aborted) return;
