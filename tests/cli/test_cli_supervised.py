@@ -123,6 +123,14 @@ def test_sigterm_stops_the_first_process_of_a_container(tmp_path: Path, command:
         assert container.wait(20) == 128 + signal.SIGTERM
 
 
+def test_a_sigterm_that_the_image_held_back_during_startup_stops_the_program() -> None:
+    """contrib/docker/launch blocks the signal until Python can handle it."""
+    require_namespaces()
+    script = f"kill -TERM $$ && exec {sys.executable} -m trioetcd version"
+    line = ["unshare", "--pid", "--fork", "env", "--block-signal=TERM", "bash", "-c", script]
+    assert subprocess.run(line, capture_output=True, check=False).returncode == 128 + signal.SIGTERM
+
+
 def test_the_log_cannot_go_to_another_file_if_standard_error_is_closed(tmp_path: Path) -> None:
     server = lone_member("trioetcd", tmp_path)
     server.wrapper = ["sh", "-c", 'exec "$@" <&- >&- 2>&-', "sh"]

@@ -161,3 +161,11 @@ def test_an_experimental_flag_is_accepted_with_or_without_the_experimental_prefi
         settings = gather({}, environment)
         assert settings.text("experimental-watch-progress-notify-interval") == "5s"
         assert settings.warnings == ()
+
+
+def test_overriding_a_packaged_default_causes_no_warning() -> None:
+    packaged = {"TRIOETCD_PACKAGED_DEFAULTS": "ETCD_NAME=a ETCD_DATA_DIR=/a", "ETCD_NAME": "a", "ETCD_DATA_DIR": "/a"}
+    assert gather({}, packaged).given() == {"name": "a", "data-dir": "/a"}
+    assert gather({"name": "b"}, packaged | {"TRIOETCD_DATA_DIR": "/b"}).warnings == ()
+    assert gather({"config-file": "file"}, packaged, read=lambda _: b"name: b").warnings == ()
+    assert gather({"name": "b"}, packaged | {"ETCD_NAME": "own"}).warnings == ("--name=b overrides ETCD_NAME=own",)

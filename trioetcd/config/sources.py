@@ -7,7 +7,7 @@ etcd, an empty variable counts as unset.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from difflib import get_close_matches
 from pathlib import Path
@@ -22,6 +22,8 @@ from trioetcd.config.unserved import REFUSED_EVERYWHERE
 from trioetcd.config.values import as_typed, is_default, parse
 
 PREFIXES: Final = ("TRIOETCD_", "ETCD_")
+PACKAGED_DEFAULTS: Final = "TRIOETCD_PACKAGED_DEFAULTS"
+"""Lists `VARIABLE=value` pairs that an image has set, separated by spaces. Overriding them causes no warning."""
 PROGRESS_INTERVAL_SECONDS_MIN: Final = 0.1
 REQUEST_BYTES_MAX: Final = 30_000_000
 """The upper bound for --max-request-bytes: a request must fit in a 32 MB WAL record. etcd warns above 10 MiB."""
@@ -113,10 +115,12 @@ def look_up(
     """
     warnings: list[str] = []
     candidates = [*_of_environment(environment, warnings), *_of_command_line(flags)]
+    pairs = (pair.partition("=") for pair in environment.get(PACKAGED_DEFAULTS, "").split())
+    packaged = {Setting(text, variable) for variable, _, text in pairs}
     problems, misread = Problems(), set[str]()
     if files := [setting for flag, setting in candidates if flag.name == "config-file" and setting.text]:
         with problems.gather():
-            candidates = _of_file(files[-1], read, candidates, warnings)
+            candidates = _of_file(files[-1], read, [one for one in candidates if one[1] not in packaged], warnings)
     checked = []
     for flag, setting in candidates:
         with problems.gather(setting.origin):
@@ -128,7 +132,7 @@ def look_up(
     )
     with problems.gather():
         checked = _with_feature_gates(checked)
-    values = _settled(checked, warnings)
+    values = _settled(checked, packaged, warnings)
     problems.found += _refused(values)
     warnings += _ignored(values)
     _replace_unusable(values, warnings)
@@ -156,7 +160,7 @@ def _of_environment(environment: Mapping[str, str], warnings: list[str]) -> Iter
             if (flag := by_variable.get(name)) is not None:
                 if text:
                     found.append((flag, Setting(text, variable)))
-            elif not _OF_KUBERNETES.fullmatch(name):
+            elif variable != PACKAGED_DEFAULTS and not _OF_KUBERNETES.fullmatch(name):
                 served = [one for one, flag in by_variable.items() if flag.support is Support.SERVED]
                 suggestion = "".join(f"; did you mean {prefix}{one}?" for one in get_close_matches(name, served, n=1))
                 warnings.append(f"the environment variable {variable} matches no flag and has no effect{suggestion}")
@@ -203,12 +207,14 @@ def _precedence(setting: Setting) -> list[bool]:
     return [setting.origin.startswith(prefix) for prefix in ("--", *PREFIXES)]
 
 
-def _settled(settings: Iterable[tuple[Flag, Setting]], warnings: list[str]) -> dict[str, Setting]:
+def _settled(
+    settings: Iterable[tuple[Flag, Setting]], packaged: Collection[Setting], warnings: list[str]
+) -> dict[str, Setting]:
     """Return each flag's highest-precedence setting, or its default."""
     values = {flag.name: Setting(flag.default, _DEFAULT) for flag in FLAGS.values()}
     for flag, setting in settings:
         before = values[flag.name]
-        if before.is_given and before.text != setting.text:
+        if before.is_given and before.text != setting.text and before not in packaged:
             warnings.append(f"{_shown(flag, setting)} overrides {_shown(flag, before)}")
         values[flag.name] = setting
     return values

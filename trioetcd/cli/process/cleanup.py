@@ -14,11 +14,16 @@ _FATAL: Final = [one for one in _SIGNALS if one is not signal.SIGINT]  # which r
 
 
 def obey_signals_as_first_process() -> None:
-    """The kernel discards a signal to a container's first process, unless that process has a handler for it."""
+    """The kernel discards a signal to a container's first process, unless that process handles or blocks it.
+
+    The image therefore starts the program with SIGTERM blocked (`contrib/docker/launch`), and it is delivered here.
+    """
     if os.getpid() == 1:
         for one in _FATAL:
             if signal.getsignal(one) == signal.SIG_DFL:
                 signal.signal(one, _die)
+    if hasattr(signal, "pthread_sigmask"):
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
 
 
 def _die(number: int, _: object) -> None:
