@@ -27,6 +27,10 @@ _EXPECTED: Final = (
     *(WalDamage, EngineDamage, BackupDamage, MalformedContext, MalformedProposal),
     *(BoltDamage, EntryDamage, RaftLogDamage, SourceRefused, StateDamage),
 )
+_IN_A_CONTAINER: Final = (
+    ". It is a container's first process, so run this command in another container on the same volume. On Kubernetes, "
+    "`contrib/kubernetes/members.sh pause POD` starts one (see docs/CONTAINERS.md)"
+)
 
 
 def in_use(error: DirectoryInUse) -> str:
@@ -42,7 +46,8 @@ def explained() -> Iterator[None]:
     except BrokenPipeError:  # `| head` is not an error; click exits silently
         raise
     except DirectoryInUse as error:
-        raise click.ClickException(f"{in_use(error)}: stop that process first") from error
+        hint = _IN_A_CONTAINER if error.holder == "1" else ""
+        raise click.ClickException(f"{in_use(error)}: stop that process first{hint}") from error
     except OSError as error:
         raise click.ClickException(f"{error.filename}: {error.strerror}" if error.filename else str(error)) from error
     except _EXPECTED as error:

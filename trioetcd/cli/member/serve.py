@@ -16,6 +16,7 @@ import trio
 
 from trioetcd import __version__
 from trioetcd.cli.commands import product_name
+from trioetcd.cli.member.pod_remedies import adapt_to_pod
 from trioetcd.cli.process import UMASK
 from trioetcd.cli.process.allocator import release_free_memory, tune_allocator
 from trioetcd.cli.process.log_control import handle_log_signals, tend_log_files
@@ -71,6 +72,7 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
     script takes that level as proof that the data directory is unusable.
     """
     settings = look_up(flags, environment)
+    adapted = partial(adapt_to_pod, name=settings.text("name"), environment=environment)
     try:
         config = member_config(settings, has_log=has_log, data_dir_suffix=product_name())
         _require_descriptors(descriptor_limit())
@@ -82,14 +84,14 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
     except ConfigError as error:
         if settings.is_command_line_misread:
             return _refuse_command_line(error)
-        return _refuse(*error.args)
+        return _refuse(*map(adapted, error.args))
     _log_start(log, config, replace(settings, warnings=(*settings.warnings, *title_warnings)))
     progress, failures = _Progress(), []
     try:
         _convert_etcd_directory(config, log)
-        failures = _run_until_stopped(config, log, sink.files, run, progress)
+        failures = [*map(adapted, _run_until_stopped(config, log, sink.files, run, progress))]
     except StartRefused as error:
-        failures = [str(error)]
+        failures = [adapted(str(error))]
     finally:
         if failures and (progress.is_up or not sink.is_terminal):  # a terminal would show the reason twice
             log.critical("the member exited with an error", reason="; ".join(failures))

@@ -1,0 +1,42 @@
+"""Replaces the remedies that a member in a StatefulSet's Pod cannot follow.
+
+Such a member shares its command with the others, and nobody can reach its files while it keeps exiting. The text is
+changed on its way out, because remedies come from layers that know nothing of the process, and from stored marks.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Mapping
+from typing import Final
+
+_UNLISTED: Final = "set --name to"
+_NEEDS_A_HOST: Final = re.compile(
+    rf"\saside\b|if other members have the data|trioetcd (?:join|recover|member add|member replace)|{_UNLISTED}"
+)
+_CLAUSE_END: Final = re.compile(r"[.:;] ")
+
+
+def adapt_to_pod(message: str, name: str, environment: Mapping[str, str]) -> str:
+    """Return the message with the steps of `contrib/kubernetes`, from the first clause that needs a host.
+
+    Only a member that is named after its Pod counts. kubeadm's static Pods have their files and flags on a host.
+    """
+    is_in_pod = "KUBERNETES_SERVICE_HOST" in environment and environment.get("POD_NAME") == name
+    if not is_in_pod or (step := _NEEDS_A_HOST.search(message)) is None:
+        return message
+    ends = [end.start() for end in _CLAUSE_END.finditer(message, 0, step.start() + 1)]
+    namespace = ["--namespace", environment["POD_NAMESPACE"]] if "POD_NAMESPACE" in environment else []
+
+    def command(verb: str) -> str:
+        return f"`{shlex.join(['contrib/kubernetes/members.sh', *namespace, verb, name])}`"
+
+    if step[0] == _UNLISTED:
+        remedy = f"To make it a member, run {command('add')}. To scale back instead, run {command('remove')}"
+    else:
+        remedy = (
+            f"If the other members have a quorum, run {command('add')}, which sets any data aside and copies theirs. "
+            'If they have none, or to keep this data instead, follow "Lost quorum" in docs/CONTAINERS.md'
+        )
+    return f"{message[: ends[-1]] if ends else message}. This member runs in a Pod. {remedy}"
