@@ -142,7 +142,7 @@ def row(commands: str, *, has_own_cluster: bool = False, needs_no_cluster: bool 
 # -- keys
 
 
-@row("put, get, txn, du, del")
+@row("put, get, txn, ls, du, del")
 def keys(cell: Cell) -> None:
     if cell.cluster.setup.origin:
         assert cell.run(f"get {OLD_KEY} --print-value-only") == "old\n"
@@ -150,6 +150,7 @@ def keys(cell: Cell) -> None:
     assert cell.run("get app/keys/ --prefix") == f"app/keys/a\n{large}\n"
     assert cell.run("txn", stdin='version("app/keys/a") = "1"\n\nput app/keys/b 2\n\n\n').startswith("SUCCESS")
     assert cell.admin.get_value("app/keys/b") == b"2"
+    assert cell.run("ls app/keys/") == "app/keys/a\napp/keys/b\n"
     assert cell.json("du app/keys/")["keys"] == 2
     assert cell.run("del app/keys/ --prefix") == "2\n"
     assert cell.admin.get("app/keys/", prefix=True).count == 0

@@ -58,6 +58,7 @@ SECTIONS: Final[dict[str, dict[str, CommandSpec]]] = {
         "watch": CommandSpec(f"{_CTL}.watch", "watch", "Print events as they happen."),
         "lease": CommandSpec(f"{_CTL}.leases", "lease", "Manage leases."),
         "compaction": CommandSpec(f"{_CTL}.keys", "compaction", "Discard old history."),
+        "ls": CommandSpec(f"{_CTL}.ls", "list_level", "List the keys and folders under a prefix."),
         "du": CommandSpec(f"{_CTL}.du", "usage", "Show space usage by key prefix."),
         "export": CommandSpec(f"{_CTL}.export_import", "export", "Export keys and leases as JSON lines."),
         "import": CommandSpec(f"{_CTL}.export_import", "import_", "Import keys and leases from JSON lines."),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import json
 import os
 from collections import Counter
@@ -12,18 +11,12 @@ import click
 
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, unbounded
+from trioetcd.cli.ctl.folders import entry_of, json_field
 from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.client import EtcdError
 
-_SEPARATOR: Final = b"/"
 _HISTORY_BYTES_MIN: Final = 64 << 10  # above the size of an empty store
 _KEY_OVERHEAD_BYTES: Final = 36  # the revisions, version and lease that are stored with each value
-
-
-def up_to_slash(key: bytes, start: int) -> bytes:
-    """Return the key up to and including the first slash after position `start`."""
-    end = key.find(_SEPARATOR, start + 1)
-    return key if end < 0 else key[: end + 1]
 
 
 @command("du")
@@ -39,7 +32,7 @@ async def usage(call: Invocation, prefix: str) -> None:
     sizes: Counter[bytes] = Counter()
     counts: Counter[bytes] = Counter()
     async for pair in call.client.scan(start, prefix=True):
-        group = up_to_slash(pair.key, len(start))
+        group = entry_of(pair.key, start).name
         sizes[group] += len(pair.key) + len(pair.value)
         counts[group] += 1
     _print(call, sizes, counts)
@@ -66,16 +59,9 @@ async def _note_history(call: Invocation, live_bytes: int) -> None:
 
 def _print(call: Invocation, sizes: Counter[bytes], counts: Counter[bytes]) -> None:
     if call.settings.write_out == "json":
-        groups = [{**_prefix_field(group), "bytes": size, "keys": counts[group]} for group, size in sizes.most_common()]
+        groups = [{**json_field("prefix", one), "bytes": n, "keys": counts[one]} for one, n in sizes.most_common()]
         click.echo(json.dumps({"bytes": sizes.total(), "keys": counts.total(), "prefixes": groups}))
         return
     for group, size in sizes.most_common():
         click.echo(f"{size:>14,} {counts[group]:>10,}  {escape_line(os.fsdecode(group))}")
     click.echo(f"{sizes.total():>14,} {counts.total():>10,}  all")
-
-
-def _prefix_field(prefix: bytes) -> dict[str, str]:
-    try:
-        return {"prefix": prefix.decode()}
-    except UnicodeDecodeError:
-        return {"prefix_base64": base64.b64encode(prefix).decode()}

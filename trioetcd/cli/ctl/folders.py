@@ -1,0 +1,69 @@
+"""Presents the flat key space as folders that end with a slash, for `ls`, `du` and shell completion."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from trioetcd.api import messages as m
+from trioetcd.client import FROM_KEY, prefix_end
+
+_PAGE_KEYS_MIN: Final = 100
+_PAGE_KEYS_MAX: Final = 3200
+
+
+class Entry(NamedTuple):
+    """A key, or the prefix that all keys of a folder share."""
+
+    name: bytes
+    is_folder: bool
+
+
+def entry_of(key: bytes, prefix: bytes) -> Entry:
+    """Return the entry under `prefix` that has `key`. A slash right after the prefix is part of the entry's name."""
+    end = key.find(b"/", len(prefix) + 1)
+    return Entry(key, is_folder=False) if end < 0 else Entry(key[: end + 1], is_folder=True)
+
+
+def json_field(name: str, key: bytes) -> dict[str, str]:
+    try:
+        return {name: key.decode()}
+    except UnicodeDecodeError:
+        return {f"{name}_base64": base64.b64encode(key).decode()}
+
+
+class Listing:
+    """The entries under a prefix, in key order and at one revision.
+
+    A page that ends inside a folder is followed by one that starts after it, so each request adds at least one entry.
+    """
+
+    def __init__(
+        self, call: Callable[[m.RangeRequest], Awaitable[m.RangeResponse]], prefix: bytes, *, serializable: bool = False
+    ) -> None:
+        self._call = call
+        self._prefix = prefix
+        self._request: m.RangeRequest | None = m.RangeRequest(
+            prefix or FROM_KEY, prefix_end(prefix), limit=_PAGE_KEYS_MIN, keys_only=True, serializable=serializable
+        )
+        self.revision = 0
+
+    async def next_page(self) -> list[Entry]:
+        """Return further entries, or none after the last. Raises `EtcdError`."""
+        if (request := self._request) is None:
+            return []
+        page = await self._call(request)
+        if not self.revision and page.header is not None:
+            self.revision = page.header.revision
+        entries = [*dict.fromkeys(entry_of(pair.key, self._prefix) for pair in page.kvs)]
+        self._request = self._after(request, entries[-1]) if page.more and entries else None
+        return entries
+
+    def _after(self, request: m.RangeRequest, last: Entry) -> m.RangeRequest:
+        """Pages grow while they end with a key, because every request makes etcd count the rest of the range."""
+        if last.is_folder:
+            return replace(request, key=prefix_end(last.name), limit=_PAGE_KEYS_MIN, revision=self.revision)
+        limit = min(2 * request.limit, _PAGE_KEYS_MAX)
+        return replace(request, key=last.name + b"\0", limit=limit, revision=self.revision)

@@ -1,0 +1,33 @@
+"""`ls`: one level of keys."""
+
+from __future__ import annotations
+
+import json
+import os
+
+import click
+
+from trioetcd.cli.ctl.arguments import command
+from trioetcd.cli.ctl.command import Invocation, unbounded
+from trioetcd.cli.ctl.folders import Listing, json_field
+from trioetcd.cli.ctl.key_completion import complete_key
+from trioetcd.cli.ctl.output.terminal import escape_line
+
+
+@command("ls", needs="ls takes at most one prefix")
+@click.argument("prefix", default="", shell_complete=complete_key)
+@unbounded
+async def list_level(call: Invocation, prefix: str) -> None:
+    """List the keys and folders under PREFIX, without the keys inside those folders. Supports -w json.
+
+    A folder is a common prefix that ends with a slash.
+    """
+    listing = Listing(call.client.call, os.fsencode(prefix))
+    as_json: list[dict[str, str]] = []
+    while entries := await listing.next_page():
+        if call.settings.write_out == "json":
+            as_json += (json_field("prefix" if one.is_folder else "key", one.name) for one in entries)
+        else:
+            click.echo("\n".join(escape_line(os.fsdecode(one.name)) for one in entries))
+    if call.settings.write_out == "json":
+        click.echo(json.dumps({"revision": listing.revision, "entries": as_json}))
