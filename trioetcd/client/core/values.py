@@ -102,9 +102,8 @@ def _decoder(value_type: object) -> Callable[[bytes], Any]:
     while hasattr(kind, "__supertype__"):  # a `NewType`
         kind = kind.__supertype__
     origin = get_origin(kind) or kind
-    if (
-        not (isinstance(origin, type) or origin is Annotated) or origin is UnionType
-    ):  # in a union, text could be JSON or not
+    is_class = isinstance(origin, type) or origin is Annotated
+    if not is_class or origin is UnionType:  # in a union, text could be JSON or not
         raise TypeError(f"expected a class for value_type, such as int or list[Job], not {value_type!r:.60}")
     return _decoder_of_class(kind)
 
