@@ -215,7 +215,7 @@ BUGS = [
     ),
     Bug("progress-overtakes-events", "watch_stream", "self._hub.is_synced(watcher) and ", ""),
     Bug("watcher-skips-snapshot", "watch_hub", "former_revision + 1", "store.revision + 1"),
-    Bug("full-watcher-never-resumes", "watch_stream", "self._hub.wake()", "pass"),
+    Bug("full-watcher-never-resumes", "watch_stream", "hub.wake()", "pass"),
     Bug("watch-stream-leaks", "watch_stream", "self._hub.remove_stream(self)", "pass"),
     Bug(
         "proxy-merges-lagging-watch",

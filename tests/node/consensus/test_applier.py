@@ -53,7 +53,7 @@ def make_applier(machine: Machine, clock: Callable[[], float] = lambda: 0.0) -> 
         proposals=SimpleNamespace(
             note_applied_term=lambda _: None,
             note_snapshot=lambda: None,
-            proposal_of=lambda data: Proposal(data[0] - 48, (RaftRequest(None),)),
+            proposal_of=lambda data, _: Proposal(data[0] - 48, (RaftRequest(None),)),
             resolve=lambda *_: None,
         ),  # type: ignore[arg-type]
         reconfiguration=SimpleNamespace(installed=lambda: None),  # type: ignore[arg-type]

@@ -121,14 +121,14 @@ async def test_queued_requests_share_an_entry_and_get_their_own_results(
     assert proposals.status()[:3] == (3, 0, 0)
 
     (batch,) = batches_of(proposals)
-    assert decode_proposal(batch.data) == proposals.proposal_of(batch.data)
+    assert decode_proposal(batch.data) == proposals.proposal_of(batch.data, TERM)
     assert proposals.status()[:3] == (0, 3, 0)
 
     refusal = ApiError.of(ErrorKind.LEASE_NOT_FOUND)
     proposals.resolve(batch.id, ["first", refusal, "third"])
     await wait_all_tasks_blocked()
     assert under_way.results == {b"a": "first", b"b": refusal, b"c": "third"}
-    assert proposals.proposal_of(batch.data).id == NOBODY
+    assert proposals.proposal_of(batch.data, TERM).id == NOBODY
 
 
 async def test_a_batch_is_bounded_by_bytes_and_by_request_count(
@@ -174,14 +174,24 @@ async def test_an_entry_from_before_a_restart_does_not_complete_a_new_request_wi
     await under_way.start(put(b"now"))
     (batch,) = batches_of(proposals)
     before = Proposal(batch.id, (put(b"an earlier run's"), put(b"with its id")))
-    found = proposals.proposal_of(encode_proposal(before))
+    found = proposals.proposal_of(encode_proposal(before), TERM)
     assert found.requests == before.requests
     proposals.resolve(found.id, ["not", "yours"])
     await wait_all_tasks_blocked()
     assert under_way.results == {}
-    proposals.resolve(proposals.proposal_of(batch.data).id, ["yours"])
+    proposals.resolve(proposals.proposal_of(batch.data, TERM).id, ["yours"])
     await wait_all_tasks_blocked()
     assert under_way.results == {b"now": "yours"}
+
+
+async def test_only_an_entry_of_its_own_term_is_a_batch() -> None:
+    """An earlier run may have proposed the same ID and data. A later term would mean that a repeat is not safe."""
+    proposals = make_proposals()
+    proposals.enqueue(put(b"k"), Held())
+    (batch,) = batches_of(proposals)
+    assert [proposals.proposal_of(batch.data, term).id for term in (TERM - 1, TERM)] == [NOBODY, batch.id]
+    with pytest.raises(AssertionError, match="breaks rule 1"):
+        proposals.proposal_of(batch.data, TERM + 1)
 
 
 async def test_committed_entries_are_matched_to_their_requests_even_after_a_lost_batch(
@@ -196,9 +206,9 @@ async def test_committed_entries_are_matched_to_their_requests_even_after_a_lost
         found.append(batch)
     _, copied, whole = found
     foreign = encode_proposal(Proposal(4711, (put(b"of another member"),)))
-    assert proposals.proposal_of(foreign).id == NOBODY
+    assert proposals.proposal_of(foreign, TERM).id == NOBODY
     for batch, data in ((copied, bytes(bytearray(copied.data))), (whole, whole.data)):
-        proposal = proposals.proposal_of(data)
+        proposal = proposals.proposal_of(data, TERM)
         assert proposal == decode_proposal(data)
         proposals.resolve(proposal.id, [batch.id])
     await wait_all_tasks_blocked()
@@ -362,7 +372,7 @@ async def test_empty_entries_are_proposed_to_detect_a_lost_proposal_until_its_re
         proposals.tick(term=TERM, ordered_term=TERM)
         probes += batches_of(proposals)
     assert [(probe.proposed_at, probe.requests) for probe in probes] == [(second, ()) for second in range(1, 7)]
-    assert proposals.proposal_of(probes[-1].data) == Proposal(NOBODY, ())
+    assert proposals.proposal_of(probes[-1].data, TERM) == Proposal(NOBODY, ())
 
 
 @pytest.mark.parametrize("op", [op for op, kind in KINDS.items() if kind.gate is Gate.ALL_MEMBERS])

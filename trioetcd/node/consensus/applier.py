@@ -142,6 +142,7 @@ class Applier:
 
         `LinearizableReads.confirm` and `RaftDriver` use this to continue without a task of their own.
         """
+        assert index > self.applied_index, f"entry {index} is already applied, so nothing would make the call"
         insort(self._applied_waiters, (index, call), key=_INDEX)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -177,7 +178,7 @@ class Applier:
             if not isinstance(entry, Entry) or entry.type is not NORMAL:
                 break
             term, index, _, data = entry
-            proposal = self._proposals.proposal_of(data) if data else None
+            proposal = self._proposals.proposal_of(data, term) if data else None
             committed = make(Committed, (index, term, proposal))
             cost += 0 if proposal is None else self._machine.cost(proposal)
             if cost > 1 and proposal is not None and self._machine.is_large(proposal):

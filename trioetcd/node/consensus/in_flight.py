@@ -53,6 +53,10 @@ class InFlight:
         return iter(self._batches.values())
 
     def add(self, batch: Batch) -> None:
+        if self._batches:
+            newest = next(reversed(self._batches.values()))
+            assert newest.term <= batch.term, f"a batch of term {batch.term} follows one of term {newest.term}"
+            assert batch.id not in self._batches, f"batch {batch.id:x} is already in flight"
         self._batches[batch.id] = batch
         self.size_bytes += len(batch.data)
         for client, cost in batch.costs.items():
@@ -67,17 +71,20 @@ class InFlight:
                     self.costs[client] = rest
         return batch
 
-    def find(self, data: bytes) -> Batch | None:
-        """Return the batch that an entry's data belongs to, if it was proposed here.
+    def find(self, data: bytes, term: int) -> Batch | None:
+        """Return the batch that an entry of `term` holds, if it was proposed here.
 
-        The data must match as well as the ID. IDs can repeat if the clock is set back before a restart, and applying
-        the wrong requests would make this member's state diverge.
+        The data and the term must match as well as the ID. IDs can repeat if the clock is set back before a restart,
+        and applying the wrong requests would make this member's state diverge.
         """
         if not self._batches:
             return None
         oldest = next(iter(self._batches.values()))  # batches are normally applied in order
         batch = oldest if oldest.data is data else self._batches.get(proposal_id(data))
-        return batch if batch is not None and batch.data == data else None
+        if batch is None or batch.data != data or term < batch.term:
+            return None
+        assert term == batch.term, f"a batch of term {batch.term} was appended in term {term}, which breaks rule 1"
+        return batch
 
     def lost_before_term(self, applied_term: int) -> list[Batch]:
         """Return the batches that are lost because an entry of `applied_term` was applied (rule 1)."""

@@ -117,7 +117,7 @@ class Proposals:
         encoded = encode_request(request)
         if len(encoded) >= self._checked_bytes_min:
             self._check_size(request, encoded, bounded=bounded)
-        self._waiting.append((request, encoded, waiter, self._clock()))
+        self._waiting.append(make(Write, (request, encoded, waiter, self._clock())))
         if not self._work.is_set:
             self._work.set()
 
@@ -145,7 +145,7 @@ class Proposals:
         return self._in_flight.size_bytes
 
     def waiting_bytes(self) -> int:
-        return sum(len(encoded) for _, encoded, _, _ in self._waiting)
+        return sum(len(write.encoded) for write in self._waiting)
 
     def drop_abandoned(self, after_bytes: int) -> None:
         """Release the requests whose clients have given up, except for those in the queue's first `after_bytes`."""
@@ -153,7 +153,7 @@ class Proposals:
 
         def is_released(write: Write) -> bool:
             nonlocal after_bytes
-            is_beyond, after_bytes = after_bytes <= 0, after_bytes - len(write[1])
+            is_beyond, after_bytes = after_bytes <= 0, after_bytes - len(write.encoded)
             return is_beyond and self._drops(write)
 
         self._waiting.remove(is_released)
@@ -194,8 +194,8 @@ class Proposals:
 
     def _drops(self, write: Write) -> bool:
         """If a request's client has given up, fail the request and return True."""
-        _, _, waiter, submitted_at = write
-        if (submitted_at < self._held_since or waiter.flow.was_held) and waiter.has_hung_up():
+        waiter = write.waiter
+        if (write.submitted_at < self._held_since or waiter.flow.was_held) and waiter.has_hung_up():
             waiter.fail(ApiError.of(ErrorKind.CANCELED))
         if waiter.is_waiting:
             return False
@@ -208,9 +208,9 @@ class Proposals:
         for waiter in batch.waiters:
             self._fail(waiter, ApiError(*DROPPED))
 
-    def proposal_of(self, data: bytes) -> Proposal:
+    def proposal_of(self, data: bytes, term: int) -> Proposal:
         """Return an entry's proposal. It is decoded, and has no local waiters, unless it is in flight here."""
-        batch = self._in_flight.find(data)
+        batch = self._in_flight.find(data, term)
         return decode_proposal(data, NOBODY) if batch is None else make(Proposal, (batch.id, batch.requests))
 
     def resolve(self, batch_id: int, results: Sequence[object]) -> None:
@@ -245,7 +245,8 @@ class Proposals:
         """Queue the requests of lost batches again. They keep their original deadlines."""
         again: list[Write] = []
         for batch in lost:
-            self._in_flight.pop(batch.id)
+            was_in_flight = self._in_flight.pop(batch.id) is batch
+            assert was_in_flight, f"batch {batch.id:x} would be repeated twice, or after it was applied"
             for request, waiter, submitted_at in zip(batch.requests, batch.waiters, batch.submitted_at, strict=True):
                 # A login may be applied twice, because no client ever receives the first token.
                 if self._in_flight.may_have_been_applied(batch) and not isinstance(request.op, TokenGranted):
@@ -253,7 +254,7 @@ class Proposals:
                 elif waiter.has_hung_up():
                     self._fail(waiter, ApiError.of(ErrorKind.CANCELED))
                 else:
-                    again.append((request, encode_request(request), waiter, submitted_at))
+                    again.append(Write(request, encode_request(request), waiter, submitted_at))
         self._waiting.put_back(again)
         self._work.set()
 
@@ -266,8 +267,8 @@ class Proposals:
         self._is_probe_due = self._in_flight.needs_probe(term, now - self._probe_seconds)
 
     def _expire_waiting(self, overdue: float) -> None:
-        for _, _, waiter, _ in self._waiting.remove(lambda write: write[3] <= overdue):
-            self._fail(waiter, ApiError.of(ErrorKind.PROPOSAL_DEADLINE))
+        for expired in self._waiting.remove(lambda write: write.submitted_at <= overdue):
+            self._fail(expired.waiter, ApiError.of(ErrorKind.PROPOSAL_DEADLINE))
 
     def _expire_in_flight(self, overdue: float) -> None:
         for batch in list(self._in_flight):  # a repeated request may be older than those in earlier batches

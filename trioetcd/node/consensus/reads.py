@@ -217,8 +217,11 @@ class LinearizableReads:
             self._request(current)
 
     def _expire(self, reads: _Reads, now: float) -> None:
-        while reads and reads[0][1] + self._timeout_seconds <= now:
-            waiter, _ = reads.popleft()
+        while reads:
+            waiter, arrived_at = reads[0]
+            if arrived_at + self._timeout_seconds > now:
+                return
+            reads.popleft()
             if waiter.is_waiting:
                 waiter.fail(ApiError.of(ErrorKind.TIMEOUT))
 

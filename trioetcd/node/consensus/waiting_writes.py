@@ -14,8 +14,8 @@ import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import accumulate
-from operator import itemgetter
-from typing import Final
+from operator import attrgetter
+from typing import Final, NamedTuple
 
 from trioetcd.fairness.flows import OWN, Client, Flow
 from trioetcd.fairness.queue import FairQueue
@@ -34,10 +34,16 @@ Puts count less than they cost. The budget of `fairness` keeps them from piling 
 _ENTRIES_PER_WINDOW: Final = 4
 """A window spans several entries, so that some are replicated while others are applied."""
 
-Write = tuple[RaftRequest, bytes, Waiter, float]
-"""(request, encoded request, waiter, submission time). Plain tuples are cheap to create and to transpose with `zip`."""
+_SUBMITTED_AT: Final = attrgetter("submitted_at")
 
-_SUBMITTED_AT: Final = itemgetter(3)
+
+class Write(NamedTuple):
+    """A request that waits to be proposed. It is a tuple, so that `zip` can transpose a batch."""
+
+    request: RaftRequest
+    encoded: bytes
+    waiter: Waiter
+    submitted_at: float
 
 
 class WaitingWrites:
@@ -55,7 +61,7 @@ class WaitingWrites:
         return (write for _, _, writes in self._queue for write in writes)
 
     def append(self, write: Write) -> None:
-        self._queue.items_of(write[2].flow).append(write)
+        self._queue.items_of(write.waiter.flow).append(write)
         self.count += 1
 
     def may_use_reserve(self, flow: Flow, free: int, reserved: int) -> bool:
@@ -73,7 +79,7 @@ class WaitingWrites:
         """Queue writes that were taken earlier, in the order in which they were submitted."""
         by_flow: dict[Flow, list[Write]] = {}
         for write in earlier:
-            by_flow.setdefault(write[2].flow, []).append(write)
+            by_flow.setdefault(write.waiter.flow, []).append(write)
             self.count += 1
         for flow, repeated in by_flow.items():
             writes = self._queue.items_of(flow)
@@ -135,12 +141,12 @@ class _Entry:
         """Take from `writes` until the entry is full, or its cost has reached `cost_max`."""
         taken = self.writes
         while writes and self.cost < cost_max:
-            request, encoded, _, _ = write = writes[0]
+            write = writes[0]
             if is_dropped(write):
                 writes.popleft()
                 continue
-            self._size_bytes += len(encoded)
-            self._copies += copied_values(request.op)
+            self._size_bytes += len(write.encoded)
+            self._copies += copied_values(write.request.op)
             if taken and (
                 len(taken) >= BATCH_REQUESTS_MAX
                 or self._size_bytes > BATCH_BYTES_MAX
@@ -149,5 +155,5 @@ class _Entry:
             ):
                 self.is_full = True
                 return
-            self.cost += cost_of(request.op)
+            self.cost += cost_of(write.request.op)
             taken.append(writes.popleft())

@@ -35,6 +35,7 @@ class WalBatch(msgspec.Struct):
     def add_entries(self, entries: Sequence[Entry]) -> None:
         """Append entries, replacing any earlier leader's entries at or after their first index."""
         if self.entries:
+            assert entries[0].index <= self.entries[-1].index + 1, f"the WAL would skip to entry {entries[0].index}"
             del self.entries[max(entries[0].index - self.entries[0].index, 0) :]
         self.entries += entries
 
@@ -126,9 +127,11 @@ class WalWriter:
 
     async def persist(self, run_in_thread: RunBlocking) -> WalBatch:
         """Make the pending batch durable and visible to the core, and return it. Raises `DiskFailure`."""
+        assert self.writing is None, "the WAL has one writer"
         batch, self.pending = self.next_batch(), None
         if batch.must_sync:
             self.writing, hard_state = batch, self.hard_state
+            assert hard_state.commit >= self._durable_commit, f"the commit index would go back to {hard_state.commit}"
             await run_in_thread(partial(self._write, batch, hard_state))
             self.writing, self._durable_commit = None, hard_state.commit
             self._observe_sync(self._sync_seconds)
