@@ -70,6 +70,7 @@ REMEDIES = [
     ("--feature-gates=LeaseChekpoint=true", "did you mean LeaseCheckpoint?", "--feature-gates=LeaseCheckpoint=true"),
     ("--feature-gates=X=true", "expected one of CompactHashCheck,", "--feature-gates=CompactHashCheck=true"),
     ("--enable-ui=true --enable-grpc-gateway=false", "without --enable-grpc-gateway", "+--enable-grpc-gateway=true"),
+    ("--json-cert-auth=true", "without --client-cert-auth; add that, or remove it", ""),
     ("--ui-cert-auth=true", "without --enable-ui and --client-cert-auth; add them, or remove it", ""),
     ("--initial-cluster=a", "expected NAME=http://HOST:PORT", "--initial-cluster=default=http://a:1"),
     ("--initial-cluster=a=http://a:1", "names a); set --name to one of them", "+--name=a"),

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from trio_websocket import open_websocket_url
 
 from tests.harness.servers import Server, http_connection, lone_member, running
 from tests.process.client import b64
@@ -104,6 +105,64 @@ def test_the_certificate_identifies_the_user_only_for_the_members_own_pages(secu
     ]:
         for _ in ("parsed", "cached", "cached"):
             assert expected in post(secured, "kv/range", {"key": b64("secret")}, headers)[1], headers
+
+
+@pytest.fixture(scope="module")
+def json_users(certs: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    flags = ("--client-cert-auth", "--json-cert-auth", f"--cors={LISTED}")
+    with member(certs, tmp_path_factory.mktemp("member"), *flags) as server:
+        enable_auth(server)
+        yield server
+
+
+def test_a_certificate_can_identify_every_json_client_but_no_other_origin(json_users: Server) -> None:
+    served, refused = '"kvs"', "unless --cors lists that origin"
+    token = json.loads(post(json_users, "auth/authenticate", {"name": "app", "password": "pw"})[1])["token"]
+    for headers, expected in [
+        ({}, served),
+        ({"Grpc-Timeout": "60S"}, served),
+        (OWN_PAGE, served),
+        ({"Sec-Fetch-Site": "cross-site", "Origin": LISTED}, served),
+        ({"Authorization": token}, "permission denied"),
+        ({"Authorization": "wrong"}, "invalid auth token"),
+        *(({"Sec-Fetch-Site": site}, refused) for site in ("same-site", "cross-site")),
+        ({"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Dest": "document"}, refused),
+        *(({"Origin": one}, refused) for one in ("null", "https://127.0.0.1")),
+    ]:
+        for _ in ("parsed", "cached", "cached"):
+            assert expected in post(json_users, "kv/range", {"key": b64("secret")}, headers)[1], headers
+
+
+def test_a_link_from_another_origin_is_not_followed_as_the_certificates_user(json_users: Server) -> None:
+    for site, status in (("none", 200), ("cross-site", 400)):
+        with closing(http_connection(json_users.address, tls=json_users.tls, seconds_max=60)) as connection:
+            connection.request("GET", "/clients", headers={"Sec-Fetch-Site": site, "Sec-Fetch-Dest": "document"})
+            assert connection.getresponse().status == status
+
+
+async def test_a_websocket_has_the_certificates_user_unless_another_origin_opened_it(
+    json_users: Server, certs: Path
+) -> None:
+    async def watch(user: str, origin: str) -> dict[str, object]:
+        tls = ssl.create_default_context(cafile=certs / "ca.pem")
+        tls.load_cert_chain(certs / f"{user}.pem", certs / f"{user}.key")
+        url = f"wss://127.0.0.1:{json_users.client_port}/v3/watch"
+        async with open_websocket_url(url, tls, extra_headers=[(b"origin", origin.encode())]) as socket:
+            await socket.send_message(json.dumps({"create_request": {"key": b64("secret")}}))
+            return json.loads(await socket.get_message())["result"]
+
+    for origin in (json_users.client_url, LISTED):
+        assert "canceled" not in await watch("root", origin)
+        assert "permission denied" in (await watch("app", origin))["cancel_reason"]
+    handshake = {
+        "Connection": "Upgrade",
+        "Upgrade": "websocket",
+        "Sec-WebSocket-Version": "13",
+        "Sec-WebSocket-Key": "k",
+    }
+    with closing(http_connection(json_users.address, tls=json_users.tls, seconds_max=60)) as connection:
+        connection.request("GET", "/v3/watch", headers={**handshake, "Origin": "https://other.example"})
+        assert connection.getresponse().status == 403
 
 
 def test_without_the_flag_a_certificate_identifies_nobody(certs: Path, tmp_path: Path) -> None:

@@ -161,6 +161,8 @@ class MemberConfig:
     """Whether to serve the dashboard at /ui."""
     ui_cert_auth: bool = _flag("ui-cert-auth")
     """Whether a client certificate identifies the dashboard's user."""
+    json_cert_auth: bool = _flag("json-cert-auth")
+    """Whether a client certificate identifies the user of any JSON request."""
     http_engine: HttpEngine = "auto"  # ignored; earlier releases accepted it
     enable_v2: bool = _flag("enable-v2")
     busy_poll: bool = _flag("busy-poll")
@@ -185,6 +187,8 @@ class MemberConfig:
             found.append(
                 "--ui-cert-auth has no effect without --enable-ui and --client-cert-auth; add them, or remove it"
             )
+        if self.json_cert_auth and not self.client_tls.client_cert_auth:
+            found.append("--json-cert-auth has no effect without --client-cert-auth; add that, or remove it")
         if self.peer_tls.own is not None and peers:
             found.append(f"{','.join(peers)} does not use TLS, so peer certificates are ignored")
         return tuple(found)

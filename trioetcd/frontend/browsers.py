@@ -3,7 +3,7 @@
 A browser presents its certificate for every request to this listener, whichever page caused the request. CORS does not
 prevent that: it hides responses, but a form or a `no-cors` fetch still writes, and a WebSocket also reads. So on a
 connection with a client certificate, a request that another origin caused is refused. That includes preflights, which
-keeps scripts from making gRPC calls.
+keeps scripts from making gRPC calls. A link from another origin is served, but never as the certificate's user.
 
 Browsers name the cause in headers that scripts cannot set: `Sec-Fetch-Site`, or only `Origin` for some WebSockets and
 in old browsers. Other clients send neither header, and are not affected.
@@ -46,36 +46,41 @@ class BrowserGuard:
         self._refusal = Fixed(Cors(()), 403, TEXT, _REFUSAL.encode())
 
     def find(self, request: Request) -> Handler:
-        if not self._admits(request):
-            return self._refusal
-        handler = self._table.find(request)
-        return _AsCertificateUser(handler) if self._identifies_user(request) else handler
+        headers = request.headers
+        if self._is_trusted(request):
+            handler = self._table.find(request)
+            return _WithUser(handler, uses_certificate=True) if self._identifies_user(request) else handler
+        is_link = request.method == "GET" and headers.get(b"sec-fetch-dest") == b"document"
+        if is_link and b"sec-fetch-site" in headers:
+            return _WithUser(self._table.find(request), uses_certificate=False)
+        return self._refusal
 
     def find_inline_handler(self, request: Request) -> InlineHandler | None:
-        is_ordinary = self._admits(request) and not self._identifies_user(request)
+        is_ordinary = self._is_trusted(request) and not self._identifies_user(request)
         return self._table.find_inline_handler(request) if is_ordinary else None
 
-    def _admits(self, request: Request) -> bool:
+    def _is_trusted(self, request: Request) -> bool:
+        """Return False if a page caused the request, and its origin is neither this listener nor a listed one."""
         headers = request.headers
         site, origin = headers.get(b"sec-fetch-site"), headers.get(b"origin")
         if origin in self._origins:
             return True
         if site is None:
             return origin is None or origin == b"https://" + headers.get(b"host", b"")
-        is_link = request.method == "GET" and headers.get(b"sec-fetch-dest") == b"document"
-        return site in (b"same-origin", b"none") or is_link
+        return site in (b"same-origin", b"none")
 
     def _identifies_user(self, request: Request) -> bool:
         return self._identifies_users and request.headers.get(b"sec-fetch-site") == b"same-origin"
 
 
-class _AsCertificateUser:
-    """Serves a request as the certificate's user, unless it has a token."""
+class _WithUser:
+    """Decides whether a v3 request without a token runs as the certificate's user, or as nobody."""
 
-    def __init__(self, handler: Handler) -> None:
+    def __init__(self, handler: Handler, *, uses_certificate: bool) -> None:
         self._handler = handler
+        self._uses_certificate = uses_certificate
         self.is_stream = handler.is_stream
 
     async def handle(self, connection: ServerConnection, request: Request, anonymous: CallContext) -> None:
-        caller = anonymous._replace(certificate_user=anonymous.http_certificate_user)
-        await self._handler.handle(connection, request, caller)
+        user = anonymous.http_certificate_user if self._uses_certificate else None
+        await self._handler.handle(connection, request, anonymous._replace(certificate_user=user))

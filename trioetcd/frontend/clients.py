@@ -98,6 +98,7 @@ class ClientFrontEnd:
             routes=guard_hosts(routes, config.host_whitelist),
             secure_routes=routes,
             browsers=BrowserPolicy(config.cors_origins, identifies_users=config.enable_ui and config.ui_cert_auth),
+            identifies_json_users=config.json_cert_auth,
             grpc=grpc,
             log=self._environment.log,
             date=DateField(self._environment.wall_seconds),

@@ -52,6 +52,7 @@ class ClientListener:
         routes: Table,
         secure_routes: Table | None = None,
         browsers: BrowserPolicy | None = None,
+        identifies_json_users: bool = False,
         grpc: GrpcServer | None = None,
         log: Logger,
         limits: Limits | None = None,
@@ -64,7 +65,8 @@ class ClientListener:
     ) -> None:
         """`secure_routes` applies to TLS connections and defaults to `routes`. `name` appears in the log.
 
-        `browsers` applies to connections that have a client certificate.
+        `browsers` applies to connections that have a client certificate. With `identifies_json_users`, that certificate
+        identifies the user of a JSON request, as it always does for a gRPC call.
 
         If `reader` is given, the caller must run it; otherwise the listener creates its own. The same goes for the
         `turns` of `clients`.
@@ -75,6 +77,7 @@ class ClientListener:
         self._routes = routes
         self._secure_routes = secure_routes or routes
         self._certified_routes: Table = BrowserGuard(self._secure_routes, browsers or BrowserPolicy())
+        self._identifies_json_users = identifies_json_users
         self._grpc = grpc
         self._protocols = HTTP1 if grpc is None else HTTP1_OR_2
         self._log = log
@@ -210,6 +213,8 @@ class ClientListener:
                 header_cache=self._header_cache[routes],
             )
             anonymous = CallContext(remote=remote, encoding=Encoding.JSON, http_certificate_user=user, flow=flow)
+            if self._identifies_json_users:
+                anonymous = anonymous._replace(certificate_user=user)
             return Http1Session(connection=connection, routes=routes, anonymous=anonymous, reaper=self._reaper)
 
         if self._grpc is None or protocol == "http/1.1":

@@ -27,7 +27,7 @@ class CallContext(NamedTuple):
         traceparent: The W3C trace context.
         remote: The client's address, for logging.
         user: The user resolved at the start of a long-running call. Set only by services.
-        certificate_user: The client certificate's name, used if there is no token. Only for gRPC and the dashboard.
+        certificate_user: The client certificate's name, used if there is no token. For JSON, only if a flag allows it.
         encoding: The response's wire encoding, which lets a range return pre-encoded key-values.
         http_certificate_user: The certificate name of an HTTP/1.1 client. Used by the v2 API and the dashboard.
         flow: The connection, whose client is charged for the call's work.
