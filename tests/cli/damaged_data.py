@@ -16,8 +16,8 @@ from trioetcd.testing.simulation import simulate
 KEYS = 200
 
 
-async def write_member(directory, copies):
-    async with MemoryCluster(1, start=False, data_dir=directory, wal_segment_bytes=4096) as cluster:
+async def write_member(directory, copies, **settings):
+    async with MemoryCluster(1, start=False, data_dir=directory, wal_segment_bytes=4096, **settings) as cluster:
         (member,) = cluster.members
         member.filesystem = OsFileSystem()
         member.engines = LevelEngineFolder(

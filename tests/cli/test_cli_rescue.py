@@ -9,13 +9,14 @@ import shutil
 import signal
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 from random import Random
 
 import pytest
 from click.testing import CliRunner
 
-from tests.cli.damaged_data import KEYS, data, flip, lagging, segments, written
+from tests.cli.damaged_data import KEYS, data, flip, lagging, segments, write_member, written
 from tests.harness.tiers import Unavailable, require
 from trioetcd.cli import main
 from trioetcd.log import null_logger
@@ -24,6 +25,7 @@ from trioetcd.raft.types import ConfState, Entry, EntryType, HardState
 from trioetcd.storage.filesystem import DirectoryInUse, OsFileSystem, ReadOnlyFileSystem, UnsyncedFileSystem
 from trioetcd.storage.wal import WalSnapshot, WriteAheadLog
 from trioetcd.storage.wal.salvage import SalvagedLog
+from trioetcd.testing.simulation import simulate
 
 __all__ = ["data", "lagging", "written"]  # fixtures
 
@@ -62,6 +64,19 @@ def test_the_remedy_for_a_damaged_wal_rescues_an_intact_database(data, damage, c
     assert f"revision {KEYS + 1}" in result.output
     assert ("may be missing" in result.output) == (damage != "flipped byte")
     assert restored_keys(tmp_path / remedy[-1]) == KEYS
+
+
+def test_check_reports_a_damaged_segment_that_recovery_does_not_need_without_advising_a_salvage(tmp_path):
+    data = tmp_path / "data"
+    simulate(partial(write_member, snapshot_count=50), data, tmp_path / "half")
+    flip(segments(data)[0], 600)
+    checked = run("check", data)
+    assert checked.exit_code == 1
+    assert f"{segments(data)[0]} is damaged" in checked.output
+    assert "the member can start" in checked.output
+    assert "salvage" not in checked.output
+    assert run("utl", "export", data, tmp_path / "exported.snap").exit_code == 0
+    assert restored_keys(tmp_path / "exported.snap") == KEYS
 
 
 def test_salvage_replays_the_wal_up_to_the_damage_and_reports_the_loss(lagging, tmp_path):

@@ -14,6 +14,7 @@ from trioetcd.raft.types import ConfState, Entry, EntryType, HardState
 from trioetcd.storage.filesystem import DiskFailure, OsFileSystem
 from trioetcd.storage.wal import WalDamage, WalSnapshot, WriteAheadLog, read_markers
 from trioetcd.storage.wal.record import pack
+from trioetcd.storage.wal.segment import SegmentName, SegmentReader
 from trioetcd.testing.disk import CrashMode, MemoryFileSystem
 
 WAL = Path("/member/wal")
@@ -565,3 +566,39 @@ def test_record_encoding_is_reentrant() -> None:
 
     entries = [Entry(1, 1), Entry(1, 2)]
     assert pack((HardState(1, 2, 3), Interrupted(entries))) == pack((HardState(1, 2, 3), entries))
+
+
+@pytest.mark.parametrize("is_purged", [False, True])
+@pytest.mark.parametrize("kind", ["header", "record", "zeroed end"])
+def test_damage_is_skipped_exactly_if_it_precedes_the_segment_of_the_snapshots_entry(
+    kind: str, is_purged: bool
+) -> None:
+    intact = MemoryFileSystem()
+    log = created(intact)
+    snapshot = WalSnapshot(200, 1)
+    for index in range(1, 400):
+        log.append(HardState(1, 1, index), [entry(index)])
+        if index in (60, 290):  # the second marker is in a later segment than its entry
+            log.save_snapshot(WalSnapshot(60, 1) if index == 60 else snapshot)
+    log.sync()
+    if is_purged:
+        intact.unlink(segments(intact)[0])
+    first_needed = max(path for path in segments(intact) if int(path.stem[17:], 16) <= snapshot.index)
+    assert segments(intact)[1] < first_needed < segments(intact)[-2]
+    for path in segments(intact)[:-1]:
+        fs, skipped = intact.clone(), []
+        if kind == "zeroed end":
+            name = SegmentName(*(int(part, 16) for part in path.stem.split("-")))
+            end = list(SegmentReader(fs, WAL, name, previous=None, is_last=False))[5].end
+            fs.overwrite(path, end, bytes(SEGMENT - end))
+        else:
+            fs.flip_bit(path, 30 if kind == "header" else 1000)
+        if path < first_needed:
+            assert read_markers(fs, WAL, skipped.append)[-1] == snapshot
+            assert len(skipped) == 1
+            assert WriteAheadLog.open(fs=fs, directory=WAL, start=snapshot)[1].entries == entries(201, 399)
+        else:
+            with pytest.raises(WalDamage) as refusal:
+                read_markers(fs, WAL, skipped.append)
+            assert not skipped
+            assert refusal.value.file == path or kind == "zeroed end"

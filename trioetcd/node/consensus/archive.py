@@ -77,8 +77,7 @@ class WalArchive(LogArchive):
                 except (_NeedsSnapshot, FileNotFoundError) as reason:
                     self._refuse(self._log.info, member, after, str(reason))
                 except WalDamage as damage:  # recovery may never need this part, so the member keeps running
-                    reason_text = f"{damage.file} is damaged at offset {damage.offset}: {damage.what}"
-                    self._refuse(self._log.warning, member, after, reason_text)
+                    self._refuse(self._log.warning, member, after, damage.summary)
                 except OSError as error:
                     self._refuse(self._log.warning, member, after, str(error))
                 del self._requests[member]  # the core repeats a request that is still current

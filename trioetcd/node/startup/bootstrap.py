@@ -93,7 +93,8 @@ def write_first_entries(wal: WriteAheadLog, contents: WalContents, members: Sequ
 def open_log(
     config: MemberConfig, environment: Environment, snapshot_files: SnapshotFiles
 ) -> tuple[WriteAheadLog, WalContents, SnapshotMetadata]:
-    markers = read_markers(environment.filesystem, config.wal_directory)
+    skipped: list[str] = []
+    markers = read_markers(environment.filesystem, config.wal_directory, skipped.append)
     snapshot = snapshot_files.load_newest(markers) or SnapshotMetadata()
     start = WalSnapshot(snapshot.index, snapshot.term, snapshot.conf_state)
     try:
@@ -105,6 +106,10 @@ def open_log(
         raise StartRefused(
             f"{damaged}: the checksum does not match, and recovery without this file failed: {error}"
         ) from error
+    for damage in skipped:
+        environment.log.warning(
+            "skipped a damaged WAL segment that recovery does not need; check the disk", damage=damage
+        )
     _log_found(environment.log, contents, snapshot)
     return wal, contents, snapshot
 

@@ -49,6 +49,8 @@ class StoppedLog(NamedTuple):
     cluster_id: int
     start: WalSnapshot
     contents: WalContents
+    skipped: Sequence[str] = ()
+    """The damage in earlier segments."""
 
     @property
     def last_index(self) -> int:
@@ -136,13 +138,14 @@ class StoppedMember:
     def read_log(self) -> StoppedLog:
         """Read and verify the WAL. May raise `WalDamage`."""
         check_not_truncated_by_etcd(self._filesystem, self._wal_dir)
-        markers = read_markers(self._filesystem, self._wal_dir)
+        skipped: list[str] = []
+        markers = read_markers(self._filesystem, self._wal_dir, skipped.append)
         snapshots = SnapshotFiles(fs=self._filesystem, directory=Layout(self.data_dir).snapshots)
         newest = snapshots.load_newest(markers)
         start = WalSnapshot() if newest is None else WalSnapshot(newest.index, newest.term, newest.conf_state)
         contents, _, _ = read_log(self._filesystem, self._wal_dir, start)
         member_id, cluster_id, *_ = msgpack.unpackb(contents.metadata)
-        return StoppedLog(member_id, cluster_id, start, contents)
+        return StoppedLog(member_id, cluster_id, start, contents, skipped)
 
     def read_survivor(self, log: StoppedLog) -> Survivor:
         """Describe the member as it would when it starts. May raise `EngineDamage` or `CopyFailed`."""
@@ -203,6 +206,10 @@ class StoppedMember:
         """Read the WAL and the database in full, yielding a finding for each."""
         logs: list[StoppedLog] = []
         yield _finding("log", lambda: self._check_log(logs))
+        for damage in logs[0].skipped if logs else ():
+            yield Finding(
+                "log", "", f"{damage}. Recovery does not need this segment, so the member can start without it"
+            )
         yield _finding("database", lambda: self._check_database(logs))
 
     def _check_log(self, logs: list[StoppedLog]) -> str:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
 from trioetcd.raft.types import Entry, HardState
-from trioetcd.storage.filesystem import FileSystem
+from trioetcd.storage.filesystem import FileSystem, is_media_error
 from trioetcd.storage.wal.record import (
     Record,
     RecordType,
@@ -55,23 +56,55 @@ def read_log(
     return WalContents(reader.head.metadata, replay.hard_state, replay.entries, reader.torn), reader, names
 
 
-def read_markers(fs: FileSystem, directory: Path) -> list[WalSnapshot]:
-    """Return the committed snapshot markers, oldest first.
+def read_markers(fs: FileSystem, directory: Path, report: Callable[[str], None] = lambda _: None) -> list[WalSnapshot]:
+    """Return the committed snapshot markers from which the WAL can be replayed, oldest first.
 
-    A marker above the commit index is skipped: the member crashed before saving the matching hard state.
+    A marker above the commit index is skipped: the member crashed before saving the matching hard state. Damage is
+    passed to `report` if a later marker makes its segment unnecessary, and is raised otherwise.
     """
+    names = after_last_gap(list_segments(fs, directory))
     markers: list[WalSnapshot] = []
-    commit = 0
-    for reader in read_segments(fs, directory, after_last_gap(list_segments(fs, directory))):
-        commit = reader.head.hard_state.commit
-        for record in reader:
-            if record.type is RecordType.MARKER:
-                marker, hard_state = reader.decode(record, decode_marker)
-                markers.append(marker)
-            else:
-                hard_state = reader.decode(record, decode_save_hard_state)
-            commit = commit if hard_state is None else hard_state.commit
-    return [marker for marker in markers if marker.index <= commit]
+    faults: dict[int, WalDamage | OSError] = {}
+    commit = first = position = 0  # `names[first:position]` is intact, and has the markers
+    previous: int | None = None
+    while position < len(names):
+        try:
+            reader = SegmentReader(
+                fs, directory, names[position], previous=previous, is_last=position == len(names) - 1
+            )
+            commit = _collect_markers(reader, markers)
+        except (WalDamage, OSError) as error:
+            if isinstance(error, OSError) and not is_media_error(error):
+                raise
+            faults.setdefault(position, error)
+            # If the previous segment has lost its end, only the chain breaks, so this one is tried again without it.
+            first = position = position + (previous is None)
+            markers, previous = [], None
+        else:
+            position, previous = position + 1, reader.crc
+    markers = [
+        one for one in markers if one.index <= commit and (not faults or segments_from(names[first:], one.index))
+    ]
+    if faults and not markers:
+        raise faults[max(faults)]
+    for position, fault in faults.items():
+        report(
+            fault.summary if isinstance(fault, WalDamage) else f"{directory / str(names[position])}: {fault.strerror}"
+        )
+    return markers
+
+
+def _collect_markers(reader: SegmentReader, markers: list[WalSnapshot]) -> int:
+    """Add a segment's markers, and return its last commit index."""
+    commit = reader.head.hard_state.commit
+    for record in reader:
+        if record.type is RecordType.MARKER:
+            marker, hard_state = reader.decode(record, decode_marker)
+            markers.append(marker)
+        else:
+            hard_state = reader.decode(record, decode_save_hard_state)
+        commit = commit if hard_state is None else hard_state.commit
+    return commit
 
 
 class _Replay:

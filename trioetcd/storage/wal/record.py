@@ -59,11 +59,12 @@ crc32c = google_crc32c.extend
 
 
 class WalDamage(Exception):
-    """The WAL is corrupt. The member must not start, because acknowledged writes may be missing."""
+    """The WAL is corrupt. If recovery needs that part, acknowledged writes may be missing, so the start is refused."""
 
     def __init__(self, file: Path, offset: int, what: str) -> None:
+        self.summary = f"{file} is damaged at offset {offset}: {what}"
         super().__init__(
-            f"write-ahead log {file} is damaged at offset {offset}: {what}. The file was not modified. "
+            f"write-ahead log {self.summary}. The file was not modified. "
             f"Restore the file; or, {how_to_replace('MEMBER')}"
         )
         self.file = file
