@@ -122,6 +122,9 @@ class Handler:
     def report_history(self, member_id):
         return ClaimHeader(BLANK)
 
+    def would_mislead(self, claim):
+        return False
+
     def judge_history(self, member_id, header):
         return None
 

@@ -15,7 +15,7 @@ from trioetcd.node.supervisor import Supervisor
 from trioetcd.raft.types import Message
 from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.engine.transfer import TransferDamage
-from trioetcd.storage.identity.claims import ClaimHeader
+from trioetcd.storage.identity.claims import Claim, ClaimHeader
 from trioetcd.storage.members import Member
 
 _STOPPING: Final = "the member is stopping after a storage failure"
@@ -85,6 +85,9 @@ class PeerHandler:
 
     def report_history(self, member_id: int) -> ClaimHeader:
         return self._member.components.standing.claim_for(member_id)
+
+    def would_mislead(self, claim: Claim) -> bool:
+        return self._member.components.standing.would_mislead(claim)
 
     def judge_history(self, member_id: int, header: ClaimHeader | None) -> str | None:
         return self._member.components.standing.judge(member_id, header)

@@ -206,6 +206,8 @@ class PeerListener(PeerServer):
             return []
         if (headers.to, headers.cluster_id) != (self._local.member_id, self._local.cluster_id):
             return []
+        if headers.claim is not None and self._handler.would_mislead(headers.claim.claim):
+            return []  # its streams are refused, so the two still find out whether they meet
         return [write_claim(self._handler.report_history(headers.from_))]
 
     async def _version(self, _: Exchange) -> Reply:

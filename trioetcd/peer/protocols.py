@@ -7,7 +7,7 @@ from typing import Protocol
 
 from trioetcd.api import messages as m
 from trioetcd.raft.types import Message
-from trioetcd.storage.identity.claims import ClaimHeader
+from trioetcd.storage.identity.claims import Claim, ClaimHeader
 from trioetcd.storage.members import Member
 
 
@@ -67,6 +67,10 @@ class RaftHandler(Protocol):
 
     def report_history(self, member_id: int) -> ClaimHeader:
         """Return the local member's claim for a peer."""
+        ...
+
+    def would_mislead(self, claim: Claim) -> bool:
+        """Return whether a peer with this claim has another history, which the local claim would not show to it."""
         ...
 
     def judge_history(self, member_id: int, header: ClaimHeader | None) -> str | None:

@@ -6,7 +6,8 @@ and every few seconds afterward:
 
 - A peer is refused if its claim contradicts this member's (`storage/identity/claims.py`), or if either member is on
   another directory than the other has recorded. It becomes a suspect, and `survey.py` finds out which one must stop.
-- A member stops if a peer witnessed an entry in its log that is now missing. It has also forgotten its votes.
+- A member stops if a peer witnessed an entry in its log that is now missing. It has also forgotten its votes. This
+  needs no meeting, or a stale name would let it vote again.
 - A member does not count votes while a peer has applied an entry that its own log lacks. Raft rules out such a win,
   unless the voters were wiped or rolled back, and then it would overwrite the only copy.
 
@@ -31,6 +32,7 @@ from trioetcd.raft import LogLost, RawNode
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import Message, MessageType
 from trioetcd.storage.identity.claims import BLANK, Claim, ClaimHeader, contradiction
+from trioetcd.storage.identity.lineage import Lineage
 from trioetcd.storage.machine import StateMachine
 
 LEADERLESS_TIMEOUTS: Final = 10
@@ -125,6 +127,16 @@ class Standing:
     def claim_for(self, peer_id: int) -> ClaimHeader:
         own, recorded = self._own_claim(), self._machine.lineage.record.directories.get(peer_id, 0)
         return ClaimHeader(own, 0 if own == BLANK else self._witnessed.get(peer_id, 0), self._directory_id, recorded)
+
+    def would_mislead(self, theirs: Claim) -> bool:
+        """Return whether a peer has another history, but would take this member's claim for proof of a rollback.
+
+        Only the member with the later term may have the branches that show a contradiction. A peer that was merely
+        rolled back has a prefix of this history, which contradicts nothing.
+        """
+        own = self._own_claim()
+        is_hidden = theirs.term < own.term and contradiction(theirs, Lineage(), own) is None
+        return is_hidden and contradiction(own, self._machine.lineage.record, theirs) is not None
 
     def refuses(self, peer_id: int) -> bool:
         return peer_id in self._foreign
