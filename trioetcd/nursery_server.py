@@ -26,14 +26,16 @@ import trio
 
 from trioetcd.assembly.member import Assembly, make_hash_fetcher
 from trioetcd.config import MemberConfig, StartRefused, join_urls
-from trioetcd.error_groups import first_error
+from trioetcd.error_groups import first_error, sole_error
 from trioetcd.node.consensus.ticking import advance_first_election, tick_loop
 from trioetcd.node.environment import Environment, RunBlocking
 from trioetcd.node.maintenance.corruption import refuse_corrupt_start
 from trioetcd.node.monitoring.member_view import MemberView
 from trioetcd.node.standing.reports import Yielded
-from trioetcd.node.startup.decision import Refusal, Replacing
+from trioetcd.node.standing.statement import Statement
+from trioetcd.node.startup.decision import Decision, Refusal, Replacing
 from trioetcd.node.startup.directory import DataDirectory, Recovered, open_directory
+from trioetcd.node.startup.joining import peer_urls_to_query
 from trioetcd.node.startup.log_end import is_unused
 from trioetcd.node.startup.marks import explain_stop
 from trioetcd.node.startup.preflight import Listeners, check_environment, listening
@@ -63,7 +65,8 @@ async def run_member(
 
     Calls `task_status.started(view)` once clients can connect. A new member starts serving requests only when the
     cluster has a leader, which requires a majority of members to be running. `check_recovered` can refuse the start by
-    raising, before the member serves anything.
+    raising, before the member serves anything. If `stop` is set while the member still asks its peers how to start, it
+    returns without calling `started`.
 
     Raises `StartRefused` or `OSError` for startup problems that need an operator's attention. Exceptions from the
     member's tasks propagate. Cancellation stops the member immediately, without transferring leadership, but still
@@ -71,7 +74,7 @@ async def run_member(
     """
     await check_environment(config, environment)
     with open_directory(config, environment) as directory:
-        if (recovered := await _start(config, environment, directory, stop)) is None:
+        if (recovered := await _start(environment, directory, stop)) is None:
             return
         if check_recovered is not None:
             check_recovered(config, recovered)
@@ -92,18 +95,16 @@ async def run_member(
             verdict = cast("Yielded", first_error(group)).stop
             if verdict.is_proven:
                 directory.mark(verdict.reason, tree.last_index)
-            if config.auto_replace and verdict.has_lost_directory and tree.is_unused:
+            if config.auto_replace and verdict.has_lost_directory and tree.is_unused and peer_urls_to_query(config):
                 raise StartRefused(f"{verdict.reason}. Restart it, and it replaces its former self") from None
-            raise StartRefused(explain_stop(config, verdict.reason)) from None
+            raise StartRefused(explain_stop(config, verdict.reason, is_listed=verdict.is_listed)) from None
 
 
-async def _start(
-    config: MemberConfig, environment: Environment, directory: DataDirectory, stop: trio.Event
-) -> Recovered | None:
-    """Ask the peers, decide how to start, and prepare the directory. Return None if `stop` ends a replacement."""
-    config = await directory.resolve_flags()
-    peers = await ask_peers(config, environment, directory.found)
-    decision = await decide_start(config, environment, directory.found, peers)
+async def _start(environment: Environment, directory: DataDirectory, stop: trio.Event) -> Recovered | None:
+    """Ask the peers, decide how to start, and prepare the directory. Return None if `stop` is set first."""
+    if (decided := await _decide(environment, directory, stop)) is None:
+        return None
+    config, peers, decision = decided
     if isinstance(decision, Refusal):
         directory.refuse(decision)
     if not isinstance(decision, Replacing):
@@ -111,11 +112,26 @@ async def _start(
     from trioetcd.join.auto_replace import replace_former_self  # noqa: PLC0415 # it loads the client
 
     directory.check_creatable()  # a process that cannot take the former member's place must not remove it
-    cluster_id, members, former = decision
-    joining = await replace_former_self(
-        config, environment, cluster_id=cluster_id, members=members, former=former, stop=stop
-    )
+    joining = await replace_former_self(config, environment, decision, stop)
     return None if joining is None else directory.recover(joining)
+
+
+async def _decide(
+    environment: Environment, directory: DataDirectory, stop: trio.Event
+) -> tuple[MemberConfig, list[Statement], Decision] | None:
+    """Return the flags, the statements and the decision, or None if `stop` is set. This changes no file."""
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cancel_at, stop, nursery.cancel_scope)
+            config = await directory.resolve_flags()
+            peers = await ask_peers(config, environment, directory.found)
+            decision = await decide_start(config, environment, directory.found, peers)
+            nursery.cancel_scope.cancel()
+    except BaseExceptionGroup as group:
+        error = sole_error(group)
+    else:
+        return None if stop.is_set() else (config, peers, decision)
+    raise error
 
 
 class _Tree:

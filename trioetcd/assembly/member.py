@@ -38,6 +38,7 @@ from trioetcd.node.standing.compatibility import SeedCheck
 from trioetcd.node.standing.statement import Statement
 from trioetcd.node.standing.survey import Survey
 from trioetcd.node.startup.directory import Recovered
+from trioetcd.node.startup.own_record import chosen_peer_urls
 from trioetcd.node.startup.preflight import Listeners
 from trioetcd.node.supervisor import Role, Run, Supervisor
 from trioetcd.node.v2.services import V2Services
@@ -142,6 +143,7 @@ class Assembly:
             cluster_id=recovered.cluster_id,
             directory_id=recovered.directory_id,
             peer_urls=self.transport.local.peer_urls,
+            advertised_urls=chosen_peer_urls(config),
             process=self.transport.local.process,
         )
         fetcher = make_statement_fetcher(config, environment, first)

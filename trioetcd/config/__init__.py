@@ -16,6 +16,8 @@ from trioetcd.config.url import (
     parse_url,
     parse_urls,
     same_urls,
+    url_keys,
+    urls_except,
     urls_overlap,
 )
 
@@ -36,5 +38,7 @@ __all__ = [
     "parse_url",
     "parse_urls",
     "same_urls",
+    "url_keys",
+    "urls_except",
     "urls_overlap",
 ]

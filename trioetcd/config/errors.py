@@ -25,21 +25,27 @@ def how_to_replace(member: str, peer_urls: Iterable[str] = ("PEER-URL",)) -> str
     return f"if other members have the data: {_replacing(member, peer_urls)} ({_WITHOUT_QUORUM})"
 
 
-def how_to_rejoin(member: str, peer_urls: Sequence[str] = ()) -> str:
-    """Return instructions for bringing a member into another side of its cluster, which may or may not list it."""
+def how_to_rejoin(member: str, peer_urls: Sequence[str] = (), *, is_listed: bool = True) -> str:
+    """Return instructions for bringing a member into another side of its cluster.
+
+    `is_listed` is whether that side is believed to list the member. It decides which command comes first.
+    """
     peer_urls = peer_urls or ("PEER-URL",)
     add = shlex.join(["trioetcd", "member", "add", member, "--learner", "--peer-urls", ",".join(peer_urls)])
+    if not is_listed:
+        first = f"run `{add} --endpoints OTHER-MEMBER-URL` unless the others list it again, then "
+        return f"{_replacing(member, peer_urls, first)} ({_WITHOUT_QUORUM})"
     return (
         f"{_replacing(member, peer_urls)} (if the others no longer list it, as after a force, first run "
         f"`{add} --endpoints OTHER-MEMBER-URL`; {_WITHOUT_QUORUM})"
     )
 
 
-def _replacing(member: str, peer_urls: Iterable[str]) -> str:
+def _replacing(member: str, peer_urls: Iterable[str], first: str = "") -> str:
     command = shlex.join(["trioetcd", "member", "replace", member, ",".join(peer_urls)])
     return (
-        f"move its data directory aside (and its --wal-dir, if any), run `{command} --endpoints OTHER-MEMBER-URL`, and "
-        "follow its instructions"
+        f"move its data directory aside (and its --wal-dir, if any), {first}run `{command} --endpoints "
+        "OTHER-MEMBER-URL`, and follow its instructions"
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import lru_cache
 from types import MappingProxyType
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
@@ -121,9 +122,32 @@ def join_urls(urls: tuple[Url, ...]) -> str:
     return ",".join(map(str, urls))
 
 
+def url_keys(urls: Iterable[str]) -> frozenset[object]:
+    """Return keys that are equal for all spellings of a peer URL that need no DNS lookup.
+
+    Flags are normalized, but the member list keeps the spelling with which a member was added. Code that runs during
+    apply must compare text instead, as earlier releases do, or the members would disagree on the member list.
+    """
+    return frozenset(map(_key, urls))
+
+
 def urls_overlap(left: Iterable[str], right: Iterable[str]) -> bool:
-    """Return True if two members' registered URLs have one in common. As in etcd, they are compared as text."""
-    return not set(left).isdisjoint(right)
+    """Return True if two lists of peer URLs have one in common, by `url_keys`."""
+    return not url_keys(left).isdisjoint(url_keys(right))
+
+
+def urls_except(urls: Iterable[str], excluded: Iterable[str]) -> list[str]:
+    """Return the peer URLs that are not among `excluded`, by `url_keys`."""
+    keys = url_keys(excluded)
+    return [url for url in urls if _key(url) not in keys]
+
+
+@lru_cache(maxsize=128)
+def _key(url: str) -> object:
+    try:
+        return parse_url(url).comparable
+    except ConfigError:  # the cluster accepts more URLs than a member can listen at
+        return url
 
 
 def same_urls(

@@ -49,6 +49,7 @@ from trioetcd.log import Logger, Throttle, null_logger
 from trioetcd.node.environment import Environment
 from trioetcd.node.service.cluster import ClusterService
 from trioetcd.node.standing.statement import Meeting, Statement
+from trioetcd.node.startup.decision import Replacing
 from trioetcd.node.startup.joining import Joining, how_to_join
 from trioetcd.parking import cancel_at
 from trioetcd.peer.errors import PeerFailure, PeerRefused
@@ -63,19 +64,13 @@ from trioetcd.storage.vacancies import is_replacement, replaces_voter
 
 
 async def replace_former_self(
-    config: MemberConfig,
-    environment: Environment,
-    *,
-    cluster_id: int,
-    members: Sequence[Member],
-    former: Member | None,
-    stop: trio.Event,
+    config: MemberConfig, environment: Environment, replacing: Replacing, stop: trio.Event
 ) -> Joining | None:
     """Begin or resume the replacement of the member at this peer URL, and return the learner to start as.
 
-    `members` may be out of date, and only tells which peers to ask. `former` is a member whose data is known to be
-    lost. Waits for a quorum until `stop` is set, and then returns None. Raises `StartRefused` if the former member is
-    running, if the operator has removed it, or if no peer has the flag.
+    The member list in `replacing` may be out of date, and only tells which peers to ask. Waits for a quorum until
+    `stop` is set, and then returns None. Raises `StartRefused` if the former member is running, if the operator has
+    removed it, or if no peer has the flag.
     """
     result: Joining | StartRefused | None = None
     async with (
@@ -84,9 +79,9 @@ async def replace_former_self(
         trio.open_nursery() as nursery,
     ):
         nursery.start_soon(cancel_at, stop, nursery.cancel_scope)
-        peers = _Peers(config, environment, meetings, cluster_id=cluster_id, members=members, former=former)
+        peers = _Peers(config, environment, meetings, replacing)
         try:
-            result = _joining(cluster_id, await _replace(config, peers, former, environment.log))
+            result = _joining(replacing.cluster_id, await _replace(config, peers, replacing.former, environment.log))
         except StartRefused as refusal:  # raised outside the nursery, to avoid an ExceptionGroup
             result = refusal
         nursery.cancel_scope.cancel()
@@ -120,14 +115,6 @@ async def _replace(config: MemberConfig, peers: _Peers, former: Member | None, l
     return added
 
 
-def _own_urls(config: MemberConfig, former: Member | None) -> list[str]:
-    """Return this member's peer URLs as the cluster spells them, because its members compare them as text."""
-    if former is not None:
-        return list(former.peer_urls)
-    listed = dict(config.initial_members).get(config.own_initial_name, ())
-    return list(dict.fromkeys(map(str, (*listed, *config.initial_advertise_peer_urls))))
-
-
 def _joining(cluster_id: int, added: Added) -> Joining:
     members = {
         one.ID: Member(one.ID, one.name, tuple(one.peerURLs), tuple(one.clientURLs), one.isLearner)
@@ -158,22 +145,16 @@ class _Peers:
     """The other members, as a `Caller` that tries them in turn until one has a quorum."""
 
     def __init__(
-        self,
-        config: MemberConfig,
-        environment: Environment,
-        meetings: Meetings,
-        *,
-        cluster_id: int,
-        members: Sequence[Member],
-        former: Member | None,
+        self, config: MemberConfig, environment: Environment, meetings: Meetings, replacing: Replacing
     ) -> None:
+        cluster_id, members, former, peer_urls = replacing
         self._config = config
         self._environment = environment
         self._meetings = meetings
         self._cluster_id = cluster_id
         self._former = former
         self.report = _reporter(environment.log)
-        self.own_urls = _own_urls(config, former)
+        self.own_urls = list(peer_urls)
         self._timeouts = PeerTimeouts.of(config)
         self._client = ReplacementClient(
             dialer=environment.dialer, cluster_id=cluster_id, peer_urls=self.own_urls, timeouts=self._timeouts

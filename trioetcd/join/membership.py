@@ -14,7 +14,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.client import EtcdError, MemberNotFound, Unavailable
-from trioetcd.config import ConfigError, parse_url
+from trioetcd.config import urls_overlap
 
 RETRY_SECONDS: Final = 1.0
 
@@ -65,14 +65,7 @@ class Added(NamedTuple):
 
 def is_at(member: m.Member, peer_urls: Iterable[str]) -> bool:
     """Return whether the member has one of these peer URLs, in any spelling that needs no DNS lookup."""
-    return not set(map(_comparable, member.peerURLs)).isdisjoint(map(_comparable, peer_urls))
-
-
-def _comparable(url: str) -> object:
-    try:
-        return parse_url(url).comparable
-    except ConfigError:  # the cluster accepts more URLs than a member can listen at
-        return url
+    return urls_overlap(member.peerURLs, peer_urls)
 
 
 async def list_members(cluster: Caller, *, linearizable: bool = True) -> tuple[m.Member, ...]:

@@ -14,6 +14,7 @@ from trioetcd.node.startup.decision import (
     Decision,
     Directory,
     Refusal,
+    Replacing,
     counts_as_empty,
     decide,
     is_conclusive,
@@ -36,7 +37,9 @@ async def ask_peers(config: MemberConfig, environment: Environment, directory: D
         return list(peers.values())
 
     async def meet(url: str) -> None:
-        peers[url] = await meetings.meet(url, directory.own.peer_urls) or peers[url]
+        peers[url] = (
+            await meetings.meet(url, (*directory.own.peer_urls, *directory.own.unregistered_urls)) or peers[url]
+        )
 
     async with visiting(config, environment, directory.own) as meetings, trio.open_nursery() as nursery:
         for url in urls:
@@ -49,7 +52,8 @@ async def decide_start(
 ) -> Decision:
     """Call `decide`. Peer URLs are compared as text first, because host names may not be resolvable yet."""
     decision = decide(config, directory, peers, {})
-    if not (isinstance(decision, Refusal) and counts_as_empty(config, directory, peers)):
+    is_unmatched = isinstance(decision, Refusal) or (isinstance(decision, Replacing) and decision.former is None)
+    if not (is_unmatched and counts_as_empty(config, directory, peers)):
         return decision
     hosts = {host for peer in peers for host in hosts_to_resolve(config, peer.members)}
     addresses = await resolve_hosts(hosts, resolve=environment.resolve, log=environment.log)

@@ -17,6 +17,7 @@ import trio
 from msgspec.structs import replace
 
 from trioetcd import json_text
+from trioetcd.config import urls_overlap
 from trioetcd.log import Logger
 from trioetcd.node.environment import Dialer
 from trioetcd.node.standing.rules import judge
@@ -42,7 +43,7 @@ async def meet_earlier_release(
 
     A member that lists this one visits it in turn, which is the safer way for it to get a verdict.
     """
-    if other is None or url not in other.peer_urls:
+    if other is None or not urls_overlap([url], other.peer_urls):
         return other
     is_needed = own is not None and other.program is Program.CURRENT and other.member_at(own.peer_urls) is None
     if own is not None and is_needed and judge(other, replace(own, meeting=Meeting.ONE_WAY)) is not None:

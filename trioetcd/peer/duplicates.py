@@ -15,6 +15,7 @@ import trio
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.delays import DoublingDelay
 from trioetcd.log import Logger
+from trioetcd.net.sockets import step_timeout
 from trioetcd.node.environment import Dialer
 from trioetcd.node.standing.statement import Statement
 from trioetcd.node.startup.own_record import check_name, check_peer_urls
@@ -82,7 +83,7 @@ class OwnAddress:
         own = self._own()
         for url in filter(is_peer_url, () if own is None else own.peer_urls):
             try:
-                with trio.fail_after(TIMEOUT_SECONDS):
+                with step_timeout(TIMEOUT_SECONDS, "connecting"):
                     response = await get(self._dialer, url, "/version")
             except NETWORK_ERRORS:
                 continue  # the member has moved, or cannot reach its own address

@@ -16,7 +16,6 @@ from trioetcd.config import MemberConfig
 from trioetcd.config.version import MIN_CLUSTER_VERSION, SERVER_VERSION
 from trioetcd.log import Logger
 from trioetcd.net.sockets import step_timeout
-from trioetcd.net.sockets.steps import LOOKUP_SECONDS
 from trioetcd.node.environment import Dialer, Environment
 from trioetcd.node.standing.statement import Statement
 from trioetcd.peer.compatibility import piece_together
@@ -35,8 +34,7 @@ _VERSIONS: Final = (SERVER_VERSION, MIN_CLUSTER_VERSION)
 def make_statement_fetcher(config: MemberConfig, environment: Environment, own: Statement | None) -> StatementFetcher:
     """Peers may well be down, so each step gets only an election timeout, but no less than etcd's second.
 
-    A member without data can do nothing useful on its own, so it allows for slow name servers, and a joining one for
-    slow peers.
+    A joining member can do nothing useful on its own, so it allows for slow peers.
     """
     step_seconds = max(config.election_timeout_ms / 1000, 1.0)
     if own is None and config.initial_cluster_state == "existing":
@@ -45,21 +43,17 @@ def make_statement_fetcher(config: MemberConfig, environment: Environment, own: 
         dialer=environment.dialer,
         identity=None if own is None else PeerIdentity(own.member_id, own.cluster_id, *_VERSIONS),
         step_seconds=step_seconds,
-        lookup_seconds=LOOKUP_SECONDS if own is None else step_seconds,
         log=environment.log,
     )
 
 
 class StatementFetcher:
-    """Each step of a request gets `step_seconds`. `identity` is None while this member has no ID."""
+    """Each step of a request but the DNS lookup gets `step_seconds`. `identity` is None while this member has no ID."""
 
-    def __init__(
-        self, *, dialer: Dialer, identity: PeerIdentity | None, step_seconds: float, lookup_seconds: float, log: Logger
-    ) -> None:
+    def __init__(self, *, dialer: Dialer, identity: PeerIdentity | None, step_seconds: float, log: Logger) -> None:
         self._dialer = dialer
         self._identity = identity
         self._step_seconds = step_seconds
-        self._lookup_seconds = lookup_seconds
         self._log = log
 
     async def fetch_all(self, urls: Iterable[str], is_enough: Callable[[Statement], bool]) -> dict[str, Statement]:
@@ -83,7 +77,7 @@ class StatementFetcher:
         if not is_peer_url(url):  # a member update may contain any URL
             return None
         try:
-            with step_timeout(self._step_seconds, "connecting", lookup_seconds=self._lookup_seconds):
+            with step_timeout(self._step_seconds, "connecting"):
                 response = await get(self._dialer, url, STATEMENT_PATH)
                 if response.status == HTTPStatus.OK:
                     return decode(response.body, Statement)

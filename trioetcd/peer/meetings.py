@@ -24,10 +24,11 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from trioetcd.config import MemberConfig
+from trioetcd.config import MemberConfig, urls_overlap
 from trioetcd.log import Throttle
 from trioetcd.net.http11 import Request
 from trioetcd.net.sockets import step_timeout
+from trioetcd.net.sockets.steps import LOOKUP_SECONDS
 from trioetcd.node.environment import Environment
 from trioetcd.node.standing.announcer import draw_id
 from trioetcd.node.standing.statement import Meeting, Statement
@@ -88,7 +89,7 @@ class Meetings:
             return None
         seconds = self._timeouts.dial_seconds + self._timeouts.election_seconds  # for the call back and a ReadIndex
         try:
-            with step_timeout(seconds, "connecting", lookup_seconds=seconds):
+            with step_timeout(seconds, "connecting", lookup_seconds=LOOKUP_SECONDS + seconds):
                 other = await self._request(visit)
         except FETCH_ERRORS as error:
             self._log.debug("could not exchange statements with a peer", url=url, reason=describe(error))
@@ -99,7 +100,9 @@ class Meetings:
 
     async def _request(self, visit: Visit) -> Statement | None:
         url, body = visit.dialed_url, msgspec.msgpack.encode(visit)
-        response = await send(self._dialer, "POST", url, MEETING_PATH, (), body, connect_seconds=math.inf)
+        response = await send(
+            self._dialer, "POST", url, MEETING_PATH, (), body, connect_seconds=math.inf, awaits_lookup=True
+        )
         if response.status == HTTPStatus.NOT_FOUND:
             return await meet_earlier_release(self._dialer, url, await self._fetcher.fetch(url), visit.statement)
         return decode(response.body, Statement) if response.status == HTTPStatus.OK else None
@@ -121,7 +124,7 @@ class Meetings:
         return PeerRoute(MEETING_PATH, "POST", serve)
 
     async def _receive(self, visit: Visit, own_urls: Sequence[str]) -> Meeting:
-        if visit.dialed_url not in (*own_urls, *self._flagged_urls):
+        if not urls_overlap([visit.dialed_url], (*own_urls, *self._flagged_urls)):
             reason = f"it dialed {visit.dialed_url[:200]}, which is not a peer URL of this member"
         elif await find_at(visit.peer_urls, lambda url: self._reaches(url, visit.process), self._timeouts.dial_seconds):
             return Meeting.MUTUAL

@@ -10,7 +10,7 @@ from typing import Final
 import trio
 
 from trioetcd.net.http11 import ClientConnection, HeaderList, Response
-from trioetcd.net.sockets import begin_step
+from trioetcd.net.sockets import begin_step, step_timeout
 from trioetcd.node.environment import Dialer
 from trioetcd.node.protocols import ForwardFailed
 from trioetcd.peer.errors import NETWORK_ERRORS, PeerFailure
@@ -34,12 +34,20 @@ async def get(
 
 
 async def send(
-    dialer: Dialer, method: str, url: str, path: str, headers: HeaderList, body: bytes, *, connect_seconds: float
+    dialer: Dialer,
+    method: str,
+    url: str,
+    path: str,
+    headers: HeaderList,
+    body: bytes,
+    *,
+    connect_seconds: float,
+    awaits_lookup: bool = False,
 ) -> Response:
-    """Like `get`, for any method."""
+    """Like `get`, for any method. With `awaits_lookup`, the response gets the timeout of a DNS lookup."""
     with trio.fail_after(connect_seconds):
         connection = ClientConnection(await dialer.dial(url), host=host_header(url))
-    begin_step(f"{method} {path}")
+    begin_step(f"{method} {path}", is_lookup=awaits_lookup)
     try:
         return await connection.request(method, path, [*headers, _CLOSE], body)
     finally:
@@ -47,20 +55,20 @@ async def send(
 
 
 async def find_at(urls: Sequence[str], check: Callable[[str], Awaitable[bool]], seconds: float) -> bool:
-    """Return whether `check` succeeds within `seconds` at any of a member's URLs. It may raise `NETWORK_ERRORS`."""
+    """Return whether `check`, which may raise `NETWORK_ERRORS`, succeeds at any URL. Each step gets `seconds`."""
     is_found = False
 
     async def attempt(url: str) -> None:
         nonlocal is_found
-        with suppress(*NETWORK_ERRORS):  # another URL may work, and the caller reports that none did
+        # Another URL may work, and the caller reports that none did.
+        with suppress(*NETWORK_ERRORS), step_timeout(seconds, "connecting"):
             if await check(url):
                 is_found = True
                 nursery.cancel_scope.cancel()
 
-    with trio.move_on_after(seconds):
-        async with trio.open_nursery() as nursery:
-            for url in filter(is_peer_url, urls[:PEER_URLS_MAX]):
-                nursery.start_soon(attempt, url)
+    async with trio.open_nursery() as nursery:
+        for url in filter(is_peer_url, urls[:PEER_URLS_MAX]):
+            nursery.start_soon(attempt, url)
     return is_found
 
 

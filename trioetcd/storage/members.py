@@ -19,7 +19,6 @@ from typing import Final, NamedTuple
 import msgpack
 
 from trioetcd.api.errors import ApiError, Code, ErrorKind
-from trioetcd.config import urls_overlap
 from trioetcd.raft.types import ConfChange, ConfChangeType, ConfChangeV2
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import ClusterVersionSet, LearnerLimitSet
@@ -205,7 +204,7 @@ class Membership(Component):
 
     def _has_url(self, urls: Iterable[str], *, but: int) -> bool:
         taken = {url for one in self._members.values() if one.id != but for url in one.peer_urls}
-        return urls_overlap(taken, urls)
+        return not taken.isdisjoint(urls)  # as text, because members of every release must reach the same result
 
     def _voters_but(self, member_id: int) -> list[Member]:
         return [one for one in self._members.values() if not one.is_learner and one.id != member_id]

@@ -42,6 +42,8 @@ class Side(NamedTuple):
     disks: int = 0
     evicted: str = ""
     wrong_disk: bool = False
+    runs_at: str = ""
+    """The address in the flags, if it is not the registered one."""
 
     def statement(self, address, *, has_quorum=False, has_write=False, is_replayed=True):
         start = 1 if self.begins_with is None else SHARED_REVISION
@@ -61,6 +63,7 @@ class Side(NamedTuple):
             cluster_id=compute_cluster_id(member_id(one, self.token) for one in self.founders or self.members),
             directory_id=1 if self.wrong_disk else 1000 * disks + ord(address),
             peer_urls=urls(address),
+            advertised_urls=urls(self.runs_at or address),
             members=tuple(
                 Member(member_id(one, self.token), one, urls(one), ("client",) * (one in recorded))
                 for one in self.members
@@ -107,6 +110,8 @@ SIDES = {
     "restored pair": Side(5, running="ab", begins_with=Cause.RESTORE),
     "restored with a token": Side(31, token="restored", begins_with=Cause.RESTORE),
     "restored alone at c": Side(32, members="c", running="c", begins_with=Cause.RESTORE),
+    "restored without flags": Side(33, members="e", running="e", begins_with=Cause.RESTORE, runs_at="c"),
+    "restored without flags, unelected": Side(0, "e", "e", begins_with=Cause.RESTORE, disks=33, runs_at="c"),
     "forced at a": Side(40, "a", "a", founders="abc", begins_with=Cause.FORCE, disks=10, evicted="bc"),
     "forced at c": Side(6, "c", "c", founders="abc", begins_with=Cause.FORCE, disks=10, evicted="ab"),
     "forced and grown": Side(41, "ad", "ad", founders="abc", begins_with=Cause.FORCE, disks=10, evicted="bc"),

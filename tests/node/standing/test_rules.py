@@ -19,6 +19,8 @@ EXAMPLES = {
     "lost-directory": ("empty pair: a serves wrote", "restored with a token: c"),
     "peer-lost-directory": ("original: c", "empty pair: a serves wrote"),
     "same-side": ("original: a", "original: c serves wrote"),
+    "start-of-lone-restore": ("restored without flags, unelected: e starts", "original: a serves"),
+    "lone-restore": ("restored without flags: e serves", "original: a serves"),
     "neighbors": ("forced at a: a serves", "restored alone at c: c serves wrote"),
     "listed-before-election": ("empty: a", "alone at c: c serves"),
     "start-beside-other-data": ("empty pair: a starts", "alone at c: c serves"),

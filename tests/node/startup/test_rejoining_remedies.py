@@ -63,6 +63,7 @@ async def test_a_member_that_a_recovery_left_behind(autojump_clock, tmp_path, re
         configure(former, force_new_cluster=start == "with a force")
         for _ in range(2 if start == "again" else 1):
             message = await error_of(former)
+        assert message.index("trioetcd member add") < message.index("trioetcd member replace")
         await rejoin_as_advised(cluster, former, survivor, message)
 
 

@@ -83,7 +83,7 @@ class ReplacementService:
     async def member_add(self, peer_urls: Sequence[str]) -> m.MemberAddResponse:
         """Add the successor for the vacancy at `peer_urls`. A repeated request gets the same member."""
         await self._components.reads.wait_linearizable()
-        if (vacancy := self._members.vacancies.at(peer_urls)) is not None:
+        if self._at(peer_urls) is None and (vacancy := self._members.vacancies.at(peer_urls)) is not None:
 
             def admit() -> None:
                 if self._members.vacancies.at(peer_urls) != vacancy:

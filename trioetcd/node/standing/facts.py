@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from enum import Flag, auto
 
-from trioetcd.config import urls_overlap
+from trioetcd.config import url_keys, urls_overlap
 from trioetcd.node.standing.addresses import who_is_at
 from trioetcd.node.standing.sides import difference, has_same_origin, is_misplaced
 from trioetcd.node.standing.statement import Meeting, Statement
@@ -48,6 +48,8 @@ class Fact(Flag):
     """This member is empty or restored, and has not had a leader since."""
     LISTS_AS_FOUNDER = auto()
     """They are unrelated, and this member lists a founder that never ran at the peer's address."""
+    RESTORED_ALONE = auto()
+    """This member was restored as a cluster of one with other URLs, and the peer lists the URL in its flags."""
     EVICTED = auto()
     """A force on the peer's side removed this member."""
     PEER_EVICTED = auto()
@@ -78,6 +80,7 @@ def facts_about(own: Statement, other: Statement) -> Fact:
         Fact.REPLAYED: own.is_replayed,
         Fact.UNELECTED: _is_unelected(own),
         Fact.LISTS_AS_FOUNDER: _lists_as_founder(own, other),
+        Fact.RESTORED_ALONE: other.member_at(own.unregistered_urls) is not None,
         Fact.EVICTED: _is_evicted(own, other),
         Fact.PEER_EVICTED: _is_evicted(other, own),
         Fact.LEFT_BEHIND: _is_left_behind(own, other),
@@ -108,7 +111,9 @@ def _has_founded_at_a_known_address(member: Statement, witness: Statement) -> bo
     """The IDs of a restored, promoted or grown cluster do not follow from its flags, so empty members get other IDs."""
     if not member.is_founder or member.directory_id in witness.lineage.directories.values():
         return False
-    if _has_new_token(member, witness) or _has_new_machines(member, witness):
+    # A member that joined has no --initial-cluster, so its flags found a cluster of one, whatever their token.
+    is_alone_and_empty = len(member.members) == 1 and member.has_quorum and member.revision <= _EMPTY_REVISION
+    if (_has_new_token(member, witness) and not is_alone_and_empty) or _has_new_machines(member, witness):
         return False
     was_forced_out = urls_overlap(member.peer_urls, witness.lineage.former_urls) and _lists(member, witness)
     return was_forced_out or _directory_at(member, witness) is not None
@@ -121,8 +126,8 @@ def _has_new_token(member: Statement, witness: Statement) -> bool:
     """
     if _is_deliberate(witness) or any(one.id in witness.lineage.directories for one in member.members):
         return False
-    has_same_addresses = {one.peer_urls for one in member.members} == {one.peer_urls for one in witness.members}
-    return witness.is_founder or not has_same_addresses
+    founded, known = ({url_keys(one.peer_urls) for one in side.members} for side in (member, witness))
+    return witness.is_founder or founded != known
 
 
 def _has_new_machines(member: Statement, witness: Statement) -> bool:

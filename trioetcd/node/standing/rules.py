@@ -1,4 +1,4 @@
-"""Decides what a member does about a peer with another history. docs/IDENTITY.md has examples.
+"""Decides what a member does about a peer with another history. DESIGN.md explains the facts and the rows.
 
 The member computes the facts about the two statements (`facts.py`), and the first row of `RULES` that matches decides.
 The peer applies the same table to the same statements, and at most one of them stops. Only a side with a quorum serves,
@@ -7,11 +7,12 @@ so only such a side has to be stopped. A member that stops keeps its data.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import Enum
 from typing import Final, NamedTuple
 
 from trioetcd.node.standing.facts import Fact, facts_about
-from trioetcd.node.standing.sides import difference
+from trioetcd.node.standing.sides import difference, has_same_origin
 from trioetcd.node.standing.statement import Statement
 
 
@@ -41,6 +42,8 @@ class Stop(NamedTuple):
     reason: str
     is_proven: bool
     has_lost_directory: bool = False
+    is_listed: bool = True
+    """Whether the other side lists this member, which decides how it can rejoin."""
 
 
 class Conflict(NamedTuple):
@@ -58,6 +61,11 @@ _OCCUPIED: Final = (
     "cluster, start it with `trioetcd join` and an empty --data-dir"
 )
 _EVICTED: Final = "{other.label} was started with --force-new-cluster, which removed this member, and it serves clients"
+_RESTORED_ALONE: Final = (
+    "this member was restored as a cluster of its own, but {other.label} has a quorum and lists this member's peer "
+    "URL. To restore the whole cluster, stop all members, and repeat the restore on each with its --name, "
+    "--initial-cluster and --initial-advertise-peer-urls"
+)
 _SERVES: Final = "{other.label} has a quorum and another history: {difference}"
 _BEHIND: Final = "{other.label} has writes that this member lacks, and this one has none of its own: {difference}"
 _CONFLICT: Final = "history conflict: this member and {other.label} each have writes that the other lacks"
@@ -78,6 +86,23 @@ RULES: Final = (
         when=Fact.PEER_LOST_DIRECTORY,
     ),
     Rule("same-side", "The two have one history.", Verdict.CONTINUE, when=Fact.SAME_SIDE),
+    # To the peer, these two are neighbors. It never yields to such a member, not even to one with a write.
+    Rule(
+        "start-of-lone-restore",
+        "This member was restored without its flags, and starts with them beside its serving cluster.",
+        Verdict.STOP,
+        when=Fact.RESTORED_ALONE | Fact.RELATED | Fact.PEER_QUORUM | Fact.STARTING | Fact.UNELECTED,
+        unless=Fact.RIVALS,
+        reason=_RESTORED_ALONE,
+    ),
+    Rule(
+        "lone-restore",
+        "This member was restored without its flags, and serves beside its cluster without a write of its own.",
+        Verdict.MARK,
+        when=Fact.RESTORED_ALONE | Fact.RELATED | Fact.PEER_QUORUM | Fact.QUORUM,
+        unless=Fact.RIVALS | Fact.OWN_WRITE,
+        reason=_RESTORED_ALONE,
+    ),
     Rule("neighbors", "The peer is in a separate cluster that is no rival.", Verdict.CONTINUE, unless=Fact.RIVALS),
     Rule(
         "listed-before-election",
@@ -203,7 +228,12 @@ def judge(own: Statement, other: Statement, *, is_starting: bool = False) -> Sto
     reason = rule.reason.format(own=own, other=other, difference=difference(own, other))
     if rule.verdict is Verdict.CONFLICT:
         return Conflict(reason)
-    return Stop(reason, rule.verdict is Verdict.MARK, has_lost_directory=Fact.LOST_DIRECTORY in rule.when)
+    return Stop(
+        reason,
+        rule.verdict is Verdict.MARK,
+        has_lost_directory=Fact.LOST_DIRECTORY in rule.when,
+        is_listed=other.lists_machine_of(own),
+    )
 
 
 def judge_start(own: Statement, other: Statement) -> Stop | None:
@@ -221,6 +251,24 @@ def stops_force(own: Statement, other: Statement) -> bool:
     facts = facts_about(own, other)
     is_known = bool(facts & (Fact.MET | Fact.SAME_ORIGIN))
     return is_known and (Fact.PEER_QUORUM | Fact.RELATED) in facts and Fact.PEER_LOST_DIRECTORY not in facts
+
+
+def running_majority(own: Statement, peers: Sequence[Statement]) -> list[Statement]:
+    """Return the other voters that run on their recorded directories with this history, if they are a majority.
+
+    They may be between two leaders, so they prevent a force as a quorum does. The newest member list counts.
+    """
+    kin = [one for one in peers if has_same_origin(own, one) and difference(own, one) is None]
+    newest = max((*kin, own), key=lambda one: one.claim.applied)
+    voters = {one.id for one in newest.members if not one.is_learner}
+    recorded = {(one, newest.lineage.directories.get(one)) for one in voters - {own.member_id}}
+    running = {one.member_id: one for one in kin if (one.member_id, one.directory_id) in recorded}
+    return list(running.values()) if 2 * len(running) > len(voters) else []
+
+
+def shows_eviction(reason: str) -> bool:
+    """Return whether a stored reason, from any release, says that a force removed this member."""
+    return "removed this member" in reason
 
 
 def occupied(other: Statement) -> str:

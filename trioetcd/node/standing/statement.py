@@ -54,6 +54,16 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the member's ID follows from its flags and its address, as it would with an empty directory."""
     meeting: Meeting = Meeting.NONE
     """Whether the member has met the reader of this statement. See `peer/meetings.py`."""
+    advertised_urls: tuple[str, ...] = ()
+    """The peer URLs in the member's flags, unless they are the default. Only the member itself may act on them."""
+
+    @property
+    def unregistered_urls(self) -> tuple[str, ...]:
+        """The advertised URLs of a member that was restored as a cluster of one, if the restore was given others."""
+        is_restored_alone = bool(self.lineage.seed) and len(self.members) == 1
+        return (
+            self.advertised_urls if is_restored_alone and not urls_overlap(self.advertised_urls, self.peer_urls) else ()
+        )
 
     @property
     def history(self) -> History:
@@ -67,6 +77,10 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     def member_at(self, urls: Collection[str]) -> Member | None:
         """Return the member that this one has registered at any of `urls`."""
         return next((one for one in self.members if urls_overlap(one.peer_urls, urls)), None)
+
+    def lists_machine_of(self, other: Statement) -> bool:
+        """Return whether this member's list has a URL that `other` has registered or advertises."""
+        return self.member_at((*other.peer_urls, *other.advertised_urls)) is not None
 
 
 def is_founder(member_id: int, peer_urls: Collection[str], cluster_token: str) -> bool:

@@ -20,6 +20,7 @@ from typing import Final
 import trio
 
 from trioetcd.api.errors import ApiError
+from trioetcd.config import urls_except
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.membership import MembershipView
@@ -97,7 +98,7 @@ class Survey:
         self._standing.foreign_peers.keep(self._listed_urls())
         current = {url for one in machine.members.members() for url in one.peer_urls}
         suspected = [url for one in self._membership.peers() if one.id in suspects for url in one.urls]
-        former = [url for url in machine.lineage.record.guarded_urls(self._wall_seconds()) if url not in current]
+        former = urls_except(machine.lineage.record.guarded_urls(self._wall_seconds()), current)
         return suspected + self._standing.foreign_peers.urls() + former
 
     def _listed_urls(self) -> list[str]:
@@ -146,6 +147,7 @@ class Survey:
             cluster_id=first.cluster_id,
             directory_id=first.directory_id,
             peer_urls=self.peer_urls(),
+            advertised_urls=first.advertised_urls,
             members=machine.members.members(),
             claim=machine.read_claim(first.member_id),
             lineage=machine.lineage.record,

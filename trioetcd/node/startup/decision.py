@@ -1,6 +1,6 @@
 """Decides how a member starts, from its directory, its flags and its peers' statements. These functions are pure.
 
-The table of decisions and the safety argument are in docs/IDENTITY.md, under "Starting a member".
+The table of decisions and the safety argument are in node/standing/DESIGN.md, under "Starting a member".
 
 Peers that do not respond are missing from the input. If they show up later, `node/standing/survey.py` judges them.
 """
@@ -12,9 +12,9 @@ from collections.abc import Collection, Mapping, Sequence
 from enum import Enum, auto
 from typing import NamedTuple
 
-from trioetcd.config import MemberConfig, StartRefused, how_to_rejoin, how_to_replace
+from trioetcd.config import MemberConfig, StartRefused, how_to_rejoin, how_to_replace, urls_except
 from trioetcd.node.standing.addresses import Occupant, Presence, who_is_at
-from trioetcd.node.standing.rules import judge_start, occupied, stops_force
+from trioetcd.node.standing.rules import Stop, judge_start, occupied, running_majority, shows_eviction, stops_force
 from trioetcd.node.standing.sides import difference, is_misplaced
 from trioetcd.node.standing.statement import Program, Statement
 from trioetcd.node.startup.force_new_cluster import has_moved
@@ -22,9 +22,11 @@ from trioetcd.node.startup.initial_cluster import initial_members, own_member
 from trioetcd.node.startup.joining import (
     ClusterMismatch,
     Joining,
+    as_registered,
     has_same_addresses,
     lost,
     match_cluster,
+    own_spellings,
     peer_urls_to_query,
     removed,
 )
@@ -60,11 +62,15 @@ class Action(Enum):
 
 
 class Replacing(NamedTuple):
-    """Replace `former`, the member at this address. Without one, the cluster may be waiting for its replacement."""
+    """Replace `former`, the member at this address. Without one, the cluster may be waiting for its replacement.
+
+    `peer_urls` are this member's, as the cluster may spell them.
+    """
 
     cluster_id: int
     members: tuple[Member, ...]
     former: Member | None
+    peer_urls: tuple[str, ...]
 
 
 class Refusal(NamedTuple):
@@ -87,9 +93,10 @@ def urls_to_ask(config: MemberConfig, directory: Directory | None) -> list[str]:
         others = () if has_moved(config, own.members) else own.members
     else:
         others = tuple(one for one in own.members if one.id != own.member_id)
-    flagged = peer_urls_to_query(config) if directory.is_blank or own.claim == BLANK else []
-    advertised = set(map(str, config.initial_advertise_peer_urls))
-    return [url for url in (*(url for one in others for url in one.peer_urls), *flagged) if url not in advertised]
+    is_unlisted_restore = bool(own.unregistered_urls) and not own.claim.origin  # only its flags name its cluster
+    flagged = peer_urls_to_query(config) if directory.is_blank or own.claim == BLANK or is_unlisted_restore else []
+    listed = (url for one in others for url in one.peer_urls)
+    return urls_except((*listed, *flagged), map(str, config.initial_advertise_peer_urls))
 
 
 def is_conclusive(directory: Directory | None, peer: Statement) -> bool:
@@ -143,20 +150,26 @@ def _replace_unused(
     if not witnesses:
         return None
     occupant = who_is_at(directory.own.peer_urls, witnesses)
-    cluster_id, members = occupant.witness.cluster_id, occupant.witness.members
     if occupant.member is None or _needs_replacing(occupant):
-        return Replacing(cluster_id, members, occupant.member)
-    return Joining(cluster_id=cluster_id, own=occupant.member, members=members)
+        return _replacing(config, occupant, {})
+    return Joining(cluster_id=occupant.witness.cluster_id, own=occupant.member, members=occupant.witness.members)
+
+
+def _replacing(config: MemberConfig, occupant: Occupant, addresses: Addresses) -> Replacing:
+    _, former, witness = occupant
+    peer_urls = own_spellings(config, addresses) if former is None else former.peer_urls
+    return Replacing(witness.cluster_id, witness.members, former, peer_urls)
 
 
 def _decide_with_data(config: MemberConfig, directory: Directory, peers: Sequence[Statement]) -> Decision:
     own = directory.own
     if directory.is_forced:
-        serving = next((peer for peer in peers if stops_force(own, peer)), None)
-        return Action.FORCE if serving is None else _refuse_force(config, own, serving)
+        return _decide_force(config, own, peers)
     # A blank directory may still join a history that does not know its predecessor, but it may not help to found one.
     if directory.mark is not None and not (directory.is_blank and any(peer.claim != BLANK for peer in peers)):
-        return Refusal(explain_stop(config, directory.mark))
+        listings = [one.lists_machine_of(own) for one in peers if one.has_quorum]
+        is_listed = any(listings) if listings else not shows_eviction(directory.mark)
+        return Refusal(explain_stop(config, directory.mark, is_listed=is_listed))
     if (other := owner_of_flags(config, own.member_id, own.members)) is not None:
         name = next(one.name for one in own.members if one.id == own.member_id)
         return Refusal(
@@ -167,20 +180,29 @@ def _decide_with_data(config: MemberConfig, directory: Directory, peers: Sequenc
     if any(peer.has_quorum and difference(own, peer) is None for peer in peers):
         return Action.RESTART  # its side serves with or without it
     for stop in filter(None, (judge_start(own, peer) for peer in peers)):
-        return Refusal(explain_stop(config, stop.reason), stop.reason if stop.is_proven else None)
+        message = explain_stop(config, stop.reason, is_listed=stop.is_listed)
+        return Refusal(message, stop.reason if stop.is_proven else None)
     return Action.RESTART
 
 
-def _refuse_force(config: MemberConfig, own: Statement, serving: Statement) -> Refusal:
+def _decide_force(config: MemberConfig, own: Statement, peers: Sequence[Statement]) -> Decision:
+    if (serving := next((peer for peer in peers if stops_force(own, peer)), None)) is not None:
+        return _refuse_force(config, f"{serving.label} has a quorum", judge_start(own, serving))
+    if majority := running_majority(own, peers):
+        labels = " and ".join(one.label for one in majority)
+        return _refuse_force(config, f"a majority of the voters is running: {labels}", None)
+    return Action.FORCE
+
+
+def _refuse_force(config: MemberConfig, cause: str, stop: Stop | None) -> Refusal:
     """A supervisor would repeat the force until the others lose their quorum for a moment, so the flag is spent."""
-    stop = judge_start(own, serving)
     mark = stop.reason if stop is not None and stop.is_proven else None
     otherwise = "Remove the flag to restart as before"
     if stop is not None:
-        otherwise = f"To rejoin, {how_to_rejoin(config.name, chosen_peer_urls(config))}"
+        otherwise = f"To rejoin, {how_to_rejoin(config.name, chosen_peer_urls(config), is_listed=stop.is_listed)}"
     command = shlex.join(["rm", str(config.layout.force_note)])
     message = (
-        f"--force-new-cluster would create a second cluster, because {serving.label} has a quorum. {otherwise}. To "
+        f"--force-new-cluster would create a second cluster, because {cause}. {otherwise}. To "
         f"force this member anyway, stop the other members, run `{command}`, and start it again. To force a copy for a "
         "test, run that command and give it new --listen-peer-urls and --initial-advertise-peer-urls"
     )
@@ -199,10 +221,8 @@ def _decide_without_data(config: MemberConfig, peers: Sequence[Statement], addre
                 f"{peer.peer_urls[0]} is a member of an etcd cluster, which trioetcd cannot join: create a new cluster "
                 "instead"
             )
-    if kin and config.auto_replace:
-        occupant = who_is_at(own.peer_urls, [one for one in kin if one.has_quorum] or kin)
-        if _needs_replacing(occupant):
-            return Replacing(occupant.witness.cluster_id, occupant.witness.members, occupant.member)
+    if config.auto_replace and (replacing := _find_former_self(config, configured, peers, addresses)) is not None:
+        return replacing
     if not is_new:
         return _find_cluster(config, peers, addresses)
     if kin:
@@ -213,6 +233,19 @@ def _decide_without_data(config: MemberConfig, peers: Sequence[Statement], addre
         if peer.has_quorum and peer.cluster_id != cluster_id:
             raise StartRefused(f"{occupied(peer)}. To create a new cluster instead, stop that member first")
     return Action.FOUND
+
+
+def _find_former_self(
+    config: MemberConfig, configured: Sequence[Member], peers: Sequence[Statement], addresses: Addresses
+) -> Replacing | None:
+    """A stale name cannot select another member, because the peers call back at the URLs of the one to be replaced."""
+    registered = [one for peer in peers for one in peer.members]
+    configured = [as_registered(one, registered, addresses) for one in configured]
+    own = own_member(config, configured)
+    if not (kin := [peer for peer in peers if _is_own_cluster(peer, own, configured)]):
+        return None
+    occupant = who_is_at(own.peer_urls, [one for one in kin if one.has_quorum] or kin)
+    return _replacing(config, occupant, addresses) if _needs_replacing(occupant) else None
 
 
 def _needs_replacing(occupant: Occupant) -> bool:

@@ -267,7 +267,7 @@ class DataDirectory:
         engine = make_engine(config, environment, self._open_files)
         if self._files is None:  # not earlier, or a refusal for a missing WAL would leave an empty one behind
             lock_wal(filesystem, config.wal_directory, self._stack)
-        if joining is not None and config.force_new_cluster:  # or the next restart would leave the cluster again
+        if config.force_new_cluster:  # or the next restart would remove the members that the cluster has by then
             write_note(config, filesystem)
         clear_mark(filesystem, config.data_dir)
         directory_id = self._assign_id()
@@ -301,9 +301,10 @@ class DataDirectory:
                 now_seconds=environment.wall_seconds(),
                 log=log,
             )
-            write_note(config, self._filesystem)
             clear_mark(self._filesystem, config.data_dir)
             known, identity_index = (), contents.hard_state.commit
+        if config.force_new_cluster:  # a blank directory may restart without a force, which uses the flag up too
+            write_note(config, self._filesystem)
         hard_state, raft_log = log_of(contents, snapshot, machine)
         tidy(environment, self._snapshot_files)
         log.info(
@@ -347,7 +348,7 @@ def _as_started(config: MemberConfig, own: Statement, *, is_forced: bool) -> Sta
     urls = (chosen_peer_urls(config) if is_forced else ()) or own.peer_urls
     urls = urls or tuple(map(str, config.initial_advertise_peer_urls))
     founded = is_founder(own.member_id, urls, config.initial_cluster_token)
-    return msgspec.structs.replace(own, peer_urls=urls, is_founder=founded)
+    return msgspec.structs.replace(own, peer_urls=urls, advertised_urls=chosen_peer_urls(config), is_founder=founded)
 
 
 def _last_index(files: _Files) -> int:

@@ -19,7 +19,16 @@ from dataclasses import replace
 
 import trio
 
-from trioetcd.config import ConfigError, MemberConfig, StartRefused, parse_url, same_urls, urls_overlap
+from trioetcd.config import (
+    ConfigError,
+    MemberConfig,
+    StartRefused,
+    parse_url,
+    same_urls,
+    url_keys,
+    urls_except,
+    urls_overlap,
+)
 from trioetcd.log import Logger
 from trioetcd.net.sockets.steps import LOOKUP_SECONDS
 from trioetcd.node.standing.statement import Statement
@@ -79,7 +88,7 @@ def must_remove_others(config: MemberConfig, filesystem: FileSystem, log: Logger
 
 
 def write_note(config: MemberConfig, filesystem: FileSystem) -> None:
-    """Write the marker file. Call this after the other members have been removed, or before joining a cluster."""
+    """Write the marker file. Call this after the other members have been removed, or if there are none to remove."""
     if not filesystem.exists(note := config.layout.force_note):
         filesystem.create(note).close()
     filesystem.sync_directory(note.parent)
@@ -116,7 +125,7 @@ def remove_others(
     if own.is_learner:  # promote first, because the last voter cannot be removed
         context = encode_member_context(own, is_promote=True)
         changes.insert(0, ConfChange(ConfChangeType.ADD_NODE, own.id, context))
-    if peer_urls and set(peer_urls) != set(own.peer_urls):
+    if peer_urls and url_keys(peer_urls) != url_keys(own.peer_urls):
         moved = encode_member_context(own._replace(peer_urls=peer_urls))
         changes.append(ConfChange(ConfChangeType.UPDATE_NODE, own.id, moved))
     known = {url for one in members for url in one.peer_urls}.union(end.lineage.guarded_urls(now_seconds))
@@ -126,7 +135,7 @@ def remove_others(
         cause=Cause.FORCE,
         evicted=tuple(one.id for one in others),
         directory=(member_id, directory_id),
-        former_urls=() if has_moved(config, members) else tuple(sorted(known.difference(peer_urls or own.peer_urls))),
+        former_urls=() if has_moved(config, members) else tuple(urls_except(sorted(known), peer_urls or own.peer_urls)),
         forced_at=int(now_seconds),
     )
     announced = encode_proposal(Proposal(0, (RaftRequest(encode_change(announcement)),)))

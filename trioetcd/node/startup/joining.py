@@ -102,12 +102,30 @@ def how_to_join(config: MemberConfig) -> str:
     )
 
 
+def own_spellings(config: MemberConfig, addresses: Mapping[str, Collection[str]]) -> tuple[str, ...]:
+    """Return the peer URLs under which a cluster may know this member: those in its flags, by name and by address."""
+    named = (*dict(config.initial_members).get(config.own_initial_name, ()), *config.initial_advertise_peer_urls)
+    resolved = (url._replace(host=address) for url in named for address in sorted(addresses.get(url.host, ())))
+    return tuple(dict.fromkeys(map(str, (*named, *resolved))))
+
+
+def as_registered(configured: Member, members: Sequence[Member], addresses: Mapping[str, Collection[str]]) -> Member:
+    """Return a member of `--initial-cluster` with the URLs of the one among `members` that resolves alike, if any."""
+    if any(urls_overlap(configured.peer_urls, one.peer_urls) for one in members):
+        return configured
+    urls = [parse_url(url) for url in configured.peer_urls]
+    same = next((one for one in members if _same(one, urls, addresses)), configured)
+    return configured._replace(peer_urls=same.peer_urls)
+
+
 def hosts_to_resolve(config: MemberConfig, members: Sequence[Member]) -> set[str]:
     """Return the host names in the configured and discovered peer URLs, if their addresses could make them match."""
     configured = config.initial_members
-    if config.initial_cluster_state != "existing" or len(members) != len(configured):
-        return set()
-    if all(any(_same(member, one.peer_urls, {}) for one in configured) for member in members):
+    is_comparable = config.initial_cluster_state == "existing" and len(members) == len(configured)
+    is_matched = all(any(_same(member, one.peer_urls, {}) for one in configured) for member in members)
+    own_urls = own_spellings(config, {})
+    is_unlisted = config.auto_replace and not any(urls_overlap(own_urls, one.peer_urls) for one in members)
+    if not is_unlisted and (is_matched or not is_comparable):
         return set()
     found = (urlsplit(url).hostname for member in members for url in member.peer_urls)
     named = {url.host for one in config.initial_members for url in one.peer_urls if not url.is_path}

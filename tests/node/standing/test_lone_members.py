@@ -1,0 +1,121 @@
+"""A listed member that becomes a cluster of its own, because a restore or a restart lacked the cluster's flags."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+import trio
+
+from tests.harness.earlier_members import running_releases
+from tests.harness.mistakes import (
+    at_address,
+    configure,
+    failure_of,
+    read_snapshot,
+    restore_pairs,
+    save_snapshot,
+    start_together,
+    try_start,
+)
+from tests.node.remedies import assert_is_voter, error_of, replace_as_advised, write_witness
+from tests.node.standing.twins import foreign_peers, is_marked
+from tests.node.startup.observing import follower_of, is_serving, write
+from trioetcd.config.member import DEFAULT_PEER_URL
+from trioetcd.testing.cluster import MemoryCluster
+
+RESTORED_ALONE = "was restored as a cluster of its own"
+
+
+async def restore_without_flags(cluster, member, folder):
+    await write_witness(cluster)
+    snapshot = await save_snapshot(member, folder)
+    await member.kill()
+    defaults = replace(
+        member.config, name="default", initial_cluster=(), initial_advertise_peer_urls=(DEFAULT_PEER_URL,)
+    )
+    restore_pairs(member, read_snapshot(snapshot), defaults)
+
+
+async def start_apart(cluster, member, *, has_written):
+    cluster.isolate(member)
+    await try_start(member)
+    if has_written:
+        await write(member)
+    cluster.heal()
+    await trio.sleep(5)
+
+
+async def assert_is_stopped_or_reported(cluster, member, *, has_written):
+    others = cluster.others(member)
+    assert [await is_serving(one) for one in (*others, member)] == [True] * len(others) + [has_written]
+    assert is_marked(member) != has_written
+    if has_written:
+        assert foreign_peers(others[-1]) == 1
+
+
+async def test_a_member_that_was_restored_without_flags_does_not_start_beside_its_cluster(autojump_clock, tmp_path):
+    async with MemoryCluster(3) as cluster:
+        member, leader = await follower_of(cluster)
+        await restore_without_flags(cluster, member, tmp_path)
+        await try_start(member)
+        message = str(failure_of(member))
+        assert RESTORED_ALONE in message
+        assert not is_marked(member)
+        member.wipe()
+        configure(member, initial_cluster_state="existing")
+        await replace_as_advised(cluster, member, leader, message)
+        await assert_is_voter(cluster, member)
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+@pytest.mark.parametrize("release", [None, pytest.param("0.7.0", marks=pytest.mark.slow)])
+async def test_a_member_that_was_restored_without_flags_stops_unless_it_has_a_write(
+    autojump_clock, tmp_path, release, has_written
+):
+    with running_releases({"m1": release}):
+        async with MemoryCluster(3) as cluster:
+            member = cluster.members[0]
+            await restore_without_flags(cluster, member, tmp_path)
+            await start_apart(cluster, member, has_written=has_written)
+            await assert_is_stopped_or_reported(cluster, member, has_written=has_written)
+            if has_written:  # nor does a restart take its writes away
+                await member.stop()
+                await start_together(member, settle_seconds=3)
+                await assert_is_stopped_or_reported(cluster, member, has_written=True)
+
+
+async def test_a_restore_without_flags_serves_at_an_address_that_the_cluster_does_not_list(autojump_clock, tmp_path):
+    async with MemoryCluster(3) as cluster:
+        member, _ = await follower_of(cluster)
+        await restore_without_flags(cluster, member, tmp_path)
+        at_address(member, "10.0.1.1")
+        await start_together(member, settle_seconds=3)
+        assert [await is_serving(one) for one in cluster.members] == [True] * 3
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+@pytest.mark.parametrize("release", [None, pytest.param("0.7.0", marks=pytest.mark.slow)])
+async def test_a_joined_member_that_serves_an_empty_volume_stops_unless_it_has_a_write(
+    autojump_clock, release, has_written
+):
+    with running_releases({"m0": release}):
+        async with MemoryCluster(2) as cluster:
+            member = await cluster.add_member()
+            await write_witness(cluster)
+            await member.kill()
+            member.wipe()
+            configure(member, initial_cluster=(), initial_cluster_state="new")
+            await start_apart(cluster, member, has_written=has_written)
+            await assert_is_stopped_or_reported(cluster, member, has_written=has_written)
+
+
+async def test_a_lone_founder_is_not_told_that_a_restart_replaces_it(autojump_clock):
+    """Its flags name no peer that it could ask."""
+    async with MemoryCluster(1, auto_replace=True) as cluster:
+        (founder,) = cluster.members
+        await cluster.add_member()
+        await cluster.add_member()
+        await founder.kill()
+        founder.wipe()
+        assert "trioetcd member replace" in await error_of(founder)
