@@ -10,6 +10,8 @@ Claims are not stored under the queue's name, because the Go client and earlier 
 An item's ID has 19 digits: a revision that preceded its creation, and three digits that tell concurrent producers
 apart. Key order is therefore arrival order, and a server finds the oldest items without sorting. The IDs of other
 producers are times (the Go client) or random (releases before 0.5.0). They sort after ours, and are read by revision.
+
+`import` keeps the keys of items, whose IDs can then exceed the cluster's revision. New IDs continue after those.
 """
 
 from __future__ import annotations
@@ -32,12 +34,28 @@ from trioetcd.client.recipes.deletions import revision_of
 _ITEM_ID: Final = re.compile(rb"[0-9a-f]{16}|[0-9]{19}")
 _OURS: Final = (b"00000", b"00001")
 _OTHERS: Final = (b"00001", b"g")
+_ID_DIGITS: Final = 19
 _TAKEN_MAX: Final = 256
 COUNTER: Final = b"~"
 
 
 def item_key(name: bytes, revision: int, suffix: int) -> bytes:
     return b"%s/%016d%03d" % (name, revision, suffix)
+
+
+async def next_item_key(calls: Calls, name: bytes, suffix: int) -> bytes:
+    """Return a key that sorts after every item in the queue."""
+    items = name + b"/"
+    revision = revision_of(await calls.get(items, count_only=True))
+    ahead = m.RangeRequest(
+        key=item_key(name, revision, 0), range_end=items + _OURS[1], keys_only=True, serializable=True, limit=1
+    )
+    ahead.sort_order = m.SortOrder.DESCEND  # cheap, because the range is empty unless items were imported
+    while found := (await calls.call(ahead)).kvs:
+        if (last := found[0].key.removeprefix(items)).isdigit() and len(last) == _ID_DIGITS:
+            return item_key(name, int(last[:-3]) + 1, suffix)
+        ahead.range_end = found[0].key  # other keys share the prefix
+    return item_key(name, revision, suffix)
 
 
 class Listing(NamedTuple):

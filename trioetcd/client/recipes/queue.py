@@ -26,7 +26,7 @@ from trioetcd.client.core.lease import Lease
 from trioetcd.client.core.txn import create_revision_of, delete_op, get_op, lease_of, mod_revision_of, put_op
 from trioetcd.client.core.values import V, check_value_type, decode_value, encode_value
 from trioetcd.client.errors import EtcdError, LeaseLost, LeaseNotFound, PermissionDenied
-from trioetcd.client.recipes.backlog import COUNTER, Backlog, item_key
+from trioetcd.client.recipes.backlog import COUNTER, Backlog, item_key, next_item_key
 from trioetcd.client.recipes.deletions import abandon_if_deleted, revision_of
 from trioetcd.client.recipes.returns import Returns
 from trioetcd.client.transport.failures import is_final, persist
@@ -144,8 +144,7 @@ class Queue(Generic[V]):
 
     async def _append(self, encoded: bytes) -> None:
         while True:
-            revision = revision_of(await self._calls.get(self._items, count_only=True))
-            key = item_key(self._name, revision, self._random.randrange(1, 1000))
+            key = await next_item_key(self._calls, self._name, self._random.randrange(1, 1000))
             if await self._calls.put_if_absent(key, encoded):
                 return
 
