@@ -41,6 +41,7 @@ BANS = (
             "cli/backup/reading.py",
             "backup/stores/bucket.py",  # times the real uploads
             "testing/server.py",
+            "client/thread.py",  # the clock of the clients' own event loop
             "storage/engine/leveldb.py",  # sleeps in a thread while LevelDB's own thread works
         ),
     ),

@@ -25,9 +25,9 @@ from trioetcd.client.thread import CLOSED, Block, Handle, Result, TrioThread, Wo
 T = TypeVar("T")
 R = TypeVar("R")
 
-_ANYIO_MESSAGE: Final = "Cancelled via cancel scope"
+_ANYIO_MESSAGES: Final = ("Cancelled via cancel scope", "Cancelled by cancel scope")
 """asyncio records how often a task was cancelled, but not by whom, and anyio raises a plain CancelledError. The message
-is the only difference, and anyio recognizes its own cancellations by it too."""
+is the only difference, and anyio recognizes its own cancellations by it too. The second is that of anyio 4.9."""
 
 
 class _Ending(Enum):
@@ -246,7 +246,7 @@ def _defer(cancellations: list[asyncio.CancelledError]) -> None:
     anyio repeats its own cancellations for as long as they apply. Repeating one here could cancel a shielded scope.
     """
     messages = [next(iter(cancellation.args), None) for cancellation in cancellations]
-    if native := [message for message in messages if not str(message).startswith(_ANYIO_MESSAGE)]:
+    if native := [message for message in messages if not str(message).startswith(_ANYIO_MESSAGES)]:
         task = _current_task()
         asyncio.get_running_loop().call_soon(_cancel_again, task, task.cancelling(), native[0])
 

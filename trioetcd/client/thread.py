@@ -21,6 +21,7 @@ import os
 import select
 import sys
 import threading
+import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from contextvars import Context
@@ -38,6 +39,12 @@ CLOSED: Final = "this client is closed"
 _JOIN_SECONDS: Final = 1.0
 _EVICTION_SECONDS: Final = 5.0
 """How long closing waits for other callers to leave their blocks. After that, their leases are left to expire."""
+_CLOCK: Final[int | None] = getattr(time, "CLOCK_MONOTONIC", None)  # Windows has none
+_PATCHERS: Final = {
+    "gevent": ("gevent.monkey", "is_module_patched", "threading"),
+    "eventlet": ("eventlet.patcher", "is_monkey_patched", "thread"),
+}
+"""For each library: a module, its function that reports a patch, and its name for the patch of threads."""
 
 
 class Result(Generic[T]):
@@ -330,7 +337,7 @@ class TrioThread:
     """A thread that runs a Trio event loop until `stop`."""
 
     def __init__(self, *, name: str = "trioetcd client", clock: trio.abc.Clock | None = None) -> None:
-        _refuse_gevent()
+        _refuse_green_threads()
         ready: Result[_Loop] = Result()
         self.is_stopping = False
         self.stopped: Result[None] = Result()
@@ -339,7 +346,7 @@ class TrioThread:
         """Explains a timeout, if the thread runs a client that has endpoints."""
         self._pid = os.getpid()
         # Free-threaded Python would copy the caller's context, and all later calls would join its trace.
-        run = partial(Context().run, _run_loop, ready, self.stopped, clock)
+        run = partial(Context().run, _run_loop, ready, self.stopped, clock or _RealClock())
         # A daemon thread, because scripts and notebooks often exit without closing the client.
         self._thread = threading.Thread(target=run, name=name, daemon=True)
         self._thread.start()
@@ -422,15 +429,33 @@ class _Loop:
                     nursery.start_soon(block.wait_left)
 
 
-def _refuse_gevent() -> None:
+def _refuse_green_threads() -> None:
     """Trio needs a real thread and epoll or kqueue. Without them it would fail obscurely, or block all greenlets."""
-    monkey = sys.modules.get("gevent.monkey")
     can_poll = sys.platform == "win32" or hasattr(select, "epoll") or hasattr(select, "kqueue")
-    if monkey is not None and (monkey.is_module_patched("threading") or not can_poll):
-        raise RuntimeError(
-            "trioetcd cannot run in a process that gevent has monkey-patched, because it needs a real thread and the "
-            "original select module; with gunicorn, use the sync or gthread worker class, or an asyncio worker"
-        )
+    for library, (module, query, threads) in _PATCHERS.items():
+        is_patched = getattr(sys.modules.get(module), query, None)
+        if is_patched is not None and (is_patched(threads) or (is_patched("select") and not can_poll)):
+            raise RuntimeError(
+                f"trioetcd cannot run in a process that {library} has monkey-patched, because it needs a real thread "
+                "and the original select module; with gunicorn, use the sync or gthread worker class, or an asyncio "
+                "worker"
+            )
+
+
+def real_seconds() -> float:
+    """Read a monotonic clock that freezegun leaves alone, unlike Trio's, because leases expire in real time."""
+    return time.perf_counter() if _CLOCK is None else time.clock_gettime(_CLOCK)
+
+
+class _RealClock(trio.abc.Clock):
+    def start_clock(self) -> None:
+        """It is always running."""
+
+    def current_time(self) -> float:
+        return real_seconds()
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        return deadline - real_seconds()
 
 
 def _run_loop(ready: Result[_Loop], stopped: Result[None], clock: trio.abc.Clock | None) -> None:

@@ -24,7 +24,7 @@ import trio
 
 from trioetcd.client import Tls, blocking
 from trioetcd.client.blocking_runner import Runner
-from trioetcd.client.thread import Block, TrioThread
+from trioetcd.client.thread import Block, TrioThread, real_seconds
 from trioetcd.config import parse_url
 from trioetcd.testing.network import MemoryStream
 from trioetcd.testing.virtual import VirtualEtcd
@@ -228,13 +228,13 @@ class _AdjustableClock(trio.abc.Clock):
     """Real time since the start, plus all jumps."""
 
     def start_clock(self) -> None:
-        self._offset = -time.perf_counter()
+        self._offset = -real_seconds()
 
     def jump(self, seconds: float) -> None:
         self._offset += seconds
 
     def current_time(self) -> float:
-        return time.perf_counter() + self._offset
+        return real_seconds() + self._offset
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
         return deadline - self.current_time()

@@ -1,0 +1,77 @@
+"""The clients in a process whose standard library another library has patched, and under an older anyio."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+
+import pytest
+
+from tests.client.late_answers import answer_when_cancelled
+from trioetcd.client import aio_runner
+from trioetcd.client.thread import TrioThread
+
+UNDER_EVENTLET = """
+{before}
+import eventlet
+eventlet.monkey_patch({options})
+from trioetcd.client import blocking
+try:
+    blocking.connect(["http://127.0.0.1:1"]).close()
+except RuntimeError as error:
+    print(error)
+"""
+UNDER_FREEZEGUN = """
+import freezegun
+{before}
+from trioetcd.testing.server import MemoryServer
+
+with MemoryServer() as server, server.connect() as client, client.lock("name", ttl=60) as lock:
+    with freezegun.freeze_time("2100-01-01") as frozen:
+        client.put("k", "frozen")
+        frozen.tick(3600)
+        client.put("k", "an hour later")
+        print(lock.lost)
+"""
+
+
+def run(script: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False, timeout=120)
+
+
+@pytest.mark.process
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("before", "options"),
+    [("", ""), ("import trioetcd.client.blocking", ""), ("", "select=True"), ("", "thread=True")],
+    ids=["worker", "preloaded", "real-threads", "real-epoll"],
+)
+def test_starting_under_eventlet_names_it_and_suggests_other_workers(before: str, options: str) -> None:
+    done = run(UNDER_EVENTLET.format(before=before, options=options))
+    assert ("eventlet has monkey-patched" in done.stdout, "gthread" in done.stdout) == (True, True), done.stderr
+
+
+@pytest.mark.process
+@pytest.mark.slow
+@pytest.mark.parametrize("before", ["", "freezegun.freeze_time('2001-01-01').start()"], ids=["later", "at-import"])
+def test_freezegun_does_not_expire_a_held_lock(before: str) -> None:
+    done = run(UNDER_FREEZEGUN.format(before=before))
+    assert (done.returncode, done.stdout) == (0, "False\n"), done.stderr
+
+
+@pytest.mark.parametrize(
+    "message", ["Cancelled by cancel scope 7f", "Cancelled via cancel scope 7f"], ids=["4.9", "4.10"]
+)
+def test_a_cancellation_by_anyio_is_not_repeated_inside_a_shield(message: str) -> None:
+    async def main() -> str:
+        asyncio.get_running_loop().call_soon(asyncio.current_task().cancel, message)
+        result = await aio_runner.Runner(thread).run(answer_when_cancelled)
+        await asyncio.sleep(0.001)  # anyio would not cancel this, if it is shielded
+        return result
+
+    thread = TrioThread()
+    try:
+        assert asyncio.run(main()) == "came"
+    finally:
+        thread.stop()
