@@ -2,21 +2,16 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-from typing import Final
-
 import click
-import trio
 
-from trioetcd.api import messages as m
 from trioetcd.api.go_compat.text import lease_text
 from trioetcd.cli.ctl.command import Invocation, connected, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.keys import lease_id
+from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import CtlGroup
-from trioetcd.client import Client, DeadlineExceeded, Unavailable
-
-_RETRY_SECONDS: Final = 0.5
+from trioetcd.client import LeaseLost
+from trioetcd.client.core.lease import keep_existing
 
 
 @click.group(cls=CtlGroup)
@@ -68,28 +63,15 @@ async def list_leases(call: Invocation) -> None:
 async def keep_alive(call: Invocation, text: str, *, once: bool) -> None:
     """Keep LEASE (hexadecimal) alive until interrupted."""
     number = lease_id(text)
-    if not once:
-        call.lift_timeout()
-    sent_at = trio.current_time()
     with call.failing_as(code=Exit.BAD_CONNECTION):
-        renewed = await call.client.lease_keep_alive(number)
-    if once and renewed.TTL <= 0:
-        raise Refusal("etcdserver: requested lease not found", Exit.BAD_CONNECTION)
-    while renewed.TTL > 0:
-        call.display.show(renewed)
         if once:
+            if (renewed := await call.client.lease_keep_alive(number)).TTL <= 0:
+                raise Refusal("etcdserver: requested lease not found", Exit.BAD_CONNECTION)
+            call.display.show(renewed)
             return
-        ttl_seconds, renewed = renewed.TTL, m.LeaseKeepAliveResponse()
-        with trio.move_on_at(sent_at + ttl_seconds):  # retry until the lease would have expired
-            await trio.sleep(ttl_seconds / 3)
-            sent_at, renewed = await _renew(call.client, number)
+        call.lift_timeout()
+        try:
+            await keep_existing(call.client._channel, number, call.display.show)  # noqa: SLF001 # not in the public API
+        except LeaseLost as error:
+            click.echo(f"Warning: {escape_text(error.message)}", err=True)
     click.echo(f"lease {lease_text(number)} expired or revoked.")
-
-
-async def _renew(client: Client, number: int) -> tuple[float, m.LeaseKeepAliveResponse]:
-    """Retry a renewal until it succeeds. Return the time at which it was sent, and the response."""
-    while True:
-        sent_at = trio.current_time()
-        with suppress(Unavailable, DeadlineExceeded):
-            return sent_at, await client.lease_keep_alive(number)
-        await trio.sleep(_RETRY_SECONDS)

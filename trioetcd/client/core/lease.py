@@ -12,12 +12,13 @@ Revoking the lease is a task of the client. The block waits for it only briefly,
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
+from operator import truediv
 from random import Random
-from typing import Final
+from typing import Final, TypeVar
 
 import trio
 
@@ -37,13 +38,18 @@ from trioetcd.client.errors import EtcdError, LeaseLost, LeaseNotFound
 from trioetcd.client.transport.channel import Caller, ClientClosed
 from trioetcd.client.transport.contact import LOGGER
 from trioetcd.client.transport.failures import is_final, is_over_limit
+from trioetcd.delays import DoublingDelay
 from trioetcd.error_groups import sole_error
+
+T = TypeVar("T")
 
 _REVOKE_SECONDS: Final = (0.5, 5.0)
 """The shortest and the longest timeout of one attempt to revoke a lease. A frozen member costs one attempt."""
 
 _EXISTS: Final = ErrorKind.LEASE_EXIST.message
 _ATTEMPTS: Final = 6  # renewal attempts per TTL while no server responds
+_FIRST_INTERVAL_SECONDS: Final = (0.5, 60.0)
+"""The shortest and the longest time between attempts while the TTL is unknown."""
 
 
 class Lease:
@@ -134,28 +140,14 @@ class Lease:
         block.cancel()
 
     async def _renew(self) -> bool:
-        """Renew the lease after a third of its TTL. Return False if it no longer exists.
+        """Renew the lease after a third of its TTL. Return False if it no longer exists."""
 
-        A slow member looks like a frozen one, so an attempt stays pending while the next one goes to another endpoint.
-        """
-        done, exists = trio.Event(), False
-
-        async def attempt() -> None:
-            nonlocal exists
-            try:
-                exists = await self._send_keep_alive()
-            except EtcdError as error:  # the next attempt follows on schedule, because giving up loses the lease anyway
-                self._renewal_error = error
-            else:
-                self._renewal_error = None
-                done.set()
-                attempts.cancel_scope.cancel()
+        def note(error: EtcdError) -> None:  # even a final error is retried, because giving up loses the lease anyway
+            self._renewal_error = error
 
         await trio.sleep_until(self._renewed_at + self.ttl_seconds / 3)
-        async with background() as attempts:
-            while not done.is_set():
-                attempts.start_soon(attempt)
-                await self._channel.wait_or_fail_over(done, self.ttl_seconds / _ATTEMPTS)
+        exists = await _first_response(self._channel, self._send_keep_alive, lambda: self.ttl_seconds / _ATTEMPTS, note)
+        self._renewal_error = None
         return exists
 
     async def _send_keep_alive(self) -> bool:
@@ -168,6 +160,57 @@ class Lease:
 async def keep_alive(channel: Caller, lease_id: int) -> m.LeaseKeepAliveResponse:
     """Renew a lease once. The response's `TTL` is 0 if the lease does not exist."""
     return await channel.call(m.LeaseKeepAliveRequest(ID=lease_id), m.LeaseKeepAliveResponse)
+
+
+async def _first_response(
+    channel: Caller, send: Callable[[], Awaitable[T]], interval: Callable[[], float], note: Callable[[EtcdError], None]
+) -> T:
+    """Start an attempt after each interval, until one succeeds or `note` raises its error.
+
+    A slow member looks like a frozen one, so an attempt stays pending while the next one goes to another endpoint.
+    """
+    done = trio.Event()
+    responses: list[T] = []
+
+    async def attempt() -> None:
+        try:
+            responses.append(await send())
+        except EtcdError as error:
+            note(error)
+        else:
+            done.set()
+            attempts.cancel_scope.cancel()
+
+    async with background() as attempts:
+        while not done.is_set():
+            attempts.start_soon(attempt)
+            await channel.wait_or_fail_over(done, interval())
+    return responses[0]
+
+
+async def keep_existing(channel: Caller, lease_id: int, report: Callable[[m.LeaseKeepAliveResponse], None]) -> None:
+    """Renew another owner's lease until a server reports that it has ended, and report each renewal.
+
+    No block depends on the lease, so a renewal counts from its response. Raises LeaseLost after a TTL without one.
+    """
+    send, ttl_seconds, cause = partial(keep_alive, channel, lease_id), 0, ""
+
+    def note(error: EtcdError) -> None:
+        nonlocal cause
+        if is_final(error) or not (ttl_seconds or is_over_limit(error)):  # the first error may be a wrong endpoint
+            raise error
+        cause = error.message
+
+    sent_at = trio.current_time()
+    renewed = await _first_response(channel, send, DoublingDelay(*_FIRST_INTERVAL_SECONDS).next_seconds, note)
+    while (ttl_seconds := renewed.TTL) > 0:
+        report(renewed)
+        with trio.move_on_after(ttl_seconds) as expiry:
+            await trio.sleep_until(sent_at + ttl_seconds / 3)
+            sent_at, cause = trio.current_time(), ""
+            renewed = await _first_response(channel, send, partial(truediv, ttl_seconds, _ATTEMPTS), note)
+        if expiry.cancelled_caught:
+            raise LeaseLost(f"no renewal succeeded for {ttl_seconds} s: {cause or channel.describe_endpoints()}")
 
 
 @asynccontextmanager
