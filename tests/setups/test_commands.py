@@ -20,7 +20,7 @@ def each(commands: str, pattern: str) -> dict[str, str]:
 _FOR_ROOT = ", ".join(
     [
         *(command for name in ("users", "membership", "downgrade") for command in ROWS[name].commands),
-        "join, move-leader, compaction, defrag, alarm disarm, endpoint hashkv, auth disable, snapshot save --every",
+        "join, move-leader, compaction, defrag, alarm disarm, endpoint hashkv, auth disable",
         "backup run, standby follow, standby status, standby unfence, standby promote, standby rejoin",
     ]
 )
@@ -36,7 +36,7 @@ _NO_TOKEN = {"a request through grpc-proxy start": "user name is empty"}  # the 
 
 REFUSALS: dict[str, dict[str, str]] = {
     "certificate-user": _NO_TOKEN,
-    "not-root": each(f"{_FOR_ROOT}, snapshot save, top --clients", "permission denied"),
+    "not-root": each(f"{_FOR_ROOT}, snapshot save, snapshot save --every, top --clients", "permission denied"),
     "follower": _NOT_THE_LEADER,
     "learner": each(f"{_FOR_ROOT}, {_FOR_USERS}", "(for|is a) learner") | _NOT_THE_LEADER,
     "grpc-port": each("endpoint health --http, check datascale", ForRootToo("HTTP 404")),

@@ -27,7 +27,7 @@ from trioetcd.cli.ctl.progress import Progress
 from trioetcd.cli.ctl.settings import Duration
 from trioetcd.cli.output_file import is_stdout, output_file
 from trioetcd.cli.stores import is_url, open_store, recipient_option
-from trioetcd.client import Client, EtcdError
+from trioetcd.client import Client, EtcdError, Unavailable
 
 _DIGEST_BYTES: Final = 32
 
@@ -45,6 +45,7 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
 
     With --every, a UTC timestamp is added to each name: backup.snap becomes backup-20270131T235900Z.snap. A failed
     snapshot is reported, and the schedule continues. Without a quorum these fail, so that they cannot be outdated.
+    A learner cannot check the quorum, so it is skipped if it has applied nothing since the last snapshot.
     """
     if every is None and keep is not None:
         raise bad_arguments("--keep requires --every")
@@ -65,13 +66,15 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
     call.lift_timeout()
     stem, suffix, seconds = Path(name).stem, Path(name).suffix, call.settings.command_seconds or inf
     pattern = re.compile(re.escape(stem) + r"-\d{8}T\d{6}Z" + re.escape(suffix))
+    saved_index = 0
     while True:
         started = trio.current_time()
         newest = f"{stem}-{datetime.now(UTC):%Y%m%dT%H%M%SZ}{suffix}"
         try:
             with trio.move_on_after(seconds) as timeout, _refusing(file):
-                await call.client.member_list(linearizable=True)
+                index = await _require_current(call, saved_index)
                 await _save(call, store, newest, encrypt)
+                saved_index = index
             if timeout.cancelled_caught:
                 reason = await timeout_reason(call.client, call.settings, seconds)
                 click.echo(f"Error: {escape_text(reason)}", err=True)
@@ -81,6 +84,24 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
         except Refusal as error:
             click.echo(f"Error: {escape_text(str(error))}", err=True)
         await trio.sleep_until(started + every)
+
+
+async def _require_current(call: Invocation, saved_index: int) -> int:
+    """Raise an error if a snapshot may be outdated. Return the applied index at a learner, and otherwise 0.
+
+    A learner serves no linearizable request, and never notices that its leader is gone. Only its progress shows that.
+    """
+    if len(call.settings.endpoints) > 1 or not (status := await call.client.status()).isLearner:
+        try:
+            await call.client.member_list(linearizable=True)
+        except Unavailable:
+            if not (status := await call.client.status()).isLearner:
+                raise
+        else:
+            return 0
+    if not status.leader or status.raftAppliedIndex == saved_index:
+        raise Refusal("skipped a snapshot: the learner has received nothing new, so it may be cut off")
+    return status.raftAppliedIndex
 
 
 def _remove_old(store: Store, pattern: re.Pattern[str], newest: str, keep: int) -> None:
