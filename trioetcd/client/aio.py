@@ -61,6 +61,7 @@ def connect(
     random: Random | None = None,
     transport: Transport | None = None,
     timeout: float | None = None,
+    use_proxy: bool = False,
 ) -> AbstractAsyncContextManager[Client]:
     """Open a client for the duration of an `async with` block.
 
@@ -87,6 +88,7 @@ def connect(
             `open_stream` is given.
         timeout: The default deadline of each request, in seconds, after which it raises DeadlineExceeded. It does not
             limit waiting for an event, a lock or a queue's item.
+        use_proxy: Connect through the proxy in `HTTPS_PROXY`, except to loopback and the hosts in `NO_PROXY`.
 
     Raises:
         ValueError: An endpoint, a variable, a number, the transport or a certificate file is invalid.
@@ -105,6 +107,7 @@ def connect(
             random=random,
             transport=transport,
             timeout=timeout,
+            use_proxy=use_proxy,
         ),
         Client,
     )

@@ -64,6 +64,7 @@ def connect(
     random: Random | None = None,
     transport: Transport | None = None,
     timeout: float | None = None,
+    use_proxy: bool = False,
 ) -> Client:
     """Open a client, for a `with` block or until `close`.
 
@@ -90,6 +91,7 @@ def connect(
             `open_stream` is given.
         timeout: The default deadline of each request, in seconds, after which it raises DeadlineExceeded. It does not
             limit waiting for an event, a lock or a queue's item.
+        use_proxy: Connect through the proxy in `HTTPS_PROXY`, except to loopback and the hosts in `NO_PROXY`.
 
     Raises:
         ValueError: An endpoint, a variable, a number, the transport or a certificate file is invalid.
@@ -108,6 +110,7 @@ def connect(
             random=random,
             transport=transport,
             timeout=timeout,
+            use_proxy=use_proxy,
         ),
         Client,
     )

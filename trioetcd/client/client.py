@@ -19,7 +19,7 @@ from trioetcd.client.core.namespace import Namespace
 from trioetcd.client.core.scan import Scan
 from trioetcd.client.core.values import V, Value
 from trioetcd.client.core.watch import Watch
-from trioetcd.client.environment import read_environment
+from trioetcd.client.environment import read_environment, read_proxy
 from trioetcd.client.recipes.barrier import Barrier
 from trioetcd.client.recipes.election import Election
 from trioetcd.client.recipes.key_queue import KeyQueue
@@ -54,6 +54,7 @@ async def connect(
     random: Random | None = None,
     transport: Transport | None = None,
     timeout: float | None = None,
+    use_proxy: bool = False,
 ) -> AsyncIterator[Client]:
     """Open a client for the duration of an `async with` block.
 
@@ -80,6 +81,7 @@ async def connect(
             `open_stream` is given.
         timeout: The default deadline of each request, in seconds, after which it raises DeadlineExceeded. It does not
             limit waiting for an event, a lock or a queue's item.
+        use_proxy: Connect through the proxy in `HTTPS_PROXY`, except to loopback and the hosts in `NO_PROXY`.
 
     Raises:
         ValueError: An endpoint, a variable, a number, the transport or a certificate file is invalid.
@@ -104,6 +106,7 @@ async def connect(
             random=random,
             transport=transport,
             timeout=timeout,
+            use_proxy=use_proxy,
         ) as channel,
         background() as nursery,
     ):
@@ -127,6 +130,7 @@ async def open_channel(
     random: Random,
     transport: Transport | None = None,
     timeout: float | None = None,
+    use_proxy: bool = False,
 ) -> AsyncIterator[Channel]:
     """Open the channel that a client sends its calls through; the arguments are those of `connect`."""
     if not trio.lowlevel.in_trio_run():
@@ -141,8 +145,9 @@ async def open_channel(
     credentials = in_urls if credentials is None else credentials
     places = parse_endpoints(urls, scheme="http" if tls is None else "https")
     addresses = Addresses()
-    open_grpc = open_stream or network(tls, has_grpc=True, addresses=addresses)
-    open_stream = open_stream or network(tls, has_grpc=False, addresses=addresses)
+    proxy = read_proxy() if use_proxy else None
+    open_grpc = open_stream or network(tls, has_grpc=True, addresses=addresses, proxy=proxy)
+    open_stream = open_stream or network(tls, has_grpc=False, addresses=addresses, proxy=proxy)
     json_calls = trio.CapacityLimiter(connections_max)
     async with background() as nursery:
         tasks = Tasks(nursery)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from typing import Final, NamedTuple
 
+from trioetcd.client.transport.http_proxy import HttpProxy
 from trioetcd.client.transport.tls import Tls
 
 _UNSUPPORTED: Final = {"DISCOVERY_SRV": "ETCDCTL_ENDPOINTS", "AUTH_JWT_TOKEN": "ETCDCTL_USER"}
@@ -27,6 +28,11 @@ def read_environment(*, needs_credentials: bool, needs_tls: bool) -> Settings:
         _credentials() if needs_credentials else None,
         _tls() if needs_tls else None,
     )
+
+
+def read_proxy() -> HttpProxy | None:
+    url, no_proxy = (os.environ.get(name) or os.environ.get(name.lower(), "") for name in ("HTTPS_PROXY", "NO_PROXY"))
+    return HttpProxy(url, no_proxy) if url else None
 
 
 def _credentials() -> tuple[str, str] | None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from dataclasses import replace
 
 import click
 import trio
@@ -145,7 +144,7 @@ async def passwd(call: Invocation, name: str, *, interactive: bool) -> None:
 
 async def _require_password_user(call: Invocation, name: str, password: str) -> None:
     """The API accepts and ignores a password for a user that has none. Only an attempt to log in reveals that."""
-    anonymous = replace(call.settings, credentials=None, token="")  # the change may have revoked the caller's token
+    anonymous = call.settings.without_login()  # the change may have revoked the caller's token
     problem = "no response"
     with trio.move_on_after(anonymous.short_command_seconds):
         try:

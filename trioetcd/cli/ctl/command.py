@@ -27,12 +27,14 @@ from trioetcd.cli.ctl.output.display import Display
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import OPTIONS, Settings, take_settings
 from trioetcd.cli.process.interrupts import raise_if_interrupted, run_interruptibly
-from trioetcd.client import AuthFailed, Client, DeadlineExceeded, EtcdError, Unavailable, connect
+from trioetcd.client import AuthFailed, Client, DeadlineExceeded, EtcdError, Unavailable
 from trioetcd.client.client import open_channel
+from trioetcd.client.errors import FailedPrecondition
 from trioetcd.error_groups import first_error
 
 T = TypeVar("T")
 
+EXPOSES_LOGIN: Final = "using {0} would send the login without TLS; to allow that, add it to --endpoints"
 _MARGIN_SECONDS: Final = 0.2
 """Lets the client's own timeout fire first, because its error is more specific."""
 _CAUSE_SECONDS: Final = 1.0
@@ -77,9 +79,11 @@ class Invocation:
         raise_if_interrupted()
 
     @asynccontextmanager
-    async def at(self, endpoint: str) -> AsyncIterator[Client]:
-        """Open a client for a single endpoint."""
-        async with open_client(self.settings, [endpoint]) as client:
+    async def at(self, endpoint: str, *, retries: bool = True) -> AsyncIterator[Client]:
+        """Open a client for a single endpoint. Raises `EtcdError` if that would expose the login."""
+        if self.settings.exposes_login(endpoint):
+            raise FailedPrecondition(Code.FAILED_PRECONDITION, EXPOSES_LOGIN.format(endpoint))
+        async with open_client(self.settings, [endpoint], retries=retries) as client:
             yield client
 
     async def query(self, endpoint: str, fetch: Callable[[Client], Awaitable[T]], *, seconds: float | None) -> T:
@@ -107,6 +111,7 @@ async def open_client(settings: Settings, endpoints: Sequence[str], *, retries: 
         dial_seconds=settings.dial_seconds,
         retry_seconds=settings.short_command_seconds if retries else 0,
         random=random,
+        use_proxy=settings.uses_proxy,
     ) as channel:
         yield Client(channel=channel.with_token(settings.token) if settings.token else channel, random=random)
 
@@ -201,7 +206,7 @@ async def _cause(client: Client, settings: Settings) -> str:
     with trio.move_on_after(_CAUSE_SECONDS):
         try:
             # The deadline may have interrupted a retry, so one attempt without retries recovers the connection error.
-            async with connect(settings.endpoints, tls=settings.tls, retry_seconds=0) as probe:
+            async with open_client(settings.without_login(), settings.endpoints, retries=False) as probe:
                 await probe.status()
         except EtcdError as error:
             if isinstance(error, Unavailable):

@@ -79,9 +79,11 @@ def _took(started: float) -> str:
 
 
 async def _check_health_page(call: Invocation, one: str) -> Health:
-    started = trio.current_time()
+    started, settings = trio.current_time(), call.settings
     try:
-        response = await fetch_page(call.settings.tls, one, "/health", seconds=call.settings.short_command_seconds)
+        response = await fetch_page(
+            settings.tls, one, "/health", seconds=settings.short_command_seconds, uses_proxy=settings.uses_proxy
+        )
     except UNREADABLE as failure:
         return Health(one, is_healthy=False, took=_took(started), error=str(failure) or type(failure).__name__)
     error = "" if response.status == 200 else f"HTTP {response.status}: {response.body[:200].decode(errors='replace')}"

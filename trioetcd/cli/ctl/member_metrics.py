@@ -37,7 +37,11 @@ class Reading(NamedTuple):
 async def read_metrics(settings: Settings, endpoint: str) -> Reading:
     """Scrape an endpoint's `/metrics`. Raises `pages.UNREADABLE`."""
     response = await fetch_page(
-        settings.tls, endpoint, "/metrics", seconds=min(settings.dial_seconds, settings.short_command_seconds)
+        settings.tls,
+        endpoint,
+        "/metrics",
+        seconds=min(settings.dial_seconds, settings.short_command_seconds),
+        uses_proxy=settings.uses_proxy,
     )
     if response.status != 200:
         raise OSError(f"/metrics returned HTTP {response.status}")

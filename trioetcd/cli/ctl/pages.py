@@ -9,6 +9,7 @@ from typing import Final
 import trio
 
 from trioetcd.client import Tls
+from trioetcd.client.environment import read_proxy
 from trioetcd.client.transport.endpoints import network, parse_endpoint
 from trioetcd.net.http11 import ClientConnection, HeaderList, HttpError, Response
 
@@ -21,11 +22,18 @@ class PageMissing(OSError):
 
 
 async def fetch_page(
-    tls: Tls | ssl.SSLContext | None, endpoint: str, path: str, *, seconds: float, headers: HeaderList = ()
+    tls: Tls | ssl.SSLContext | None,
+    endpoint: str,
+    path: str,
+    *,
+    seconds: float,
+    headers: HeaderList = (),
+    uses_proxy: bool = False,
 ) -> Response:
     place = parse_endpoint(endpoint, scheme="https" if tls else "http")
     with trio.fail_after(seconds):
-        connection = ClientConnection(await network(tls, has_grpc=False)(place), host=place.authority)
+        open_stream = network(tls, has_grpc=False, proxy=read_proxy() if uses_proxy else None)
+        connection = ClientConnection(await open_stream(place), host=place.authority)
         try:
             response = await connection.request("GET", path, headers)
         finally:

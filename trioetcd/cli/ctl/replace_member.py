@@ -16,6 +16,8 @@ from trioetcd.cli.ctl.command import Invocation, open_client
 from trioetcd.cli.ctl.exits import Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.client import EtcdError, PermissionDenied, Unauthenticated
+from trioetcd.client.transport.channel import STALE_TOKEN
+from trioetcd.client.transport.failures import is_over_limit
 from trioetcd.join.membership import Added, ChangeRefused
 from trioetcd.join.replace import UnknownMember, replace_member
 from trioetcd.net.tls.reasons import TlsFailure
@@ -99,8 +101,9 @@ async def _is_reachable(call: Invocation, member: m.Member) -> bool:
 
     async def probe(url: str) -> None:
         nonlocal is_reachable
+        settings = call.settings.without_login() if call.settings.exposes_login(url) else call.settings
         try:
-            async with open_client(call.settings, [url]) as client:
+            async with open_client(settings, [url]) as client:
                 header = _header_of(await client.status())
         except EtcdError as error:
             if not _is_rejection(error):
@@ -135,6 +138,8 @@ def _unclear(member: m.Member, url: str, other_id: int) -> str:
 
 def _is_rejection(error: BaseException | None) -> bool:
     """Return whether a running server caused the error. Other errors may come from a proxy whose member is down."""
+    if isinstance(error, EtcdError) and (is_over_limit(error) or error.message in STALE_TOKEN):
+        return True
     while error is not None and not isinstance(error, TlsFailure | Unauthenticated | PermissionDenied):
         error = error.__cause__
     return error is not None

@@ -9,7 +9,7 @@ import shlex
 import ssl
 import sys
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -18,7 +18,7 @@ import click
 from click.core import ParameterSource
 
 from trioetcd.cli.client_tls import client_tls
-from trioetcd.cli.ctl.arguments import CtlCommand, OneOf, Unreadable
+from trioetcd.cli.ctl.arguments import CtlCommand, OneOf, Unreadable, is_etcdctl
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.stdin import read_line
 from trioetcd.cli.leading import LeadingOption, take_leading
@@ -65,8 +65,9 @@ class Settings:
     srv: tuple[str, str] | None = None
     """The domain and service name suffix for SRV discovery."""
     takes_insecure_srv: bool = True
+    uses_proxy: bool = False
     login_flags: tuple[str, ...] = ()
-    """The TLS and user flags on the command line, without any password."""
+    """The TLS, proxy and user flags on the command line, without any password."""
 
     COMMAND_SECONDS = 5.0
 
@@ -74,6 +75,17 @@ class Settings:
     def short_command_seconds(self) -> float:
         """The value of --command-timeout, or its default."""
         return self.command_seconds or self.COMMAND_SECONDS
+
+    def without_login(self) -> Settings:
+        return replace(self, credentials=None, token="")
+
+    def exposes_login(self, url: str) -> bool:
+        """Return True if the login is meant for TLS endpoints only, and `url`, which a member advertises, has none."""
+        from trioetcd.client.transport.endpoints import adoptable, parse_endpoint  # noqa: PLC0415 # keeps startup fast
+
+        scheme = "http" if self.tls is None else "https"
+        *given, advertised = (parse_endpoint(one, scheme=scheme) for one in (*self.endpoints, url))
+        return bool(self.credentials or self.token) and not adoptable(given, [advertised])
 
     def command_line(self, *words: str) -> str:
         """Format a command for a message. Without these connection flags, it could act on another cluster."""
@@ -84,7 +96,7 @@ def _option(*names: str, **settings: Any) -> LeadingOption:
     long = next(name for name in names if name.startswith("--"))
     attribute = long[2:].replace("-", "_")
     variable = f"ETCDCTL_{attribute.upper()}"
-    return LeadingOption([*names, f"{_PREFIX}{attribute}"], envvar=variable, show_default=True, **settings)
+    return LeadingOption([*names, f"{_PREFIX}{attribute}"], envvar=variable, **{"show_default": True} | settings)
 
 
 OPTIONS: Final = (
@@ -110,6 +122,13 @@ OPTIONS: Final = (
     _option("--key", default="", help="Private key for --cert (PEM)."),
     _option("--insecure-skip-tls-verify", is_flag=True, help="Do not verify the server's certificate."),
     _option("--insecure-transport", type=bool, default=True, help="If false, use TLS for endpoints without a scheme."),
+    _option(
+        "--use-proxy",
+        type=bool,
+        default=is_etcdctl,
+        show_default="only as etcdctl",
+        help="Obey HTTPS_PROXY and NO_PROXY.",
+    ),
     # Accepted and ignored: these configure Go's gRPC client.
     _option("--keepalive-time", default="2s", type=Duration(), hidden=True),
     _option("--keepalive-timeout", default="6s", type=Duration(), hidden=True),
@@ -152,7 +171,7 @@ def take_settings(arguments: dict[str, Any]) -> Settings:
     credentials = credentials_of(given["user"], given["password"]) or in_urls
     typed = {
         name: given[name]
-        for name in ("cacert", "cert", "key", "insecure_skip_tls_verify", "insecure_transport")
+        for name in ("cacert", "cert", "key", "insecure_skip_tls_verify", "insecure_transport", "use_proxy")
         if context.get_parameter_source(_PREFIX + name) is ParameterSource.COMMANDLINE
     }
     if credentials is not None and context.get_parameter_source(f"{_PREFIX}user") is not ParameterSource.ENVIRONMENT:
@@ -175,6 +194,7 @@ def take_settings(arguments: dict[str, Any]) -> Settings:
         token=given["auth_jwt_token"],
         srv=(given["discovery_srv"], given["discovery_srv_name"]) if given["discovery_srv"] else None,
         takes_insecure_srv=given["insecure_discovery"],
+        uses_proxy=given["use_proxy"],
         login_flags=tuple(f"--{name.replace('_', '-')}={value}" for name, value in typed.items()),
     )
 

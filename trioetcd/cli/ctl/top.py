@@ -17,7 +17,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.ctl.command import Invocation, open_client, unbounded
+from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.keyboard import until_key
 from trioetcd.cli.ctl.member_metrics import Reading, rates, read_metrics
@@ -217,7 +217,7 @@ async def _sample_at(call: Invocation, endpoint: str) -> _Sample:
         error = str(failure) or type(failure).__name__
     try:
         with trio.fail_after(call.settings.short_command_seconds):
-            async with open_client(call.settings, [endpoint], retries=False) as client:
+            async with call.at(endpoint, retries=False) as client:
                 status = await client.status()
     except (trio.TooSlowError, EtcdError) as failure:
         error = error or str(failure) or "timed out"

@@ -12,7 +12,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
-from trioetcd.cli.ctl.command import Invocation
+from trioetcd.cli.ctl.command import EXPOSES_LOGIN, Invocation
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.pages import UNREADABLE, PageMissing, fetch_page
 from trioetcd.client.transport.channel import STALE_TOKEN
@@ -74,10 +74,14 @@ class ClientTables:
 
     async def _fetch_page(self, endpoint: str) -> Table:
         settings = self._call.settings
+        if settings.exposes_login(endpoint):
+            raise OSError(EXPOSES_LOGIN.format(endpoint))
         headers = ((b"Authorization", self._token.encode()),) if self._token else ()
         seconds = _SAMPLE_SECONDS + min(settings.dial_seconds, settings.short_command_seconds)
         try:
-            response = await fetch_page(settings.tls, endpoint, "/clients", seconds=seconds, headers=headers)
+            response = await fetch_page(
+                settings.tls, endpoint, "/clients", seconds=seconds, headers=headers, uses_proxy=settings.uses_proxy
+            )
         except PageMissing:
             raise OSError(_MISSING) from None
         with suppress(ValueError, KeyError, TypeError):  # not a member's response

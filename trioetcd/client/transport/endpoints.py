@@ -17,6 +17,7 @@ from trioetcd.client.transport.tls import Tls
 from trioetcd.net.sockets import LeanSocketStream, take_socket
 
 if TYPE_CHECKING:
+    from trioetcd.client.transport.http_proxy import HttpProxy
     from trioetcd.client.transport.secure import SecureConnector
 
 
@@ -133,7 +134,13 @@ def adoptable(given: Sequence[Endpoint], advertised: Sequence[Endpoint]) -> list
     return [endpoint for endpoint in advertised if endpoint.tls or not requires_tls]
 
 
-def network(tls: Tls | ssl.SSLContext | None, *, has_grpc: bool, addresses: Addresses | None = None) -> OpenStream:
+def network(
+    tls: Tls | ssl.SSLContext | None,
+    *,
+    has_grpc: bool,
+    addresses: Addresses | None = None,
+    proxy: HttpProxy | None = None,
+) -> OpenStream:
     """Return a function that opens TCP or Unix connections, with TLS if the endpoint requires it.
 
     With `has_grpc`, ALPN offers only HTTP/2, because servers that are offered both may prefer HTTP/1.1. Connecting then
@@ -151,6 +158,9 @@ def network(tls: Tls | ssl.SSLContext | None, *, has_grpc: bool, addresses: Addr
     async def open_stream(endpoint: Endpoint) -> trio.abc.Stream:
         if endpoint.is_path:
             sock = take_socket(await trio.open_unix_socket(endpoint.host))
+        elif proxy is not None and proxy.applies_to(endpoint.host, endpoint.port):
+            sock = take_socket(await proxy.tunnel(endpoint.host, endpoint.port, addresses.connect))
+            _keep_alive(sock)
         else:
             sock = take_socket(await addresses.connect(endpoint.host, endpoint.port))
             _keep_alive(sock)

@@ -1,0 +1,91 @@
+"""Commands at an endpoint that is slow, frozen, a learner, or advertised without TLS."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from tests.cli.virtual_commands import OUTAGE_SECONDS, open_world
+from tests.client.disturbances import DISTURBANCES
+from trioetcd.api import messages as m
+
+
+async def test_keep_alive_outlasts_a_slow_first_response(autojump_clock):
+    async with open_world() as world:
+        lease = await world.root.lease_grant(OUTAGE_SECONDS + 2)
+        world.relay.arm(DISTURBANCES["late answer"], 1)  # after the login
+        async with world.running(f"lease keep-alive {lease.ID:x} --endpoints=a:2379") as job:
+            await trio.sleep(60)
+            assert (world.relay.struck, job.result) == ("LeaseKeepAlive", None), job.stdout
+        assert (await world.root.lease_time_to_live(lease.ID)).TTL > 0
+
+
+@pytest.mark.parametrize("number", [1, 2])
+async def test_keep_alive_leaves_a_frozen_member(autojump_clock, number):
+    async with open_world() as world:
+        lease = await world.root.lease_grant(5)
+        world.relay.arm(DISTURBANCES["frozen"], number)
+        async with world.running(f"lease keep-alive {lease.ID:x}") as job:
+            await trio.sleep(30)
+            assert (world.relay.struck, job.result) == ("LeaseKeepAlive", None), job.stdout
+            await world.root.lease_revoke(lease.ID)
+            result = await job.wait()
+        assert (result.exit_code, result.output.splitlines()[-1]) == (0, f"lease {lease.ID:016x} expired or revoked.")
+
+
+async def test_keep_alive_names_the_outage_that_ends_it(autojump_clock):
+    async with open_world() as world:
+        lease = await world.root.lease_grant(20)
+        async with world.running(f"lease keep-alive {lease.ID:x}") as job:
+            await trio.sleep(1)
+            await world.etcd.kill(0)
+            result = await job.wait()
+        assert ("expired or revoked" in result.stdout, "cannot connect" in result.stderr) == (True, True)
+
+
+async def test_scheduled_snapshots_of_a_learner_are_saved_unless_it_is_cut_off(autojump_clock):
+    async with open_world() as world:
+        await world.succeed("auth disable")
+        await world.etcd.cluster.add_member(is_learner=True)
+        async with world.running("snapshot save s --every=10s --command-timeout=5s --endpoints=b:2379 --user=") as job:
+            for _ in range(2):
+                await trio.sleep(5)
+                await world.root.put("k")
+                await trio.sleep(4.9)
+            assert job.stdout.count("Snapshot saved") == 2
+            await world.etcd.partition(1)
+            await trio.sleep(40)
+        assert job.stdout.count("Snapshot saved") == 3
+        assert "may be cut off" in job.result.stderr
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("endpoint status --cluster", "would send the login without TLS"),
+        ("endpoint health --cluster", "would send the login without TLS"),
+        ("defrag --cluster", "would send the login without TLS"),
+        ("top --once", "would send the login without TLS"),
+        ("top --once --clients", "would send the login without TLS"),
+        ("member replace m0 http://10.0.0.1:2380", "is still running"),
+    ],
+)
+async def test_a_login_for_tls_endpoints_is_not_sent_to_an_advertised_url_without_tls(autojump_clock, line, expected):
+    async def dial(endpoint):
+        stream = await world.dial(endpoint)
+
+        async def send_all(data, send_all=stream.send_all):
+            in_clear.extend(b"" if endpoint.tls else data)
+            await send_all(data)
+
+        stream.send_all = send_all
+        return stream
+
+    async with open_world(wire="json") as world:
+        in_clear, world.relay.dial = bytearray(), dial
+        user, password = world.etcd.credentials
+        token = (await world.root.call(m.AuthenticateRequest(name=user, password=password))).token
+        for login in ("", f"--user= --auth-jwt-token={token}"):
+            result = await world.run(f"{line} --endpoints=https://a:2379 {login}")
+            assert (password.encode() in in_clear, b"authorization" in in_clear.lower()) == (False, False)
+            assert expected in result.output
