@@ -19,6 +19,7 @@ RUNNERS = {
     "standby-mistakes": ("tests.standby.mistakes", "an operator's mistakes with standbys"),
     "standby-sequences": ("tests.standby.sequences", "every sequence of up to three standby commands"),
     "backup-mistakes": ("tests.backup.mistakes", "an operator's mistakes with backups"),
+    "answers": ("tests.client.answers", "each request of each client operation, disturbed in every way"),
     "raft": ("tests.raft.simulate", "the Raft core on its own"),
     "engine": ("tests.storage.model", "the storage stack on real LevelDB"),
     "state": ("tests.storage.state_model", "the state machine and its sliced work"),

@@ -42,6 +42,7 @@ def checks(seed):
     compared = [name for name, suite in SUITES.items() if cases_to_compare(suite, cells)]
     found = {
         "stale-names": ("stale-names",),
+        **{f"answers {wire}": ("answers", "--wire", wire) for wire in ("grpc", "json")},
         **{f"starts {name}": ("starts", "--suite", name) for name in SUITES},
         **{f"compared {name}": ("starts", "--compare", "--suite", name) for name in compared},
         **{f"standby-sequences {name}": ("standby-sequences", "--start", name) for name in STARTS},

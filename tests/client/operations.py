@@ -6,10 +6,13 @@ An operation prepares its data in an empty namespace, and yields a `Case`. It is
 from __future__ import annotations
 
 import hashlib
+import inspect
 from collections.abc import Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Any, NamedTuple
 
+from tests.client import wrappers
+from trioetcd import client as core
 from trioetcd.api import messages as m
 from trioetcd.client import Compacted, LeaseNotFound, put_op
 
@@ -24,6 +27,24 @@ class Case(NamedTuple):
 
 
 OPERATIONS: dict[str, Callable[[Any], Any]] = {}
+
+
+def waiting_operations() -> set[str]:
+    """Return the names of the public methods that can wait, each of which needs an operation."""
+
+    def can_wait(function):
+        function = inspect.unwrap(function)
+        is_block = "AsyncContextManager" in str(inspect.signature(function).return_annotation)
+        return is_block or inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
+
+    waiting = {
+        f"{owner}.{name}"
+        for owner, internal in wrappers.CLASSES.items()
+        for name, function in inspect.getmembers(getattr(core, owner), inspect.isfunction)
+        if name not in internal and (name == "__anext__" or not name.startswith("_")) and can_wait(function)
+    }
+    waiting.remove("Transaction.get")  # a part of `Client.transact`
+    return waiting
 
 
 def operation(name: str) -> Callable[[Any], Any]:

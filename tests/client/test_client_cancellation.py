@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import inspect
 import itertools
 from contextvars import ContextVar
 
 import pytest
 import trio
 
-from tests.client import wrappers
-from tests.client.operations import OPERATIONS
-from trioetcd import client as core
+from tests.client.operations import OPERATIONS, waiting_operations
 from trioetcd.testing.simulation import simulate
 from trioetcd.testing.virtual import VirtualEtcd
 
@@ -100,15 +97,4 @@ def test_an_operation_can_be_cancelled_at_each_checkpoint_under_a_default_deadli
 
 
 def test_every_public_operation_is_covered():
-    def can_wait(function):
-        function = inspect.unwrap(function)
-        is_block = "AsyncContextManager" in str(inspect.signature(function).return_annotation)
-        return is_block or inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
-
-    waiting = {
-        f"{owner}.{name}"
-        for owner, internal in wrappers.CLASSES.items()
-        for name, function in inspect.getmembers(getattr(core, owner), inspect.isfunction)
-        if name not in internal and (name == "__anext__" or not name.startswith("_")) and can_wait(function)
-    }
-    assert waiting - OPERATIONS.keys() == {"Transaction.get"}  # a part of `Client.transact`
+    assert waiting_operations() <= OPERATIONS.keys()

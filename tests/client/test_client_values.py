@@ -150,6 +150,8 @@ async def test_a_value_that_does_not_decode_is_reported_and_does_not_end_the_mir
                 (b"k/early", bad),
                 (b"k/late", bad),
             ]
+            assert ["k/early" in mirror.errors, "k/good" in mirror.errors] == [True, False]
+            assert mirror.errors["k/late"] is mirror.errors.get("k/late") is mirror.errors[b"k/late"]
             assert ["k/early" in caplog.text, "k/late" in caplog.text] == [True, True]
             with pytest.raises(InvalidValue, match="the value of b'k/late' is not a Job") as raised:
                 await client.get_value("k/late", value_type=Job)

@@ -64,7 +64,7 @@ class Relays:
 
     async def _forward(self, target: Server, accepted: trio.SocketStream) -> None:
         try:
-            source = self._owner(accepted.socket.getpeername()[1])
+            source = await self.source_of(accepted)
             dialed = await trio.open_tcp_stream("127.0.0.1", self._ports[target.name])
         except OSError:
             return  # one of the members is starting or has just exited
@@ -93,6 +93,10 @@ class Relays:
                         await trio.sleep(_POLL_SECONDS)
                     await target.send_all(data)
             both.cancel()
+
+    async def source_of(self, accepted: trio.SocketStream) -> str:
+        """Return the name under which a connection's sender appears in `cuts`."""
+        return self._owner(accepted.socket.getpeername()[1])
 
     def _owner(self, port: int) -> str:
         """Return the name of the member that connected from a port. All members have the same address."""

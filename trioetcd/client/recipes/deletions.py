@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final
@@ -21,29 +21,39 @@ _WATCH_DELAY_SECONDS: Final = 0.1
 """Most locks are released sooner, which saves their watch. A late watch still reports every deletion."""
 
 
-async def wait_deleted(calls: Calls, key: bytes, *, seen_at: int) -> None:
-    """Wait until a key that existed at revision `seen_at` has been deleted. Outages are retried until cancellation."""
+async def wait_deleted(
+    calls: Calls, key: bytes, *, seen_at: int, or_until: Callable[[m.KeyValue], bool] | None = None
+) -> None:
+    """Wait until a key that existed at revision `seen_at` has been deleted, or rewritten to match `or_until`.
+
+    Outages are retried until cancellation.
+    """
+
+    def matches(pair: m.KeyValue) -> bool:
+        return or_until is not None and or_until(pair)
+
+    filters = [m.FilterType.NOPUT] if or_until is None else []
     while True:
         try:
-            async with calls.watch(key, start_revision=seen_at + 1, filters=[m.FilterType.NOPUT]) as watch:
-                await anext(watch)
+            async with calls.watch(key, start_revision=seen_at + 1, filters=filters) as watch:
+                async for event in watch:
+                    if event.is_delete or matches(event.kv):
+                        return
         except Compacted:
             pass
         except EtcdError as error:
             if is_final(error):
                 raise
             await trio.sleep(_RETRY_SECONDS)
-        else:
-            return
         found = await read_key(calls, key)  # this also serves a client that is at its limit of watchers
-        if not found.kvs or found.kvs[0].create_revision > seen_at:
+        if not found.kvs or found.kvs[0].create_revision > seen_at or matches(found.kvs[0]):
             return
         seen_at = revision_of(found)
 
 
 async def read_key(calls: Calls, key: bytes) -> m.RangeResponse:
-    """Read a key without its value. Outages are retried until cancellation."""
-    return await persist(partial(calls.get, key, keys_only=True), calls._random, repeatable=True)  # noqa: SLF001 # the client's own recipe
+    """Read a key. Outages are retried until cancellation."""
+    return await persist(partial(calls.get, key), calls._random, repeatable=True)  # noqa: SLF001 # the client's own recipe
 
 
 @asynccontextmanager

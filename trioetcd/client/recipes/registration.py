@@ -8,6 +8,7 @@ from random import Random
 
 import trio
 
+from trioetcd.api import messages as m
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import Closed, background
 from trioetcd.client.core.calls import Calls
@@ -67,7 +68,7 @@ class Registration:
                         task_status = trio.TASK_STATUS_IGNORED
                         self._was_written = True
                         async with background() as nursery:
-                            nursery.start_soon(self._notice_deletion, revision)
+                            nursery.start_soon(self._notice_deletion, revision, lease)
                             await self._changed.wait()
             except EtcdError as error:
                 if not (isinstance(error, LeaseLost | LeaseNotFound) or self._is_transient(error)):
@@ -80,10 +81,17 @@ class Registration:
             return self._was_written
         return not is_final(error)
 
-    async def _notice_deletion(self, revision: int) -> None:
-        """Request a write once the key is deleted. Restoring an overwritten key would make two instances fight."""
+    async def _notice_deletion(self, revision: int, lease: Lease) -> None:
+        """Request a write once the key is deleted, or a delayed write of ours has brought back an earlier value.
+
+        Restoring a key that another client has overwritten would make two instances fight.
+        """
+
+        def is_outdated(pair: m.KeyValue) -> bool:
+            return pair.lease == lease.id and pair.value != self._value
+
         with suppress(PermissionDenied):  # a user who may only write still restores the key after a lost lease
-            await wait_deleted(self._calls, self._key, seen_at=revision)
+            await wait_deleted(self._calls, self._key, seen_at=revision, or_until=is_outdated)
             self._changed.set()
 
     async def _write(self, lease: Lease) -> int:

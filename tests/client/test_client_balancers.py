@@ -1,0 +1,87 @@
+"""One endpoint may stand for several members: a TCP balancer, or a name with several addresses."""
+
+from __future__ import annotations
+
+import itertools
+import socket
+from contextlib import suppress
+from functools import partial
+
+import pytest
+import trio
+
+from tests.client.fake_cluster import Call, FakeCluster, cluster_of
+from tests.net.sockets.name_server import NameServer
+from trioetcd.api import messages as m
+from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.client import EtcdError, Unavailable, connect
+from trioetcd.testing.virtual import VirtualEtcd
+
+
+@pytest.mark.parametrize("seconds", [0.2, 2, 100])
+async def test_writes_get_past_a_member_that_has_lost_its_peers(autojump_clock, transport, seconds):
+    async with VirtualEtcd().running() as etcd:
+        first = (await etcd.leader() + 1) % 3
+        members = itertools.cycle(etcd.endpoints[first:] + etcd.endpoints[:first])
+
+        async def balance(_):
+            return await etcd.cluster.network.dial("client", next(members))
+
+        async with connect("balancer:2379", open_stream=balance, transport=transport) as client:
+            await client.put("k")
+            await etcd.partition(first)
+            response = None
+            with trio.fail_after(10):
+                while response is None:
+                    with trio.move_on_after(seconds), suppress(EtcdError):
+                        response = await client.put("k")
+
+
+async def answer_by_key(call: Call) -> None:
+    if call.path == "/v3/watch":
+        await call.begin()
+        await call.tell(m.WatchResponse(header=m.ResponseHeader(revision=1), created=True))
+        await call.wait_disconnect()
+        return
+    key = (await call.read(m.PutRequest)).key
+    await trio.sleep(3 if key == b"slow" else 0.01)
+    await (call.refuse(ApiError.of(ErrorKind.TIMEOUT)) if key == b"fails" else call.answer(m.PutResponse()))
+
+
+@pytest.mark.parametrize("transport", ["grpc"], indirect=True)
+async def test_a_replaced_connection_finishes_its_calls_and_then_closes(autojump_clock, transport):
+    async with cluster_of(answer_by_key) as (root, cluster), trio.open_nursery() as watching:
+        client = root.at("one:2379")
+        async with client.watch("k") as watch, trio.open_nursery() as nursery:
+            watching.start_soon(anext, watch, None)
+            nursery.start_soon(client.put, "slow")
+            with pytest.raises(Unavailable):
+                await client.put("fails")
+            await client.put("k")
+            assert (len(cluster.dials), cluster.closed) == (2, 0)
+            await trio.sleep(20)
+            assert (len(cluster.dials), cluster.closed) == (2, 1)
+
+
+async def test_constant_failures_replace_connections_ever_more_rarely(autojump_clock, transport):
+    async with cluster_of(answer_by_key) as (client, cluster):
+        while trio.current_time() < 60:
+            with pytest.raises(Unavailable):
+                await client.at("one:2379").put("fails")
+            await trio.sleep(0.2)
+    assert 4 < len(cluster.dials) < 10
+
+
+async def test_the_client_leaves_a_frozen_first_address(transport):
+    async def serve(stream):
+        await cluster._serve("healthy", stream)
+
+    with socket.create_server(("127.0.0.2", 0)) as frozen:  # the kernel accepts connections, but nobody reads them
+        port = frozen.getsockname()[1]
+        NameServer({"members.test": ["127.0.0.2", "127.0.0.3"]})
+        async with trio.open_nursery() as nursery:
+            cluster = FakeCluster(answer_by_key, nursery)
+            await nursery.start(partial(trio.serve_tcp, serve, port, host="127.0.0.3"))
+            async with connect(f"members.test:{port}", transport=transport, dial_seconds=0.3) as client:
+                await client.put("k")
+            nursery.cancel_scope.cancel()
