@@ -1,0 +1,159 @@
+"""A watch, a mirror, a lock and a registration outlast restarts and partitions behind a real nginx and HAProxy."""
+
+from __future__ import annotations
+
+import re
+import socket
+import subprocess
+import time
+from contextlib import AsyncExitStack, contextmanager, suppress
+
+import pytest
+import trio
+
+from tests.harness.relays import Relays
+from tests.harness.servers import cluster_of, free_ports, running
+from tests.harness.tiers import require
+from trioetcd.client import EtcdError, connect
+
+SECONDS_MAX = 120
+TTL = 60
+
+# Without `next_upstream`, nginx shows its 502 page for a member that is down.
+NGINX = """
+daemon off; master_process off; pid nginx.pid; error_log stderr;
+events {{}}
+http {{
+    access_log off;
+    client_body_temp_path body; proxy_temp_path proxy; fastcgi_temp_path cgi; uwsgi_temp_path wsgi; scgi_temp_path scgi;
+    upstream members {{ {servers} }}
+    server {{
+        listen 127.0.0.1:{grpc} http2;
+        location / {{ grpc_pass grpc://members; grpc_next_upstream off; }}
+    }}
+    server {{
+        listen 127.0.0.1:{json};
+        proxy_http_version 1.1; proxy_buffering off;
+        location / {{ proxy_pass http://members; proxy_next_upstream off; }}
+    }}
+}}
+"""
+HAPROXY = """
+global
+    maxconn 200
+    nbthread 1
+listen members
+    mode tcp
+    bind 127.0.0.1:{port}
+    balance roundrobin
+    timeout connect 5s
+    timeout client 10m
+    timeout server 10m
+    retries 0
+{servers}
+"""
+
+
+class PeerRelays(Relays):
+    """Names senders by member ID. Searching /proc cannot keep up with the connections that a long cut causes."""
+
+    async def source_of(self, accepted):
+        found = re.search(rb"(?i)x-server-from: (\w+)", await accepted.socket.recv(4096, socket.MSG_PEEK))
+        return found[1].decode() if found else ""
+
+    def isolate(self, member, members):
+        names = {member.name, f"{member.ID:x}"}
+        others = {name for other in members for name in (other.name, f"{other.ID:x}")} - names
+        self.cuts = {pair for name in names for other in others for pair in ((name, other), (other, name))}
+
+
+@contextmanager
+def listening(command, port):
+    with subprocess.Popen(command) as process:
+        try:
+            deadline = time.monotonic() + SECONDS_MAX
+            while not accepts(port):
+                assert process.poll() is None, f"{command[0]} has exited"
+                assert time.monotonic() < deadline, f"{command[0]} does not listen"
+                time.sleep(0.05)
+            yield
+        finally:
+            process.terminate()
+
+
+def accepts(port):
+    with socket.socket() as sock:
+        return sock.connect_ex(("127.0.0.1", port)) == 0
+
+
+async def eventually(call):
+    """A balancer that does not know the members' health may send any single request to the wrong one."""
+    while True:
+        with suppress(EtcdError), trio.move_on_after(2):
+            return await call()
+        await trio.sleep(0.1)
+
+
+class User:
+    """The four blocks of one client. Any of them that fails cancels the test."""
+
+    async def enter(self, stack, name, port, transport):
+        root = await stack.enter_async_context(connect(f"127.0.0.1:{port}", transport=transport))
+        self.client = client = root.namespace(f"{name}/")
+        self.lock = await stack.enter_async_context(client.lock("lock", ttl=TTL))
+        self.registration = await stack.enter_async_context(client.register("service", "", ttl=TTL))
+        self.mirror = await stack.enter_async_context(client.mirror("service"))
+        self.watch = await stack.enter_async_context(client.watch("steps/", prefix=True))
+        return self
+
+    async def check(self, step):
+        await eventually(lambda: self.client.put_if_absent(f"steps/{step}", ""))
+        assert (await anext(self.watch)).key == f"steps/{step}".encode()
+        self.registration.update(step)
+        async for _ in self.mirror.changes():
+            if self.mirror.get("service") == step.encode():
+                break
+        assert (await eventually(lambda: self.client.txn(compare=[self.lock.guard]))).succeeded
+        assert not self.lock.lost
+
+
+async def disturb(servers, relays, routes):
+    async def check(step):
+        with trio.fail_after(SECONDS_MAX):
+            async with trio.open_nursery() as nursery:
+                for user in users:
+                    nursery.start_soon(user.check, step)
+
+    async with AsyncExitStack() as stack:
+        users = [await User().enter(stack, *route) for route in routes]
+        members = (await users[0].client.member_list()).members
+        for server in servers:
+            await trio.to_thread.run_sync(server.stop)
+            await check(f"{server.name} is down")
+            server.spawn()
+            await trio.to_thread.run_sync(server.wait_ready)
+        for server in servers:
+            relays.isolate(next(one for one in members if one.name == server.name), members)
+            await check(f"{server.name} is cut off")
+            relays.cuts = set()
+            await trio.to_thread.run_sync(server.wait_ready)
+        await check("healed")
+
+
+@pytest.mark.slow
+def test_background_work_outlasts_restarts_and_partitions_behind_nginx_and_haproxy(tmp_path):
+    nginx, haproxy = require("nginx", "/usr/sbin/nginx"), require("haproxy", "/usr/sbin/haproxy")
+    servers = cluster_of("trioetcd", tmp_path, count=3)
+    relays, (grpc, json, tcp) = PeerRelays(servers), free_ports(3)
+    upstreams = " ".join(f"server 127.0.0.1:{one.client_port} max_fails=0;" for one in servers)
+    (tmp_path / "nginx.conf").write_text(NGINX.format(servers=upstreams, grpc=grpc, json=json))
+    backends = "\n".join(f"    server {one.name} 127.0.0.1:{one.client_port}" for one in servers)
+    (tmp_path / "haproxy.cfg").write_text(HAPROXY.format(servers=backends, port=tcp))
+    routes = [("nginx-grpc", grpc, "grpc"), ("nginx-json", json, "json"), ("haproxy", tcp, "auto")]
+    with (
+        relays.running(),
+        running(*servers),
+        listening([nginx, "-p", str(tmp_path), "-c", "nginx.conf", "-e", "stderr"], json),
+        listening([haproxy, "-db", "-f", str(tmp_path / "haproxy.cfg")], tcp),
+    ):
+        trio.run(disturb, servers, relays, routes)
