@@ -90,7 +90,9 @@ def test_finding_limiting_and_blocking_a_client_of_a_secured_cluster(tmp_path: P
 
             page.run(limit)
             page.wait_for(lambda: [row["limit"] for row in rows_of_app()] == ["limited"], "the limit")
-            page.wait_for(lambda: "too many requests" in refusal(lambda: app.get("app/config")), "a refusal")
+            page.wait_for(lambda: [row["waiting"] for row in rows_of_app()] == [1], "a waiting call")
+            assert [refusal(lambda: app.get("app/config")) for _ in range(25)] == [""] * 25
+            assert [row["refusals_per_second"] for row in rows_of_app()] == [0]
             assert app.lease_keep_alive(lease).TTL == 600
 
             page.run(block)

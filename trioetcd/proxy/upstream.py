@@ -15,11 +15,11 @@ from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import RPCS, Rpc
 from trioetcd.client import Client, EtcdError
 from trioetcd.client.core.namespace import Namespace
-from trioetcd.client.transport import BROKEN, Untouched
+from trioetcd.client.transport import BROKEN, CannotConnect, Untouched
 from trioetcd.client.transport.channel import Caller, Channel
 from trioetcd.client.transport.endpoints import OpenStream
 from trioetcd.client.transport.grpc_watches import OpenMessages
-from trioetcd.client.transport.link import CannotConnect, reason_of
+from trioetcd.client.transport.link import reason_of
 from trioetcd.client.transport.methods import METHODS
 from trioetcd.log import Logger
 from trioetcd.net.http11 import ClientConnection, HttpError
