@@ -17,7 +17,7 @@ import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 from random import Random
@@ -49,6 +49,14 @@ def hidden_identity(*, is_hidden: bool) -> Iterator[None]:
         if is_hidden:
             patch.setattr("trioetcd.backup.recording.fetch_history", fetch_nothing)
             patch.setattr("trioetcd.backup.job.history_of", lambda _: NO_HISTORY)
+        yield
+
+
+@contextmanager
+def without_takeover() -> Iterator[None]:
+    """Let backups ignore each other, as they do up to release 0.7.0."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("trioetcd.backup.takeover.Takeover._find_newest", lambda _: None)
         yield
 
 
@@ -205,6 +213,7 @@ def run_seed(seed: int) -> Counter[str]:
     with (
         tempfile.TemporaryDirectory() as folder,
         hidden_identity(is_hidden=bool(seed & 1)),
+        without_takeover() if seed & 4 else nullcontext(),
         pytest.MonkeyPatch.context() as patch,
     ):
         simulate(run, Path(folder), patch, seed=seed)

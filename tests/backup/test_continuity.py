@@ -14,7 +14,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.backup.backups import Backups
-from tests.backup.mistakes import hidden_identity, replace_source, run_seed
+from tests.backup.mistakes import hidden_identity, replace_source, run_seed, without_takeover
 from tests.standby.rig import Pair, machine_of, save_snapshot, start_again, stop_all
 from trioetcd.backup.recording import Schedule
 from trioetcd.backup.retention import Now, delete_expired
@@ -39,6 +39,13 @@ async def archive(pair: Pair, request: pytest.FixtureRequest, monkeypatch: pytes
     if request.param == "encrypted":
         archive.use_encryption()
     return archive
+
+
+@pytest.fixture
+def earlier_writers() -> object:
+    """Two backups of an earlier release keep running, and what they have written must stay readable."""
+    with without_takeover():
+        yield
 
 
 async def overtake(pair: Pair, revision: int) -> None:
@@ -239,6 +246,7 @@ async def record_meanwhile(archive, pair, *, unseen):
         await trio.sleep(2)
 
 
+@pytest.mark.usefixtures("earlier_writers")
 @pytest.mark.slow(unless={"unseen": 5, "writes": 2})
 @pytest.mark.parametrize("is_restored", [False, True])
 @pytest.mark.parametrize("rotates", [False, True])
@@ -268,6 +276,7 @@ async def test_a_backup_that_reconnects_is_compared_with_what_a_second_one_recor
         assert f"Restored revision {last} " in archive.restore(f"--generation={number}")
 
 
+@pytest.mark.usefixtures("earlier_writers")
 @pytest.mark.parametrize("is_restored", [False, True])
 @pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
 async def test_a_second_backup_is_still_compared_after_the_first_ones_generation_has_expired(

@@ -56,15 +56,28 @@ class Archive:
         self.reader = Reader(store, patience)
         self.progress = progress
 
-    def numbers(self) -> list[int]:
-        """List the generations, oldest first."""
-        numbers = [number for (number,) in numbers_in(r"generation-(\d+)", self.reader.list())]
-        try:
+    def stored_numbers(self) -> list[int]:
+        """List the folders of all generations, oldest first."""
+        return _generations_in(self.reader.list())
+
+    def kept_number(self) -> int:
+        """Return the number of the generation that retention keeps from before a replacement of the source, or 0."""
+        return _kept_in(self.reader.list())
+
+    def kept_numbers(self) -> list[int]:
+        """List the kept generation, unless there is none or an operator has deleted it."""
+        names = self.reader.list()
+        return [one for one in _generations_in(names) if one == _kept_in(names)]
+
+    def numbers(self, only: int | None = None) -> list[int]:
+        """List the generations after the kept one, oldest first, or just generation `only`."""
+        names = self.reader.list()
+        kept = _kept_in(names)
+        numbers = [one for one in _generations_in(names) if one > kept or one == only]
+        with suppress(BackupError):  # reported when the generation is opened
             if numbers and all(name.endswith(TEMPORARY_SUFFIX) for name in self.names_in(numbers[-1])):
                 numbers.pop()  # its manifest has not been written yet
-        except BackupError:  # reported when the generation is opened
-            return numbers
-        return numbers
+        return [one for one in numbers if only in (None, one)]
 
     def names_in(self, number: int) -> list[str]:
         with reading(self.store.locate(generation_name(number))):
@@ -103,7 +116,8 @@ class Archive:
 
     def has_expired(self, number: int, problem: BackupError | None) -> bool:
         """Return whether retention explains a generation's problem."""
-        return isinstance(problem, MissingFile) and any(number <= mark for mark in self.expiry_marks())
+        is_marked = isinstance(problem, MissingFile) and any(number <= mark for mark in self.expiry_marks())
+        return is_marked and number not in self.kept_numbers()
 
     def is_half_deleted(self, number: int, found: Generation | BackupError) -> bool:
         """Return whether a result of `open_each` lacks files because retention is deleting it, or was interrupted."""
@@ -114,6 +128,14 @@ class Archive:
         except MissingFile as error:
             return self.has_expired(number, error)
         return False
+
+
+def _generations_in(names: list[str]) -> list[int]:
+    return [number for (number,) in numbers_in(r"generation-(\d+)", names)]
+
+
+def _kept_in(names: list[str]) -> int:
+    return max((number for (number,) in numbers_in(r"kept-(\d+)", names)), default=0)
 
 
 def _read_manifest(location: str, read: Callable[[], bytes]) -> Manifest:

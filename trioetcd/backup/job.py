@@ -42,6 +42,7 @@ from trioetcd.backup.recording import (
 from trioetcd.backup.retention import Now, delete_expired
 from trioetcd.backup.stores import Cipher, Store
 from trioetcd.backup.survey import Remains, Survey
+from trioetcd.backup.takeover import Takeover
 from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
 from trioetcd.delays import DoublingDelay
@@ -109,6 +110,7 @@ class Backup:
         self._encrypt = encrypt
         self._clock = SteadyClock(runtime.wall_seconds, runtime.log)
         self._runtime = runtime._replace(wall_seconds=self._clock.seconds)
+        self._takeover = Takeover(store, runtime)
         self._current: Recording | None = None  # of the newest generation that has its snapshot
         self._previous = _NOTHING  # of the generation before it
         self._snapshot_at = self._restart_at = self._retry_at = self._expire_at = -inf
@@ -148,10 +150,13 @@ class Backup:
     async def run(self) -> None:
         """Back up until cancelled. Raises `BackupError`, permanent `EtcdError`s, and errors in opening the store."""
         with self._store.lock():
+            await self._takeover.ignore_existing()
             resumed = await self._runtime.run_blocking(self._resume)
             async with background() as nursery:
+                nursery.start_soon(self._takeover.run)
                 if resumed is not None:
                     self._current = self._start_recording(nursery, *resumed, is_resumed=True)
+                    self._takeover.history = self._current.manifest.history
                     age_ms = max(self._runtime.now_ms() - self._current.manifest.created_ms, 0)
                     self._snapshot_at = trio.current_time() - age_ms / 1000
                 while True:
@@ -206,7 +211,7 @@ class Backup:
     def _next_number(self) -> int:
         """Even if every generation was deleted, a number is not reused while something still refers to it."""
         archive = Archive(self._store)
-        return max([self._last_number, *archive.numbers(), *archive.expiry_marks()]) + 1
+        return max([self._last_number, *archive.numbers(), *archive.expiry_marks(), archive.kept_number()]) + 1
 
     def _start_recording(
         self, nursery: trio.Nursery, writer: GenerationWriter, position: Position, history: History, *, is_resumed: bool
@@ -272,6 +277,7 @@ class Backup:
                     return
             relation = _relate(previous, gap, snapshot, source.cluster_id)
             witness = snapshot.witness if relation is Relation.UNKNOWN else None
+            await retry(self._takeover.check, self._note_snapshot_error)  # a new history would outrank the newer backup
             number = await self._persist(self._next_number)
             manifest = Manifest(
                 format=2,
@@ -290,6 +296,7 @@ class Backup:
             writer = GenerationWriter(
                 self._store, number, manifest, encrypt=self._encrypt, segment_bytes=self._schedule.segment_bytes
             )
+            self._takeover.history = manifest.history
             await self._persist(writer.write_manifest)
             if witness is not None:
                 await self._persist(partial(writer.write_witness, witness))

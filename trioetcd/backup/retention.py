@@ -3,16 +3,22 @@
 Subtracting a generation's date from the current time would let one wrong clock expire the whole backup. Its age is
 instead the sum of the steps from each date to the next, and a step counts only as far as the schedule explains it. A
 pause looks the same as a jump of the clock, so it delays expiry too.
+
+A wipe may go unnoticed for longer than the retention period, so the last generation before the latest replacement of
+the source stays. Its mark hides it from restores that do not name it, which would otherwise be ambiguous forever.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from trioetcd.backup.archive import BackupError, generation_name
+from trioetcd.backup.continuity import Link, breaks
 from trioetcd.backup.generation import Archive, Generation
 from trioetcd.backup.recording import Schedule
 from trioetcd.backup.stores import Store
+from trioetcd.backup.survey import Survey
 from trioetcd.log import Logger
 
 _COPY_MS: Final = 3_600_000
@@ -38,7 +44,9 @@ def delete_expired(store: Store, *, schedule: Schedule, now: Now, running: int |
     ages_ms = _ages_ms(archive.dates_ms(candidates), now, interval_ms=1000 * schedule.snapshot_seconds)
     retention_ms = 1000 * schedule.retention_seconds
     old: list[Generation] = []
+    opened: dict[int, Generation | BackupError] = {}
     for number, found in archive.open_each(candidates):
+        opened[number] = found
         if isinstance(found, BackupError):
             if not archive.has_expired(number, found):
                 log.error("a generation is damaged", error=str(found))
@@ -50,18 +58,46 @@ def delete_expired(store: Store, *, schedule: Schedule, now: Now, running: int |
     if old and old[-1].number - 1 not in marks:
         store.create(f"expiring-{old[-1].number - 1:06}", b"")
     for generation in reversed(old):
-        if ages_ms[generation.number] < retention_ms:
+        if ages_ms[generation.number] < retention_ms or not _is_intact(generation, log):
             continue
-        try:
-            generation.check_snapshot()
-        except BackupError as error:
-            log.error("a generation is damaged", error=str(error))
-            continue
-        _delete(store, numbers[: numbers.index(generation.number)], log)
+        survey = Survey.of(archive, (one for one in opened.items() if one[0] <= generation.number))
+        kept = _keep_before_replacement(archive, survey, log)
+        _delete(store, [one for one in archive.stored_numbers() if one < generation.number and one != kept], log)
         for mark in marks:
             if mark < numbers[0]:
                 store.delete(f"expiring-{mark:06}")
         return
+
+
+def _is_intact(generation: Generation, log: Logger) -> bool:
+    try:
+        generation.check_snapshot()
+    except BackupError as error:
+        log.error("a generation is damaged", error=str(error))
+        return False
+    return True
+
+
+def _keep_before_replacement(archive: Archive, survey: Survey, log: Logger) -> int:
+    """Mark the last intact generation before a replacement in `survey`, if any. Return the kept number, or 0."""
+    store, former = archive.store, archive.kept_number()
+    try:
+        replacements = [one for one in breaks(survey) if one.link.needs_choice and one.link is not Link.HIDDEN]
+    except BackupError as error:
+        log.error("a generation is damaged", error=str(error))
+        return former
+    if not replacements:
+        return former
+    earlier = [one for one in reversed(survey.complete) if one.number < replacements[-1].later.number]
+    earlier.sort(key=lambda one: one is not replacements[-1].earlier)  # of two backups, that one got furthest
+    if (kept := next((one for one in earlier if _is_intact(one, log)), None)) is None:
+        return former
+    store.create(f"kept-{kept.number:06}", b"")
+    log.warning("keeping the last generation from before the source was replaced", path=store.locate(kept.name))
+    if former:
+        with suppress(PermissionError):  # only the highest mark counts
+            store.delete(f"kept-{former:06}")
+    return kept.number
 
 
 def _ages_ms(dates_ms: dict[int, int], now: Now, *, interval_ms: float) -> dict[int, float]:

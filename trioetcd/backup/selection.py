@@ -53,11 +53,19 @@ def with_chosen(
         return _try_points(_survey(archive, number), target, work, warn)
     except BackupError as error:
         last_expired = max(archive.expiry_marks(), default=0)
-        opened = archive.open_each([one for one in archive.numbers() if one <= last_expired and number in (None, one)])
-        if expired := [generation_name(one) for one, found in opened if archive.is_half_deleted(one, found)]:
-            notes = (f"{name} has expired, and retention has deleted some of its files" for name in expired)
+        opened = archive.open_each([one for one in archive.numbers(number) if one <= last_expired])
+        expired = [generation_name(one) for one, found in opened if archive.is_half_deleted(one, found)]
+        notes = [f"{name} has expired, and retention has deleted some of its files" for name in expired]
+        notes += [describe_kept(one) for one in archive.kept_numbers() if number is None]
+        if notes:
             raise type(error)("\n".join([str(error), *notes])) from error
         raise
+
+
+def describe_kept(number: int) -> str:
+    return (
+        f"{generation_name(number)} is kept from before the source was replaced: restore it with --generation {number}"
+    )
 
 
 def _try_points(survey: Survey, target: Target, work: Callable[[Point], T], warn: Callable[[str], None]) -> T:
@@ -75,7 +83,7 @@ def _try_points(survey: Survey, target: Target, work: Callable[[Point], T], warn
 
 
 def _survey(archive: Archive, number: int | None) -> Survey:
-    survey = Survey.of(archive, archive.open_each([one for one in archive.numbers() if number in (None, one)]))
+    survey = Survey.of(archive, archive.open_each(archive.numbers(number)))
     if not survey.complete:
         what = "no backup" if number is None else f"no complete generation {number}"
         raise survey.damaged[-1].problem if survey.damaged else BackupError(f"{archive.store.locate()} contains {what}")

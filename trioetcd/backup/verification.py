@@ -63,8 +63,17 @@ class Verification:
         self._keeps_newest = keeps_newest
 
     def run(self, only: int | None = None) -> Verification:
+        for number in self._archive.kept_numbers() if only is None else ():
+            self._check_each([number])
+            self.intact.clear()  # no other restore considers it
+        self._check_each(self._archive.numbers(only))
+        if not self.intact and not self.problems:
+            what = "no backup" if only is None else f"no complete generation {only}"
+            self.problems.append(f"{self._archive.store.locate()} contains {what}")
+        return self
+
+    def _check_each(self, numbers: list[int]) -> None:
         archive = self._archive
-        numbers = [number for number in archive.numbers() if only in (None, number)]
         opened = dict(archive.open_each(numbers))
         survey = Survey.of(archive, opened.items())
         complete, gaps = survey.complete, {one.later.number: one.describe() for one in breaks(survey)}
@@ -82,10 +91,6 @@ class Verification:
             else:
                 with found.keeping() if self._keeps_newest and found is complete[-1] else nullcontext():
                     self._check(found)
-        if not self.intact and not self.problems:
-            what = "no backup" if only is None else f"no complete generation {only}"
-            self.problems.append(f"{archive.store.locate()} contains {what}")
-        return self
 
     def _check(self, generation: Generation) -> None:
         try:

@@ -14,6 +14,7 @@ from trioetcd.backup.archive import BackupError, WrongKey, format_time, generati
 from trioetcd.backup.changelog import Entry, Query, read_log
 from trioetcd.backup.continuity import breaks
 from trioetcd.backup.generation import Archive, Generation
+from trioetcd.backup.selection import describe_kept
 from trioetcd.backup.survey import Survey
 from trioetcd.cli.backup.reading import Console, location_argument, parse_time, reads_backup
 from trioetcd.cli.ctl.arguments import OneOf, command
@@ -45,16 +46,17 @@ def list_generations(archive: Archive, console: Console, *, global_write_out: st
     of generations that an earlier release encrypted.
     """
     opened = dict(archive.open_each(archive.numbers()))
-    if not opened:
+    kept = dict(archive.open_each(archive.kept_numbers()))
+    if not opened and not kept:
         raise BackupError(f"{archive.store.locate()} contains no backup")
     gaps = {one.later.number: one for one in breaks(Survey.of(archive, opened.items()))}
-    for number, found in opened.items():
+    for number, found in (kept | opened).items():
         gap = gaps.get(number)
         status, problem = _status(archive, number, found)
         if global_write_out == "json":
             row = {
                 "generation": number,
-                "status": status,
+                "status": "kept" if number in kept and status == "restorable" else status,
                 "problem": problem or None,
                 "gap": gap and gap.link.name.lower(),
             }
@@ -64,6 +66,8 @@ def list_generations(archive: Archive, console: Console, *, global_write_out: st
             console.echo(f"gap: the backup restarted from a new snapshot; {gap.describe()}")
         if status == "restorable" and isinstance(found, Generation):
             console.echo(found.describe())
+            if number in kept:
+                console.echo(f"  {describe_kept(number)}")
         else:
             console.echo(f"{generation_name(number)}: {status}{problem and ': '}{problem}")
 

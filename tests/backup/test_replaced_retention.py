@@ -1,0 +1,94 @@
+"""Retention keeps the last generation from before the source was replaced."""
+
+from __future__ import annotations
+
+import json
+import re
+
+import pytest
+import trio
+
+from tests.backup.backups import Backups
+from tests.backup.mistakes import hidden_identity, replace_source
+
+SCHEDULE = {"snapshot_seconds": 1, "retention_seconds": 1.8}
+
+
+@pytest.fixture
+async def archive(pair, monkeypatch):
+    archive = Backups(pair)
+    archive.use_objects(monkeypatch)
+    return archive
+
+
+def folders(archive):
+    return [int(name[-6:]) for name in archive.store.list() if name.startswith("generation-")]
+
+
+async def record(archive, *, writes):
+    """Record for longer than the retention period, and return the last generation."""
+    async with archive.recording(**SCHEDULE):
+        await archive.write(writes)
+        await trio.sleep(4.2 - writes / 10)
+    return folders(archive)[-1]
+
+
+@pytest.mark.parametrize(("is_encrypted", "has_identity"), [(False, True), (True, True), (False, False)])
+async def test_the_generation_before_a_wipe_is_kept_and_does_not_affect_other_restores(
+    autojump_clock, archive, pair, is_encrypted, has_identity
+):
+    if is_encrypted:
+        archive.use_encryption()
+    with hidden_identity(is_hidden=not has_identity):
+        last = await record(archive, writes=5)
+        before = archive.restored_hash()
+        await replace_source(pair, None)
+        await record(archive, writes=3)
+        await record(archive, writes=0)
+    assert folders(archive)[0] == last < folders(archive)[1] - 1
+    assert len(folders(archive)) <= 5
+    assert archive.restore().startswith("Restored revision 4 ")
+    assert archive.restore("--revision=4").startswith("Restored revision 4 ")
+    assert f"generation-{last:06}: revisions" in archive.verify(0, "--restore")
+    assert json.loads(archive.list("-w", "json").splitlines()[0])["status"] == "kept"
+    for output in (archive.list(), archive.restore("--revision=7", code=1)):
+        (advice,) = re.findall(r"--generation \d+", output)
+        assert archive.restored_hash(*advice.split()) == before
+
+
+async def test_only_the_generation_before_the_latest_replacement_is_kept(autojump_clock, archive, pair):
+    for writes in (5, 3):
+        last = await record(archive, writes=writes)
+        await replace_source(pair, None)
+    await record(archive, writes=1)
+    assert folders(archive)[0] == last
+    assert [name for name in archive.store.list() if name.startswith("kept")] == [f"kept-{last:06}"]
+    assert archive.restore(f"--generation={last}").startswith("Restored revision 4 ")
+
+
+async def test_an_earlier_generation_is_kept_if_the_last_one_is_damaged(autojump_clock, archive, pair):
+    last = await record(archive, writes=5)
+    archive.store.objects[f"generation-{last:06}/snapshot.db"] = b"damaged"
+    await replace_source(pair, None)
+    await record(archive, writes=1)
+    assert folders(archive)[0] == last - 1
+
+
+async def test_a_lost_file_of_the_kept_generation_is_reported_until_its_folder_is_deleted(
+    autojump_clock, archive, pair
+):
+    last = await record(archive, writes=5)
+    await replace_source(pair, None)
+    await record(archive, writes=1)
+    archive.store.delete(f"generation-{last:06}/snapshot.db")
+    assert "snapshot.db is missing" in archive.verify(1)
+    archive.store.delete_folder(f"generation-{last:06}")
+    archive.verify(0, "--restore")
+    assert "--generation" not in archive.list()
+
+
+async def test_a_restart_keeps_nothing(autojump_clock, archive):
+    archive.use_encryption()
+    last = await record(archive, writes=5)
+    await record(archive, writes=1)
+    assert folders(archive)[0] > last
