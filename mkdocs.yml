@@ -61,6 +61,7 @@ nav:
   - Deploying:
       - docs/TUTORIAL.md
       - docs/INSTALLATION.md
+      - docs/CONTAINERS.md
       - docs/CONFIGURATION.md
       - docs/TLS.md
       - docs/KUBERNETES.md

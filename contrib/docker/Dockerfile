@@ -4,28 +4,40 @@
 #   docker run --publish 2379:2379 --volume trioetcd:/var/lib/trioetcd trioetcd:0.8.0
 # Pass flags after the image name, or set variables with --env or --env-file:
 #   docker run --env ETCD_QUOTA_BACKEND_BYTES=8589934592 trioetcd:0.8.0 serve --name m1
-# --build-arg BASE=IMAGE selects another base image, which needs glibc, useradd, and Python 3.11 to 3.14 with venv.
+# --build-arg BASE=IMAGE selects another base image, which needs glibc, useradd, GNU coreutils 8.31 or later, and Python
+# 3.11 to 3.14 with venv.
 ARG BASE=python:3.12-slim
 FROM $BASE AS build
 COPY . /source
 RUN python3 -m venv /opt/trioetcd && /opt/trioetcd/bin/pip install --no-cache-dir --constraint /source/constraints.txt "/source[backup]"
 
 FROM $BASE
+# The default base has no bytecode for the standard library, so every process would compile the modules that it imports.
+RUN python3 -m compileall -q -x '/(site-packages|test|idlelib|lib2to3|tkinter|turtledemo|pydoc_data)/' \
+    "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
+# Group 0 may write too, so that `--user ANY:0` can use a new volume, which inherits these permissions.
+RUN useradd --uid 65532 --no-create-home trioetcd && install --directory --owner 65532 --group 0 --mode 0770 /var/lib/trioetcd
 COPY --from=build /opt/trioetcd /opt/trioetcd
-RUN useradd --uid 65532 --no-create-home trioetcd && install --directory --owner 65532 --mode 0700 /var/lib/trioetcd
-RUN for name in etcd etcdctl etcdutl; do ln -s /opt/trioetcd/bin/trioetcd /usr/local/bin/$name; done
+COPY contrib/docker/healthcheck.py contrib/docker/launch /opt/trioetcd/libexec/
+# Under each of its names, the program starts through `launch`.
+RUN cd /opt/trioetcd/libexec && mv ../bin/trioetcd . && ln -s "$PWD/launch" ../bin/trioetcd && \
+    for name in etcd etcdctl etcdutl; do ln -s trioetcd $name && ln -s "$PWD/launch" /usr/local/bin/$name; done && \
+    /usr/local/bin/etcd --version
 ENV PATH=/opt/trioetcd/bin:/usr/local/bin:/usr/bin:/bin
 # Defaults use the ETCD_ prefix, which has the lowest precedence, so that any setting of yours overrides them.
 ENV ETCD_DATA_DIR=/var/lib/trioetcd
 ENV ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379
 ENV ETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379
 ENV ETCD_COMPACT_WHEN_FULL=true
+# Overriding these values is no mistake, so the member does not warn about it.
+ENV TRIOETCD_PACKAGED_DEFAULTS="ETCD_DATA_DIR=$ETCD_DATA_DIR ETCD_LISTEN_CLIENT_URLS=$ETCD_LISTEN_CLIENT_URLS \
+ETCD_ADVERTISE_CLIENT_URLS=$ETCD_ADVERTISE_CLIENT_URLS ETCD_COMPACT_WHEN_FULL=$ETCD_COMPACT_WHEN_FULL"
 USER 65532
 VOLUME /var/lib/trioetcd
 EXPOSE 2379 2380
 STOPSIGNAL SIGTERM
 # The health check needs no login. With TLS or another HTTP port, set ETCDCTL_ENDPOINTS and ETCDCTL_CACERT, and also
 # ETCDCTL_CERT and ETCDCTL_KEY if clients need a certificate.
-HEALTHCHECK --interval=10s --start-period=30s CMD ["trioetcd", "endpoint", "health", "--http"]
+HEALTHCHECK --interval=10s --start-period=30s CMD ["/opt/trioetcd/bin/python3", "-I", "-S", "/opt/trioetcd/libexec/healthcheck.py"]
 ENTRYPOINT ["trioetcd"]
 CMD ["serve"]

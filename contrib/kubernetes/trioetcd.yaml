@@ -2,6 +2,7 @@
 # `kubectl apply --filename trioetcd.yaml`. Clients connect to http://trioetcd:2379.
 #
 # If a Pod loses its volume, it replaces its member and copies the data from the other two (--auto-replace).
+# Do not change `replicas` on its own: members.sh adds and removes members. docs/CONTAINERS.md has the procedures.
 apiVersion: v1
 kind: Service
 metadata:
@@ -27,6 +28,29 @@ spec:
     - {name: client, port: 2379}
     - {name: peer, port: 2380}
 ---
+# Closes the peer port, which bypasses authentication, to all but the members. Every other port stays open.
+# Policies add up, so leave this one out if a policy of yours already restricts these Pods.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: trioetcd
+  labels: {app: trioetcd}
+spec:
+  podSelector:
+    matchLabels: {app: trioetcd}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {app: trioetcd}
+    - ports:
+        - {port: 1, endPort: 2378}
+        - {port: 2379}  # listed separately, because some network plugins ignore endPort
+        - {port: 2381}
+        - {port: 2382, endPort: 65535}
+        - {protocol: UDP}
+        - {protocol: SCTP}
+---
 # Quorum requires two of the three members.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -47,7 +71,7 @@ spec:
   replicas: 3
   podManagementPolicy: Parallel  # the first Pod cannot become ready without a second
   # A rolling update of parallel Pods deletes one even if another is unready, which would lose the quorum. Evict the Pods
-  # instead, which the disruption budget allows only while the others are ready; see docs/INSTALLATION.md.
+  # instead, which the disruption budget allows only while the others are ready; see docs/CONTAINERS.md.
   updateStrategy: {type: OnDelete, rollingUpdate: null}
   selector:
     matchLabels: {app: trioetcd}
@@ -57,7 +81,11 @@ spec:
     spec:
       enableServiceLinks: false
       terminationGracePeriodSeconds: 30
-      securityContext: {runAsNonRoot: true, runAsUser: 65532, fsGroup: 65532}
+      securityContext:  # with the container's, this meets the `restricted` Pod Security level
+        runAsNonRoot: true
+        runAsUser: 65532
+        fsGroup: 65532
+        seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -68,23 +96,32 @@ spec:
         - name: trioetcd
           image: trioetcd:0.8.0
           imagePullPolicy: Never  # the image is not in any public registry; use IfNotPresent with your own
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
           args:
             - serve
             - --name=$(POD_NAME)
             - --data-dir=/var/lib/trioetcd/data
-            - --listen-client-urls=http://0.0.0.0:2379
-            - --advertise-client-urls=http://$(POD_NAME).trioetcd-members:2379
-            - --listen-peer-urls=http://0.0.0.0:2380
-            - --initial-advertise-peer-urls=http://$(POD_NAME).trioetcd-members:2380
+            - --listen-client-urls=$(SCHEME)://0.0.0.0:2379
+            - --advertise-client-urls=$(SCHEME)://$(POD_NAME).trioetcd-members:2379
+            - --listen-peer-urls=$(SCHEME)://0.0.0.0:2380
+            - --initial-advertise-peer-urls=$(SCHEME)://$(POD_NAME).trioetcd-members:2380
             - --listen-metrics-urls=http://0.0.0.0:2381  # serves probes before the cluster has quorum
             - --auto-replace
             - --initial-cluster-token=trioetcd-$(POD_NAMESPACE)  # gives each namespace its own cluster and member IDs
-            - --initial-cluster=trioetcd-0=http://trioetcd-0.trioetcd-members:2380,trioetcd-1=http://trioetcd-1.trioetcd-members:2380,trioetcd-2=http://trioetcd-2.trioetcd-members:2380
+            - --initial-cluster=$(MEMBERS)
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - {name: SCHEME, value: http}  # the overlay in ../kubernetes-tls changes it
+            - name: MEMBERS  # one for each replica
+              value: trioetcd-0=$(SCHEME)://trioetcd-0.trioetcd-members:2380,trioetcd-1=$(SCHEME)://trioetcd-1.trioetcd-members:2380,trioetcd-2=$(SCHEME)://trioetcd-2.trioetcd-members:2380
+            # `members.sh force` annotates one Pod. A value here would force every Pod that is recreated.
+            - name: ETCD_FORCE_NEW_CLUSTER
+              valueFrom: {fieldRef: {fieldPath: "metadata.annotations['trioetcd/force-new-cluster']"}}
             - {name: ETCD_COMPACT_WHEN_FULL, value: "true"}  # a variable, because earlier releases reject the flag
           ports:
             - {name: client, containerPort: 2379}

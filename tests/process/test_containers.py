@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
+import yaml
 
-from tests.harness.servers import REPOSITORY, Server, free_ports, running
-from tests.process.container_files import dockerfile, manifests
-from trioetcd.config.sources import gather
+from tests.harness.certificates import Certificates
+from tests.harness.servers import REPOSITORY, Server, free_ports, lone_member, running
+from tests.process.container_files import dockerfile, image_variables, manifests, start_of
+from trioetcd.config.build import member_config
+from trioetcd.config.sources import PACKAGED_DEFAULTS, gather
 
 pytestmark = pytest.mark.process
 
@@ -30,6 +34,12 @@ def process_of(words: Sequence[str]) -> list[str]:
     """Return a container's command, using trioetcd from this work tree."""
     assert words[0] == "trioetcd"
     return [sys.executable, "-m", "trioetcd", *words[1:]]
+
+
+def health_check(*options: str) -> list[str]:
+    places = {"/opt/trioetcd/bin/python3": sys.executable, "/opt/trioetcd/libexec": str(REPOSITORY / "contrib/docker")}
+    python, *words = json.loads(placed(dockerfile()["HEALTHCHECK"][0].partition("CMD ")[2], places))
+    return [python, *options, *words]
 
 
 def test_the_image_runs_a_member_that_passes_its_health_check(tmp_path: Path) -> None:
@@ -51,19 +61,74 @@ def test_the_image_runs_a_member_that_passes_its_health_check(tmp_path: Path) ->
         name="image",
         log_path=tmp_path / "image.log",
     )
-    check = process_of(json.loads(placed(image["HEALTHCHECK"][0].partition("CMD ")[2], places)))
+    check = health_check()
 
     def exit_code(command: Sequence[str]) -> int:
-        variables = [f"ETCDCTL_ENDPOINTS=127.0.0.1:{client_port}", "ETCDCTL_COMMAND_TIMEOUT=1m"]
+        variables = [f"ETCDCTL_ENDPOINTS=127.0.0.1:{client_port}", f"PATH={Path(sys.executable).parent}"]
         return subprocess.run(["env", *variables, *command], cwd=REPOSITORY, check=False).returncode
 
     with running(server):
         assert exit_code(check) == 0
         for words in (["user", "add", "root:secret"], ["auth", "enable"]):
-            assert exit_code(process_of(["trioetcd", *words])) == 0
+            assert exit_code(process_of(["trioetcd", *words, "--command-timeout=1m"])) == 0
         assert exit_code(check) == 0
         assert (tmp_path / "data" / "member").is_dir()
     assert exit_code(check) == 1
+
+
+def test_the_health_check_loads_the_client_only_for_unusual_settings(tmp_path: Path) -> None:
+    certificates, member = Certificates(tmp_path), lone_member("trioetcd", tmp_path)
+    certificates.secure([member])
+    files = certificates.variables
+
+    def check(**settings: str) -> tuple[int, bool]:
+        """Return the exit code, and whether Trio was imported."""
+        variables = {f"ETCDCTL_{name}": value for name, value in settings.items()}
+        variables |= {"PATH": str(Path(sys.executable).parent), "PYTHONPROFILEIMPORTTIME": "1"}
+        done = subprocess.run(health_check("-Ximporttime"), env=variables, capture_output=True, text=True, check=False)
+        return done.returncode, " trio\n" in done.stderr
+
+    with running(member):
+        assert check(ENDPOINTS=member.client_url, **files) == (0, False)
+        assert check(ENDPOINTS=f"localhost:{member.client_port}", **files) == (0, False)
+        assert check(ENDPOINTS=member.client_url, COMMAND_TIMEOUT="1m", **files) == (0, True)
+        assert check(ENDPOINTS=member.client_url) == (1, True)
+    assert check(ENDPOINTS=member.client_url, **files) == (1, False)
+
+
+def test_the_manifest_overrides_the_defaults_of_the_image_without_warnings() -> None:
+    (container,) = manifests()["StatefulSet trioetcd"]["spec"]["template"]["spec"]["containers"]
+    arguments, variables = start_of(container, "trioetcd-0")
+    settings = gather(dict(one[2:].partition("=")[::2] for one in arguments if "=" in one), variables)
+    assert settings.warnings == ()
+    assert not settings.value("force-new-cluster")
+
+
+def test_the_network_policy_closes_only_the_peer_port_and_only_to_others() -> None:
+    policy = manifests()["NetworkPolicy trioetcd"]["spec"]
+    members = {"matchLabels": manifests()["StatefulSet trioetcd"]["spec"]["template"]["metadata"]["labels"]}
+    among_members, from_anywhere = policy["ingress"]
+    assert (policy["podSelector"], policy["policyTypes"]) == (members, ["Ingress"])
+    assert among_members == {"from": [{"podSelector": members}]}
+    assert from_anywhere.keys() == {"ports"}
+    tcp = [one for one in from_anywhere["ports"] if "protocol" not in one]
+    opened = {port for one in tcp for port in range(one["port"], one.get("endPort", one["port"]) + 1)}
+    assert set(range(1, 65536)) - opened == {2380}
+    assert {2379, 2381} <= {one["port"] for one in tcp}
+
+
+def test_the_compose_file_configures_three_members_of_one_cluster() -> None:
+    text = (REPOSITORY / "contrib/docker/compose.yaml").read_text().replace("${COMPOSE_PROJECT_NAME}", "project")
+    services = yaml.safe_load(text)["services"]
+    assert len(services) == len({one["volumes"][0] for one in services.values()}) == 3
+    for name, service in services.items():
+        _, *words = service["command"].split()
+        flags = {flag[2:]: value for flag, value in zip(words[::2], words[1::2], strict=True)}
+        settings = gather(flags, image_variables() | service["environment"])
+        config = member_config(settings, has_log=lambda _: False)
+        assert (config.name, settings.warnings, service["image"]) == (name, (), IMAGE)
+        assert {one.name: one.peer_urls[0].host for one in config.initial_members} == {one: one for one in services}
+        assert service["ports"][0].startswith("127.0.0.1:")
 
 
 @pytest.mark.parametrize("prefix", ["ETCD_", "TRIOETCD_"])
@@ -71,6 +136,7 @@ def test_the_image_runs_a_member_that_passes_its_health_check(tmp_path: Path) ->
 def test_user_environment_variables_override_the_packaged_defaults(file: str, prefix: str) -> None:
     text = (REPOSITORY / "contrib" / file).read_text()
     defaults = dict(re.findall(r"^(?:ENV |Environment=)(\w*ETCD_\w+)=(.*)", text, re.MULTILINE))
+    defaults.pop(PACKAGED_DEFAULTS, None)
     assert defaults
     for variable in defaults:
         name = variable.partition("_")[2]
@@ -83,7 +149,7 @@ def test_all_deployment_files_use_the_same_local_image_name() -> None:
     assert (container["image"], container.get("imagePullPolicy")) == (IMAGE, "Never")
     texts = [
         (REPOSITORY / file).read_text()
-        for file in ("contrib/docker/Dockerfile", "docs/KUBERNETES.md", "docs/INSTALLATION.md", "docs/MIGRATION.md")
+        for file in ("contrib/docker/Dockerfile", "docs/KUBERNETES.md", "docs/CONTAINERS.md", "docs/MIGRATION.md")
     ]
     assert set(re.findall(r"(?:image: |--tag )(\S+)", "".join(texts))) == {IMAGE}
     assert set(re.findall(r"\btrioetcd:\d+\.[\d.]*\d", "".join(texts))) == {IMAGE}
@@ -99,8 +165,14 @@ def test_the_image_user_and_volume_match_the_pod_spec() -> None:
 
 def test_the_image_provides_the_etcd_etcdctl_and_etcdutl_commands(tmp_path: Path) -> None:
     (link,) = (line for line in dockerfile()["RUN"] if "ln -s" in line)
-    places = {"/usr/local/bin": str(tmp_path), "/opt/trioetcd/bin": str(Path(sys.executable).parent)}
+    places = {"/usr/local/bin": str(tmp_path), "/opt/trioetcd": str(tmp_path)}
+    for folder in ("bin", "libexec"):
+        (tmp_path / folder).mkdir()
+    shutil.copy(Path(sys.executable).with_name("trioetcd"), tmp_path / "bin")
+    launch = Path(shutil.copy(REPOSITORY / "contrib/docker/launch", tmp_path / "libexec"))
+    launch.write_text(placed(launch.read_text(), places))
     subprocess.run(placed(link, places), shell=True, check=True)
     for name, argument in (("etcd", "--version"), ("etcdctl", "version"), ("etcdutl", "version")):
         output = subprocess.check_output([tmp_path / name, argument], text=True)
         assert output.lower().startswith(f"{name} version: 3.")
+    assert subprocess.check_output([tmp_path / "bin/trioetcd", "--version"], text=True).startswith("trioetcd")

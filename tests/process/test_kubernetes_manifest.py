@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -17,13 +16,17 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.harness.calls import wait_for
 from tests.harness.certificates import Certificates
+from tests.harness.installs import conda_program
 from tests.harness.kubernetes import KubeApiServer
 from tests.harness.namespaces import PodNetwork, as_user, pod_network
 from tests.harness.servers import REPOSITORY, ServerError, lone_member, running
-from tests.process.container_files import dockerfile, get, manifests
+from tests.process.container_files import dockerfile, get, manifests, start_of
+from trioetcd.cli.cert.issuing import MEMBER_NAME
+from trioetcd.config.sources import gather
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -33,7 +36,7 @@ SPEC = STATEFUL_SET["template"]["spec"]
 SECONDS_MAX = 120.0
 
 
-def test_kube_apiserver_accepts_the_manifest(tmp_path: Path) -> None:
+def test_kube_apiserver_accepts_the_manifest_at_the_restricted_level(tmp_path: Path) -> None:
     certificates = Certificates(tmp_path)
     member = lone_member("trioetcd", tmp_path)
     certificates.secure([member])
@@ -41,7 +44,8 @@ def test_kube_apiserver_accepts_the_manifest(tmp_path: Path) -> None:
 
         def create(resource: dict) -> tuple[int, str]:
             group = "api/v1" if resource["apiVersion"] == "v1" else f"apis/{resource['apiVersion']}"
-            path = f"/{group}/namespaces/default/{resource['kind'].lower()}s?fieldValidation=Strict"
+            plural = f"{resource['kind'].lower()}s".replace("policys", "policies")
+            path = f"/{group}/namespaces/default/{plural}?fieldValidation=Strict"
             return api.request("POST", path, resource)
 
         misspelled = json.dumps(manifests()["StatefulSet trioetcd"]).replace("livenessProbe", "livenesProbe")
@@ -49,6 +53,26 @@ def test_kube_apiserver_accepts_the_manifest(tmp_path: Path) -> None:
         for resource in manifests().values():
             status, body = create(resource)
             assert status == 201, body
+
+        labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+        assert api.request("PATCH", "/api/v1/namespaces/default", {"metadata": {"labels": labels}})[0] == 200
+        assert create({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}})[0] == 201
+        spec = SPEC | {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data-trioetcd-0"}}]}
+        status, body = create({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "trioetcd-0"}, "spec": spec})
+        assert status == 201, body
+
+
+def test_the_tls_overlay_secures_clients_and_peers() -> None:
+    command = [conda_program("kubectl"), "kustomize", REPOSITORY / "contrib/kubernetes-tls"]
+    resources = {one["kind"]: one for one in yaml.safe_load_all(subprocess.check_output(command))}
+    (container,) = resources["StatefulSet"]["spec"]["template"]["spec"]["containers"]
+    arguments, variables = start_of(container, "trioetcd-0")
+    settings = gather(dict(one[2:].partition("=")[::2] for one in arguments if "=" in one), variables)
+    assert settings.warnings == ()
+    assert [name for name, value in settings.given().items() if "http://" in value] == ["listen-metrics-urls"]
+    assert settings.text("peer-cert-allowed-cn") == MEMBER_NAME
+    assert settings.text("trusted-ca-file") == settings.text("peer-trusted-ca-file") == "/etc/trioetcd/ca.pem"
+    assert "NetworkPolicy" in resources
 
 
 class Pod:
@@ -83,16 +107,11 @@ class Pod:
             volume=(self.volume, CONTAINER["volumeMounts"][0]["mountPath"]),
             files={f"/etc/{name}": self._folder / name for name in files},
         )
-        image, fields = dockerfile(), {"metadata.name": self.name, "metadata.namespace": "default"}
-        own = {
-            one["name"]: one["value"] if "value" in one else fields[one["valueFrom"]["fieldRef"]["fieldPath"]]
-            for one in CONTAINER["env"]
-        }
-        variables = [*image["ENV"], *(f"{name}={value}" for name, value in own.items()), f"PYTHONPATH={REPOSITORY}"]
+        arguments, own = start_of(CONTAINER, self.name)
+        variables = [*(f"{name}={value}" for name, value in own.items()), f"PYTHONPATH={REPOSITORY}"]
         self._program = [*self._network.attach(address), *user, "env", "-i", "-C/", *variables, sys.executable, "-m"]
-        arguments = [re.sub(r"\$\((\w+)\)", lambda found: own[found[1]], one) for one in CONTAINER["args"]]
         with (self._folder / "log").open("ab") as log:
-            command = [*self._program, *json.loads(image["ENTRYPOINT"][0]), *arguments]
+            command = [*self._program, *json.loads(dockerfile()["ENTRYPOINT"][0]), *arguments]
             self.process = subprocess.Popen(command, stdout=log, stderr=log)
 
     def wait_ready(self) -> None:

@@ -22,6 +22,7 @@ from tests.harness.certificates import Certificates
 from tests.harness.installs import conda_program
 from tests.harness.kubernetes import KubeApiServer
 from tests.harness.servers import REPOSITORY, lone_member, running
+from tests.kubelet.manual import blocks
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -111,7 +112,7 @@ def test_an_update_never_stops_a_pod_while_another_is_unready(plane: ControlPlan
     plane.apply(manifest)
     assert plane.images() == dict.fromkeys(NAMES, old)
 
-    (script,) = re.findall(r"```sh\n(NAMESPACE=.*?)```", (REPOSITORY / "docs/INSTALLATION.md").read_text(), re.DOTALL)
+    (script,) = blocks("Updating")
     log = tmp_path / "update.log"
     with process(["sh", "-c", script], log, plane.environment) as update:
         wait_for(lambda: "disruption budget" in log.read_text() or None, "a refusal", seconds_max=SECONDS_MAX)
