@@ -29,6 +29,7 @@ RUNNERS = {
     "faults": ("tests.process.fault_run", "real members under faults, checked for linearizability"),
     "soak": ("tests.process.soak", "real members under a long, varied load"),
     "leases": ("tests.process.many_leases", "10,000 leases on distant real members"),
+    "kubelet": ("tests.kubelet", "the image and the manifests, under Podman and on a real kubelet"),
     "fuzz": ("tests.fuzz", "one parser, with atheris"),
     "release": ("tests.release", "all of the above, resumable, with one summary"),
 }

@@ -20,6 +20,7 @@ from pathlib import Path
 
 from tests.fuzz.targets import TARGETS
 from tests.harness.servers import REPOSITORY
+from tests.harness.tiers import SKIPPED_EXIT_CODE
 from tests.standby.sequences import STARTS
 from tests.starts.cases import SUITES
 from tests.starts.limits import cases_to_compare
@@ -54,7 +55,7 @@ def checks(seed):
         **{name: (name, "--seed", seed, "--seconds", seconds) for name, seconds in SEEDED_SECONDS.items()},
         "raft": ("raft", "--start", seed, "--seeds", 3000, "--jobs", 1),
         **{name: (name, "--seed", seed) for name in ("faults", "soak")},
-        "leases": ("leases",),
+        **{name: (name,) for name in ("leases", "kubelet")},
         **{f"fuzz {name}": ("fuzz", name) for name in TARGETS},
         **{
             f"mutants {part}": ("mutants", "--seed", seed, "--part", part, MUTANT_PARTS)
@@ -66,6 +67,7 @@ def checks(seed):
 
 def source_digest():
     files = sorted(path for folder in ("trioetcd", "tests") for path in (REPOSITORY / folder).rglob("*.py"))
+    files += sorted(path for path in (REPOSITORY / "contrib").rglob("*") if path.is_file())
     return hashlib.sha256(b"".join(path.read_bytes() for path in files)).hexdigest()[:12]
 
 
@@ -75,7 +77,10 @@ def write_atomically(path, text):
 
 
 def run_checks(folder, names, *, source, keeps_earlier=False, program=(sys.executable, "-m", "tests")):
-    """Run the checks that have no result yet, print the summary, and return whether all checks have passed."""
+    """Run the checks that have no result yet, print the summary, and return whether all checks have passed.
+
+    A check that this machine cannot run is named as skipped, does not fail the release, and is tried again next time.
+    """
     folder.mkdir(parents=True, exist_ok=True)
     if not (seed := folder / "seed").exists():
         write_atomically(seed, str(secrets.randbelow(10**9)))
@@ -91,6 +96,7 @@ def run_checks(folder, names, *, source, keeps_earlier=False, program=(sys.execu
         result = json.loads(path_of(name, ".json").read_text())
         return result if result["source"] == source or (keeps_earlier and result["passed"]) else None
 
+    skipped = []
     for name, words in everything.items():
         is_named = name in names or words[0] in names
         if (is_named or not names) and result_of(name, keeps_earlier=keeps_earlier and not is_named) is None:
@@ -98,18 +104,22 @@ def run_checks(folder, names, *, source, keeps_earlier=False, program=(sys.execu
             began = time.monotonic()
             with path_of(name, ".log").open("wb") as output:
                 done = subprocess.run([*program, *words], stdout=output, stderr=output, cwd=REPOSITORY, check=False)
+            if done.returncode == SKIPPED_EXIT_CODE:
+                skipped.append(name)
+                continue
             result = {"passed": not done.returncode, "seconds": time.monotonic() - began, "source": source}
             write_atomically(path_of(name, ".json"), json.dumps(result))
     results = {name: result for name in everything if (result := result_of(name)) is not None}
     for name, words in everything.items():
-        outcome = "not run"
+        outcome = "SKIPPED; its log says why" if name in skipped else "not run"
         if name in results:
             outcome = f"{'passed' if results[name]['passed'] else 'FAILED'} in {results[name]['seconds']:.0f} s"
             outcome += "" if results[name]["source"] == source else " (earlier source)"
         print(f"{name:26}{outcome:36}python -m tests {shlex.join(words)}")
     passed = sum(result["passed"] for result in results.values())
-    print(f"{passed} of {len(everything)} checks passed on source {source}")
-    return passed == len(everything)
+    exceptions = f"; skipped: {', '.join(skipped)}" if skipped else ""
+    print(f"{passed} of {len(everything)} checks passed on source {source}{exceptions}")
+    return passed + len(set(skipped) - results.keys()) == len(everything)
 
 
 def main():

@@ -46,6 +46,14 @@ def test_a_second_run_resumes_and_does_not_repeat_a_failure(run, capsys):
     assert "FAILED" in capsys.readouterr().out.splitlines()[-3]
 
 
+def test_a_check_that_the_machine_cannot_run_is_skipped_by_name(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(release, "checks", lambda _: {"kubelet": ["kubelet"]})
+    program = ("env", "PATH=", sys.executable, "-m", "tests")
+    assert release.run_checks(tmp_path, [], source="a", program=program)
+    assert capsys.readouterr().out.endswith("0 of 1 checks passed on source a; skipped: kubelet\n")
+    assert (tmp_path / "kubelet.log").read_text().startswith("SKIPPED kubelet: ")
+
+
 def test_a_change_of_the_source_voids_the_results_unless_they_are_kept(run, capsys):
     assert run(failing="two") == (False, ["one", "two", "three"])
     assert run("three", source="b", keeps_earlier=True) == (False, ["three"])

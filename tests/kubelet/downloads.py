@@ -1,0 +1,101 @@
+"""Downloads everything that the node needs into the tests' cache. No other part of this check uses the network.
+
+No image is pulled. Debian with its own Python stands in for the Dockerfile's default base image.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import tomllib
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import NamedTuple
+
+from tests.harness.installs import CONDA_PACKAGES, installed
+from tests.harness.servers import REPOSITORY
+from tests.harness.tiers import require
+
+DEBIAN = "trixie"
+NODE_PACKAGES = (
+    *("containerd", "runc", "containernetworking-plugins", "iptables", "nftables", "iproute2", "conntrack"),
+    "catatonit",  # static, and the first process of the node and of each Pod
+    *("podman", "netavark", "aardvark-dns", "docker-compose"),
+)
+KUBERNETES_VERSION = CONDA_PACKAGES["kubeadm"].partition("=")[2]
+SECONDS_MAX = 3600
+
+# Runs a command in ./root with this machine's name servers. The mount ends with the command.
+_IN_ROOT = """
+in_root() {
+  unshare --mount --pid --fork sh -ec '
+    mount -t proc proc root/proc
+    cp /etc/hosts /etc/resolv.conf root/etc
+    exec chroot root "$@"' sh "$@"
+}
+"""
+_BASE = f"""
+rm -rf --one-file-system root
+unshare --mount debootstrap --variant=minbase --include=netbase,python3,python3-venv {DEBIAN} root
+rm -rf root/var/cache/apt/archives/*.deb root/var/lib/apt/lists/* root/usr/share/doc root/usr/share/locale
+find root -name '*.pyc' -delete  # the default base image has none either
+"""
+_NODE = """
+rm -rf --one-file-system root
+cp -a "$1" root
+shift
+printf '#!/bin/sh\\nexit 101\\n' > root/usr/sbin/policy-rc.d  # start no service
+chmod +x root/usr/sbin/policy-rc.d
+in_root apt-get update
+in_root env DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \\
+  --option Dpkg::Options::=--force-unsafe-io "$@"
+"""
+_WHEELS = """
+rm -rf --one-file-system root wheels
+cp -a "$1" root
+cp "$2" root/constraints.txt
+cp /etc/ssl/certs/ca-certificates.crt root/etc/ssl/certs
+shift 2
+in_root sh -ec 'pip=$(echo /usr/share/python-wheels/pip-*.whl)/pip
+  python3 $pip download --cert /etc/ssl/certs/ca-certificates.crt \\
+    --dest /wheels --constraint /constraints.txt "$@"' sh "$@"
+mv root/wheels .
+rm -rf --one-file-system root
+"""
+
+
+class Downloads(NamedTuple):
+    base: Path
+    """The file system of the base image."""
+    node: Path
+    """The file system of the node."""
+    wheels: Path
+    programs: Path
+    """Kubernetes and CoreDNS."""
+
+
+def download() -> Downloads:
+    """Raises `Unavailable` without debootstrap or micromamba."""
+    require("debootstrap")
+    packages = [f"kubernetes-{part}={KUBERNETES_VERSION}" for part in ("server", "node", "client")] + ["coredns=1.8.4"]
+    create = f'{require("micromamba")} create --quiet --yes --prefix=./env -c conda-forge "$@"'
+    project = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())
+    requirements = [
+        *project["build-system"]["requires"],
+        *project["project"]["dependencies"],
+        *project["project"]["optional-dependencies"]["backup"],
+    ]
+    constraints = REPOSITORY / "constraints.txt"
+    with ThreadPoolExecutor() as pool:
+        programs = pool.submit(_cached, "programs", create, *packages)
+        base = _cached("base", _BASE) / "root"
+        wheels = pool.submit(_cached, "wheels", _WHEELS, base, constraints, *requirements)
+        node = _cached("node", _NODE, base, *NODE_PACKAGES) / "root"
+        return Downloads(base, node, wheels.result() / "wheels", programs.result() / "env/bin")
+
+
+def _cached(name: str, script: str, *arguments: str | Path) -> Path:
+    """Run a script once for each set of inputs. A file among the arguments counts by its contents."""
+    inputs = [one.read_text() if isinstance(one, Path) and one.is_file() else str(one) for one in arguments]
+    digest = hashlib.sha256(repr((script, inputs)).encode()).hexdigest()[:12]
+    command = ["sh", "-ec", _IN_ROOT + script, "sh", *map(str, arguments)]
+    return installed(f"kubelet-{name}-{digest}", command, seconds_max=SECONDS_MAX)
