@@ -37,6 +37,8 @@ SINGLE_WRITES = {
 }
 ALIASES = ["http://a:2379", "http://b:2379", "http://c:2379"]
 """Only cutting a member off needs a real cluster. Otherwise one member stands behind all endpoints, which is faster."""
+MEMBER = {"size": 1, "heartbeat_interval_ms": 1000, "election_timeout_ms": 5000}  # idle ticks take most of the time
+CLUSTER = {"size": 3, "heartbeat_interval_ms": 200, "election_timeout_ms": 1000}
 
 
 class Warnings(logging.Handler):
@@ -87,6 +89,7 @@ async def run_operation(name, client, world):
         except EtcdError as error:
             check_error(name, str(error), world.warnings)
         await world.relay.settle()
+        await trio.sleep(0.1)  # a member that has thawed applies what it was sent
         grown = await footprint(world.other) - before
         if name == "Queue.get" and not results and grown:  # `work` is the remedy
             world.warnings.expect_logged("may have lost an item")
@@ -103,7 +106,7 @@ async def run_cell(etcd, name, wire, disturbance, number, prefix):
 
     is_cluster = len(etcd.endpoints) > 1
     async with trio.open_nursery() as nursery, etcd.connect(-1) as root:
-        relay = Relay(nursery, dial, cut_off=cutting_off(etcd))
+        relay = Relay(nursery, dial, cut_off=cutting_off(etcd), outage_seconds=12 if is_cluster else 30)
         options = {"open_stream": relay.open_stream, "transport": wire, "random": Random(prefix)}
         with Warnings(disturbance).attached() as warnings, trio.fail_after(300):
             world = World(root.namespace(prefix), relay, partial(relay.arm, disturbance, number), warnings)
@@ -134,7 +137,7 @@ def disturb_everywhere(name, wire, kind):
 
     async def main():
         footprints = []
-        async with VirtualEtcd(3 if kind == "cut off" else 1, auth=True).running() as etcd:
+        async with VirtualEtcd(**(CLUSTER if kind == "cut off" else MEMBER), auth=True).running() as etcd:
             while True:
                 number = len(footprints)
                 try:

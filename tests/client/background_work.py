@@ -218,7 +218,7 @@ async def _(client, world):
     queue = client.queue("q")
     await queue.put("1")
     item = await queue.take()
-    await world.begin()
+    world.arm()
     queue.put_back(item)
     await trio.sleep(20)
     await world.relay.settle()
