@@ -253,3 +253,30 @@ def test_the_etcd_sample_config_file_loads_without_warnings() -> None:
     assert settings.warnings == ()
     config = member_config(settings)
     assert (config.snapshot_count, config.strict_reconfig_check, config.log.level) == (10_000, False, "debug")
+
+
+@pytest.mark.parametrize(
+    ("content", "name"),
+    [
+        (b'{\n\t"name":\t"m1",\n\t"log-outputs": [\n\t\t"stdout"\n\t]\n}\n', "m1"),
+        (b"name:\tm1\t# comment\nlog-outputs:\t[stdout]\t\n\t\n", "m1"),
+        (b"name:\t'a\tb'\nlog-outputs:\n- stdout\t", "a\tb"),
+        (b"log-outputs:\t[stdout]\nname: |-\n  a\tb\n", "a\tb"),
+    ],
+)
+def test_tabs_separate_values_and_are_kept_within_them(content: bytes, name: str) -> None:
+    config = member_config(read(content))
+    assert (config.name, config.log.outputs) == (name, ("stdout",))
+
+
+@pytest.mark.parametrize(
+    ("content", "problem"),
+    [
+        (b"name:\tm1\nsocket-options:\n\treuse-port: true\n", r"'\\t'.* line 3"),
+        (b'{\n\t"name": "m1",\n\t"data-dir": "d\n}\n', "quoted scalar in line 3"),
+        (b'{\n\t"name": "m1"\n\t"data-dir": "d"\n}\n', "expected ','.* line 3"),
+    ],
+)
+def test_tabs_cannot_indent_a_block_and_hide_no_other_error(content: bytes, problem: str) -> None:
+    with pytest.raises(ConfigError, match=problem):
+        read(content)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import re
+from contextlib import suppress
 from typing import Final
 
 import yaml
@@ -22,6 +23,8 @@ _MERGE: Final = "tag:yaml.org,2002:merge"
 BOOLEAN: Final = "tag:yaml.org,2002:bool"
 _OCTAL: Final = re.compile(r"[+-]?0[oO]?[0-7]{1,99}")
 _INTEGER: Final = re.compile(r"[+-]?(0[xX][0-9a-fA-F]{1,99}|0[bB][01]{1,99}|0|[1-9][0-9]{0,99})")
+_FLOW_STARTS: Final = (yaml.FlowMappingStartToken, yaml.FlowSequenceStartToken)
+_FLOW_ENDS: Final = (yaml.FlowMappingEndToken, yaml.FlowSequenceEndToken)
 _QUOTED_NAME: Final = re.compile(r"(alias|anchor|handle) '.*'")
 _FLOAT: Final = re.compile(r"[+-]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][+-]?[0-9]+)?")
 
@@ -30,7 +33,10 @@ def compose(content: bytes, origin: str) -> yaml.Node | None:
     """Return the root of a document, or None if it is empty. Raises `ConfigError`, which starts with `origin`."""
     text = _decoded(content, origin)
     try:
-        document = _root_of(text)
+        try:
+            document = _root_of(text)
+        except yaml.scanner.ScannerError:
+            document = _root_of(_with_spaces_as_separators(text))
     except (yaml.YAMLError, RecursionError) as error:
         raise ConfigError(f"{origin} cannot be read as YAML: {_syntax_error(error)}") from None
     return None if document is None or document.tag == NULL or document.value == [] else document
@@ -48,6 +54,22 @@ def _root_of(text: str) -> yaml.Node | None:
         ) from error
     finally:
         loader.dispose()
+
+
+def _with_spaces_as_separators(text: str) -> str:
+    """Replace the tabs between tokens, which PyYAML rejects. Those in a value or in the indentation of a block stay."""
+    spaced, parts, position, depth = text.replace("\t", " "), [], 0, 0
+    with suppress(yaml.YAMLError, ValueError, OverflowError):  # parsing the result reports it
+        for token in yaml.scan(spaced, yaml.SafeLoader):
+            start, end = token.start_mark.index, token.end_mark.index
+            if start == end and not isinstance(token, yaml.StreamEndToken):  # implied by the indentation
+                continue
+            line_start = start - token.start_mark.column
+            kept = line_start if line_start >= position and not depth and start < end else start
+            parts += spaced[position:kept], text[kept:end]
+            position = end
+            depth += isinstance(token, _FLOW_STARTS) - isinstance(token, _FLOW_ENDS)
+    return "".join(parts) + (spaced if depth else text)[position:]
 
 
 def _syntax_error(error: Exception) -> str:
