@@ -37,6 +37,7 @@ BANS = (
             "production/clock.py",
             "production/environment.py",
             "net/http11/responses.py",
+            "net/tls/expiry.py",  # OpenSSL judges certificates by the real clock too
             "cli/replication/runtime.py",
             "cli/backup/reading.py",
             "backup/stores/bucket.py",  # times the real uploads
@@ -77,6 +78,7 @@ BANS = (
             "cli/process/allocator.py",
             "cli/process/descendants.py",
             "cli/process/log_control.py",
+            "cli/process/preloading.py",
             "cli/replication/runtime.py",
             "cli/ctl/snapshot.py",
             "cli/ctl/watch.py",

@@ -19,6 +19,8 @@ from tests.net.tls.matrix import IS_CA, LOCALHOST, Case, issue
 from tests.net.tls.presenting import presenting
 from tests.node.maintenance.real_disks import Lines
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
+from trioetcd.net.tls.client import TlsClient
+from trioetcd.net.tls.server import TlsServer
 from trioetcd.node.background.certificates import CertificateMonitor
 
 ROOT = issue("root", None, IS_CA)
@@ -77,3 +79,32 @@ async def test_the_warnings_stop_after_a_peer_has_renewed_its_certificate(mock_c
     assert not any(one.is_due(time.time()) for one in server.expiries(time.time()))
     await trio.sleep(25 * 3600)
     assert len(log.lines) == 1
+
+
+@pytest.mark.parametrize("side", ["listener", "dialer"])
+async def test_a_renewed_certificate_is_used_only_once_it_is_valid(autojump_clock, tmp_path, monkeypatch, side):
+    def days_left():
+        (own,) = tls.expiries(now) if side == "listener" else tls.expiries()
+        return round((own.expires_at - now) / 86_400)
+
+    config, log, now = write_certificate(tmp_path, (-1, 100)), Lines(), time.time()
+    tls = (
+        TlsServer(config, endpoint="peer", log=log.logger) if side == "listener" else TlsClient(config, log=log.logger)
+    )
+    write_certificate(tmp_path, (30 / 86_400, 200))
+    monkeypatch.setattr(time, "time", lambda: now + trio.current_time())
+    assert days_left() == 100
+    assert "is not valid until" in log.having("keeping the previous ones")[0]["error"]
+    await trio.sleep(45)
+    assert days_left() == 200
+
+
+@pytest.mark.parametrize("is_renewal", [False, True])
+async def test_a_premature_certificate_is_used_and_reported_if_no_valid_one_is_loaded(
+    autojump_clock, nursery, tmp_path, is_renewal
+):
+    server, _ = serving(write_certificate(tmp_path, (-300, -1) if is_renewal else (1, 365)))
+    write_certificate(tmp_path, (1, 365))
+    log = await monitored(nursery, server)
+    assert [line["level"] for line in log.lines] == ["error"]
+    assert log.having("a certificate is not valid yet")

@@ -5,18 +5,22 @@ from __future__ import annotations
 import socket
 import ssl
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from trioetcd.client.transport import NoGrpc
 from trioetcd.client.transport.tls import Tls
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.net.tls.client import secure_as_client
+from trioetcd.net.tls.expiry import Expiry, checked_renewal, file_expiries
 from trioetcd.net.tls.handshake import SecureStream
 from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.net.tls.reloading import Reloaded
 from trioetcd.net.tls.session import StandardSession, TlsSession
+
+if TYPE_CHECKING:
+    from trioetcd.net.tls.openssl import Context
 
 _NO_COMMON_PROTOCOL: Final = "no application protocol"
 """OpenSSL's text for the alert that a server sends when ALPN fails."""
@@ -66,6 +70,13 @@ def _session_factory(tls: Tls, protocol: str) -> Callable[[str], TlsSession]:
     pair = None
     if tls.cert is not None:
         pair = KeyPair(NamedFile("cert", Path(tls.cert)), NamedFile("key", Path(tls.key or tls.cert)))
-    build = partial(client_context, TlsConfig(own=pair, trusted_ca=ca), protocols=[protocol], read=Path.read_bytes)
+    loaded: list[Expiry] = []
+
+    def build() -> Context:
+        once = cache(Path.read_bytes)
+        built = client_context(TlsConfig(own=pair, trusted_ca=ca), protocols=[protocol], read=once)
+        loaded[:] = checked_renewal(loaded, file_expiries("client", pair, None, once))
+        return built
+
     context = Reloaded([*filter(None, [ca]), *(pair or ())], build)
     return lambda host: context.current().connect(host)

@@ -13,7 +13,7 @@ import trio
 from trioetcd.config.tls import TlsConfig
 from trioetcd.log import Logger
 from trioetcd.net.sockets import begin_step, take_socket
-from trioetcd.net.tls.expiry import Expiry, file_expiries
+from trioetcd.net.tls.expiry import Expiry, checked_renewal, file_expiries
 from trioetcd.net.tls.files import BadFile, ReadFile
 from trioetcd.net.tls.handshake import Handshake, SecureStream
 from trioetcd.net.tls.names import allowlist_violation
@@ -34,12 +34,13 @@ class TlsClient:
 
         self._config = config
         self._log = log
+        self._loaded: list[Expiry] = []
         pair = config.dialling or config.own
 
         def load() -> Context:
             once = cache(read)
             context = client_context(config, read=once)
-            self._loaded = file_expiries("peer", pair, config.trusted_ca, once)
+            self._loaded = checked_renewal(self._loaded, file_expiries("peer", pair, config.trusted_ca, once))
             return context
 
         files = [*(pair or ()), *filter(None, (config.trusted_ca,))]

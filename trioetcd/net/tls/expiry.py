@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import ssl
+import time
 from collections import OrderedDict
-from collections.abc import Iterator
-from datetime import datetime
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
 from typing import Final, Literal, NamedTuple
 from weakref import WeakValueDictionary
 
@@ -13,7 +14,7 @@ import trio
 
 from trioetcd.config.tls import KeyPair, NamedFile
 from trioetcd.net.tls.certificate import SUBJECT_ALT_NAME, Certificate, elements, parse_certificate
-from trioetcd.net.tls.files import ReadFile, read_certificates
+from trioetcd.net.tls.files import Premature, ReadFile, read_certificates
 from trioetcd.net.tls.reasons import TlsFailure
 
 Endpoint = Literal["client", "peer", "upstream"]
@@ -57,6 +58,19 @@ def file_expiries(endpoint: Endpoint, pair: KeyPair | None, ca: NamedFile | None
         for certificate in _parse_all(file, read)
         if (expiry := _expiry(endpoint, kind, str(file.path), certificate)) is not None
     ]
+
+
+def checked_renewal(current: Sequence[Expiry], renewed: list[Expiry]) -> list[Expiry]:
+    """Return `renewed`, or raise `Premature` if it would replace a valid certificate with one that is not valid yet."""
+    old, new = (next((one for one in ones if one.kind == "certificate"), None) for ones in (current, renewed))
+    now = time.time()
+    if old is not None and new is not None and old.starts_at <= now < min(old.expires_at, new.starts_at):
+        raise Premature(f"{new.source} is not valid until {format_time(new.starts_at)}", new.starts_at - now)
+    return renewed
+
+
+def format_time(seconds: float) -> str:
+    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
 class Presented:

@@ -32,6 +32,14 @@ class BadFile(ConfigError, ValueError):
     """A certificate, key or CRL file cannot be used. The message names the file and the problem."""
 
 
+class Premature(BadFile):
+    """A renewed certificate becomes valid only in `seconds`."""
+
+    def __init__(self, message: str, seconds: float) -> None:
+        super().__init__(message)
+        self.seconds = seconds
+
+
 def read_certificates(file: NamedFile, read: ReadFile) -> list[str]:
     """Return the PEM block of each certificate in the file. Raises `BadFile` if there are none."""
     blocks = _blocks(file, read, kind=_CERTIFICATE, converter="openssl x509 -inform DER")

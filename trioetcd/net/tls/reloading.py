@@ -10,7 +10,7 @@ from typing import Final, Generic, TypeVar
 import trio
 
 from trioetcd.config.tls import NamedFile
-from trioetcd.net.tls.files import BadFile
+from trioetcd.net.tls.files import BadFile, Premature
 
 T = TypeVar("T")
 
@@ -44,7 +44,8 @@ class Reloaded(Generic[T]):
             try:
                 self._value = self._make()
             except Exception as error:  # noqa: BLE001 # a bad file must never stop a running process
-                self._retry_at = trio.current_time() + _RETRY_SECONDS
+                seconds = error.seconds if isinstance(error, Premature) else math.inf
+                self._retry_at = trio.current_time() + min(seconds, _RETRY_SECONDS)
                 self._note_failure(error if isinstance(error, BadFile) else BadFile(repr(error)))
         return self._value
 

@@ -14,7 +14,7 @@ from trioetcd.fairness.flows import Client, current_flow
 from trioetcd.fairness.lock import FairLock
 from trioetcd.log import Logger, Throttle
 from trioetcd.net.sockets import EpollReader, step_timeout, take_socket
-from trioetcd.net.tls.expiry import Endpoint, Expiry, PresentedCertificates, file_expiries
+from trioetcd.net.tls.expiry import Endpoint, Expiry, PresentedCertificates, checked_renewal, file_expiries
 from trioetcd.net.tls.files import BadFile, ReadFile, Revocations, read_revoked
 from trioetcd.net.tls.handshake import Handshake, SecureStream
 from trioetcd.net.tls.names import allowlist_violation
@@ -66,12 +66,13 @@ class TlsServer:
         self._handshakes: dict[Client, int] = {}  # running or waiting; without zeros
         self._cpu_lock = FairLock()  # one handshake step per scheduler iteration, so requests run in between
         self._presented = PresentedCertificates(endpoint)
+        self._loaded: list[Expiry] = []
 
         def load() -> dict[tuple[str, ...], Context]:
             # Both contexts are built up front, so that both remain available if a file is corrupted later.
             once = cache(read)
             contexts = {alpn: server_context(config, protocols=alpn, read=once) for alpn in (HTTP1, HTTP1_OR_2)}
-            self._loaded = file_expiries(endpoint, config.own, config.trusted_ca, once)
+            self._loaded = checked_renewal(self._loaded, file_expiries(endpoint, config.own, config.trusted_ca, once))
             return contexts
 
         self._contexts = Reloaded(

@@ -6,14 +6,13 @@ Established connections outlive their certificates, so an expired one would othe
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from datetime import UTC, datetime
 from typing import Final
 
 import trio
 
 from trioetcd.log import Logger, Throttle
 from trioetcd.metrics import ProcessMetrics
-from trioetcd.net.tls.expiry import DAY_SECONDS, Expiry
+from trioetcd.net.tls.expiry import DAY_SECONDS, Expiry, format_time
 
 CHECK_INTERVAL_SECONDS: Final = 10.0
 _SUBJECTS: Final = {"certificate": "a certificate", "ca": "a CA certificate", "crl": "a CRL"}
@@ -66,8 +65,19 @@ class CertificateMonitor:
         now = self._wall_seconds()
         self.expiries = self._read(now)
         for one in self.expiries:
-            if one.is_due(now):
+            if one.kind == "certificate" and now < one.starts_at:
+                self._report_premature(one)
+            elif one.is_due(now):
                 self._report(one, has_expired=one.expires_at <= now)
+
+    def _report_premature(self, expiry: Expiry) -> None:
+        if self._hourly.admit((expiry.source, expiry.serial)) is not None:
+            self._log.error(
+                "a certificate is not valid yet; check the clocks of this host and of its issuer",
+                file=expiry.source,
+                name=expiry.name,
+                starts=format_time(expiry.starts_at),
+            )
 
     def _report(self, expiry: Expiry, *, has_expired: bool) -> None:
         # Both endpoints often share their files.
@@ -79,7 +89,7 @@ class CertificateMonitor:
             "remote_addr" if expiry.kind == "presented" else "file": expiry.source,
             "name": expiry.name,
             "serial": expiry.serial,
-            "expires": f"{datetime.fromtimestamp(expiry.expires_at, UTC):%Y-%m-%dT%H:%M:%SZ}",
+            "expires": format_time(expiry.expires_at),
         }
         if has_expired:
             self._log.error(f"{subject} has expired; renew it", **fields)
