@@ -20,6 +20,7 @@ from trioetcd.cli.member.pod_remedies import adapt_to_pod
 from trioetcd.cli.process import UMASK
 from trioetcd.cli.process.allocator import release_free_memory, tune_allocator
 from trioetcd.cli.process.log_control import handle_log_signals, tend_log_files
+from trioetcd.cli.process.preloading import preload_modules
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
 from trioetcd.cli.process.title import set_title
@@ -93,7 +94,7 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
     except StartRefused as error:
         failures = [adapted(str(error))]
     finally:
-        if failures and (progress.is_up or not sink.is_terminal):  # a terminal would show the reason twice
+        if failures and (progress.up.is_set() or not sink.is_terminal):  # a terminal would show the reason twice
             log.critical("the member exited with an error", reason="; ".join(failures))
         sink.flush()  # the log must precede the error message
     return _refuse(*failures) if failures else 0
@@ -150,6 +151,7 @@ async def _run_with_signals(
         await nursery.start(partial(handle_log_signals, log=log, files=files, tasks=progress.tasks))
         nursery.start_soon(tend_log_files, files, log)
         nursery.start_soon(release_free_memory, os.environ)
+        nursery.start_soon(preload_modules, progress.up, log)
         await run(config, log=log, stop=stop, task_status=progress)
         nursery.cancel_scope.cancel()
 
@@ -195,11 +197,11 @@ class _Progress:
     """A task status that records whether the member has started, to distinguish startup errors from later ones."""
 
     def __init__(self) -> None:
-        self.is_up = False
+        self.up = trio.Event()
         self._member: object = None
 
     def started(self, value: object = None) -> None:
-        self.is_up = True
+        self.up.set()
         self._member = value
         settle()
 
@@ -221,7 +223,7 @@ def _expected_failure(error: BaseException, config: MemberConfig, progress: _Pro
         return f"{error}; {how_to_replace(config.name, map(str, config.initial_advertise_peer_urls))}"
     if isinstance(error, (ConfigError, StartRefused, *STORAGE_FAILURES)):
         return str(error)
-    if isinstance(error, OSError) and error.errno in _START_ERRNOS and not progress.is_up:
+    if isinstance(error, OSError) and error.errno in _START_ERRNOS and not progress.up.is_set():
         return f"cannot start: {error.strerror or error}"
     return None
 
