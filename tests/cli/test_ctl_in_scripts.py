@@ -60,6 +60,8 @@ def server() -> Iterator[MemoryServer]:
         ("""echo '{"key": "c", "value": "d"}' | trioetcd import /dev/stdin; trioetcd get c""", 0, "c\nd\n"),
         ("""trioetcd import <(printf '{"key": "e", "value": "f"}\\nbad\\n') || trioetcd get e""", 0, ""),
         (f"trioetcd snapshot save /dev/stdout | {RESTORE_INPUT}", 0, ""),
+        (f"trioetcd snapshot save - > s; trioetcd utl export s - | {RESTORE_INPUT}; ls", 0, "restored\ns\n"),
+        ("timeout 30 trioetcd snapshot save - --every 1s", 128, ""),
         (f"trioetcd snapshot save s >&2; trioetcd utl export s /dev/stdout | {RESTORE_INPUT}", 0, ""),
         (f"{BACK_UP}; trioetcd backup restore b /dev/stdout | {RESTORE_INPUT}", 0, ""),
         ("trioetcd lock l cat <(echo inherited)", 0, "inherited\n"),

@@ -128,3 +128,9 @@ async def test_the_lock_and_election_rpcs_reject_callers_without_permission(auto
             await client.call(m.LeaderRequest(name=b"e"))
         won = await client.call(m.CampaignRequest(name=b"a/e", value=b"v"))
         assert (await client.call(m.LeaderRequest(name=b"a/e"))).kv.key == won.leader.key
+
+
+async def test_adding_a_user_without_a_name_is_not_taken_for_a_stale_token(autojump_clock: MockClock) -> None:
+    async with guarded_cluster() as cluster, alice(cluster, "rpw", name="root") as root:
+        with trio.fail_after(1), pytest.raises(etcd.EtcdError, match="user name is empty"):
+            await root.call(m.AuthUserAddRequest(name="", password="secret"))

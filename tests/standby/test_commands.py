@@ -59,6 +59,15 @@ def test_promote_succeeds_with_the_flags_that_its_usage_error_names(
 
 
 @pytest.mark.parametrize(
+    ("mode", "flag"), [("SOURCE --fence-source", "--bump-revision=5"), ("--force", "--max-pause=5s")]
+)
+def test_promote_warns_of_a_flag_that_belongs_to_its_other_mode(clusters: Clusters, mode: str, flag: str) -> None:
+    output = clusters.run(f"promote {mode} {flag}")
+    assert re.findall(r"Warning: (\S+) has no effect", output) == [flag.partition("=")[0]]
+    assert "Promoted" in output
+
+
+@pytest.mark.parametrize(
     ("flags", "advice"),
     [
         ("SOURCE --fence-source", "instead make it a standby"),

@@ -39,3 +39,13 @@ def test_standby_init_rejects_a_file_that_is_not_a_snapshot_and_reports_its_path
     (tmp_path / "empty").touch()
     result = run("standby", "init", tmp_path / name, f"--data-dir={tmp_path / 'new'}")
     assert (result.exit_code, str(tmp_path / name) in result.output) == (1, True)
+
+
+def test_standby_init_accepts_a_copy_of_a_database_with_the_flag_that_it_advises(tmp_path: Path) -> None:
+    copy = tmp_path / "db"
+    with MemoryServer() as source:
+        assert run("snapshot", "save", copy, f"--endpoints={source.endpoints[0]}").exit_code == 0
+    copy.write_bytes(copy.read_bytes()[:-32])
+    command = ["standby", "init", copy, f"--data-dir={tmp_path / 'new'}"]
+    assert "pass --skip-hash-check" in run(*command).output
+    assert run(*command, "--skip-hash-check").exit_code == 0

@@ -25,9 +25,9 @@ def require_new(path: Path) -> None:
 
 
 def is_stdout(path: Path) -> bool:
-    """Return True if `path` names standard output, which then must not carry messages."""
+    """Return True if `path` is `-` or names standard output, which then must not carry messages."""
     try:
-        return os.path.samestat(path.stat(), os.fstat(1))
+        return str(path) == "-" or os.path.samestat(path.stat(), os.fstat(1))
     except OSError:  # a file that does not exist yet, or a closed standard output
         return False
 

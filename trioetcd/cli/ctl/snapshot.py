@@ -39,7 +39,7 @@ _DIGEST_BYTES: Final = 32
 @recipient_option
 @unbounded
 async def save(call: Invocation, file: str, every: float | None, keep: int | None, encrypt: Cipher | None) -> None:
-    """Save a snapshot of a member to FILE, which may be an s3:// URL.
+    """Save a snapshot of a member to FILE, which may be an s3:// URL, or - for standard output.
 
     FILE is written atomically. A local file is readable only by its owner. The member does not need a quorum.
 
@@ -49,6 +49,8 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
     """
     if every is None and keep is not None:
         raise bad_arguments("--keep requires --every")
+    if every is not None and file == "-":
+        raise bad_arguments("--every needs a file name, not standard output")
     if every == 0:
         raise bad_arguments("--every must be longer than 0s")
     folder, name = posixpath.split(file) if is_url(file) else (str(Path(file).parent), Path(file).name)

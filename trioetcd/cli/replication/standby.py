@@ -104,7 +104,10 @@ def standby() -> None:
 @standby.command()
 @click.argument("snapshot", type=InputFile(dir_okay=False))
 @member_options
-def init(snapshot: Path, **settings: str) -> None:
+@click.option(
+    "--skip-hash-check", is_flag=True, help="Accept a file without a SHA-256, such as a copy of member/snap/db."
+)
+def init(snapshot: Path, *, skip_hash_check: bool, **settings: str) -> None:
     """Create a standby member from a SNAPSHOT of the source.
 
     Create every member from the same file, then start each with `trioetcd serve`.
@@ -117,7 +120,10 @@ def init(snapshot: Path, **settings: str) -> None:
     with explained_failures(), snapshot.open("rb") as file:
         flags["initial-cluster-token"] += hashlib.file_digest(file, "sha256").hexdigest()
     import_files(
-        [snapshot], skip_hash_check=False, flags=flags, finish=lambda new: make_standby(new, read_members(snapshot))
+        [snapshot],
+        skip_hash_check=skip_hash_check,
+        flags=flags,
+        finish=lambda new: make_standby(new, read_members(snapshot)),
     )
 
 
@@ -225,10 +231,12 @@ async def promote(call: Invocation, *, fence_source: bool, force: bool, switch: 
     if force:
         if switch:
             raise bad_arguments("--switch requires --fence-source")
+        _warn_unused("--force", "max_pause", "max_hash_pause", "allow_unsafe_fence")
         await _force(call, options)
         return
     if options["ignore_fence"]:
         raise bad_arguments("--ignore-fence requires --force")
+    _warn_unused("--fence-source", "bump_revision")
     runtime, settings = real_runtime(), _source_settings(call, options)
     script = Switch(switch, runtime.log)
     with explained_failures():
@@ -252,6 +260,13 @@ async def promote(call: Invocation, *, fence_source: bool, force: bool, switch: 
             )
             return
     raise Refusal("interrupted; check `trioetcd standby status`", Exit.INTERRUPTED)
+
+
+def _warn_unused(mode: str, *names: str) -> None:
+    """These flags are harmless, and a refusal would break a failover script that passes them in both modes."""
+    for name in names:
+        if click.get_current_context().get_parameter_source(name) is not click.core.ParameterSource.DEFAULT:
+            click.echo(f"Warning: --{name.replace('_', '-')} has no effect with {mode}", err=True)
 
 
 async def _force(call: Invocation, options: dict[str, Any]) -> None:

@@ -242,7 +242,9 @@ class Channel:
                     self._record_or_raise(preferred, error, [], started_at, repeatable=may_repeat)
             return await self._call(request, response_type, token, repeatable=may_repeat)
         except EtcdError as error:
-            if not self._session.may_renew(token, error):
+            # A new user without a name gets the same error as a call without a token.
+            is_nameless = isinstance(request, m.AuthUserAddRequest) and not request.name
+            if is_nameless or not self._session.may_renew(token, error):
                 raise
         return await self._with_new_token(partial(self._call, request, response_type, repeatable=may_repeat))
 
