@@ -61,7 +61,9 @@ async def test_a_member_that_was_restored_without_flags_does_not_start_beside_it
         await try_start(member)
         message = str(failure_of(member))
         assert RESTORED_ALONE in message
-        assert not is_marked(member)
+        cluster.isolate(member)
+        assert RESTORED_ALONE in await error_of(member)
+        cluster.heal()
         member.wipe()
         configure(member, initial_cluster_state="existing")
         await replace_as_advised(cluster, member, leader, message)

@@ -87,10 +87,11 @@ RULES: Final = (
     ),
     Rule("same-side", "The two have one history.", Verdict.CONTINUE, when=Fact.SAME_SIDE),
     # To the peer, these two are neighbors. It never yields to such a member, not even to one with a write.
+    # Unlike a partial restore, this member is a quorum by itself, so only a mark keeps it from serving later.
     Rule(
         "start-of-lone-restore",
         "This member was restored without its flags, and starts with them beside its serving cluster.",
-        Verdict.STOP,
+        Verdict.MARK,
         when=Fact.RESTORED_ALONE | Fact.RELATED | Fact.PEER_QUORUM | Fact.STARTING | Fact.UNELECTED,
         unless=Fact.RIVALS,
         reason=_RESTORED_ALONE,
