@@ -86,6 +86,17 @@ async def test_the_proxy_forwards_its_clients_deadline(autojump_clock, tmp_path,
         assert trio.current_time() - began_at == pytest.approx(1, abs=0.1)
 
 
+@pytest.mark.parametrize("protocol", ["grpc", "json"])
+async def test_a_waiting_write_is_not_applied_once_its_client_has_left_the_proxy(autojump_clock, tmp_path, protocol):
+    async with limited(tmp_path, "default: {calls-per-second: 0.5}") as world, proxied(world.cluster):
+        caller = await PROTOCOLS[protocol]().open(world, await dial_proxy(world), None)
+        with trio.move_on_after(1) as scope:
+            await caller.put()
+        await caller.close()
+        await trio.sleep(10)
+        assert (scope.cancelled_caught, world.writes) == (True, 0)
+
+
 @pytest.mark.parametrize("entry", ["calls-per-second: 0.01", "blocked: true"])
 async def test_a_limited_proxy_passes_its_probes_within_the_kubelets_timeout(autojump_clock, tmp_path, entry):
     async with limited(tmp_path, f"default: {{{entry}}}") as world, proxied(world.cluster):

@@ -95,6 +95,17 @@ async def test_a_connections_writes_start_in_order(autojump_clock, tmp_path, pro
         assert await keys(world) == [*expected, b"last"]
 
 
+@pytest.mark.parametrize("protocol", UNARY)
+async def test_the_wait_is_not_counted_as_the_members_latency(autojump_clock, tmp_path, protocol):
+    async with exhausted(tmp_path, protocol, 1) as (world, caller):
+        assert [await caller.put() for _ in range(2)] == [""] * 2
+        caller.timeout = "1S"
+        assert await caller.put() == REFUSED
+        metrics = (await world.get("/metrics")).body.decode().splitlines()
+        sums = [float(line.split()[-1]) for line in metrics if "request_duration_seconds_sum" in line and "Put" in line]
+        assert (len(sums), max(sums) < 0.1) == (2, True)
+
+
 async def test_users_that_share_a_connection_wait_separately(autojump_clock, tmp_path):
     async with limited(tmp_path, "users: {alice: {calls-per-second: 0.01}, root: {calls-per-second: 1}}") as world:
         await set_up(world.member)

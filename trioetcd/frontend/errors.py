@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import math
+from collections.abc import Awaitable, Callable
 from typing import Final
+
+import trio
 
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import Rpc
@@ -27,3 +31,10 @@ def message_bytes_max(max_request_bytes: int) -> int:
 def message_too_large(size: int, max_request_bytes: int) -> ApiError:
     limit = message_bytes_max(max_request_bytes)
     return ApiError(Code.RESOURCE_EXHAUSTED, f"grpc: received message larger than max ({size} vs. {limit})")
+
+
+async def within(seconds: float | None, call: Callable[[], Awaitable[object]]) -> object:
+    """Await `call()`, and raise `deadline_exceeded()` if that takes longer than `seconds`."""
+    with trio.move_on_at(math.inf if seconds is None else trio.current_time() + seconds):
+        return await call()
+    raise deadline_exceeded()

@@ -18,7 +18,7 @@ import trio
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import Rpc
 from trioetcd.fairness.flows import STEP_COST, TASK_COST, Client, OpenStream, current_flow
-from trioetcd.frontend.errors import deadline_exceeded, unimplemented
+from trioetcd.frontend.errors import deadline_exceeded, unimplemented, within
 from trioetcd.frontend.member import Services
 from trioetcd.frontend.stream_calls import (
     BATCHED_PER_ITERATION,
@@ -96,30 +96,30 @@ class StreamRpc:
         ended = self._start_timer(context)
         try:
             context = await self._charges.settle(self._rpc.name, context)
-            deadline = math.inf if timeout_seconds is None else trio.current_time() + timeout_seconds
-            wire.client = await self._admit(context, deadline)
+            wire.client, timeout_seconds = await self._admit(context, timeout_seconds)
             async with self._open_call(context) as call:
                 pump = Pump(rpc=self._rpc, call=call, wire=wire, calls=self._calls, ended=ended)
-                return await pump.run(None if timeout_seconds is None else deadline - trio.current_time())
+                return await pump.run(timeout_seconds)
         except ApiError as error:  # raised while opening the call; the pump handles later errors
             self._calls.started()
             ended(error.code)
             await wire.fail(error)
         return True
 
-    async def _admit(self, context: CallContext, deadline: float) -> Client:
-        """Charge the call, and wait for its turn for as long as its client does."""
+    async def _admit(self, context: CallContext, timeout_seconds: float | None) -> tuple[Client, float | None]:
+        """Charge the call, and wait for its turn for as long as its client does. Return the time that it has left."""
         charges, name = self._charges, self._rpc.name
-        with trio.move_on_at(deadline):
-            try:
-                client = charges.charge(name, context, 0)
-                if client.is_paced and (ticket := charges.queue(client, name, None, context, 0, math.inf)):
-                    await ticket.wait()
-            except Refused as refusal:
-                await refusal.delay()
-                raise
-            return client
-        raise deadline_exceeded()
+        try:
+            client = charges.charge(name, context, 0)
+            if client.is_paced and (ticket := charges.queue(client, name, None, context, 0, math.inf)):
+                began_at = trio.current_time()
+                await within(timeout_seconds, ticket.wait)
+                if timeout_seconds is not None:
+                    timeout_seconds -= trio.current_time() - began_at
+        except Refused as refusal:
+            await within(timeout_seconds, refusal.delay)
+            raise
+        return client, timeout_seconds
 
     def _start_timer(self, context: CallContext) -> Callable[[int], None]:
         """Start timing a stream, and return a callback for its final status code."""

@@ -22,7 +22,7 @@ import trio
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.services import Rpc
 from trioetcd.fairness.flows import Client
-from trioetcd.frontend.errors import deadline_exceeded, unimplemented
+from trioetcd.frontend.errors import unimplemented, within
 from trioetcd.frontend.member import Services
 from trioetcd.metrics import RpcCalls
 from trioetcd.metrics.rpcs import CallStart
@@ -310,7 +310,7 @@ class UnaryCall(Waiter):
         self._leave_queue()
         code, response = int(Code.CANCELED), None  # cancellation may arrive in an exception group
         try:
-            response = await (rest() if timeout_seconds is None else _within(timeout_seconds, rest))
+            response = await (rest() if timeout_seconds is None else within(timeout_seconds, rest))
             code = _OK
         except ApiError as error:
             code = error.code
@@ -332,9 +332,3 @@ class UnaryCall(Waiter):
                 monitor.ended(
                     rpc.rpc, self._message, self._context, started=self._observed, code=code, response=response
                 )
-
-
-async def _within(seconds: float, call: Callable[[], Awaitable[object]]) -> object:
-    with trio.move_on_at(trio.current_time() + seconds):
-        return await call()
-    raise deadline_exceeded()

@@ -76,7 +76,6 @@ class WatchSession(OpenWatch):
     async def submit(self, request: m.WatchRequest) -> None:
         if request.create_request is not None:
             self._creations += 1
-            self._count_watchers()
             try:
                 await self._limiter.admit_watcher(request.create_request, self._context, is_first=self._creations == 1)
             except Refused as refusal:
@@ -170,7 +169,8 @@ class WatchSession(OpenWatch):
             self._durations.watch_per_event.observe(seconds / len(delivery.events))
         elif delivery.created or delivery.canceled:
             self._durations.watch_control.observe(seconds)
-            self._count_watchers()
+            if delivery.compact_revision:
+                self._count_watchers()
         else:
             self._durations.watch_progress.observe(seconds)
 
