@@ -142,7 +142,10 @@ class AssembledComponents(Components):
         self._make_auth()
         self.reads = self._make_reads()
         self.promotion = Promotion(
-            raw_node=self.raw_node, reads=self.reads, reconfiguration=self.reconfiguration, check=self.reconfig_check
+            raw_node=self.raw_node,
+            wait_linearizable=self.reads.wait_linearizable,
+            reconfiguration=self.reconfiguration,
+            check=self.reconfig_check,
         )
         self.downgrades = Downgrades(machine=self.machine, reads=self.reads, proposals=self.proposals)
         self.lessor = self._make_lessor()

@@ -58,7 +58,8 @@ def _root_of(text: str) -> yaml.Node | None:
 
 def _with_spaces_as_separators(text: str) -> str:
     """Replace the tabs between tokens, which PyYAML rejects. Those in a value or in the indentation of a block stay."""
-    spaced, parts, position, depth = text.replace("\t", " "), [], 0, 0
+    spaced, position, depth = text.replace("\t", " "), 0, 0
+    parts: list[str] = []
     with suppress(yaml.YAMLError, ValueError, OverflowError):  # parsing the result reports it
         for token in yaml.scan(spaced, yaml.SafeLoader):
             start, end = token.start_mark.index, token.end_mark.index

@@ -8,11 +8,10 @@ authenticated the client, proposes the change like any other membership change.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from trioetcd.api.errors import ApiError, Code, ErrorKind
-from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.leader_calls import NotPrimary
 from trioetcd.node.reconfig.changes import Reconfiguration
 from trioetcd.node.reconfig.check import ReconfigCheck
@@ -33,10 +32,15 @@ class Promotion:
     """Promotes learners. `succeeded` counts the promotions that this member proposed."""
 
     def __init__(
-        self, *, raw_node: RawNode, reads: LinearizableReads, reconfiguration: Reconfiguration, check: ReconfigCheck
+        self,
+        *,
+        raw_node: RawNode,
+        wait_linearizable: Callable[[], Awaitable[None]],
+        reconfiguration: Reconfiguration,
+        check: ReconfigCheck,
     ) -> None:
         self._raw_node = raw_node
-        self._reads = reads
+        self._wait_linearizable = wait_linearizable
         self._reconfiguration = reconfiguration
         self._check = check
         self.succeeded = 0
@@ -83,7 +87,7 @@ class Promotion:
         """Another member may have acknowledged an addition that the leader has not applied yet."""
         if member_id not in self._raw_node.status().progress:
             try:
-                await self._reads.wait_linearizable()
+                await self._wait_linearizable()
             except ApiError as error:
                 raise NotPrimary(f"leadership was not confirmed: {error.message}") from error
 
