@@ -35,7 +35,6 @@ CONNECTION_FAULTS = {
     "a PRIORITY on stream 0": (f.frame(f.PRIORITY, 0, 0, bytes(5)), E.PROTOCOL_ERROR),
     "a PRIORITY of 4 bytes": (f.frame(f.PRIORITY, 0, 1, bytes(4)), E.FRAME_SIZE_ERROR),
     "a RST_STREAM on stream 0": (f.rst_stream(0, E.CANCEL), E.PROTOCOL_ERROR),
-    "a RST_STREAM on an idle stream": (f.rst_stream(7, E.CANCEL), E.PROTOCOL_ERROR),
     "a RST_STREAM of 3 bytes": (headers(1) + f.frame(f.RST_STREAM, 0, 1, bytes(3)), E.FRAME_SIZE_ERROR),
     "SETTINGS on a stream": (f.frame(f.SETTINGS, 0, 1, b""), E.PROTOCOL_ERROR),
     "SETTINGS of 5 bytes": (f.frame(f.SETTINGS, 0, 0, bytes(5)), E.FRAME_SIZE_ERROR),
@@ -83,6 +82,14 @@ def test_a_connection_error_sends_goaway_and_later_frames_are_ignored(name: str)
     assert goaway_code(server) == code
     assert server.receive(headers(101)) == []
     assert not server.output
+
+
+def test_a_reset_of_a_stream_that_was_never_opened_is_ignored_but_counts_as_overhead() -> None:
+    """grpcio sends one for a call that is cancelled before its headers are written."""
+    server, _ = opened(headers(1, end=False) + f.rst_stream(3, E.CANCEL) + headers(5))
+    assert (server.fault, [*server.streams]) == (None, [1, 5])
+    server.receive(f.rst_stream(7, E.CANCEL) * 20_000)
+    assert goaway_code(server) == E.ENHANCE_YOUR_CALM
 
 
 STREAM_FAULTS = {

@@ -327,10 +327,10 @@ class ServerConnection(Responses):
     def _read_reset(self, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) != 4:
             raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "RST_STREAM payload must be 4 bytes")
-        if not stream_id or stream_id > self._last_id:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "RST_STREAM for an idle stream")
+        if not stream_id:
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "RST_STREAM for stream 0")
         stream = self.streams.get(stream_id)
-        if stream is None:
+        if stream is None:  # RFC 9113 forbids resetting an idle stream, but grpcio does it and etcd allows it
             self._count_overhead()
             return
         self._forget(stream)
