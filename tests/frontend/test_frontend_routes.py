@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 
 import pytest
@@ -195,3 +196,16 @@ def test_health_version_and_metrics_routes_remain_when_the_grpc_gateway_is_disab
 
 def test_a_redirect_percent_encodes_non_ascii_bytes_in_the_query_string() -> None:
     assert location("/v3/", "a=\xe4&b=%20") == "/v3/?a=%E4&b=%20"
+
+
+@pytest.mark.parametrize(
+    ("accepted", "is_compressed"),
+    [(b"gzip", True), (b"zstd, GZIP;q=0.5", True), (b"gzip; q=0.0, br", False), (b"identity", False)],
+)
+async def test_metrics_are_compressed_if_the_client_accepts_gzip(
+    autojump_clock, serve, accepted, is_compressed
+) -> None:
+    async with serve() as server:
+        response = await server.client().request("GET", "/metrics", [(b"Accept-Encoding", accepted)])
+    assert response.headers.get(b"content-encoding") == (b"gzip" if is_compressed else None)
+    assert (gzip.decompress(response.body) if is_compressed else response.body) == b"etcd_server_has_leader 1\n"

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+import zlib
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -18,6 +20,21 @@ _METRICS: Final[HeaderList] = ((b"Content-Type", CONTENT_TYPE),)
 _EXPVAR: Final[HeaderList] = ((b"Content-Type", b"application/json; charset=utf-8"),)
 _REPORT_COST: Final = 1024
 """Generating a page that describes the whole member, which takes a few milliseconds (`fairness/flows.py`)."""
+_ACCEPTS_GZIP: Final = re.compile(rb"(?:^|,)[ \t]*gzip[ \t]*(?:$|,|;[ \t]*q=(?:1|0\.0*[1-9]))", re.IGNORECASE)
+
+
+class _Success:
+    """Sends responses with status 200. As in etcd, only metrics are compressed, which takes about a millisecond."""
+
+    def __init__(self, cors: Cors, fields: HeaderList) -> None:
+        self._plain = Head(cors, 200, fields)
+        self._compressed = Head(cors, 200, (*fields, (b"Content-Encoding", b"gzip"))) if fields == _METRICS else None
+
+    async def send(self, connection: ServerConnection, request: Request, body: bytes) -> None:
+        head = self._plain
+        if self._compressed is not None and _ACCEPTS_GZIP.search(request.headers.get(b"accept-encoding", b"")):
+            head, body = self._compressed, zlib.compress(body, level=1, wbits=16 + zlib.MAX_WBITS)
+        await connection.respond_prepared(head.prepared(request.headers), body)
 
 
 class Page:
@@ -26,14 +43,14 @@ class Page:
     is_stream = False
 
     def __init__(self, cors: Cors, fields: HeaderList, body: Callable[[Request], bytes], *, cost: int = 0) -> None:
-        self._head = Head(cors, 200, fields)
+        self._ok = _Success(cors, fields)
         self._cost = cost
         self._body = body
 
     async def handle(self, connection: ServerConnection, request: Request, anonymous: CallContext) -> None:
         if self._cost:
             await anonymous.flow.wait_turn(self._cost)
-        await connection.respond_prepared(self._head.prepared(request.headers), self._body(request))
+        await self._ok.send(connection, request, self._body(request))
 
 
 class HealthHandler:
@@ -42,14 +59,16 @@ class HealthHandler:
     is_stream = False
 
     def __init__(self, cors: Cors, fields: HeaderList, check: Callable[[str], Awaitable[HealthResult]]) -> None:
-        self._ok = Head(cors, 200, fields)
+        self._ok = _Success(cors, fields)
         self._failed = Head(cors, 503, TEXT)
         self._check = check
 
     async def handle(self, connection: ServerConnection, request: Request, _: CallContext) -> None:
         result = await self._check(request.query)
-        head = self._ok if result.ok else self._failed
-        await connection.respond_prepared(head.prepared(request.headers), result.body)
+        if result.ok:
+            await self._ok.send(connection, request, result.body)
+        else:
+            await connection.respond_prepared(self._failed.prepared(request.headers), result.body)
 
 
 def version_body(member: FrontendMember) -> bytes:
