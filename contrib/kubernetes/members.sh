@@ -161,8 +161,8 @@ remove() {
   [ "$POD" = "trioetcd-$count" ] || fail "a StatefulSet can only lose its last Pod, which is trioetcd-$count"
   find_member
   await "the cluster to remove $POD" is_removed
-  kube scale statefulset trioetcd --replicas "$count"
   list_members "$count"
+  kube scale statefulset trioetcd --replicas "$count"
   remind "$count"
 }
 

@@ -33,6 +33,7 @@ disable_apparmor = true
 restrict_oom_score_adj = true  # Pods get no advantage over the machine's other processes
 [plugins."io.containerd.grpc.v1.cri".cni]
 bin_dir = "/usr/lib/cni"
+conf_dir = "/etc/cni/pods"  # the default directory has a network for Podman
 """
 _BRIDGE = {
     "type": "bridge",
@@ -124,7 +125,7 @@ class Cluster:
         self.node = node
         node.write("/etc/containerd/config.toml", _CONTAINERD)
         node.write(
-            "/etc/cni/net.d/pods.conflist", json.dumps({"cniVersion": "1.0.0", "name": "pods", "plugins": [_BRIDGE]})
+            "/etc/cni/pods/pods.conflist", json.dumps({"cniVersion": "1.0.0", "name": "pods", "plugins": [_BRIDGE]})
         )
         node.write("/etc/patches/etcd.yaml", *blocks("Running under kubeadm", page="KUBERNETES.md", language="yaml"))
         for name, text in {"kubeadm.yaml": _KUBEADM, "kubelet.yaml": _KUBELET, "Corefile": _COREFILE}.items():

@@ -73,7 +73,7 @@ class StatefulSet:
         self._node.run(*blocks("Updating"))
         self._node.wait("kubectl get statefulset trioetcd --output 'jsonpath={.status.updatedReplicas}' | grep -x 3")
         self.settle()
-        assert f'"trioetcd_version":"{__version__}"' in self._node.run("kubectl logs trioetcd-0")
+        assert f'"trioetcd-version":"{__version__}"' in self._node.run("kubectl logs trioetcd-0")
 
     def lost_volume(self) -> None:
         self._node.run(_LOSE_VOLUME.format("trioetcd-0"))
