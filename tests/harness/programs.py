@@ -42,6 +42,7 @@ PROGRAMS = {
     "benchmark": Program("go", "go.etcd.io/etcd/v3/tools/benchmark"),
     "clientv3": Program("go", "./clientv3", test=True),
     "recipes": Program("go", "./recipes"),
+    "limited": Program("go", "./limited"),
     "workloads": Program("go", "./workloads"),
     "history": Program("go", "./history"),
     "porcupine": Program("porcupine", "."),
