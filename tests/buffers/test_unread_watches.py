@@ -9,6 +9,8 @@ from tests.buffers.held import held_bytes
 from tests.buffers.rows import PIECE, ROWS
 from tests.frontend.stalled_watchers import V3_WATCHERS
 from tests.storage.mvcc.watching import World, drain, put, watch
+from trioetcd.api import messages as m
+from trioetcd.slicing import run_to_completion
 from trioetcd.storage.mvcc import watch_stream
 from trioetcd.storage.mvcc.watch_stream import SHARE_BYTES
 from trioetcd.testing.cluster import MemoryCluster
@@ -85,12 +87,25 @@ def test_a_watcher_resumes_if_the_budget_was_freed_while_its_queue_was_full():
     assert world.hub.unsent_bytes == 0
 
 
-def test_compaction_waits_for_a_reader_whose_batch_exceeds_its_share():
+@pytest.mark.parametrize("queued_bytes", [0, SHARE_BYTES], ids=["a batch exceeds the share", "the share is full"])
+@pytest.mark.parametrize("reads", [True, False])
+def test_compaction_waits_a_while_for_a_watcher_that_only_the_shared_budget_holds_back(
+    monkeypatch, queued_bytes, reads
+):
+    monkeypatch.setattr("trioetcd.storage.mvcc.compaction.HELD_SLICES_MAX", 10)
     world = World()
     stall(world)
-    stream = world.stream()
+    stream, compaction = world.stream(), world.machine.store.compaction
     stream.create(watch(key=b"k"))
-    drain(stream)
+    world.do(put(b"k", bytes(queued_bytes)))
     world.do(*(put(b"k", bytes(SHARE_BYTES // 2)) for _ in range(4)))
-    assert world.hub.unsynced_count == 1
-    assert world.hub.awaits_history(world.machine.store.revision)
+    world.do(m.CompactionRequest(revision=world.machine.store.revision))
+    received = []
+    for _ in range(20):
+        compaction.run_slice()
+        run_to_completion(world.hub.catch_up_slices())
+        received += drain(stream) if reads else []
+    assert not compaction.is_pending
+    received += drain(stream)
+    assert received[-1].canceled != reads
+    assert (sum(len(one.events) for one in received) == 5) == reads

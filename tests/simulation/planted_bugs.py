@@ -185,8 +185,8 @@ BUGS = [
     Bug(
         "compaction-awaits-every-watcher",
         "watch_hub",
-        "one.next_revision <= revision and one.stream.has_capacity",
-        "one.stream.has_capacity",
+        "in self._keeping_up if one.next_revision <= revision)",
+        "in self._keeping_up)",
         "tests/storage/mvcc/test_watchers.py::test_a_compaction_waits_only_for_watchers_that_need_its_history",
     ),
     Bug(

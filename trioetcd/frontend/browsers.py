@@ -3,7 +3,7 @@
 A browser presents its certificate for every request to this listener, whichever page caused the request. CORS does not
 prevent that: it hides responses, but a form or a `no-cors` fetch still writes, and a WebSocket also reads. So on a
 connection with a client certificate, a request that another origin caused is refused. That includes preflights, which
-keeps scripts from making gRPC calls. A link from another origin is served, but never as the certificate's user.
+keeps scripts from making gRPC calls. A link from another origin is served, but the v3 API treats it as anonymous.
 
 Browsers name the cause in headers that scripts cannot set: `Sec-Fetch-Site`, or only `Origin` for some WebSockets and
 in old browsers. Other clients send neither header, and are not affected.

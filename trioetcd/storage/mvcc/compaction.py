@@ -39,8 +39,11 @@ HELD_SLICES_MAX: Final = 30_000
 class HistoryReader(Protocol):
     """Can delay a compaction. A member's is `WatchHub`."""
 
-    def awaits_history(self, revision: int) -> bool:
-        """Return True while it still needs history that a compaction at `revision` would drop."""
+    def awaits_history(self, revision: int, *, is_overdue: bool) -> bool:
+        """Return True while it still needs history that a compaction at `revision` would drop.
+
+        Once the compaction `is_overdue`, it may be delayed only for work that does not depend on a client.
+        """
 
 
 class Compaction:
@@ -133,9 +136,12 @@ class Compaction:
             return self.is_pending
         if self.finished_revision == self.kept_revision:
             self._held_slices += 1
-            holds = self._holds if self._held_slices <= HELD_SLICES_MAX else ()
+            is_overdue = self._held_slices > HELD_SLICES_MAX
+            holds = () if is_overdue else self._holds
             revision = min([self.target(), *(held for held in holds if held >= self.kept_revision)])
-            if revision <= self.kept_revision or (self._reader is not None and self._reader.awaits_history(revision)):
+            if revision <= self.kept_revision:
+                return True
+            if self._reader is not None and self._reader.awaits_history(revision, is_overdue=is_overdue):
                 return True
             self._begin(revision)
         for _ in range(records_max):

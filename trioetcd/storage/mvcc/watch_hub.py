@@ -187,7 +187,7 @@ class WatchHub(HistoryReader):
                 else:
                     self._synced.remove(watcher)
                     watcher.next_revision = events[0].mod_revision
-                    if stream.has_capacity:
+                    if stream.has_own_capacity:
                         self._keeping_up[watcher] = None
                     self._unsync(watcher)
         if self._progress_requested:
@@ -209,13 +209,15 @@ class WatchHub(HistoryReader):
                     self._keeping_up[watcher] = None
                     self._line.add(watcher, self._store.revision)
 
-    def awaits_history(self, revision: int) -> bool:
+    def awaits_history(self, revision: int, *, is_overdue: bool) -> bool:
         """Return whether a compaction must wait for watchers that need its history and whose clients keep up.
 
         The previous values of the events at `revision` are part of that history. If the queues of all these watchers
-        are full, they become ordinary unsynced watchers that compaction may cancel.
+        are full, they become ordinary unsynced watchers that compaction may cancel. A queue that is full only because
+        of other streams says nothing about its own client, so that client has until the compaction is overdue.
         """
-        if any(one.next_revision <= revision and one.stream.has_capacity for one in self._keeping_up):
+        streams = (one.stream for one in self._keeping_up if one.next_revision <= revision)
+        if any(stream.has_capacity if is_overdue else stream.has_own_capacity for stream in streams):
             return True
         self._keeping_up = {one: None for one in self._keeping_up if one.next_revision > revision}
         return False

@@ -168,6 +168,10 @@ class WatchStream:
             self._queued_bytes < self._share_bytes or self._free_bytes() > 0
         )
 
+    @property
+    def has_own_capacity(self) -> bool:
+        return self._queued_events < self._events_max and self._queued_bytes < self._bytes_max
+
     def _free_bytes(self) -> int:
         return (self._bytes_max if self._hub.unsent_bytes < ALL_BYTES_MAX else self._share_bytes) - self._queued_bytes
 

@@ -39,6 +39,11 @@ class Receiver(Protocol):
         ...
 
     @property
+    def has_own_capacity(self) -> bool:
+        """Like `has_capacity`, but ignoring the limit for all streams together."""
+        ...
+
+    @property
     def is_up_to_date(self) -> bool:
         """Whether all events up to the store's revision have been queued or sent."""
         ...
