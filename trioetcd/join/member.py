@@ -172,15 +172,14 @@ async def _become_voter(cluster: Cluster, config: MemberConfig, status: _Status,
 
 async def _undo_add(cluster: Cluster, added: Added, log: Logger) -> None:
     """Remove a member that was added but failed to start, so that the cluster does not wait for it."""
-    with trio.CancelScope(shield=True), trio.move_on_after(5):
+    reasons, member_id = ["no response"], f"{added.member.ID:x}"
+    with trio.move_on_after(5, shield=True):
         try:
             async with cluster.connect() as client:
-                await remove(client, added.member.ID, log.info)
+                await remove(client, added.member.ID, reasons.append)
         except EtcdError as error:
-            log.warning(
-                "the member failed to start and could not be removed",
-                member_id=f"{added.member.ID:x}",
-                error=error.message,
-            )
+            reasons.append(error.message)
         else:
-            log.info("the member failed to start and was removed", member_id=f"{added.member.ID:x}")
+            log.info("the member failed to start and was removed", member_id=member_id)
+            return
+    log.warning("the member failed to start and could not be removed", member_id=member_id, error=reasons[-1])

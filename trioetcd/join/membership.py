@@ -6,29 +6,34 @@ concurrently for the same member.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, NamedTuple, Protocol
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
-from trioetcd.client import EtcdError, MemberNotFound, Unavailable
+from trioetcd.client import EtcdError, MemberNotFound
+from trioetcd.client.transport.failures import is_final
 from trioetcd.config import urls_overlap
+
+T = TypeVar("T")
 
 RETRY_SECONDS: Final = 1.0
 
 Report = Callable[[str], None]
 """A progress callback. It may be called repeatedly with the same message."""
 
-_TRANSIENT_ERRORS: Final = frozenset(
+_NOT_READY: Final = frozenset(
     kind.message
     for kind in (
-        *(ErrorKind.UNHEALTHY, ErrorKind.LEARNER_NOT_READY, ErrorKind.MEMBER_NOT_ENOUGH_STARTED),
-        *(ErrorKind.TOO_MANY_LEARNERS, ErrorKind.TIMEOUT),
+        *(ErrorKind.UNHEALTHY, ErrorKind.LEARNER_NOT_READY),
+        *(ErrorKind.MEMBER_NOT_ENOUGH_STARTED, ErrorKind.TOO_MANY_LEARNERS),
     )
 )
-"""Transient errors, after which the request is retried."""
+"""Refusals that end once the members have started or caught up."""
 _ALREADY_ADDED: Final = frozenset({ErrorKind.MEMBER_EXIST.message, ErrorKind.PEER_URL_EXIST.message})
 
 
@@ -77,13 +82,32 @@ async def list_members(cluster: Caller, *, linearizable: bool = True) -> tuple[m
     return members
 
 
+async def _when_ready(step: Callable[[], Awaitable[T]], report: Report, waiting: str) -> T:
+    """Repeat an idempotent step until the cluster accepts it, or refuses it for good."""
+    while True:
+        try:
+            return await step()
+        except EtcdError as error:
+            if is_final(error) and error.message not in _NOT_READY:
+                raise
+            report(f"{waiting} ({error.message})")
+        await trio.sleep(RETRY_SECONDS)
+
+
+async def relist_members(cluster: Caller, report: Report) -> tuple[m.Member, ...]:
+    """Like `list_members`, but outlast an outage, because the cluster has responded before."""
+    return await _when_ready(partial(list_members, cluster), report, "waiting for the list of members")
+
+
 async def add_learner(cluster: Caller, peer_urls: Sequence[str], report: Report) -> Added:
     """Add a learner with these peer URLs, unless it was already added. Retry until the cluster accepts it.
 
     Raises `AlreadyStarted` if a member with one of the URLs has already started.
     """
     has_lost_race = False  # only then is there sure to be a quorum, which a linearizable list needs
-    while True:
+
+    async def add() -> Added:
+        nonlocal has_lost_race
         members = await list_members(cluster, linearizable=has_lost_race)
         if (found := next((one for one in members if is_at(one, peer_urls)), None)) is not None:
             if found.name:
@@ -91,44 +115,30 @@ async def add_learner(cluster: Caller, peer_urls: Sequence[str], report: Report)
             return Added(found, members)
         try:
             added = await cluster.call(m.MemberAddRequest(peerURLs=[*peer_urls], isLearner=True))
-            return Added(added.member, tuple(added.members), is_own=True)
         except EtcdError as error:
-            if error.message in _ALREADY_ADDED and not has_lost_race:
-                has_lost_race = True
-                continue
-            if error.message not in _TRANSIENT_ERRORS:
+            if error.message not in _ALREADY_ADDED or has_lost_race:
                 raise
-            report(f"waiting for the cluster to accept a new member ({error.message})")
-        await trio.sleep(RETRY_SECONDS)
+            has_lost_race = True
+            return await add()
+        return Added(added.member, tuple(added.members), is_own=True)
+
+    return await _when_ready(add, report, "waiting for the cluster to accept a new member")
 
 
 async def promote(cluster: Caller, member_id: int, report: Report) -> None:
     """Promote a learner once it has caught up. Raises `ChangeRefused` if it is removed first."""
-    while True:
-        try:
-            await cluster.call(m.MemberPromoteRequest(ID=member_id))
-            return
-        except MemberNotFound as error:
-            raise ChangeRefused(f"member {member_id:x} was removed from the cluster before its promotion") from error
-        except EtcdError as error:
-            if error.message == ErrorKind.MEMBER_NOT_LEARNER.message:  # already promoted
-                return
-            if error.message not in _TRANSIENT_ERRORS and not isinstance(error, Unavailable):
-                raise
-            report(f"waiting for the learner to catch up ({error.message})")
-        await trio.sleep(RETRY_SECONDS)
+    send = partial(cluster.call, m.MemberPromoteRequest(ID=member_id))
+    try:
+        await _when_ready(send, report, "waiting for the learner to catch up")
+    except MemberNotFound as error:
+        raise ChangeRefused(f"member {member_id:x} was removed from the cluster before its promotion") from error
+    except EtcdError as error:
+        if error.message != ErrorKind.MEMBER_NOT_LEARNER.message:  # already promoted
+            raise
 
 
 async def remove(cluster: Caller, member_id: int, report: Report) -> None:
     """Remove a member, retrying until that is safe for the quorum."""
-    while True:
-        try:
-            await cluster.call(m.MemberRemoveRequest(ID=member_id))
-            return
-        except MemberNotFound:
-            return
-        except EtcdError as error:
-            if error.message not in _TRANSIENT_ERRORS:
-                raise
-            report(f"member {member_id:x} cannot be removed yet ({error.message})")
-        await trio.sleep(RETRY_SECONDS)
+    send = partial(cluster.call, m.MemberRemoveRequest(ID=member_id))
+    with suppress(MemberNotFound):  # already removed
+        await _when_ready(send, report, f"member {member_id:x} cannot be removed yet")

@@ -12,12 +12,10 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.client import EtcdError
 from trioetcd.join.membership import (
     RETRY_SECONDS,
     Added,
@@ -29,6 +27,7 @@ from trioetcd.join.membership import (
     is_at,
     list_members,
     promote,
+    relist_members,
     remove,
 )
 
@@ -56,7 +55,7 @@ async def replace_member(
     leaving = await _find(members, old, peer_urls, is_running)
     if leaving is None and not any(is_at(one, peer_urls) for one in members):
         await trio.sleep(RETRY_SECONDS)  # a concurrent run may be between its removal and its addition
-        members = await list_members(cluster)
+        members = await relist_members(cluster, report)
         if not any(is_at(one, peer_urls) for one in members):
             raise _not_found(members, old, peer_urls)
     new = next((one for one in members if one.name and one != leaving and is_at(one, peer_urls)), None)
@@ -84,7 +83,7 @@ async def replace_member(
             new = added.member
             report(f"added {new.ID:x} as a learner")
             request_start(added, leaving)
-            await _wait_started(cluster, new.ID)
+            await _wait_started(cluster, new.ID, report)
         report("the new member has started")
     await promote(cluster, new.ID, report)
     report(f"{new.ID:x} is a voter")
@@ -145,13 +144,12 @@ def _not_found(members: Sequence[m.Member], old: str, peer_urls: Sequence[str]) 
     )
 
 
-async def _wait_started(cluster: Caller, member_id: int) -> None:
+async def _wait_started(cluster: Caller, member_id: int, report: Report) -> None:
     """Wait until the member publishes its name, which it does when it starts serving."""
     while True:
-        with suppress(EtcdError):  # for example during an election
-            names = {one.ID: one.name for one in await list_members(cluster)}
-            if member_id not in names:
-                raise ChangeRefused(f"member {member_id:x} was removed from the cluster before it started")
-            if names[member_id]:
-                return
+        names = {one.ID: one.name for one in await relist_members(cluster, report)}
+        if member_id not in names:
+            raise ChangeRefused(f"member {member_id:x} was removed from the cluster before it started")
+        if names[member_id]:
+            return
         await trio.sleep(RETRY_SECONDS)

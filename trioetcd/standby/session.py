@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
+from random import Random
 from typing import Any, Final
 
 import trio
@@ -14,10 +15,11 @@ from trioetcd.api.errors import Code
 from trioetcd.api.standby import CHUNK_BYTES, Phase, Roster, StandbyRequest, StandbyResponse
 from trioetcd.client import AuthFailed, EtcdError
 from trioetcd.client.errors import FailedPrecondition, Unimplemented
+from trioetcd.client.transport.failures import persist
 from trioetcd.delays import DoublingDelay
 from trioetcd.standby.compatibility import NO_STANDBY_SERVICE, is_unknown_action, is_unready_member
 from trioetcd.standby.snapshots import Position
-from trioetcd.standby.source import SCAN_SECONDS, Caller, call, is_permanent
+from trioetcd.standby.source import SCAN_SECONDS, Caller, call
 from trioetcd.storage.changes import Changes, Diverged, encode_changes
 from trioetcd.storage.identity.history import NO_HISTORY, History, decode_history, encode_history
 from trioetcd.storage.standby import NOT_STANDBY
@@ -230,13 +232,13 @@ async def _send(
     first_seconds: float = _FIRST_TIMEOUT_SECONDS,
 ) -> StandbyResponse:
     """Send a request, and resend it while the standby elects a leader."""
-    deadline, timeout = trio.current_time() + retry_seconds, DoublingDelay(first_seconds, _RETRY_SECONDS)
-    while True:
+    timeout = DoublingDelay(first_seconds, _RETRY_SECONDS)
+
+    async def attempt() -> StandbyResponse:
         try:
             response: StandbyResponse = await call(
                 standby, request, timeout.next_seconds() + len(request.data) / _BYTES_PER_SECOND_MIN
             )
-            return response
         except EtcdError as error:
             if (error.code, error.message) == NOT_STANDBY:
                 raise NotStandby from error
@@ -246,6 +248,8 @@ async def _send(
                 raise Blocked(error.code, error.message.removeprefix("etcdserver: ")) from error
             if error.code is Code.DATA_LOSS:
                 raise Diverged(error.message) from error
-            if error.code is Code.ABORTED or is_permanent(error) or trio.current_time() >= deadline:
-                raise
-        await trio.sleep(0.1)
+            raise
+        return response
+
+    jitter = Random(request.sequence)  # noqa: S311 # one process writes to a standby, so any seed will do
+    return await persist(attempt, jitter, repeatable=True, deadline=trio.current_time() + retry_seconds)

@@ -26,6 +26,7 @@ from trioetcd.client import (
 )
 from trioetcd.client.blocks import background
 from trioetcd.client.errors import AuthFailed, Unimplemented
+from trioetcd.client.transport.failures import is_final
 from trioetcd.log import Logger
 from trioetcd.standby.snapshots import path_of, read_auth
 from trioetcd.storage.changes import Auth, Diverged
@@ -61,8 +62,12 @@ class Runtime(NamedTuple):
 
 
 def is_permanent(error: EtcdError) -> bool:
-    """Return whether an error needs an operator's intervention, so that retrying is pointless."""
-    return isinstance(error, AuthFailed | PermissionDenied | InvalidArgument | Unimplemented)
+    """Return whether an error should end a follower or a backup.
+
+    Other final errors, such as a compaction, a full database or an expired certificate, fail only one round: the next
+    one adapts, or finds the cause removed.
+    """
+    return is_final(error) and isinstance(error, AuthFailed | PermissionDenied | InvalidArgument | Unimplemented)
 
 
 async def call(client: Caller, request: object, seconds: float = CALL_SECONDS) -> Any:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+from random import Random
 from typing import Final
 
 import trio
@@ -10,8 +12,10 @@ from trioetcd.api import messages as m
 from trioetcd.cli.ctl.arguments import OneOf
 from trioetcd.cli.ctl.command import Invocation
 from trioetcd.cli.ctl.exits import Exit, Refusal
+from trioetcd.client.transport.failures import persist
 
 _CLEANUP_SECONDS_MAX: Final = 60
+_RETRY_SECONDS: Final = 20
 
 LOAD_NAMES: Final = {"small": "s", "medium": "m", "large": "l", "xLarge": "xl"} | {
     name: name for name in ("s", "m", "l", "xl")
@@ -31,7 +35,9 @@ async def refuse_used_prefix(call: Invocation, prefix: str) -> None:
 async def clean_up(call: Invocation, prefix: str, *, compacts: bool, defragments: bool) -> None:
     """Delete the check's keys, even if the check was interrupted."""
     with trio.move_on_after(_CLEANUP_SECONDS_MAX, shield=True):
-        deleted = await call.client.delete(prefix, prefix=True)
+        delete, deadline = partial(call.client.delete, prefix, prefix=True), trio.current_time() + _RETRY_SECONDS
+        with call.failing_as("{}; the test's keys may remain"):
+            deleted = await persist(delete, Random(0), repeatable=True, deadline=deadline)  # noqa: S311 # only jitter
         if compacts and deleted.header is not None:
             await call.client.compact(deleted.header.revision, physical=True)
         for endpoint in call.settings.endpoints if defragments else ():

@@ -104,7 +104,7 @@ async def _check_health(call: Invocation, one: str) -> Health:
     try:
         alarms = await call.query(one, fetch_alarms, seconds=call.settings.short_command_seconds)
     except EtcdError as error:
-        reason = "Unable to fetch the alarm list" if took else error.message
+        reason = f"Unable to fetch the alarm list: {error.message}" if took else error.message
         return Health(one, is_healthy=False, took=took or _took(started), error=reason)
     names = "".join(f"{m.AlarmType(alarm.alarm).name} " for alarm in alarms)
     return Health(one, is_healthy=not alarms, took=took, error=f"Active Alarm(s): {names}" if alarms else "")

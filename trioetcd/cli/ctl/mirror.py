@@ -13,31 +13,19 @@ import click
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.api.errors import ErrorKind
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.batches import write_in_parts
 from trioetcd.cli.ctl.command import Invocation, open_client, unbounded
 from trioetcd.cli.ctl.exits import Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import credentials_of, tls_of
-from trioetcd.client import (
-    Client,
-    Compacted,
-    DeadlineExceeded,
-    EtcdError,
-    NoSpace,
-    PermissionDenied,
-    Unavailable,
-    delete_op,
-    put_op,
-)
-from trioetcd.client.backoff import Backoff
+from trioetcd.client import Client, Compacted, EtcdError, NoSpace, PermissionDenied, delete_op, put_op
+from trioetcd.client.transport.failures import Meaning, is_final, meaning_of, persist, with_meaning
 
 _REPORT_SECONDS: Final = 30
 _BATCH_BYTES: Final = 256 << 10  # for the initial copy; well below the 1.5 MiB request limit
-_TRANSIENT_ERRORS: Final = (Unavailable, DeadlineExceeded, NoSpace)
-"""Transient errors. `_TOO_MANY` is also transient, but can only be identified by its message."""
-_TOO_MANY: Final = ErrorKind.REQUEST_TOO_MANY_REQUESTS.message
+_SETTLE_SECONDS: Final = 10.0
+"""How long a write whose outcome is unknown may still be applied. A member gives up on one after 7 s by default."""
 _REMOVE_DELETED: Final = "manually remove from the destination any keys that were deleted in the meantime"
 
 
@@ -90,7 +78,7 @@ class Target:
     def __init__(self, client: Client, ops_max: int) -> None:
         self._client = client
         self.ops_max = ops_max
-        self._backoff = Backoff(Random())  # noqa: S311 # only for backoff jitter
+        self._random = Random()  # noqa: S311 # only for backoff jitter
 
     async def check(self) -> None:
         """Fail early if the destination is unreachable."""
@@ -103,23 +91,27 @@ class Target:
             await write_in_parts(self._write_with_retries, ops[start : start + self.ops_max])
 
     async def _write_with_retries(self, ops: Sequence[m.RequestOp]) -> None:
-        """Retry a transaction until it is acknowledged. Its operations are idempotent."""
-        has_warned = False
-        while True:
+        """Repeating a transaction is harmless, but a late copy of it would undo the next one, which therefore waits."""
+        has_warned, settled_at = False, 0.0
+
+        async def write() -> None:
+            nonlocal has_warned, settled_at
             try:
                 await self._client.txn(success=ops)
             except EtcdError as error:
-                if not (isinstance(error, _TRANSIENT_ERRORS) or error.message == _TOO_MANY):
-                    raise
-                if not has_warned:
+                if isinstance(error, NoSpace):  # an operator can add space in the meantime
+                    with_meaning(error, Meaning.NOT_APPLIED)
+                if meaning_of(error) is Meaning.UNKNOWN:
+                    settled_at = trio.current_time() + _SETTLE_SECONDS
+                if not (has_warned or is_final(error)):
                     click.echo(f"cannot write to the destination, retrying: {escape_text(error.message)}", err=True)
                     has_warned = True
-                await trio.sleep(self._backoff.next_seconds())
-                continue
-            if has_warned:
-                click.echo("the destination is accepting writes again", err=True)
-                self._backoff.reset()
-            return
+                raise
+
+        await persist(write, self._random, repeatable=True)
+        if has_warned:
+            click.echo("the destination is accepting writes again", err=True)
+            await trio.sleep_until(settled_at)
 
 
 class Copy:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 from functools import partial
+from random import Random
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -17,7 +18,7 @@ from trioetcd.cli.ctl.exits import Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.client import EtcdError, PermissionDenied, Unauthenticated
 from trioetcd.client.transport.channel import STALE_TOKEN
-from trioetcd.client.transport.failures import is_over_limit
+from trioetcd.client.transport.failures import is_over_limit, persist
 from trioetcd.join.membership import Added, ChangeRefused
 from trioetcd.join.replace import UnknownMember, replace_member
 from trioetcd.net.tls.reasons import TlsFailure
@@ -96,7 +97,8 @@ def _how_to_start(added: Added) -> str:
 
 async def _is_reachable(call: Invocation, member: m.Member) -> bool:
     """Each URL gets its own client, so that the retries at a closed one do not hide a rejection at another."""
-    cluster_id = _header_of(await call.client.call(m.MemberListRequest())).cluster_id
+    list_members = partial(call.client.call, m.MemberListRequest())
+    cluster_id = _header_of(await persist(list_members, Random(0), repeatable=True)).cluster_id  # noqa: S311 # jitter
     is_reachable = False
 
     async def probe(url: str) -> None:

@@ -249,7 +249,8 @@ class Calls:
         method = METHODS.get(type(request))
         if method is None or method.is_streamed:
             raise TypeError(f"{type(request).__name__} is not the request of a unary call")
-        return await self._channel.call(request, method.response)
+        lists_alarms = isinstance(request, m.AlarmRequest) and request.action == m.AlarmAction.GET
+        return await self._channel.call(request, method.response, repeatable=lists_alarms or None)
 
     def watch(
         self,
