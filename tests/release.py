@@ -44,6 +44,7 @@ def checks(seed):
     found = {
         "stale-names": ("stale-names",),
         **{f"answers {wire}": ("answers", "--wire", wire) for wire in ("grpc", "json")},
+        **{f"command-answers {wire}": ("command-answers", "--wire", wire) for wire in ("grpc", "json")},
         **{f"starts {name}": ("starts", "--suite", name) for name in SUITES},
         **{f"compared {name}": ("starts", "--compare", "--suite", name) for name in compared},
         **{f"standby-sequences {name}": ("standby-sequences", "--start", name) for name in STARTS},

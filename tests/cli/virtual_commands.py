@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import shlex
 import sys
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, chdir, contextmanager
+from contextlib import ExitStack, asynccontextmanager, chdir, contextmanager
 from functools import partial
 from random import Random
 from tempfile import TemporaryDirectory
@@ -23,6 +23,8 @@ from tests.client.disturbances import Relay
 from trioetcd.cli import main
 from trioetcd.client.blocks import background
 from trioetcd.client.transport import NoGrpc
+from trioetcd.log import LogSink
+from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import START_OF_TIME
 from trioetcd.testing.virtual import VirtualEtcd
 
@@ -73,19 +75,20 @@ class Job:
 class World:
     """`etcd` is the cluster at `endpoints(0)`, and `root` is an undisturbed client of it."""
 
-    def __init__(self, stack, etcd, root, wire):
+    def __init__(self, nursery, etcd, root, wire):
         self.etcd, self.root, self.wire = etcd, root, wire
         self.clusters, self.relay = [etcd], None
-        self._stack = stack
+        self._nursery = nursery
 
     async def add_cluster(self, **options):
         size = len(self.etcd.endpoints)
-        other = VirtualEtcd(size, seed=1, initial_cluster_token="other", **_SETTINGS | options)
-        self.clusters.append(await self._stack.enter_async_context(other.running()))
+        other = VirtualEtcd(size)
+        other.cluster = MemoryCluster(size, seed=1, initial_cluster_token="other", **_SETTINGS | options)
+        self.clusters.append(await self._nursery.start(_hold, other.running()))
         return other
 
     async def connect(self, etcd, **options):
-        return await self._stack.enter_async_context(etcd.connect(**options))
+        return await self._nursery.start(_hold, etcd.connect(**options))
 
     @staticmethod
     def endpoints(cluster):
@@ -138,6 +141,12 @@ class World:
         return refuse if has_grpc and self.wire == "json" else self.relay.open_stream
 
 
+async def _hold(context, *, task_status):
+    async with context as value:
+        task_status.started(value)
+        await trio.sleep_forever()
+
+
 def _hand_over(function):
     getcurrent().parent.switch(function)
 
@@ -168,20 +177,19 @@ def _simulated(world):
         yield
 
 
-class _Stderr:
+class _Stderr(LogSink):
     def write(self, line):
         sys.stderr.write(line.decode())
-
-    def flush(self):
-        sys.stderr.flush()
 
 
 @asynccontextmanager
 async def open_world(size=1, wire="grpc"):
-    async with AsyncExitStack() as stack:
-        etcd = await stack.enter_async_context(VirtualEtcd(size, auth=True, **_SETTINGS).running())
-        world = World(stack, etcd, await stack.enter_async_context(etcd.connect()), wire)
-        nursery = await stack.enter_async_context(background())
+    async with (
+        VirtualEtcd(size, auth=True, **_SETTINGS).running() as etcd,
+        etcd.connect() as root,
+        background() as nursery,
+    ):
+        world = World(nursery, etcd, root, wire)
         world.relay = Relay(nursery, world.dial, cut_off=world.cut_off, outage_seconds=OUTAGE_SECONDS)
         with _simulated(world):
             yield world
