@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 
-from tests.buffers.rows import BOUNDED_BY_OTHER_ROWS, ROWS
+import pytest
+
+from tests.buffers.rows import BOUNDED_BY_OTHER_ROWS, PIECE, ROWS, WATCH_SHARE
 from tests.harness.servers import REPOSITORY
 
 MEMBER_PACKAGES = "api assembly fairness frontend log metrics net node peer production raft storage"
@@ -27,3 +29,26 @@ def test_every_module_that_creates_a_queue_is_listed() -> None:
     files = [file for name in MEMBER_PACKAGES.split() for file in (package / name).rglob("*.py")]
     found = {file.relative_to(package).as_posix() for file in files if QUEUE.search(file.read_text())}
     assert found == {module for row in ROWS.values() for module in row.modules} | set(BOUNDED_BY_OTHER_ROWS)
+
+
+def test_the_formula_is_the_sum_of_the_tables() -> None:
+    def mebibytes(*names: str) -> float:
+        return sum(ROWS[name].limit() * ROWS[name].copies for name in names) / UNITS["MiB"]
+
+    page = (REPOSITORY / "docs" / "BUFFERS.md").read_text()
+    sized = {
+        heading: re.findall(r"^\| (.+?) \| [\d,]+ [KM]iB \|", section, re.MULTILINE)
+        for heading, _, section in (part.partition("\n") for part in page.split("\n## "))
+    }
+    further_requests = "Further requests on an HTTP/2 stream"
+    response = ("The keys of a response being built", "The encoded part of a large gRPC response")
+    sums = [
+        mebibytes(*sized["For each member"]),
+        mebibytes(*sized["For each peer"]),
+        mebibytes(*sized["For each client connection"]),
+        mebibytes(further_requests, WATCH_SHARE, PIECE),
+        mebibytes("A JSON request body", further_requests, *response),
+    ]
+    formula = page.partition("```text\n")[2].partition("```")[0]
+    terms = [float(number.replace(",", "")) for number in re.findall(r"([\d,.]+) MiB", formula)]
+    assert terms == pytest.approx(sums, rel=0.01)
