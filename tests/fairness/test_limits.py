@@ -328,16 +328,16 @@ async def test_the_client_library_reports_a_block_without_retrying_in_a_loop(aut
             world.member.client_url, open_stream=lambda _: world.dial("10.0.0.1"), transport=transport, random=Random(0)
         ) as client,
     ):
-        with pytest.raises(EtcdError, match="lease"):  # noqa: PT012
+        with pytest.raises(EtcdError, match=f"could not be kept alive.*{REFUSED}"):  # noqa: PT012
             async with client.lease(6), client.watch("a") as watch:
                 await world.limit(BLOCK)
                 with pytest.raises(EtcdError, match=REFUSED):
-                    await anext(watch)
-                with pytest.raises(EtcdError, match=REFUSED):
                     await client.get("a")
-                await trio.sleep(60)
+                await anext(watch)  # an open watch retries until the lost lease cancels the block
         await trio.sleep(60)
-        assert world.client("10.0.0.1").refusals < 20
+        blocked = world.client("10.0.0.1")
+        revocations = blocked.calls["LeaseRevoke"]  # retried in the background, with a backoff of 1 to 2 s
+        assert (blocked.refusals - revocations < 20, revocations < 60) == (True, True)
 
 
 @pytest.mark.parametrize("transport", ["grpc", "json"])
