@@ -39,6 +39,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: Another cluster serves at a member's peer URL, so clients may see two stores. The log names the URL.
+      - alert: TrioetcdLimitsFileInvalid
+        expr: trioetcd_client_limits_file_valid == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The limits file cannot be loaded, so this member has no limits after its next start. The log says why.
       - alert: TrioetcdQuotaNearlyFull
         expr: etcd_mvcc_db_total_size_in_use_in_bytes{job="trioetcd"} / (etcd_server_quota_backend_bytes > 0) > 0.85
         for: 10m

@@ -58,6 +58,7 @@ CASES = [
     ("HistoryConflict", {"trioetcd_history_conflict": "0x19 1"}),
     ("", {"trioetcd_foreign_peers": "0x16 1x3"}),  # a stale name
     ("ForeignPeer", {"trioetcd_foreign_peers": "0x14 1x5"}),
+    ("LimitsFileInvalid", {"trioetcd_client_limits_file_valid": "0x20"}),
     ("QuotaNearlyFull", {USED: "90x20"}),
     ("DiskNearlyFull", {"trioetcd_disk_free_bytes": "99x20"}),
     ("DiskNearlyFull", {"trioetcd_disk_free_inodes": f"{INODES_RESERVE - 1}x20"}),
