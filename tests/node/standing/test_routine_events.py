@@ -22,8 +22,7 @@ from tests.harness.earlier_members import running_releases
 from tests.harness.mistakes import at_address, failure_of
 from tests.harness.seeds import run_seeds
 from tests.node.remedies import peer_url
-from tests.node.standing.twins import add, is_marked, remove, stale_name, start_together
-from tests.starts.cases import PREVIOUS
+from tests.node.standing.twins import add, is_marked, remove, stale_name, start_together, watching_status
 from tests.starts.clients import keys_of
 from trioetcd.api import messages as m
 from trioetcd.testing.cluster import MemoryCluster
@@ -32,6 +31,7 @@ from trioetcd.testing.simulation import simulate
 
 EVENTS = ("restart", "power_failure", "stale_name", "change_release", "lag", "add", "remove", "move", "replace")
 STEPS = 25
+PREVIOUS = "0.7.0"
 HOSTS = [f"10.0.0.{number}" for number in range(1, 7)]
 
 
@@ -62,6 +62,7 @@ class Model:
             self.keys.add(key)
         for member in self.cluster.running:
             assert await keys_of(member.client) == self.keys, member.name
+            assert not (await member.client.status()).errors, member.name
 
     def pick(self, *, but=None):
         return self.random.choice([one for one in self.cluster.running if one is not but])
@@ -96,11 +97,6 @@ class Model:
                 await trio.sleep(self.random.choice([0, 0.5, 4]))
 
     async def stale_name(self):
-        """The previous release does not keep rule 5, so its members are upgraded first."""
-        for member in self.cluster.members:
-            if self.releases.pop(member.name, None) and member.is_running:
-                await member.stop()
-                await start_together([member])
         source, other = self.random.sample([self.cluster, self.twin], 2)
         moved = self.random.choice(source.running)
         namesakes = [one for one in other.members if peer_url(one) == peer_url(moved)]
@@ -182,7 +178,9 @@ async def _run(seed, releases):
             member.may_fail = True
         model = Model(cluster, twin, releases, random)
         try:
-            await model.run()
+            async with watching_status(cluster, twin) as errors:
+                await model.run()
+            assert not errors
         except Exception as error:
             error.add_note(f"seed {seed}: {', '.join(model.steps)}")
             raise

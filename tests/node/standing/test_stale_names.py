@@ -1,4 +1,4 @@
-"""One stale name leads from one cluster to another for eight seconds. Neither may be harmed (rule 5).
+"""One stale name leads from one cluster to another for a while. Neither may be harmed (rule 5), or report an error.
 
 CI runs a slice of the cases. `python -m tests stale-names` runs all of them.
 """
@@ -19,12 +19,14 @@ import trio
 from tests.harness.earlier_members import running_releases
 from tests.harness.mistakes import copy_disk, failure_of, restore_member, save_snapshot, set_disk
 from tests.node.remedies import peer_url
-from tests.node.standing.twins import add, configure, is_marked, remove, stale_name, start_together
+from tests.node.standing.twins import add, configure, is_marked, remove, stale_name, start_together, watching_status
 from tests.starts.clients import keys_of
+from trioetcd.node.standing.foreign_peers import SPLIT_SECONDS
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.simulation import simulate
 
-STALE_SECONDS = 8
+STALE_SECONDS = SPLIT_SECONDS + 4
+"""Long enough for an error in `endpoint status`, if a stale name could cause one."""
 SIZES = {"twin of one": 1, "twin of five": 5}
 KINDS = (
     *("twin", *SIZES, "other token", "never ran", "replaced"),
@@ -135,8 +137,10 @@ async def _run(case, scratch):
             for member in cluster.members:
                 member.may_fail = True
         source, other = (first, second) if case.source == "first" else (second, first)
-        await misdirect(case, source, other, [peer_url(one) for one in first.members])
-        return [f"{name}: {harm}" for name, one in clusters.items() if (harm := await harm_to(one, keys[name]))]
+        async with watching_status(first, second) as errors:
+            await misdirect(case, source, other, [peer_url(one) for one in first.members])
+        harms = [f"{name}: {harm}" for name, one in clusters.items() if (harm := await harm_to(one, keys[name]))]
+        return harms + sorted(errors)
 
 
 def run_case(case, release=None):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import patch
@@ -14,6 +14,7 @@ from tests.harness.mistakes import try_start
 from tests.node.remedies import peer_url
 from trioetcd.api import messages as m
 from trioetcd.config import InitialMember, parse_url
+from trioetcd.node.standing.reports import Standing
 
 MARK_FILE = Path("/data/member/stopped")
 
@@ -42,6 +43,24 @@ def is_marked(member):
 
 def foreign_peers(member):
     return int(re.search(rb"^trioetcd_foreign_peers (\d+)", member.view.metrics_text(), re.MULTILINE)[1])
+
+
+@asynccontextmanager
+async def watching_status(*clusters):
+    """Collect each conflict or split that `endpoint status` would show on any member during the block."""
+    found = set()
+
+    async def watch():
+        while True:
+            # A member of an earlier release has its own class, and cannot report a split.
+            running = [one for each in clusters for one in each.running if isinstance(one.parts.standing, Standing)]
+            found.update(f"{one.name} reported {error}" for one in running for error in one.parts.standing.errors())
+            await trio.sleep(0.5)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch)
+        yield found
+        nursery.cancel_scope.cancel()
 
 
 async def start_together(members):
