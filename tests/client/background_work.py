@@ -256,3 +256,6 @@ async def _(client, world):
         await world.relay.settle()
         await trio.sleep(1)
         assert await world.other.get_value("k") == b"3"
+        await world.other.put("k", "an operator's", ignore_lease=True)
+        await trio.sleep(1)
+        assert await world.other.get_value("k") == b"an operator's"

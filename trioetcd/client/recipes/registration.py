@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from random import Random
+from typing import Final
 
 import trio
 
@@ -24,7 +26,9 @@ from trioetcd.client.errors import (
 )
 from trioetcd.client.recipes.deletions import revision_of, wait_deleted
 from trioetcd.client.transport.channel import Caller, is_refused_by_learners
-from trioetcd.client.transport.failures import is_final, is_over_limit
+from trioetcd.client.transport.failures import Meaning, is_final, is_over_limit, meaning_of
+
+_DELAYED_MAX: Final = 16
 
 
 class Registration:
@@ -40,6 +44,7 @@ class Registration:
         self._is_closed = False
         self._lease: Lease | None = None
         self._was_written = False
+        self._delayed: deque[bytes] = deque(maxlen=_DELAYED_MAX)  # the values of writes that may still arrive
 
     def update(self, value: Value) -> None:
         """Change the value. It is written in the background. Raises RuntimeError after the block has exited."""
@@ -88,22 +93,26 @@ class Registration:
         """
 
         def is_outdated(pair: m.KeyValue) -> bool:
-            return pair.lease == lease.id and pair.value != self._value
+            return pair.lease == lease.id and pair.value != self._value and pair.value in self._delayed
 
         with suppress(PermissionDenied):  # a user who may only write still restores the key after a lost lease
-            await wait_deleted(self._calls, self._key, seen_at=revision, or_until=is_outdated)
+            await wait_deleted(
+                self._calls, self._key, seen_at=revision, or_until=is_outdated if self._delayed else None
+            )
             self._changed.set()
 
     async def _write(self, lease: Lease) -> int:
         """Write the value, retrying without giving up the lease. Return the revision of the write."""
         backoff = Backoff(self._random)
         while True:
-            self._changed = trio.Event()
+            self._changed, value = trio.Event(), self._value
             try:
-                return revision_of(await self._calls.put(self._key, self._value, lease=lease))
+                return revision_of(await self._calls.put(self._key, value, lease=lease))
             except EtcdError as error:
                 if not self._is_transient(error):
                     raise
+                if meaning_of(error) is Meaning.UNKNOWN and value not in self._delayed:
+                    self._delayed.append(value)
             await trio.sleep(backoff.next_seconds())
 
 
