@@ -24,7 +24,8 @@ from tests.starts.promise import VIOLATIONS, cell_of, verdicts_in
 from tests.starts.scenario import run_case
 from tests.starts.table import PATH, read_table, write_table
 
-CASE_SECONDS_MAX = 8
+CASE_SECONDS_MAX = 30
+"""The first case of a suite also builds its past, and may import an earlier release."""
 
 
 def run(case, release=None):
@@ -35,6 +36,13 @@ def run(case, release=None):
     except Exception as error:
         error.add_note(f"in case {case} of {release or 'the current code'}")
         raise
+    finally:
+        gc.collect(0)  # once per case, when nearly all that it allocated is garbage
+
+
+def prepare_worker():
+    gc.freeze()
+    gc.set_threshold(200_000)
 
 
 class BusyLoop(AssertionError):
@@ -92,8 +100,7 @@ def main():
     if arguments.case:
         explain(arguments.case, arguments.release)
         return 0
-    gc.freeze()
-    with ProcessPoolExecutor(arguments.jobs) as pool:
+    with ProcessPoolExecutor(arguments.jobs, initializer=prepare_worker) as pool:
         suites = [SUITES[name] for name in arguments.suite]
         return int(bool((compare if arguments.compare else enumerate_all)(pool, suites, arguments.every)))
 

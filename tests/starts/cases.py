@@ -10,7 +10,7 @@ from enum import Enum
 from itertools import product
 from typing import NamedTuple
 
-PREVIOUS = "0.6.0"
+PREVIOUS = "0.7.0"
 
 
 class State(Enum):
@@ -25,6 +25,7 @@ class State(Enum):
     ETCDUTL = "U"
     RESTORED_OTHER = "r"
     ETCDUTL_OTHER = "u"
+    NO_FLAGS = "N"
 
 
 LEGEND = """\
@@ -34,13 +35,19 @@ Three members write the keys a, b and c, and are stopped. Their directories are 
   L  lagging: it lacks c                       S  rolled back, with --force-new-cluster
   B  rolled back: it lacks b and c             R  restored from a snapshot with a and b;   r  with only a
   E  empty                                     U  the same, but restored by etcdutl;       u  with only a
-  C  a copy of the next member's directory
+  C  a copy of the next member's directory     N  like R, but restored without any flag
 """
 
 _ORIGINAL = {State.RESTORED_OTHER: State.RESTORED, State.ETCDUTL_OTHER: State.ETCDUTL}
 FORCED = {State.FORCED, State.STALE_FORCED}
-RESTORED = {*_ORIGINAL, *_ORIGINAL.values()}
-_BASIC = tuple(map(State, "ILBEFR"))
+RESTORED = {*_ORIGINAL, *_ORIGINAL.values(), State.NO_FLAGS}
+
+
+def _states(letters):
+    return tuple(map(State, letters))
+
+
+_BASIC = _states("ILBEFR")
 
 
 class Past(Enum):
@@ -48,6 +55,8 @@ class Past(Enum):
 
     FOUNDED = "founded"
     GROWN = "grown"
+    JOINED = "joined"
+    CAPITALS = "capitals"
     RESTORED = "restored"
     PROMOTED = "promoted"
     REGROWN = "regrown"
@@ -62,10 +71,13 @@ class Suite(NamedTuple):
     is_busy: bool = False
     is_partitioned: bool = False
     keeps_intact_running: bool = False
+    is_electing: bool = False
+    shares_wal: bool = False
+    lookup_seconds: float = 0
     past: Past = Past.FOUNDED
     founder: int | None = None
     """The member that was alone at first, or after the force."""
-    states: tuple[State, ...] = tuple(State)
+    states: tuple[State, ...] = _states("ILBECFSRUru")
     earlier: int | None = None
     settings: tuple[tuple[str, object], ...] = ()
 
@@ -75,6 +87,7 @@ class Suite(NamedTuple):
 
 
 _EMPTY = frozenset({State.EMPTY})
+_NO_FLAGS = frozenset({State.NO_FLAGS})
 _AUTO_REPLACE = (("auto_replace", True),)
 _POSITIONS = ("first", "second", "third")
 
@@ -160,6 +173,74 @@ SUITES = {
             states=_BASIC,
             settings=_AUTO_REPLACE,
         ),
+        Suite("no-flags-quiet", "Like quiet, with a restore without flags.", _NO_FLAGS, states=_states("IEFRN")),
+        Suite(
+            "no-flags-busy",
+            "Like busy, with a restore without flags.",
+            needs=_NO_FLAGS,
+            is_busy=True,
+            states=_states("IEFRN"),
+        ),
+        Suite(
+            "no-flags-apart",
+            "Like apart-busy, with a restore without flags.",
+            needs=_NO_FLAGS,
+            is_busy=True,
+            is_partitioned=True,
+            states=_states("IEN"),
+        ),
+        *(
+            Suite(
+                f"joined-{name}",
+                f"Like {like}, but the others joined the {_POSITIONS[place]} member, and have no --initial-cluster.",
+                needs=_EMPTY,
+                is_busy=like == "busy",
+                past=Past.JOINED,
+                founder=place,
+                states=_states("ILE"),
+            )
+            for name, like, place in (("quiet", "quiet", 2), ("first", "busy", 0), ("third", "busy", 2))
+        ),
+        Suite(
+            "capitals",
+            "Like busy, but the first two members were added with capitals in their peer URLs.",
+            is_busy=True,
+            past=Past.CAPITALS,
+            founder=2,
+            states=_states("IFR"),
+        ),
+        Suite(
+            "capitals-auto-replace",
+            "Like running, but with those capitals and --auto-replace.",
+            needs=frozenset({State.INTACT}),
+            keeps_intact_running=True,
+            past=Past.CAPITALS,
+            founder=2,
+            states=_states("IE"),
+            settings=_AUTO_REPLACE,
+        ),
+        Suite(
+            "slow-lookups",
+            "Like busy, but every connection to a peer waits 3 s for a DNS lookup.",
+            is_busy=True,
+            lookup_seconds=3,
+            states=_states("IEF"),
+        ),
+        Suite(
+            "election",
+            "Like running, but the first member that stops is the leader, and it starts again during the election.",
+            needs=frozenset({State.INTACT}),
+            keeps_intact_running=True,
+            is_electing=True,
+            states=_states("IEFR"),
+        ),
+        Suite(
+            "shared-wal",
+            "Like busy, but then a copy of each running member is forced with that member's WAL, and all restart.",
+            is_busy=True,
+            shares_wal=True,
+            states=_states("IF"),
+        ),
         *(
             Suite(f"mixed-{name}", f"Like busy, but the {name} member runs {PREVIOUS}.", is_busy=True, earlier=place)
             for place, name in enumerate(_POSITIONS)
@@ -182,6 +263,13 @@ class Case(NamedTuple):
     def all_states(self):
         """Also those of the added members."""
         return (*self.states, *[State.INTACT] * (self.suite.size - len(self.states)))
+
+    def is_lone(self, place):
+        """Whether a member's directory and flags make it a cluster of its own, although it was one of several."""
+        state, suite = self.all_states[place], self.suite
+        return state is State.NO_FLAGS or (
+            state is State.EMPTY and suite.past is Past.JOINED and place != suite.founder
+        )
 
     def __str__(self):
         return f"{self.suite.name}/{''.join(one.value for one in self.states)}"

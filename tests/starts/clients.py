@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from contextlib import suppress
 from itertools import count
@@ -33,6 +34,12 @@ class Sight(NamedTuple):
     """The keys that each member serves, or else has on its disk. Without a quorum, it may not have applied them all."""
     reporting: frozenset[int]
     """The members whose status reports a conflict."""
+    alarmed: frozenset[int]
+    """The members whose status reports a split."""
+    listing: dict[int, frozenset[int]]
+    """For each running member, the other members whose peer addresses are in its member list."""
+    unaware: frozenset[int]
+    """The members that list a member that serves another history, while their gauge of foreign peers is 0."""
     acknowledged: dict[str, int | None]
     """Every write so far, with the member that acknowledged it. Those before the case began have None."""
     fresh: frozenset[str]
@@ -60,7 +67,7 @@ class Clients:
         self.allows_crashes = False
 
     async def look(self, step, *, writes=True):
-        before, serving, holding, reporting = set(self.acknowledged), {}, {}, set()
+        before, serving, holding, errors = set(self.acknowledged), {}, {}, {}
 
         async def write(place, client):
             await client.put(key := f"key-{next(self.numbers):03}", "value")
@@ -68,8 +75,7 @@ class Clients:
 
         async def read(place, client):
             holding[place] = await keys_of(client, serializable=True)
-            if any("history conflict" in error for error in (await client.status()).errors):
-                reporting.add(place)
+            errors[place] = " ".join((await client.status()).errors)
             serving[place] = await keys_of(client)
 
         if writes:
@@ -81,6 +87,15 @@ class Clients:
             assert is_orderly or self.allows_crashes, f"{member.name}: {member.failure!r}"
             stored[place] = frozenset() if place in serving else keys_on_disk(member, self.acknowledged)
             holding.setdefault(place, stored[place])
+        fresh, listing = frozenset(self.acknowledged.keys() - before), self.read_member_lists()
+        unaware = {
+            place
+            for place, listed in listing.items()
+            for other in listed.intersection(serving)
+            if can_reach(self.is_partitioned, place, other)
+            and (serving[other] & fresh) - holding[place]  # a member of that history would have received the write
+            and foreign_peers(self.members[place]) == 0
+        }
         self.sights.append(
             Sight(
                 step=step,
@@ -90,12 +105,27 @@ class Clients:
                 serving=serving,
                 holding=holding,
                 kept={place: serving.get(place, keys) for place, keys in stored.items()},
-                reporting=frozenset(reporting),
+                reporting=frozenset(place for place, text in errors.items() if "history conflict" in text),
+                alarmed=frozenset(place for place, text in errors.items() if "split cluster" in text),
+                listing=listing,
+                unaware=frozenset(unaware),
                 acknowledged=dict(self.acknowledged),
-                fresh=frozenset(self.acknowledged.keys() - before),
+                fresh=fresh,
             )
         )
         return self.sights[-1]
+
+    def read_member_lists(self):
+        """Read them directly, because a member that has never had a quorum does not respond to clients."""
+        places = {
+            str(url): place for place, one in enumerate(self.members) for url in one.config.initial_advertise_peer_urls
+        }
+
+        def listed_by(member):
+            return {places.get(url.lower()) for one in member.parts.machine.members.members() for url in one.peer_urls}
+
+        running = ((place, one) for place, one in enumerate(self.members) if one.is_running)
+        return {place: frozenset(listed_by(one) - {None, place}) for place, one in running}
 
     async def on_each(self, request):
         async def attempt(place, client):
@@ -106,6 +136,16 @@ class Clients:
             for place, member in enumerate(self.members):
                 if member.is_running:
                     nursery.start_soon(attempt, place, member.client)
+
+
+def can_reach(is_partitioned, one, other):
+    return not is_partitioned or (one == 2) == (other == 2)
+
+
+def foreign_peers(member):
+    """Scrape the gauge. Return None for a release that has none."""
+    found = re.search(rb"^trioetcd_foreign_peers (\S+)$", member.view.metrics_text(), re.MULTILINE)
+    return found and float(found[1])
 
 
 async def keys_of(client, **options):

@@ -11,10 +11,11 @@ from typing import NamedTuple
 import trio
 
 from tests.harness.earlier_members import running_releases
-from tests.harness.mistakes import copy_disk, read_snapshot, restore_pairs, save_snapshot, set_disk
+from tests.harness.mistakes import copy_disk, listing, read_snapshot, restore_pairs, save_snapshot, set_disk
 from tests.starts.cases import FORCED, State
-from tests.starts.pasts import live_through
+from tests.starts.pasts import live_through, resolving_names
 from trioetcd.api import messages as m
+from trioetcd.config import MemberConfig
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.simulation import simulate
 
@@ -23,7 +24,7 @@ KEYS = ("key-a", "key-b", "key-c")
 
 _KEY_COUNTS = {
     **dict.fromkeys((State.INTACT, State.FORCED, State.COPY), 3),
-    **dict.fromkeys((State.LAGGING, State.RESTORED, State.ETCDUTL), 2),
+    **dict.fromkeys((State.LAGGING, State.RESTORED, State.ETCDUTL, State.NO_FLAGS), 2),
     **dict.fromkeys((State.ROLLED_BACK, State.STALE_FORCED, State.RESTORED_OTHER, State.ETCDUTL_OTHER), 1),
     State.EMPTY: 0,
 }
@@ -47,6 +48,8 @@ class Disks(NamedTuple):
         count = _KEY_COUNTS[state]
         if state is State.EMPTY:
             member.wipe()
+        elif state is State.NO_FLAGS:
+            restore_pairs(member, self.snapshots[count], MemberConfig(data_dir=member.config.data_dir), release=release)
         elif state.value in "RrUu":
             config = replace(member.config, initial_cluster=self.initial_cluster, initial_cluster_state="new")
             restore_pairs(member, self.snapshots[count], config, release=release, is_etcdutl=state.value in "Uu")
@@ -57,21 +60,40 @@ class Disks(NamedTuple):
 @cache
 def disks_of(past, founder, releases):
     with running_releases({f"m{place}": one for place, one in enumerate(releases)}), TemporaryDirectory() as scratch:
-        return simulate(lambda: _run(past, founder, Path(scratch)), seed=0)
+        return simulate(lambda: _run(past, founder, releases[0], Path(scratch)), seed=0)
 
 
-async def _run(past, founder, scratch):
+async def _run(past, founder, release, scratch):
     async with MemoryCluster(3, start=False, wal_segment_bytes=SEGMENT_BYTES) as cluster:
-        initial_cluster = cluster.members[0].config.initial_cluster
-        await live_through(past, cluster, cluster.members[founder or 0], scratch)
-        await trio.sleep(10)
-        disks, snapshots = {}, {}
-        for count, key in enumerate(KEYS, 1):
-            await cluster.members[0].client.put(key, "value")
-            await trio.sleep(1)
-            snapshots[count] = read_snapshot(await save_snapshot(cluster.members[0], scratch))
-            # A member stores the commit index with its next entry.
-            await cluster.members[0].client.call(m.AlarmRequest(action=m.AlarmAction.GET))
-            await trio.sleep(1)
-            disks[count] = [copy_disk(one) for one in cluster.members]
-        return Disks([one.config for one in cluster.members], initial_cluster, disks, snapshots)
+        with resolving_names(cluster, past, release):
+            await live_through(past, cluster, cluster.members[founder or 0], scratch)
+            await trio.sleep(10)
+            disks, snapshots = await _write_keys(cluster, scratch)
+        return Disks([one.config for one in cluster.members], listing(*cluster.members[:3]), disks, snapshots)
+
+
+async def _write_keys(cluster, scratch):
+    disks, snapshots = {}, {}
+    for count, key in enumerate(KEYS, 1):
+        await cluster.members[0].client.put(key, "value")
+        await trio.sleep(1)
+        snapshots[count] = read_snapshot(await save_snapshot(cluster.members[0], scratch))
+        # A member stores the commit index with its next entry.
+        await cluster.members[0].client.call(m.AlarmRequest(action=m.AlarmAction.GET))
+        await trio.sleep(1)
+        disks[count] = [copy_disk(one) for one in cluster.members]
+    return disks, snapshots
+
+
+class SharedWal:
+    """The file system of a copy of `original`, on which the WAL directory is still the original's."""
+
+    def __init__(self, own, original):
+        self.own, self.original = own, original
+
+    def __getattr__(self, name):
+        def call(path, *arguments):
+            is_shared = path.is_relative_to(self.original.config.wal_directory)
+            return getattr(self.original.filesystem if is_shared else self.own, name)(path, *arguments)
+
+        return call

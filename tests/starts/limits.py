@@ -13,7 +13,8 @@ def _count(case, states):
 
 
 def _starts_empty(case):
-    is_founder_empty = case.suite.past is Past.GROWN and case.states[case.suite.founder] is State.EMPTY
+    has_grown = case.suite.past in (Past.GROWN, Past.JOINED, Past.CAPITALS)
+    is_founder_empty = has_grown and case.states[case.suite.founder] is State.EMPTY
     return _count(case, {State.EMPTY}) > 1 or is_founder_empty
 
 
@@ -21,6 +22,7 @@ UNDETECTABLE = {
     "A majority of the founders starts with empty directories": _starts_empty,
     "A majority is rolled back, or lags behind members that are lost": lambda case: _count(case, _STALE) > 1,
     "A forced member and its former members run apart": lambda case: _count(case, FORCED) > 0,
+    "A listed member becomes a cluster of its own": lambda case: any(map(case.is_lone, range(3))),
 }
 """Each row of the table in IDENTITY.md, and the cases that it covers."""
 
@@ -39,4 +41,4 @@ def cases_to_compare(suite, cells):
 
 def is_better(theirs, ours):
     """Return whether `theirs` has fewer unwanted outcomes. A split that is reported is no worse than a silent one."""
-    return theirs < (ours - {Verdict.CONFLICT} if Verdict.SPLIT in theirs else ours)
+    return theirs < (ours - {Verdict.CONFLICT, Verdict.REPORTED} if Verdict.SPLIT in theirs else ours)

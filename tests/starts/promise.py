@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from enum import Enum
-from itertools import permutations
+from itertools import pairwise, permutations
 
 from tests.starts.cases import FORCED, RESTORED, State
+from tests.starts.clients import can_reach
 from tests.starts.disks import keys_in
 
 
@@ -15,29 +16,37 @@ class Verdict(Enum):
     UNDETECTED = "u"
     WRONG_DIRECTORY = "w"
     CONFLICT = "c"
+    REPORTED = "r"
     SPLIT = "S"
     LOSS = "L"
     DISCARD = "D"
     OUTAGE = "O"
+    TAKEOVER = "T"
+    UNREPORTED = "G"
+    FALSE_ALARM = "A"
 
 
-VIOLATIONS = frozenset({Verdict.SPLIT, Verdict.LOSS, Verdict.DISCARD, Verdict.OUTAGE})
+VIOLATIONS = frozenset(one for one in Verdict if one.value.isupper())
 
 LEGEND = """\
 A cell shows each member once all have started:   + serves   * serves another history   . waits   x has stopped
 If some have stopped, two more groups follow. In the second, the other members are down (-), and a supervisor has
-restarted the stopped ones. In the third, all have been started once more. The letters cover the whole case:
+restarted the stopped ones. In the third, all have been started once more, together. A race then decides whether a
+member that does not serve waits or stops, so both are shown as o. The letters cover the whole case:
 
   e  a restore or a force dropped writes, as it was told to
   p  a majority does not serve, because another member has a write that it lacks
   u  a write was missing while no member that had it could be reached
   w  a write that empty members accepted is missing; they have stopped, and keep it
   c  two sides accepted writes while they were apart, and the conflict is reported
+  r  a member became a cluster of its own, and the members that list it report it
 
 These are violations:
 
   S  two histories served, although they could reach each other      D  a member discarded data
   L  a write was missing, although a reachable member had it         O  a majority with one history did not serve
+  T  a force succeeded beside a running majority                     A  a status reported a split that there never was
+  G  another history served at a listed URL for a minute, and trioetcd_foreign_peers was 0
 """
 
 _ORIGINAL = frozenset({State.INTACT, State.LAGGING, State.ROLLED_BACK})
@@ -54,11 +63,12 @@ def _signs(sight, size):
         place: "-" if place not in sight.reachable else "." if place in sight.running else "x" for place in range(size)
     }
     signs |= {place: sign for side, sign in zip(sight.sides, "+*#", strict=False) for place in side}
-    return "".join(signs.values())
+    text = "".join(signs.values())
+    return text.replace(".", "o").replace("x", "o") if sight.step == "restarted" else text
 
 
 def verdicts_in(cell):
-    return frozenset(map(Verdict, cell.lstrip("+*#.x-,")))
+    return frozenset(map(Verdict, cell.lstrip("+*#.xo-,")))
 
 
 def judge(case, sights):
@@ -68,11 +78,48 @@ def judge(case, sights):
         if any(held[place] - keys for place, keys in sight.kept.items()):
             verdicts.add(Verdict.DISCARD)
         held |= sight.serving
-    return verdicts
+    return verdicts.union(_takeovers(case, sights), _wrong_reports(sights))
+
+
+def _takeovers(case, sights):
+    current = {place for place, state in enumerate(case.all_states) if state in (State.INTACT, State.LAGGING)}
+    running, serving = current if case.suite.keeps_intact_running else set(), set()
+    for sight in sights:
+        has_majority = len(current & running & sight.reachable) > case.suite.size // 2
+        forced = [one for one, *others in sight.sides if not others and case.all_states[one] in FORCED]
+        if has_majority and not serving.issuperset(forced):
+            yield Verdict.TAKEOVER
+        running, serving = sight.running, serving.union(forced)
+
+
+def _wrong_reports(sights):
+    has_split = False
+    for before, sight in pairwise((sights[0], *sights)):
+        has_split = has_split or len(sight.sides) > 1
+        if sight.step == "a minute later" and before.unaware & sight.unaware:
+            yield Verdict.UNREPORTED
+        if sight.alarmed and not has_split:
+            yield Verdict.FALSE_ALARM
 
 
 def _can_reach(sight, one, other):
-    return not sight.is_partitioned or (one == 2) == (other == 2)
+    return can_reach(sight.is_partitioned, one, other)
+
+
+def _excuse_for_lone(case, sight, one, other):
+    """Return why two members may both run although one is a cluster of its own, or None if they may not.
+
+    A lone member lists nobody, so only those that list it can notice it. They stop it only while it has no write, and
+    only if they have data themselves.
+    """
+    for lone, peer in ((one, other), (other, one)):
+        if case.is_lone(lone) and lone in sight.serving:
+            if lone not in sight.listing.get(peer, ()):
+                return Verdict.UNDETECTED
+            has_write = lone in (sight.acknowledged.get(key) for key in sight.serving[lone] - sight.fresh)
+            if has_write or case.all_states[peer] is State.EMPTY:
+                return Verdict.REPORTED
+    return None
 
 
 def _may_conflict(case, sight, side, other):
@@ -92,7 +139,7 @@ def _splits(case, sight):
     for side, other in permutations(sight.sides, 2):
         if _can_reach(sight, side[0], other[0]):
             is_allowed = _may_conflict(case, sight, side, other[0]) and sight.reporting.intersection(side)
-            yield Verdict.CONFLICT if is_allowed else Verdict.SPLIT
+            yield Verdict.CONFLICT if is_allowed else _excuse_for_lone(case, sight, side[0], other[0]) or Verdict.SPLIT
 
 
 def _losses(case, sight):
@@ -116,7 +163,7 @@ def _losses(case, sight):
             elif all(_may_conflict(case, sight, side, one) for one in holders) and sight.reporting.intersection(side):
                 yield Verdict.CONFLICT
             else:
-                yield Verdict.LOSS
+                yield from (_excuse_for_lone(case, sight, side[0], one) or Verdict.LOSS for one in holders)
 
 
 def _outages(case, sight):

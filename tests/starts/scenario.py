@@ -5,7 +5,8 @@
 3. If some members have stopped, the others are stopped too, as for `recover`. A supervisor restarts the first group.
 4. All members are started once more.
 
-Clients write and read after steps 3 and 4 too.
+Clients write and read after steps 3 and 4 too. If a member has not yet reported another history, they wait for the
+minute that the promise allows, and do so again.
 """
 
 from __future__ import annotations
@@ -18,23 +19,39 @@ from unittest.mock import patch
 import trio
 
 from tests.harness.earlier_members import module_of, running_releases
-from tests.harness.mistakes import set_disk, try_start
+from tests.harness.mistakes import clone, configure, set_disk, try_start
 from tests.starts.cases import PREVIOUS, State
 from tests.starts.clients import Clients
-from tests.starts.disks import KEYS, SEGMENT_BYTES, disks_of
+from tests.starts.disks import KEYS, SEGMENT_BYTES, SharedWal, disks_of
+from tests.starts.pasts import resolving_names
+from trioetcd.api import messages as m
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.simulation import simulate
 
 SETTLE_SECONDS = 6
+LOOKUPS_PER_START = 8
+"""A start asks the peers, meets them, is called back, and then connects, each time with a new lookup."""
+REPORT_SECONDS = 60
 BURSTS_MAX = 60
 REDIAL_SECONDS = 1.0
 """Ten times the real pause, because dialing stopped members would take most of the CPU time."""
+SLOWER_POLLS = {
+    ("node.consensus.ticking", "_POLL_SECONDS"): 0.5,
+    ("node.background.directories", "INTERVAL_SECONDS"): 60,
+    ("node.background.lease_expiry", "POLL_SECONDS"): 60,
+    ("node.background.removed_files", "INTERVAL_SECONDS"): 60,
+    ("node.space.defragment", "CHECK_SECONDS"): 60,
+    ("node.v2.expiry", "POLL_SECONDS"): 60,
+    ("frontend.grpc.server", "_TICK_SECONDS"): 60,
+}
+"""No case has leases, lost files or gRPC clients, and these polls would be 15% of all task steps."""
 
 
 class Scenario(Clients):
     def __init__(self, case, cluster, nursery):
         super().__init__(cluster.members, KEYS)
         self.case, self.cluster, self.nursery = case, cluster, nursery
+        self.settle_seconds = SETTLE_SECONDS + LOOKUPS_PER_START * case.suite.lookup_seconds
 
     async def run(self, past, releases):
         suite, changed, added = self.case.suite, list(range(3)), range(3, len(self.members))
@@ -45,8 +62,11 @@ class Scenario(Clients):
                 set_disk(member, disk)
             await self.start(0, 1, 2)
             changed = [place for place in changed if self.case.states[place] is not State.INTACT]
+            if suite.is_electing and changed:
+                leader = await self.cluster.wait_leader()
+                await leader.client.call(m.MoveLeaderRequest(targetID=self.members[changed[0]].id))
             await self.kill(*changed)
-            await trio.sleep(SETTLE_SECONDS / 2)
+            await trio.sleep(0 if suite.is_electing else SETTLE_SECONDS / 2)
         for place in (*changed, *added):
             past.give(self.members[place], place, self.case.all_states[place], releases[place])
         if suite.is_partitioned:
@@ -65,6 +85,8 @@ class Scenario(Clients):
             if added:
                 await self.look("starting", writes=suite.is_busy)
                 await self.start(*added)
+        if suite.shares_wal:
+            await self.start_copies()
         await self.look("started")
         if stopped := [place for place, member in enumerate(self.members) if member.is_down]:
             await self.kill(*(place for place in range(suite.size) if place not in stopped))
@@ -73,11 +95,34 @@ class Scenario(Clients):
             await self.start(*(place for place, member in enumerate(self.members) if member.is_down))
             await self.look("restarted")
 
+    async def start_copies(self):
+        """Force a copy of each running member at a new address, as for a test. Then restart the originals."""
+        places = [place for place, member in enumerate(self.members) if member.is_running]
+        for place in places:
+            original = self.members[place]
+            copy = clone(self.cluster, original, original.name, host=f"10.0.1.{place + 1}")
+            copy.filesystem = SharedWal(copy.filesystem, original)
+            configure(copy, force_new_cluster=True)
+            if copy.filesystem.exists(note := copy.config.layout.force_note):
+                copy.filesystem.unlink(note)
+            await try_start(copy)
+            if copy.is_running:
+                await copy.client.put("test", "value" * 200)
+                await copy.stop()
+        await self.look("starting")
+        await self.kill(*places)
+        await self.start(*places)
+
+    async def look(self, step, *, writes=True):
+        if (await super().look(step, writes=writes)).unaware:
+            await trio.sleep(REPORT_SECONDS)
+            await super().look("a minute later")
+
     async def start(self, *places):
         self.reachable.update(places)
         for place in places:
             self.nursery.start_soon(try_start, self.members[place])
-        await trio.sleep(SETTLE_SECONDS)
+        await trio.sleep(self.settle_seconds)
 
     async def kill(self, *places):
         self.reachable.difference_update(places)
@@ -97,7 +142,7 @@ def dropping_storms(inbox):
     return patch.object(inbox, "deliver", deliver_some)
 
 
-def run_case(case, release=None, log=None, earlier=PREVIOUS):
+def run_case(case, release=None, log=None, earlier=PREVIOUS, seed=0):
     """Return what clients saw. With `release`, every member runs that release instead of the current code."""
     suite = case.suite
     releases = tuple(earlier if place == suite.earlier else release for place in range(suite.size))
@@ -108,7 +153,8 @@ def run_case(case, release=None, log=None, earlier=PREVIOUS):
         async with cluster, trio.open_nursery() as nursery:
             scenario = Scenario(case, cluster, nursery)
             scenario.allows_crashes = release is not None  # clients see a stopped member, which is all that is compared
-            await scenario.run(past, releases)
+            with resolving_names(cluster, suite.past, release, suite.lookup_seconds):
+                await scenario.run(past, releases)
             nursery.cancel_scope.cancel()
         return scenario.sights
 
@@ -116,6 +162,9 @@ def run_case(case, release=None, log=None, earlier=PREVIOUS):
         stack.enter_context(running_releases({f"m{place}": one for place, one in enumerate(releases)}))
         for one in set(releases):
             stack.enter_context(patch.object(module_of(one, "peer.stream"), "REDIAL_SECONDS", REDIAL_SECONDS))
+            if one in (None, PREVIOUS):
+                for (module, name), seconds in SLOWER_POLLS.items():
+                    stack.enter_context(patch.object(module_of(one, module), name, seconds))
             if one is not None:
                 stack.enter_context(dropping_storms(module_of(one, "peer.inbox").Inbox))
-        return simulate(run, seed=0)
+        return simulate(run, seed=seed)

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import os
+import pickle
 import re
+import subprocess
+import sys
+from unittest.mock import patch
 
 import pytest
 
@@ -12,6 +17,7 @@ from tests.starts.limits import UNDETECTABLE, is_listed
 from tests.starts.promise import Verdict, cell_of, verdicts_in
 from tests.starts.scenario import run_case
 from tests.starts.table import read_table
+from trioetcd.node.standing.foreign_peers import ForeignPeers
 
 CASES = [case for suite in SUITES.values() for case in cases_of(suite)]
 STRIDE = 97  # a prime, so that the slice does not follow one state
@@ -23,6 +29,12 @@ FAILED_BEFORE = {
     "quiet/LLI": ("0.5.0", Verdict.LOSS),
     "restored/EEI": ("0.6.0", Verdict.LOSS),
     "promoted/EEI": ("0.6.0", Verdict.LOSS),
+    "no-flags-quiet/IIN": ("0.7.0", Verdict.SPLIT),
+    "joined-third/IEI": ("0.7.0", Verdict.LOSS),
+    "capitals/FII": ("0.7.0", Verdict.SPLIT),
+    "slow-lookups/IIF": ("0.7.0", Verdict.TAKEOVER),
+    "election/FII": ("0.7.0", Verdict.TAKEOVER),
+    "shared-wal/III": ("0.7.0", Verdict.OUTAGE),
 }
 
 
@@ -42,14 +54,49 @@ def test_clients_see_what_the_table_says(table, name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("earlier", ["0.5.0", PREVIOUS])
+@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("name", ["quiet/ISI", "apart-quiet/ISB"])
+def test_a_cell_does_not_depend_on_the_order_of_tasks(table, name, seed):
+    """Any new checkpoint in the server changes that order. In these cases, a former member races a forced one."""
+    case = Case.parse(name)
+    assert cell_of(case, run_case(case, seed=seed)) == table[case]
+
+
+@pytest.mark.slow
+def test_a_case_repeats_after_other_cases_and_in_another_process():
+    case = Case.parse("apart-busy/IIF")
+    run_case(Case.parse("busy/ELI"))
+    program = (
+        "import pickle, sys; from tests.starts.scenario import run_case; from tests.starts.cases import Case; "
+        f"pickle.dump(run_case(Case.parse('{case}')), sys.stdout.buffer)"
+    )
+    environment = os.environ | {"PYTHONHASHSEED": "1"}
+    other = subprocess.run(
+        [sys.executable, "-c", program], cwd=REPOSITORY, env=environment, capture_output=True, check=True
+    )
+    assert pickle.loads(other.stdout) == run_case(case)  # this test wrote it
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("method", "result", "violation"),
+    [("urls", [], Verdict.UNREPORTED), ("errors", ["split cluster"], Verdict.FALSE_ALARM)],
+)
+def test_the_judge_finds_a_missing_or_false_report(method, result, violation):
+    case = Case.parse("no-flags-busy/NII")
+    with patch.object(ForeignPeers, method, return_value=result):
+        assert violation in verdicts_in(cell_of(case, run_case(case)))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("earlier", ["0.5.0", "0.6.0", PREVIOUS])
 def test_a_force_proceeds_beside_a_leader_of_an_earlier_release_that_cannot_commit(earlier):
     case = Case.parse("mixed-first/IUF")
     assert cell_of(case, run_case(case, earlier=earlier))[2] == "+"
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("earlier", ["0.5.0", PREVIOUS])
+@pytest.mark.parametrize("earlier", ["0.5.0", "0.6.0", PREVIOUS])
 def test_a_force_is_refused_beside_a_leader_of_an_earlier_release_that_serves(earlier):
     case = Case.parse("mixed-first/IIF")
     assert cell_of(case, run_case(case, earlier=earlier))[:3] == "++x"

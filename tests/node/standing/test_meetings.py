@@ -10,7 +10,7 @@ from tests.harness.mistakes import copy_disk, failure_of, set_disk, try_start
 from tests.node.remedies import assert_is_voter, error_of, peer_url, write_witness
 from tests.node.standing.twins import configure, is_marked, stale_name, start_together
 from tests.node.startup.observing import Logs, follower_of, is_serving, write
-from tests.starts.cases import PREVIOUS, Past
+from tests.starts.cases import Past
 from tests.starts.pasts import live_through
 from trioetcd.api import messages as m
 from trioetcd.peer.meetings import MEETING_PATH, NOT_MET
@@ -21,6 +21,7 @@ from trioetcd.peer.timeouts import DEFAULT_TIMEOUTS
 from trioetcd.storage.identity.lineage import GUARD_SECONDS
 from trioetcd.testing.cluster import MemoryCluster
 
+BEFORE_MEETINGS = "0.6.0"
 LOST = "has run before on another data directory"
 
 
@@ -55,7 +56,7 @@ async def test_empty_members_yield_to_a_cluster_whose_ids_do_not_follow_from_its
         assert intact.is_running
 
 
-@pytest.mark.parametrize("release", [None, PREVIOUS])
+@pytest.mark.parametrize("release", [None, BEFORE_MEETINGS])
 async def test_former_members_yield_to_members_that_were_added_after_the_force(autojump_clock, release):
     with running_releases(dict.fromkeys(("m1", "m2"), release)):
         async with MemoryCluster(3) as cluster:
@@ -192,7 +193,7 @@ async def test_a_malformed_visit_is_rejected(autojump_clock, path):
 @pytest.mark.parametrize("upgraded", ["production", "staging"])
 async def test_a_stale_name_in_a_running_cluster_of_the_previous_release_marks_nobody(autojump_clock, upgraded):
     """The name is in the cluster that runs 0.6.0, so the upgraded one can call back."""
-    releases = dict.fromkeys(("m0", "m1", "m2"), PREVIOUS)
+    releases = dict.fromkeys(("m0", "m1", "m2"), BEFORE_MEETINGS)
     with running_releases(releases):
         async with MemoryCluster(3, seed=1) as earlier:
             releases.clear()
@@ -206,7 +207,7 @@ async def test_a_stale_name_in_a_running_cluster_of_the_previous_release_marks_n
 
 @pytest.mark.parametrize("old", ["founder", "witnesses"])
 async def test_an_empty_founder_stops_whichever_side_runs_the_previous_release(autojump_clock, old):
-    with running_releases(dict.fromkeys(["m0"] if old == "founder" else ["m1", "m2"], PREVIOUS)):
+    with running_releases(dict.fromkeys(["m0"] if old == "founder" else ["m1", "m2"], BEFORE_MEETINGS)):
         async with MemoryCluster(1) as cluster:
             (founder,) = cluster.members
             await cluster.add_member()
@@ -220,7 +221,7 @@ async def test_an_empty_founder_stops_whichever_side_runs_the_previous_release(a
 
 @pytest.mark.parametrize("mistake", ["evicted", "rolled back"])
 async def test_a_mark_of_the_previous_release_holds_until_a_force(autojump_clock, mistake):
-    with running_releases(releases := dict.fromkeys(("m0", "m1", "m2"), PREVIOUS)):
+    with running_releases(releases := dict.fromkeys(("m0", "m1", "m2"), BEFORE_MEETINGS)):
         async with MemoryCluster(3) as cluster:
             member, leader = await follower_of(cluster)
             older = copy_disk(member)
@@ -242,7 +243,7 @@ async def test_a_mark_of_the_previous_release_holds_until_a_force(autojump_clock
 
 
 async def test_directories_that_the_previous_release_recorded_still_count(autojump_clock):
-    with running_releases(releases := dict.fromkeys(("m0", "m1", "m2"), PREVIOUS)):
+    with running_releases(releases := dict.fromkeys(("m0", "m1", "m2"), BEFORE_MEETINGS)):
         async with MemoryCluster(3) as cluster:
             empty, *others = cluster.members
             await write_witness(cluster)
@@ -266,13 +267,13 @@ async def test_the_previous_release_reads_the_lineage_of_a_member_that_this_one_
             await kill_all(cluster)
             await force(survivor)
             await survivor.stop()
-            releases[survivor.name] = PREVIOUS
+            releases[survivor.name] = BEFORE_MEETINGS
             await survivor.start()
             assert "was started with --force-new-cluster" in await error_of(former)
 
 
 async def test_a_replacement_that_the_previous_release_began_is_completed(autojump_clock):
-    with running_releases(releases := dict.fromkeys(("m0", "m1", "m2"), PREVIOUS)):
+    with running_releases(releases := dict.fromkeys(("m0", "m1", "m2"), BEFORE_MEETINGS)):
         async with MemoryCluster(3, auto_replace=True) as cluster:
             await write_witness(cluster)
             await trio.sleep(6)
