@@ -327,9 +327,8 @@ write("role revoke-permission", "r k", "revoked", before=_PERMITTED, after=("rol
 
 @row("snapshot save")
 async def snapshot(cell):
-    """A stream that has started cannot be repeated, so it may fail like a write."""
     try:
-        await cell.finish("snapshot save s", "Snapshot saved", writes=True)
+        await cell.finish("snapshot save s", "Snapshot saved")
     finally:
         assert _files() == (["s"] if cell.error is None else [])
 

@@ -9,9 +9,11 @@ import tempfile
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from datetime import UTC, datetime
+from functools import partial
 from io import BufferedIOBase
 from math import inf
 from pathlib import Path
+from random import Random
 from typing import Final
 
 import click
@@ -28,6 +30,7 @@ from trioetcd.cli.ctl.settings import Duration
 from trioetcd.cli.output_file import is_stdout, output_file
 from trioetcd.cli.stores import is_url, open_store, recipient_option
 from trioetcd.client import Client, EtcdError, Unavailable
+from trioetcd.client.transport.failures import Meaning, persist, with_meaning
 
 _DIGEST_BYTES: Final = 32
 
@@ -134,10 +137,10 @@ async def _save(call: Invocation, store: Store, name: str, encrypt: Cipher | Non
     with _refusing(location):
         async with _output(store, name) as output:
             if encrypt is None:
-                version = await _receive(call.client, output)
+                version = await _receive(call, output)
             else:
                 with tempfile.TemporaryFile() as plaintext:
-                    version = await _receive(call.client, plaintext)
+                    version = await _receive(call, plaintext)
                     plaintext.seek(0)
                     await trio.to_thread.run_sync(encrypt, plaintext, output)
     click.echo(f"Snapshot saved at {location}", err=is_piped)
@@ -156,19 +159,30 @@ async def _output(store: Store, name: str) -> AsyncIterator[BufferedIOBase]:
             await trio.to_thread.run_sync(store.put, name, file, abandon_on_cancel=True)
 
 
-async def _receive(client: Client, file: BufferedIOBase) -> str:
+async def _receive(call: Invocation, file: BufferedIOBase) -> str:
+    deadline = trio.current_time() + call.settings.short_command_seconds
+    download = partial(_download, call.client, file)
+    return await persist(download, Random(0), repeatable=True, deadline=deadline)  # noqa: S311 # only for jitter
+
+
+async def _download(client: Client, file: BufferedIOBase) -> str:
     """Download and verify a snapshot, and return the version that the server reports."""
     digest, tail, size = hashlib.sha256(), b"", 0
     progress = Progress()
     output = trio.wrap_file(file)
-    async with client.snapshot() as pieces:
-        async for piece in pieces:
-            await output.write(piece)
-            size += len(piece)
-            tail += piece
-            digest.update(tail[:-_DIGEST_BYTES])
-            tail = tail[-_DIGEST_BYTES:]
-            progress.update(f"{size / 1e6:,.1f} of {(size + pieces.remaining_bytes) / 1e6:,.1f} MB")
+    try:
+        async with client.snapshot() as pieces:
+            async for piece in pieces:
+                await output.write(piece)
+                size += len(piece)
+                tail += piece
+                digest.update(tail[:-_DIGEST_BYTES])
+                tail = tail[-_DIGEST_BYTES:]
+                progress.update(f"{size / 1e6:,.1f} of {(size + pieces.remaining_bytes) / 1e6:,.1f} MB")
+    except EtcdError as error:
+        if size:  # the output may be a pipe, which cannot start again
+            with_meaning(error, Meaning.FINAL)
+        raise
     progress.clear()
     if tail != digest.digest():
         raise Refusal("the snapshot is damaged: its SHA-256 does not match; nothing was saved", Exit.INTERRUPTED)
