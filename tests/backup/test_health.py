@@ -176,6 +176,6 @@ async def test_the_requests_of_the_checks_do_not_grow_with_the_backup(
         await trio.sleep(5)
         store.before = lambda method, _: requests.update([method])
         await trio.sleep(120)
-        assert (requests["list"], requests["read"]) == (2, 2 * 12)
+        assert (requests["list"], requests["read"]) == (2 * 2, 2 * 12)  # one listing looks for a newer backup
         await trio.sleep(30)
         assert (archive.numbers(), archive.status().gaps) == ([1, 2], 0)

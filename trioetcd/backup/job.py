@@ -156,7 +156,7 @@ class Backup:
                 nursery.start_soon(self._takeover.run)
                 if resumed is not None:
                     self._current = self._start_recording(nursery, *resumed, is_resumed=True)
-                    self._takeover.history = self._current.manifest.history
+                    self._takeover.note_own(self._current.number, self._current.manifest.history)
                     age_ms = max(self._runtime.now_ms() - self._current.manifest.created_ms, 0)
                     self._snapshot_at = trio.current_time() - age_ms / 1000
                 while True:
@@ -296,7 +296,7 @@ class Backup:
             writer = GenerationWriter(
                 self._store, number, manifest, encrypt=self._encrypt, segment_bytes=self._schedule.segment_bytes
             )
-            self._takeover.history = manifest.history
+            self._takeover.note_own(number, manifest.history)
             await self._persist(writer.write_manifest)
             if witness is not None:
                 await self._persist(partial(writer.write_witness, witness))

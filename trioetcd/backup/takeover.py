@@ -21,16 +21,19 @@ from trioetcd.standby.source import Runtime
 
 
 class Takeover:
-    """`history` is that of this backup's latest generation, from before its manifest is written, or 0."""
-
     def __init__(self, store: Store, runtime: Runtime) -> None:
-        self.history = 0
+        self._history = 0  # of this backup's latest generation
         self._archive = Archive(store)
         self._runtime = runtime
         self._ignored: set[int] = set()
 
     async def ignore_existing(self) -> None:
         self._ignored = set(await self._runtime.run_blocking(self._archive.stored_numbers))
+
+    def note_own(self, number: int, history: int) -> None:
+        """Record a generation of this backup. A new one must be recorded before its manifest is written."""
+        self._history = history
+        self._ignored.add(number)
 
     async def run(self) -> None:
         """Check periodically until cancelled. Raises `BackupError` after a takeover."""
@@ -43,8 +46,8 @@ class Takeover:
 
     async def check(self) -> None:
         """Raise `BackupError` if a newer backup has saved a snapshot, and `OSError` if the store fails."""
-        newest = await self._runtime.run_blocking(self._find_newest) if self.history else None
-        if newest is not None and newest.manifest.history > self.history:  # `history` may have risen meanwhile
+        newest = await self._runtime.run_blocking(self._find_newest) if self._history else None
+        if newest is not None and newest.manifest.history > self._history:  # ours may have risen meanwhile
             location = self._archive.store.locate(newest.name)
             raise BackupError(f"a newer backup has taken over with {location}: run only one backup per destination")
 
@@ -52,6 +55,6 @@ class Takeover:
         numbers = self._archive.stored_numbers()
         opened = self._archive.open_each([one for one in numbers if one not in self._ignored])
         generations = [one for _, one in opened if isinstance(one, Generation)]
-        older = {one.number for one in generations if one.manifest.history <= self.history}
+        older = {one.number for one in generations if one.manifest.history <= self._history}
         self._ignored = (self._ignored & set(numbers)) | older
         return max((one for one in generations if one.is_complete), key=lambda one: one.manifest.history, default=None)
