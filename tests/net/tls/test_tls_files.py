@@ -52,6 +52,12 @@ def test_pem_formatting_variants_are_loaded(pair: KeyPair, saved: object) -> Non
     load(pair)
 
 
+def test_a_certificate_whose_first_line_is_commented_out_is_skipped(pair: KeyPair, authority: Authority) -> None:
+    kept = authority.file.path.read_text()
+    content = f"#{pair.certificate.path.read_text()}{kept}".encode()
+    assert read_certificates(authority.file, lambda _: content) == [kept]
+
+
 def test_key_and_certificates_can_share_a_file_in_any_order(pair: KeyPair, authority: Authority) -> None:
     certificate, key = (file.path.read_text() for file in pair)
     for content in (key + certificate + authority.file.path.read_text(), certificate + key):

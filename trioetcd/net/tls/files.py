@@ -24,6 +24,8 @@ _CERTIFICATE: Final = "CERTIFICATE"
 _KEY: Final = "PRIVATE KEY"
 _PUBLIC_KEY: Final = "PUBLIC KEY"
 _LINE_END: Final = re.compile(r"\r+\n?")
+_SKIPPED_LINE: Final = re.compile(r"^[ \t]*(#.*)?\n", re.MULTILINE)
+"""Matches comments and blank lines. As in etcd, a CA whose BEGIN line is commented out must not be trusted."""
 _BEGIN_CRL: Final = "-----BEGIN X509 CRL-----"
 _DER_SEQUENCE: Final = 0x30
 
@@ -120,7 +122,7 @@ def _blocks(file: NamedFile, read: ReadFile, *, kind: str, converter: str) -> li
             f"{file} is binary (DER); expected {expected} in PEM: {converter} -in {_quoted(file)} -out NEW.pem"
         )
     text = _text(file, content)
-    blocks = [(match[1], match[0]) for match in _BLOCK.finditer(text)]
+    blocks = [(match[1], match[0]) for match in _BLOCK.finditer(_SKIPPED_LINE.sub("", text))]
     if not blocks:
         what = "is empty" if not text.strip() else "contains no PEM block"
         raise BadFile(f"{file} {what}; expected {expected}, between lines such as -----BEGIN {kind}-----")
