@@ -99,6 +99,8 @@ def parse_compare(line: str) -> m.Compare:
             value = signed_lease_id(int(text, 16)) if field == "lease" else int(text)
         except ValueError as error:
             raise _invalid(f"invalid txn compare request: {line}; {match[4]} is not a number") from error
+        if not -(2**63) <= value < 2**63:
+            raise _invalid(f"invalid txn compare request: {line}; {match[4]} is not a 64-bit integer")
     operand: dict[str, Any] = {field: value}
     return m.Compare(result=_RESULTS[match[3]], target=target, key=unquote(match[2]), **operand)
 
@@ -146,7 +148,10 @@ def unquote(text: str) -> bytes:
 def _unescaped(match: re.Match[bytes]) -> bytes:
     code = match[1]
     if code[:1] in b"uU":
-        return chr(int(code[1:], 16)).encode()
+        try:
+            return chr(int(code[1:], 16)).encode()
+        except (ValueError, OverflowError):
+            raise _invalid(f"the escape \\{code.decode()} is not a character; type the character itself") from None
     if code[:1] == b"x":
         return bytes((int(code[1:], 16),))
     return bytes((int(code, 8) & 0xFF if len(code) == 3 else _SHORT[code[0]],))
