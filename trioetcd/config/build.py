@@ -152,8 +152,9 @@ def _is_origin(text: str) -> bool:
 
 
 def _require_advertised_client_urls(settings: Settings) -> None:
-    """Require `--advertise-client-urls` if `--listen-client-urls` is set, as etcd does."""
-    if settings.is_given("listen-client-urls") and not settings.is_given("advertise-client-urls"):
+    """Require `--advertise-client-urls` if `--listen-client-urls` is set, as etcd does except in a file."""
+    is_required = settings.is_given("listen-client-urls") and not settings.is_from_file
+    if is_required and not settings.is_given("advertise-client-urls"):
         listening = settings.value("listen-client-urls")
         example = settings.text("listen-client-urls")
         if any(url.is_unspecified for url in listening):

@@ -79,6 +79,7 @@ class Settings:
     """The flags whose values could not be parsed."""
     is_command_line_misread: bool = False
     """True if an unparsable value came from the command line."""
+    is_from_file: bool = False
 
     def text(self, name: str) -> str:
         return self.values[name].text
@@ -143,6 +144,7 @@ def look_up(
         problems=tuple(problems.found),
         misread=frozenset(misread),
         is_command_line_misread=is_command_line_misread,
+        is_from_file=bool(files),
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import lru_cache
@@ -16,6 +17,7 @@ from trioetcd.config.passwords import hide_in_urls
 SCHEMES: Final = frozenset({"http", "https", "unix", "unixs"})
 SCHEMES_OF_PATHS: Final = frozenset({"unix", "unixs"})
 SCHEMES_OF_TLS: Final = frozenset({"https", "unixs"})
+_SHORT_PATH: Final = re.compile(r"^(unixs?:)/(?!/)")  # unix:/FILE, which etcd's messages suggest, is unix:///FILE
 
 
 class Url(NamedTuple):
@@ -87,7 +89,7 @@ def parse_url(text: str) -> Url:
     Raises `ConfigError` for an unknown scheme, a missing host or port, a path, a query or user info.
     """
     stripped = text.strip()
-    scheme, separator, rest = stripped.partition("://")
+    scheme, separator, rest = _SHORT_PATH.sub(r"\1///", stripped).partition("://")
     scheme = scheme.lower()
     shown = hide_in_urls(stripped)
     if not separator or scheme not in SCHEMES:
