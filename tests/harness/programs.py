@@ -45,6 +45,7 @@ PROGRAMS = {
     "limited": Program("go", "./limited"),
     "workloads": Program("go", "./workloads"),
     "history": Program("go", "./history"),
+    "parsers": Program("go", "./parsers"),
     "porcupine": Program("porcupine", "."),
     "kubernetes": Program("kubernetes", ".", test=True),
 }
