@@ -23,12 +23,13 @@ POD = {"KUBERNETES_SERVICE_HOST": "10.96.0.1", "POD_NAME": "trioetcd-3", "POD_NA
 ADD = "`contrib/kubernetes/members.sh --namespace prod add trioetcd-3`"
 CONFIG = member_config(gather({"name": "trioetcd-3", "data-dir": "/data"}, {}), has_log=lambda _: False)
 MEMBER = Member(0xAB, "trioetcd-3", ("http://trioetcd-3:2380",), (), False)
+MARKED = explain_stop(CONFIG, "It lags", is_listed=False)
 
 
 @pytest.mark.parametrize(
     ("message", "kept"),
     [
-        (explain_stop(CONFIG, "It lags"), "It lags. This member keeps its data, but does not serve it"),
+        (MARKED, "It lags. This member keeps its data, but does not serve it"),
         (str(removed(CONFIG, MEMBER, [])), "member ab (trioetcd-3) was removed from its cluster []"),
         (str(lost(CONFIG, MEMBER)), "restore its files to --data-dir and --wal-dir"),
         (f"a.wal is damaged. Check the disk; or, {how_to_replace('MEMBER')}", "a.wal is damaged. Check the disk"),
@@ -44,7 +45,7 @@ def test_steps_that_need_a_host_are_replaced(message: str, kept: str) -> None:
 
 def test_other_messages_and_other_members_are_left_alone() -> None:
     assert adapt_to_pod("cannot start: Address in use", "trioetcd-3", POD) == "cannot start: Address in use"
-    message = explain_stop(CONFIG, "It lags")
+    message = MARKED
     assert adapt_to_pod(message, "node1", POD) == message
     assert adapt_to_pod(message, "trioetcd-3", {"KUBERNETES_SERVICE_HOST": "10.96.0.1"}) == message  # a static Pod
     assert adapt_to_pod(message, "trioetcd-3", {"POD_NAME": "trioetcd-3"}) == message
