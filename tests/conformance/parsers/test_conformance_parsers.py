@@ -81,7 +81,7 @@ def as_input(heading: str, example: str) -> Input:
         case "Member lists":
             return Input("members", [example])
         case "Configuration files":
-            return Input("file", [example.replace("⏎", "\n")], ["name", "client-cert-auth"])
+            return Input("file", [example.replace("⏎", "\n").replace("⇥", "\t")], ["name", "client-cert-auth"])
         case "PEM files":
             first, second = (one.cert_pem.bytes().decode() for one in inputs.authorities()[:2])
             pieces = {
