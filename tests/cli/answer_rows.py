@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from random import Random
 from typing import NamedTuple
 from unittest.mock import patch
 
@@ -22,6 +23,7 @@ from trioetcd.cli.check import datascale, perf
 from trioetcd.cli.ctl.member_metrics import Reading
 from trioetcd.client import EtcdError
 from trioetcd.client.blocks import background
+from trioetcd.client.transport.failures import persist
 from trioetcd.config import StartRefused, parse_url
 from trioetcd.join.member import Cluster, run_joining
 from trioetcd.log import null_logger
@@ -107,11 +109,11 @@ async def keep_alive(cell):
 
 @row("watch")
 async def watch(cell):
-    await cell.root.put("k", "1")
+    await cell.put("k", "1")
     async with cell.running("watch k --rev=2", lambda job: job.stdout) as job:
-        await cell.root.put("k", "2")
+        await cell.put("k", "2")
         cell.world.relay.reset_connections()
-        await cell.root.put("k", "3")
+        await cell.put("k", "3")
         await cell.until(lambda: "3" in job.stdout)
     assert job.stdout == "".join(f"PUT\nk\n{value}\n" for value in "123")
 
@@ -142,7 +144,7 @@ async def observe(cell):
         cell.running("elect l --listen", lambda job: job.stdout) as job,
     ):
         cell.world.relay.reset_connections()
-        await leadership.proclaim("second")
+        await persist(partial(leadership.proclaim, "second"), Random(0), repeatable=True)
         await cell.until(lambda: "second" in job.stdout)
     assert job.stdout.split()[1::2] == ["first", "second"]
 
@@ -155,10 +157,10 @@ async def mirror(cell):
         with suppress(EtcdError):  # during an election
             return await other.get_value("k") == value
 
-    await cell.root.put("k", "1")
-    async with cell.running("make-mirror x:2379", lambda _: has(b"1")):
+    await cell.put("k", "1")
+    async with cell.running("make-mirror x:2379 --dest-user=root:unused", lambda _: has(b"1")):
         for value in (b"2", b"3"):
-            await cell.root.put("k", value)
+            await cell.put("k", value.decode())
             await cell.until(partial(has, value))
         await cell.settle(1)
         assert await has(b"3")
@@ -352,10 +354,10 @@ def _backed_up():
 
 @row("backup run")
 async def back_up(cell):
-    await cell.root.put("k", "1")
+    await cell.put("k", "1")
     async with cell.running("backup run b", lambda _: True):
         await cell.until(lambda: Path("b").exists() and _backed_up() == 2)
-        await cell.root.put("k", "2")
+        await cell.put("k", "2")
         await cell.until(lambda: _backed_up() == 3)
 
 
@@ -379,7 +381,7 @@ async def _add_standby(cell):
     """The standby lacks the last write."""
     standby = await cell.world.add_cluster(start=False)
     await start_standby(standby.cluster, await save_snapshot(cell.root, Path("source.snap")), 50_000)
-    await cell.root.put("k", "v")
+    await cell.put("k", "v")
     await trio.sleep(2)  # it draws its origin
     return standby
 
@@ -405,7 +407,7 @@ async def follow(cell):
     await _add_standby(cell)
     async with cell.running(f"standby follow {_BOTH}", lambda _: True):
         await cell.until(lambda: _is_copied(cell))
-        await cell.root.put("k", "later")
+        await cell.put("k", "later")
         await cell.until(lambda: _is_copied(cell))
 
 

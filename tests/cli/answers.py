@@ -15,6 +15,7 @@ import re
 import sys
 from contextlib import asynccontextmanager, suppress
 from operator import gt
+from random import Random
 from typing import NamedTuple
 
 import trio
@@ -23,6 +24,7 @@ from tests.cli.answer_rows import ROWS
 from tests.cli.virtual_commands import open_world
 from tests.client.disturbances import DISTURBANCES
 from tests.standby.rig import machine_of
+from trioetcd.client.transport.failures import persist
 from trioetcd.error_groups import first_error
 from trioetcd.testing.simulation import simulate
 
@@ -64,6 +66,15 @@ class Cell:
             for etcd in self.world.clusters:
                 await etcd.cluster.wait_leader()
             await trio.sleep(seconds)
+
+    async def put(self, key, value):
+        """Write once, even if the row's own client is at the member that is cut off."""
+
+        async def attempt():
+            if await self.root.get_value(key) != value.encode():
+                await self.root.put(key, value)
+
+        await persist(attempt, Random(0), repeatable=True)
 
     async def keys(self, prefix):
         return (await self.root.get(prefix, prefix=True)).kvs
