@@ -82,3 +82,24 @@ async def test_applying_a_membership_change_still_compares_text(autojump_clock):
         await cluster.client.call(m.MemberUpdateRequest(ID=cluster.members[0].id, peerURLs=[NAME]))
         added = await cluster.client.call(m.MemberAddRequest(peerURLs=[CAPITALS], isLearner=True))
         assert len(added.members) == 2
+
+
+async def test_a_stale_name_does_not_let_a_member_replace_another(autojump_clock):
+    """The empty member has the former address of a member that is down, whose name therefore leads to it."""
+    addresses = {"node0": "10.0.0.1", "node1": "10.0.0.2"}
+    async with MemoryCluster(4, auto_replace=True) as cluster:
+        with name_server(cluster, addresses):
+            empty, down, other, _ = cluster.members
+            await other.client.call(m.MemberUpdateRequest(ID=down.id, peerURLs=["http://node1:2380"]))
+            configure(down, initial_advertise_peer_urls=(parse_url("http://node1:2380"),))
+            await register(cluster, NAME)
+            await empty.kill()
+            await trio.sleep(8)
+            await other.client.call(m.MemberRemoveRequest(ID=empty.id))
+            empty.wipe()
+            await down.kill()
+            addresses["node1"] = addresses["node0"]
+            await trio.sleep(8)
+            await start_together(empty, settle_seconds=0)
+            assert other.parts.machine.members.knows(down.id)
+            assert "was removed from its cluster" in str(failure_of(empty))

@@ -238,7 +238,7 @@ def _decide_without_data(config: MemberConfig, peers: Sequence[Statement], addre
 def _find_former_self(
     config: MemberConfig, configured: Sequence[Member], peers: Sequence[Statement], addresses: Addresses
 ) -> Replacing | None:
-    """A stale name cannot select another member, because the peers call back at the URLs of the one to be replaced."""
+    """If this member's name is stale, it may select another member, but the peers' call back there then fails."""
     registered = [one for peer in peers for one in peer.members]
     configured = [as_registered(one, registered, addresses) for one in configured]
     own = own_member(config, configured)

@@ -110,11 +110,15 @@ def own_spellings(config: MemberConfig, addresses: Mapping[str, Collection[str]]
 
 
 def as_registered(configured: Member, members: Sequence[Member], addresses: Mapping[str, Collection[str]]) -> Member:
-    """Return a member of `--initial-cluster` with the URLs of the one among `members` that resolves alike, if any."""
+    """Return a member of `--initial-cluster` with the URLs of the one that is registered at its addresses, if any.
+
+    Registered names are not resolved: that of a member that is down may still lead to an address that was reused.
+    """
     if any(urls_overlap(configured.peer_urls, one.peer_urls) for one in members):
         return configured
     urls = [parse_url(url) for url in configured.peer_urls]
-    same = next((one for one in members if _same(one, urls, addresses)), configured)
+    resolved = {url.host: addresses.get(url.host, ()) for url in urls}
+    same = next((one for one in members if _same(one, urls, resolved)), configured)
     return configured._replace(peer_urls=same.peer_urls)
 
 
