@@ -601,4 +601,4 @@ def test_damage_is_skipped_exactly_if_it_precedes_the_segment_of_the_snapshots_e
             with pytest.raises(WalDamage) as refusal:
                 read_markers(fs, WAL, skipped.append)
             assert not skipped
-            assert refusal.value.file == path or kind == "zeroed end"
+            assert refusal.value.file == path

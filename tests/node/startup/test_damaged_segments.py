@@ -51,4 +51,4 @@ async def test_a_member_starts_with_a_warning_if_a_segment_before_its_snapshot_i
         assert len((await member.client.get("", prefix=True)).kvs) == KEYS
         [warning] = log.having("recovery does not need")
         assert warning["level"] == "warn"
-        assert str(path) in warning["damage"] or kind == "zero"
+        assert str(path) in warning["damage"]

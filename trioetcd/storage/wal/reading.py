@@ -65,7 +65,7 @@ def read_markers(fs: FileSystem, directory: Path, report: Callable[[str], None] 
     names = after_last_gap(list_segments(fs, directory))
     markers: list[WalSnapshot] = []
     faults: dict[int, WalDamage | OSError] = {}
-    commit = first = position = 0  # `names[first:position]` is intact, and has the markers
+    commit = end = first = position = 0  # `names[first:position]` is intact, and has the markers
     previous: int | None = None
     while position < len(names):
         try:
@@ -81,7 +81,11 @@ def read_markers(fs: FileSystem, directory: Path, report: Callable[[str], None] 
             first = position = position + (previous is None)
             markers, previous = [], None
         else:
-            position, previous = position + 1, reader.crc
+            if isinstance(faults.get(position), WalDamage):  # this one is intact, and recovery may need it
+                del faults[position]
+                what = f"its last checksum is not the one with which {names[position]} continues"
+                faults[position - 1] = WalDamage(directory / str(names[position - 1]), end, what)
+            position, previous, end = position + 1, reader.crc, reader.end
     markers = [
         one for one in markers if one.index <= commit and (not faults or segments_from(names[first:], one.index))
     ]
