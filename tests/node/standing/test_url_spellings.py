@@ -11,6 +11,7 @@ from tests.node.standing.names import name_server
 from tests.node.startup.observing import is_serving
 from trioetcd.api import messages as m
 from trioetcd.config import parse_url
+from trioetcd.config.member import DEFAULT_PEER_URL
 from trioetcd.peer.replacement import ReplacementClient
 from trioetcd.peer.timeouts import DEFAULT_TIMEOUTS
 from trioetcd.testing.cluster import MemoryCluster
@@ -50,6 +51,19 @@ async def test_a_force_with_capitals_in_the_url_is_refused_beside_a_quorum(autoj
             configure(member, force_new_cluster=True)
             await start_together(member, settle_seconds=0)
             assert "would create a second cluster" in str(failure_of(member))
+
+
+async def test_a_force_without_a_peer_url_in_the_flags_asks_the_member_at_the_default_one(autojump_clock):
+    async with MemoryCluster(2) as cluster:
+        with name_server(cluster, {"127.0.0.1": "10.0.0.1"}):
+            first, second = cluster.members
+            await cluster.client.call(m.MemberUpdateRequest(ID=first.id, peerURLs=["http://127.0.0.1:2380"]))
+            await write_witness(cluster)
+            await kill_all(cluster)
+            for member in (first, second):
+                configure(member, initial_advertise_peer_urls=(DEFAULT_PEER_URL,), force_new_cluster=True)
+                await start_together(member, settle_seconds=2)
+            assert "would create a second cluster" in str(failure_of(second))
 
 
 @pytest.mark.parametrize("is_interrupted", [False, True])

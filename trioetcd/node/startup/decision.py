@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping, Sequence
 from enum import Enum, auto
 from typing import NamedTuple
 
-from trioetcd.config import MemberConfig, StartRefused, how_to_rejoin, how_to_replace, urls_except
+from trioetcd.config import MemberConfig, StartRefused, how_to_rejoin, how_to_replace, urls_except, urls_overlap
 from trioetcd.node.standing.addresses import Occupant, Presence, who_is_at
 from trioetcd.node.standing.rules import Stop, judge_start, occupied, running_majority, shows_eviction, stops_force
 from trioetcd.node.standing.sides import difference, is_misplaced
@@ -96,7 +96,9 @@ def urls_to_ask(config: MemberConfig, directory: Directory | None) -> list[str]:
     is_unlisted_restore = bool(own.unregistered_urls) and not own.claim.origin  # only its flags name its cluster
     flagged = peer_urls_to_query(config) if directory.is_blank or own.claim == BLANK or is_unlisted_restore else []
     listed = (url for one in others for url in one.peer_urls)
-    return urls_except((*listed, *flagged), map(str, config.initial_advertise_peer_urls))
+    advertised = tuple(map(str, config.initial_advertise_peer_urls))
+    is_own = chosen_peer_urls(config) or urls_overlap(advertised, own.peer_urls)  # the default may be another member's
+    return urls_except((*listed, *flagged), advertised if is_own else ())
 
 
 def is_conclusive(directory: Directory | None, peer: Statement) -> bool:
