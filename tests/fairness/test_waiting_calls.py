@@ -195,6 +195,14 @@ async def test_a_burst_of_equal_releases_enters_the_log_once(autojump_clock, tmp
         assert [await receive() for receive in calls] == ["", *[REFUSED] * 9]
 
 
+async def test_unchecked_tokens_do_not_make_equal_releases_differ(autojump_clock, tmp_path):
+    async with exhausted(tmp_path, "grpc") as (_, caller):
+        calls = []
+        for caller.token in "abc":  # authentication is off
+            calls.append(await caller.stream(RELEASES["delete"], is_last=True))
+        assert [await receive() for receive in calls] == ["", REFUSED, REFUSED]
+
+
 async def test_a_key_that_is_locked_again_is_released_again(autojump_clock, tmp_path):
     async with exhausted(tmp_path, "grpc") as (world, caller):
         for _ in range(3):

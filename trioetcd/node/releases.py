@@ -41,7 +41,8 @@ class Releases:
         claimed, now = self._claimed, trio.current_time()
         while claimed and next(iter(claimed.values())) <= now - _REPEAT_SECONDS:
             claimed.popitem(last=False)
-        claim = target, context.token  # a client whose token was outdated repeats the call with a new one
+        # A client whose token was outdated repeats the call with a new one. Without authentication, any token passes.
+        claim = target, context.token if self._authenticator.is_on() else None
         if claim in claimed:
             return False
         try:
