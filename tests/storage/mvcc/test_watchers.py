@@ -489,3 +489,24 @@ def test_a_watcher_that_never_catches_up_with_the_writes_gives_up_the_first_plac
         run_to_completion(world.hub.catch_up_slices(replay_changes))
     assert drain(first)[-1].events
     assert drain(second)[-1].events
+
+
+def test_the_totals_follow_replays_cancellations_compactions_and_closed_streams() -> None:
+    world = World()
+    first, second = world.stream(), world.stream()
+    for _ in range(3):
+        world.do(put(b"k"))
+    world.compact(3)
+    for start_revision in (0, 0, 2, 3):  # the third is compacted, and the fourth replays two events
+        first.create(watch(key=b"k", start_revision=start_revision))
+    second.create(watch(key=b"k"))
+    for _ in range(2):
+        run_to_completion(world.hub.catch_up_slices())
+    first.cancel(0)
+    first.cancel(2)
+    world.do(put(b"k"))
+    assert world.hub.status() == (2, 3, 0, 5, 0)
+    drain(first)
+    assert world.hub.status() == (2, 3, 0, 1, 4)
+    second.close()
+    assert world.hub.status() == (1, 2, 0, 0, 4)

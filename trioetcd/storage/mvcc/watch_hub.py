@@ -98,6 +98,8 @@ class WatchHub(HistoryReader):
         self._pool = EventPool()
         self._replays: Counter[range] = Counter()  # in each lane, since the last time that no watcher was ready
         self._progress_requested: dict[Receiver, None] = {}
+        self.watcher_count = 0  # on all streams; changed only by `WatchStream`
+        self.events_queued = 0  # total since startup, without those that a closing stream discarded
         self.events_sent = 0  # total dequeued for sending since startup
         self.unsent_bytes = 0  # queued or being sent, on all streams; changed only by `WatchStream`
         self._listener: CatchUpListener | None = None
@@ -133,9 +135,8 @@ class WatchHub(HistoryReader):
         return len(self._unsynced)
 
     def status(self) -> WatchStatus:
-        watchers = sum(stream.watcher_count for stream in self._streams)
-        pending = sum(stream.events_pending for stream in self._streams)
-        return WatchStatus(len(self._streams), watchers, len(self._unsynced), pending, self.events_sent)
+        pending = self.events_queued - self.events_sent
+        return WatchStatus(len(self._streams), self.watcher_count, len(self._unsynced), pending, self.events_sent)
 
     # -- registration
 

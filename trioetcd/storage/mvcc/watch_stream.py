@@ -77,6 +77,7 @@ class WatchStream:
         watch_id = request.watch_id or self._auto_id()
         watcher = Watcher(self, watch_id, request, request.start_revision or revision + 1)
         self._watchers[watch_id] = watcher
+        self._hub.watcher_count += 1
         self.push(WatchDelivery(watch_id, revision, created=True))
         self._hub.add(watcher)
 
@@ -106,6 +107,7 @@ class WatchStream:
         """Cancel a watcher. As in etcd, an unknown ID is ignored."""
         watcher = self._watchers.pop(watch_id, None)
         if watcher is not None:
+            self._hub.watcher_count -= 1
             self._hub.remove(watcher)
         elif watch_id in self._compacted_ids:
             self._compacted_ids.remove(watch_id)
@@ -135,7 +137,9 @@ class WatchStream:
         """Remove all watchers and discard unsent responses."""
         for watcher in self._watchers.values():
             self._hub.remove(watcher)
+        self._hub.watcher_count -= len(self._watchers)
         self._watchers.clear()
+        self._hub.events_queued -= self.events_pending
         self._queue.clear()
         self._hub.unsent_bytes -= self._queued_bytes + self._sending_bytes
         self._queued_events = self._queued_bytes = self._sending_bytes = 0
@@ -214,6 +218,7 @@ class WatchStream:
 
     def push_events(self, watcher: Watcher, events: Sequence[SharedEvent], revision: int) -> None:
         watcher.idle = False
+        self._hub.events_queued += len(events)
         self.push(
             WatchDelivery(
                 watcher.id, revision, events=tuple(events), prev_kv=watcher.prev_kv, may_split=watcher.fragment
@@ -222,6 +227,7 @@ class WatchStream:
 
     def cancel_compacted(self, watcher: Watcher, compact_revision: int, reason: str = "") -> None:
         del self._watchers[watcher.id]
+        self._hub.watcher_count -= 1
         self._compacted_ids.add(watcher.id)
         self._hub.remove(watcher)
         self.push(WatchDelivery(watcher.id, 0, canceled=True, compact_revision=compact_revision, cancel_reason=reason))

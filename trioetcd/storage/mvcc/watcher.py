@@ -51,11 +51,6 @@ class Receiver(Protocol):
     @property
     def watcher_count(self) -> int: ...
 
-    @property
-    def events_pending(self) -> int:
-        """The number of queued events."""
-        ...
-
     def watchers(self) -> Iterator[Watcher]:
         """Iterate over the stream's watchers in creation order."""
         ...
