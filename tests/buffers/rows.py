@@ -128,5 +128,6 @@ BOUNDED_BY_OTHER_ROWS = {
     "node/v2/keys.py": "one wake-up for each queued v2 event",
     "production/wal_thread.py": "one job at a time",
     "storage/mvcc/compaction.py": "the revisions of one key, which have left the index",
+    "storage/mvcc/obsolete.py": "256 KiB or four large records for each snapshot that is being sent",
 }
 """Modules whose queue holds nothing beyond what the page already accounts for."""

@@ -19,6 +19,14 @@ async def test_a_snapshot_is_fully_received_before_it_is_delivered_to_raft(autoj
     assert [c.snapshots_received for c in two.transport.counters()] == [1]
 
 
+async def test_an_empty_chunk_does_not_end_a_snapshot(autojump_clock, cluster, make) -> None:
+    one, two = await cluster.pair()
+    one.handler.state = (b"", b"state", b"", b"end")
+    one.transport.send([make.snap()])
+    await trio.sleep(1)
+    assert [(sink.finished, sink.data) for sink in two.handler.sinks] == [(True, b"stateend")]
+
+
 async def test_a_snapshot_counts_as_bytes_sent_and_received(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     one.handler.state = (bytes(100_000), b"end")

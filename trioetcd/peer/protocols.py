@@ -20,7 +20,7 @@ class SnapshotSource(Protocol):
         ...
 
     def chunks(self) -> Iterator[bytes]:
-        """Yield the snapshot data in chunks small enough not to block the event loop."""
+        """Yield the snapshot data in chunks small enough not to block the event loop. Some may be empty."""
         ...
 
     def close(self) -> None:

@@ -137,7 +137,8 @@ class SnapshotSender:
         counters = self._link.counters
         await exchange.send(len(frame).to_bytes(_LENGTH_BYTES, "big") + frame)
         for chunk in source.chunks():
-            await exchange.send(chunk)
+            if chunk:  # an empty chunk would end the body
+                await exchange.send(chunk)
             counters.sent_bytes += len(chunk)
             await trio.lowlevel.checkpoint()  # yield even if the send did not block
         await exchange.end()

@@ -31,8 +31,9 @@ from trioetcd.raft.types import Message, Snapshot, SnapshotMetadata
 from trioetcd.slicing.scheduling import run_slices
 from trioetcd.storage.engine import View
 from trioetcd.storage.engine.folder import EngineFolder, Receiver
-from trioetcd.storage.engine.transfer import write_engine
+from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.mvcc.obsolete import convert_in_slices
 from trioetcd.storage.snapshots import SnapshotFiles
 
 _FEED_BYTES: Final = 1 << 20  # bytes to buffer before each write in a thread
@@ -61,8 +62,8 @@ class OutgoingSnapshot:
         self._view = view
 
     def chunks(self) -> Iterator[bytes]:
-        """Yield the engine's contents in framed, checksummed chunks."""
-        return write_engine(self._view)
+        """Yield the engine's contents in framed, checksummed chunks. An empty chunk only ends a slice."""
+        return convert_in_slices(self._view, write_pairs)
 
     def close(self) -> None:
         self._view.close()

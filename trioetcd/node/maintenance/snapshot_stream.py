@@ -21,6 +21,7 @@ from trioetcd.slicing.scheduling import next_slice, run_slices
 from trioetcd.storage.engine import View
 from trioetcd.storage.etcd_files.bolt_writer import BoltWriter
 from trioetcd.storage.etcd_files.state_writer import database_pages
+from trioetcd.storage.mvcc.obsolete import convert_in_slices
 
 BLOB_BYTES: Final = 32 << 10
 """The blob size that etcd uses."""
@@ -34,7 +35,7 @@ async def snapshot_blobs(view: View, version: str) -> AsyncGenerator[m.SnapshotR
     measured = await run_slices(_measure(view))
     remaining = measured.size_bytes
     digest = sha256()
-    slices = _blobs(chain((measured.meta_pages(),), database_pages(view.range(b"", None), BoltWriter())))
+    slices = _blobs(chain((measured.meta_pages(),), _pages(view, BoltWriter())))
     while (blobs := await next_slice(slices)) is not None:
         for blob in blobs:
             digest.update(blob)
@@ -44,10 +45,14 @@ async def snapshot_blobs(view: View, version: str) -> AsyncGenerator[m.SnapshotR
     yield m.SnapshotResponse(blob=digest.digest(), version=version)
 
 
+def _pages(view: View, writer: BoltWriter) -> Iterator[bytes]:
+    return convert_in_slices(view, lambda pairs: database_pages(pairs, writer))
+
+
 def _measure(view: View) -> Slices[BoltWriter]:
     """Generate and discard all pages. Return the writer, which then has the total size and the meta pages."""
     writer = BoltWriter()
-    for _ in _slices(database_pages(view.range(b"", None), writer)):
+    for _ in _slices(_pages(view, writer)):
         yield
     return writer
 
@@ -70,7 +75,7 @@ def _slices(pages: Iterator[bytes]) -> Iterator[list[bytes]]:
     for page in pages:
         part.append(page)
         size_bytes += len(page)
-        if len(part) >= _SLICE_PAGES or size_bytes >= _SLICE_BYTES:
+        if not page or len(part) >= _SLICE_PAGES or size_bytes >= _SLICE_BYTES:
             yield part
             part, size_bytes = [], 0
     if part:

@@ -11,14 +11,20 @@ resurrect the key.
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterator
-from typing import Self
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final, Self
 
 from sortedcontainers import SortedDict
 
 from trioetcd.storage.engine import View
 from trioetcd.storage.mvcc.revision import BUCKET_SHIFT, MAIN_SHIFT, OFFSET_MASK, revision_of_record
 from trioetcd.storage.schema import REVISION_PREFIX
+
+_RECORDS_PER_SLICE: Final = 1_000
+_CHUNK_BYTES: Final = 64 << 10
+_AHEAD_BYTES: Final = 4 * _CHUNK_BYTES
+"""A pair counts as at most one chunk, so this covers a chunk and the three pairs after it."""
 
 
 class ObsoleteRecords:
@@ -60,20 +66,66 @@ class ObsoleteRecords:
         return _FilteredView(view, buckets) if buckets else view
 
 
+def convert_in_slices(
+    view: View, convert: Callable[[Iterable[tuple[bytes, bytes]]], Iterator[bytes]]
+) -> Iterator[bytes]:
+    """Yield the chunks that `convert` produces from all of a view's pairs. An empty chunk only ends a slice.
+
+    `View.range` skips any number of obsolete records in one step, and after a compaction they may be half of the store.
+    So the pairs for each chunk, of about 64 KiB, are read ahead in slices.
+    """
+    if not isinstance(view, _FilteredView):
+        yield from convert(view.range(b"", None))
+        return
+    ahead = _ReadAhead(view)
+    yield from ahead.fill()
+    for chunk in convert(ahead):
+        yield chunk
+        yield from ahead.fill()
+
+
+class _ReadAhead:
+    def __init__(self, view: _FilteredView) -> None:
+        self._is_hidden = view.is_hidden
+        self._records = enumerate(view.unfiltered.range(b"", None), start=1)
+        self._pairs: deque[tuple[tuple[bytes, bytes], int]] = deque()  # with the size that each counts as
+        self._size_bytes = 0
+
+    def fill(self) -> Iterator[bytes]:
+        while self._size_bytes < _AHEAD_BYTES and (record := next(self._records, None)) is not None:
+            number, pair = record
+            if not self._is_hidden(pair[0]):
+                size_bytes = min(len(pair[0]) + len(pair[1]), _CHUNK_BYTES)
+                self._pairs.append((pair, size_bytes))
+                self._size_bytes += size_bytes
+            if not number % _RECORDS_PER_SLICE:
+                yield b""
+
+    def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
+        while True:
+            if not self._pairs:  # the chunk needs more than was read ahead, or the view has ended
+                deque(self.fill(), maxlen=0)
+                if not self._pairs:
+                    return
+            pair, size_bytes = self._pairs.popleft()
+            self._size_bytes -= size_bytes
+            yield pair
+
+
 class _FilteredView:
     def __init__(self, view: View, buckets: dict[int, tuple[array[int], int]]) -> None:
-        self._view = view
+        self.unfiltered = view
         self._buckets = buckets
         self._number = -1  # the bucket that `_hidden` holds
         self._hidden: set[int] = set()
 
     def get(self, key: bytes, /) -> bytes | None:
-        return None if self._is_hidden(key) else self._view.get(key)
+        return None if self.is_hidden(key) else self.unfiltered.get(key)
 
     def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
-        return (pair for pair in self._view.range(start, end) if not self._is_hidden(pair[0]))
+        return (pair for pair in self.unfiltered.range(start, end) if not self.is_hidden(pair[0]))
 
-    def _is_hidden(self, key: bytes) -> bool:
+    def is_hidden(self, key: bytes) -> bool:
         if not key.startswith(REVISION_PREFIX):
             return False
         rev = revision_of_record(key)
@@ -84,7 +136,7 @@ class _FilteredView:
         return rev & OFFSET_MASK in self._hidden
 
     def close(self) -> None:
-        self._view.close()
+        self.unfiltered.close()
 
     def __enter__(self) -> Self:
         return self
