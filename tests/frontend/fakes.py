@@ -19,6 +19,7 @@ from trioetcd.node.calls import CallContext, TwoSteps
 from trioetcd.node.charges import Charges, NoCharges
 from trioetcd.node.methods import Batched, WatchMessage
 from trioetcd.node.service.registry import methods_of, two_steps_of
+from trioetcd.slicing import Slices
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
 
 HEADER = m.ResponseHeader(cluster_id=1, member_id=2, revision=3, raft_term=4)
@@ -202,7 +203,8 @@ class FakeMember:
     def debug_vars(self) -> Mapping[str, object]:
         return {"cmdline": ["trioetcd", "serve"], "file_descriptor_limit": 1024}
 
-    def debug_tasks(self, *, as_json: bool) -> bytes:
+    def debug_tasks(self, *, as_json: bool) -> Slices[bytes]:
+        yield
         return b'{"tasks":[]}' if as_json else b"no tasks\n"
 
 

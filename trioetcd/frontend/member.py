@@ -12,6 +12,7 @@ from trioetcd.metrics import UNKNOWN_VERSION, RpcCalls
 from trioetcd.node.calls import CallContext, TwoSteps
 from trioetcd.node.charges import Charges
 from trioetcd.node.methods import Method
+from trioetcd.slicing import Slices
 
 
 class LeaderMonitor(Protocol):
@@ -88,6 +89,6 @@ class FrontendMember(Protocol):
         """Return the JSON-serializable variables for `/debug/vars`."""
         ...
 
-    def debug_tasks(self, *, as_json: bool) -> bytes:
+    def debug_tasks(self, *, as_json: bool) -> Slices[bytes]:
         """Return the current task tree as text or JSON."""
         ...

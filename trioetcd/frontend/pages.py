@@ -8,12 +8,14 @@ import zlib
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from trioetcd.frontend.handlers import Handler
 from trioetcd.frontend.health import LIVEZ, READYZ, ChecksPage, HealthPage, HealthResult
 from trioetcd.frontend.member import FrontendMember
 from trioetcd.frontend.response_headers import JSON, TEXT, Cors, Head
 from trioetcd.metrics import CONTENT_TYPE
 from trioetcd.net.http11 import HeaderList, Request, ServerConnection
 from trioetcd.node.calls import CallContext
+from trioetcd.slicing.scheduling import run_slices
 
 _PLAIN: Final[HeaderList] = ((b"Content-Type", b"text/plain; charset=utf-8"),)
 _METRICS: Final[HeaderList] = ((b"Content-Type", CONTENT_TYPE),)
@@ -53,6 +55,20 @@ class Page:
         await self._ok.send(connection, request, self._body(request))
 
 
+class TasksPage:
+    """`/debug/tasks`, which has a line for each connection and stream."""
+
+    is_stream = False
+
+    def __init__(self, cors: Cors, member: FrontendMember) -> None:
+        self._ok = _Success(cors, _PLAIN)
+        self._member = member
+
+    async def handle(self, connection: ServerConnection, request: Request, _: CallContext) -> None:
+        body = await run_slices(self._member.debug_tasks(as_json="json" in request.query))
+        await self._ok.send(connection, request, body)
+
+
 class HealthHandler:
     """An endpoint that responds with 200 if the member is healthy and 503 otherwise."""
 
@@ -83,15 +99,13 @@ def vars_body(member: FrontendMember) -> bytes:
     return f"{{\n{rows}\n}}\n".encode()
 
 
-def get_pages(member: FrontendMember, cors: Cors) -> dict[str, Page | HealthHandler]:
+def get_pages(member: FrontendMember, cors: Cors) -> dict[str, Handler]:
     """Return the GET-only endpoints by path."""
     checks = {"/livez": LIVEZ, "/readyz": READYZ}
-    pages: dict[str, Page | HealthHandler] = {
+    pages: dict[str, Handler] = {
         "/version": Page(cors, JSON, lambda _: version_body(member)),
         "/debug/vars": Page(cors, _EXPVAR, lambda _: vars_body(member)),
-        "/debug/tasks": Page(
-            cors, _PLAIN, lambda request: member.debug_tasks(as_json="json" in request.query), cost=_REPORT_COST
-        ),
+        "/debug/tasks": TasksPage(cors, member),
         "/health": HealthHandler(cors, _PLAIN, HealthPage(member).check),
     }
     for path, rows in checks.items():

@@ -33,6 +33,7 @@ from trioetcd.node.monitoring.calls import CallMonitor, log_calls
 from trioetcd.proxy.registry import Registry
 from trioetcd.proxy.services import RANGE, ProxyServices
 from trioetcd.proxy.upstream import RPC_BY_NAME, Upstream
+from trioetcd.slicing import Slices
 
 _PROBED_KEY: Final = b"health"
 _AUTH_REQUIRED: Final = (ErrorKind.USER_EMPTY.message, ErrorKind.PERMISSION_DENIED.message)
@@ -149,8 +150,8 @@ class ProxyView:
     def debug_vars(self) -> Mapping[str, object]:
         return {"watch_broadcasts": self.services.watches.broadcasts}
 
-    def debug_tasks(self, *, as_json: bool) -> bytes:
-        return task_tree.render(as_json=as_json)
+    def debug_tasks(self, *, as_json: bool) -> Slices[bytes]:
+        return task_tree.render_in_slices(as_json=as_json)
 
 
 class ProxySettings(NamedTuple):

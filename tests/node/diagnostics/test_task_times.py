@@ -9,6 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from trioetcd.node.diagnostics import task_tree
+from trioetcd.slicing import run_to_completion
 
 TASKS = 100
 A_TURN = 10
@@ -51,3 +52,16 @@ async def test_the_task_scanner_frees_a_bounded_number_of_finished_tasks_per_loo
         assert living.count == 0
         assert living.most_freed <= A_TURN
         nursery.cancel_scope.cancel()
+
+
+async def test_tasks_that_exit_between_slices_are_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(task_tree, "_LINES_PER_SLICE", 1)
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(trio.sleep_forever, name="sleeper")
+        others = task_tree.render(as_json=False).split(b"sleeper")[0].count(b"\n")
+        slices = task_tree.render_in_slices(as_json=False)
+        for _ in range(others + 1):
+            next(slices)
+        nursery.cancel_scope.cancel()
+    assert run_to_completion(slices).count(b"sleeper") == 1

@@ -207,11 +207,11 @@ class _Progress:
 
     def tasks(self) -> bytes:
         """Render the task tree, with timings if the member has started."""
-        from trioetcd.node.diagnostics.task_tree import render  # noqa: PLC0415 # as above
+        from trioetcd.node.diagnostics.task_tree import NO_TIMES, render  # noqa: PLC0415 # as above
         from trioetcd.node.monitoring.member_view import MemberView  # noqa: PLC0415 # keeps startup fast
 
         member = self._member
-        return member.debug_tasks(as_json=False) if isinstance(member, MemberView) else render(as_json=False)
+        return render(as_json=False, times=member.parts.task_times if isinstance(member, MemberView) else NO_TIMES)
 
 
 def _expected_failure(error: BaseException, config: MemberConfig, progress: _Progress) -> str | None:

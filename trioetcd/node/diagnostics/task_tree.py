@@ -7,15 +7,19 @@ scans all tasks periodically and records which have not run since the previous s
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import islice, repeat
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 import trio
 
 from trioetcd import json_text
+from trioetcd.slicing import Slices, run_to_completion
 
 POLL_SECONDS: Final = 5.0
 TASKS_PER_SLICE: Final = 500
 """Number of tasks to scan or release per event loop iteration."""
+_LINES_PER_SLICE: Final = 200  # a few milliseconds
 _TASKS_PER_SECOND: Final = 1000
 """Maximum average scan rate. With many tasks, scans become less frequent to limit CPU use."""
 
@@ -79,9 +83,17 @@ def task_lines(times: TaskTimes = NO_TIMES) -> Iterator[TaskLine]:
 
 def render(*, as_json: bool, times: TaskTimes = NO_TIMES) -> bytes:
     """Render the task tree as JSON or indented text."""
-    if as_json:
-        return json_text.dumps([line._asdict() for line in task_lines(times)])
-    return "".join(f"{_text(line)}\n" for line in task_lines(times)).encode()
+    return run_to_completion(render_in_slices(as_json=as_json, times=times))
+
+
+def render_in_slices(*, as_json: bool, times: TaskTimes = NO_TIMES) -> Slices[bytes]:
+    """Like `render`. Tasks that start or exit between the slices may be missing."""
+    lines = task_lines(times)
+    encoded: list[bytes] = []
+    while part := list(islice(lines, _LINES_PER_SLICE)):
+        encoded += (json_text.dumps(line._asdict()) if as_json else f"{_text(line)}\n".encode() for line in part)
+        yield
+    return b"[%b]" % b",".join(encoded) if as_json else b"".join(encoded)
 
 
 def _text(line: TaskLine) -> str:
@@ -95,10 +107,12 @@ def _tasks() -> Iterator[tuple[int, trio.lowlevel.Task]]:
     found = [(0, _root())]
     while found:
         depth, task = found.pop()
+        if task.coro.cr_frame is None:  # type: ignore[attr-defined] # it has exited since it was found
+            continue
         yield depth, task
         for nursery in reversed(task.child_nurseries):
-            children = sorted(nursery.child_tasks, key=lambda one: one.name, reverse=True)
-            found.extend((depth + 1, child) for child in children)
+            children = sorted(nursery.child_tasks, key=attrgetter("name"), reverse=True)
+            found.extend(zip(repeat(depth + 1), children))
 
 
 def _root() -> trio.lowlevel.Task:

@@ -16,6 +16,7 @@ from trioetcd.node.diagnostics import task_tree
 from trioetcd.node.monitoring.metrics import MemberMetricsSource
 from trioetcd.node.service.registry import Services
 from trioetcd.raft import StateType
+from trioetcd.slicing import Slices
 
 
 class MemberView:
@@ -91,9 +92,9 @@ class MemberView:
             },
         }
 
-    def debug_tasks(self, *, as_json: bool) -> bytes:
+    def debug_tasks(self, *, as_json: bool) -> Slices[bytes]:
         """Render the current task tree."""
-        return task_tree.render(as_json=as_json, times=self.parts.task_times)
+        return task_tree.render_in_slices(as_json=as_json, times=self.parts.task_times)
 
 
 _STATE_NAMES = {
