@@ -31,7 +31,8 @@ class World:
 
     def __init__(self, cluster: MemoryCluster, nursery: trio.Nursery) -> None:
         self._cluster, self._nursery = cluster, nursery
-        self.machine = cluster.members[0].parts.machine
+        self.member = cluster.members[0]
+        self.machine = self.member.parts.machine
         self.value = b"small"  # of the keys in `FEW`
         self.history_keys = 0
         self.work = Work()  # of the latest `counted` block
@@ -59,9 +60,11 @@ class World:
         for name in ("root", "app") if self.machine.auth.enabled else ():
             self._tokens[name] = (await self.call("Authenticate", m.AuthenticateRequest(name, _PASSWORD), "")).token
 
+    async def dial(self, url: str) -> trio.abc.Stream:
+        return await self._cluster.network.host("client").dial(url)
+
     async def connect(self) -> Channel:
-        url = self._cluster.members[0].client_url
-        channel = Channel(await self._cluster.network.host("client").dial(url))
+        channel = Channel(await self.dial(self.member.client_url))
         self._nursery.start_soon(channel.read)
         self._nursery.start_soon(channel.write)
         return channel
@@ -104,8 +107,8 @@ class World:
 
 
 @asynccontextmanager
-async def open_world(*, auth: bool) -> AsyncIterator[World]:
-    async with MemoryCluster(1, bcrypt_cost=BCRYPT_COST_MIN) as cluster, trio.open_nursery() as nursery:
+async def open_world(*, auth: bool, **settings: Any) -> AsyncIterator[World]:
+    async with MemoryCluster(1, bcrypt_cost=BCRYPT_COST_MIN, **settings) as cluster, trio.open_nursery() as nursery:
         await trio.sleep(10)  # the listeners, and the entries that a new cluster writes
         world = World(cluster, nursery)
         await world.start(auth=auth)

@@ -67,10 +67,13 @@ class Work(Counts):
         self.read_bytes = 0
 
     @property
+    def so_far(self) -> int:
+        return sum(counts[0] for _, counts, _ in self._functions.values()) + self.read_bytes // BYTES_PER_UNIT
+
+    @property
     def total(self) -> int:
-        bytecodes = sum(counts[0] for _, counts, _ in self._functions.values())
-        assert bytecodes, "nothing was counted"
-        return bytecodes + self.read_bytes // BYTES_PER_UNIT
+        assert self.so_far, "nothing was counted"
+        return self.so_far
 
     def trace(self, frame: FrameType, event: str, argument: Any) -> Tracer | None:
         path = frame.f_code.co_filename
