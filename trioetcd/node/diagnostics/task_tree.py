@@ -107,7 +107,7 @@ def _tasks() -> Iterator[tuple[int, trio.lowlevel.Task]]:
     found = [(0, _root())]
     while found:
         depth, task = found.pop()
-        if task.coro.cr_frame is None:  # type: ignore[attr-defined] # it has exited since it was found
+        if task.coro.cr_frame is None:  # it has exited since it was found
             continue
         yield depth, task
         for nursery in reversed(task.child_nurseries):
