@@ -8,11 +8,11 @@ import subprocess
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, make_dataclass
-from datetime import date, datetime
+from datetime import UTC, date, datetime, timedelta
 from enum import StrEnum
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, NewType, TypedDict, TypeVar
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -325,6 +325,7 @@ def test_pydantic_validators_run_and_their_errors_do_not_quote_the_value(kind, t
         (Path, Path("a/b"), b"1"),
         (list[IPv4Address], [IPv4Address("127.0.0.1")], b'["secret"]'),
         (Upload := make_dataclass("Upload", [("to", Path), ("data", bytes)]), Upload(Path("a"), b"\xff"), b"{}"),
+        (pydantic.AwareDatetime, datetime(2020, 1, 1, tzinfo=UTC), b'"2020-01-01T00:00:00"'),
         (pydantic.PositiveInt, 1, b"-1"),
         (dict[str, pydantic.PositiveInt], {"a": 1}, b'{"a":-1}'),
         (tuple[pydantic.PositiveInt, bytes], (1, b"\xff"), b'[-1,""]'),
@@ -335,6 +336,27 @@ def test_a_class_or_a_constraint_that_only_pydantic_knows_is_a_value_type(kind, 
     with pytest.raises(InvalidValue) as raised:
         decode_value(m.KeyValue(value=invalid), kind)
     assert "secret" not in str(raised.value)
+
+
+class Quota(TypedDict):
+    burst: int
+
+
+@pytest.mark.parametrize(
+    ("item_type", "item"),
+    [
+        (NewType("Blob", bytes), b"abcd"),
+        (bytearray, bytearray(b"abcd")),
+        (pydantic.Base64Str, "abcd"),
+        (pydantic.Base64UrlBytes, b"\xff\xfe\xfd"),
+        (timedelta, timedelta(days=400)),
+        (Quota, {"burst": 1}),
+    ],
+)
+def test_a_constraint_does_not_change_how_a_value_is_stored(item_type, item):
+    kind, stored = dict[pydantic.PositiveInt, item_type], msgspec.json.encode({1: item})
+    assert decode_value(m.KeyValue(value=stored), kind) == {1: item}
+    assert encode_value({1: item}, kind) == stored
 
 
 def record_of(**fields):

@@ -2,12 +2,13 @@
 
     the type contains                                   encoder     `bytes` are    validated by
     a Pydantic model                                    Pydantic    text           Pydantic
-    Pydantic's dataclasses, or constraints [1]          Pydantic                   Pydantic
+    Pydantic's dataclasses                              Pydantic                   Pydantic
     the same, and plain `bytes`                         msgspec     base64         both
+    constraints [1]                                     msgspec     base64         both
     none of these                                       msgspec     base64         msgspec [2]
 
 [1] Such as `PositiveInt`, outside of any record. A dataclass does not check its own fields either.
-[2] It passes a class that it does not know, such as `Path`, to Pydantic.
+[2] Pydantic takes a class that msgspec does not know, such as `Path`.
 
 A stored value does not say how its bytes are encoded, so no type may ever move between text and base64.
 
@@ -52,10 +53,9 @@ def codec_of(kind: Any) -> Codec:
     """Raises one of `UNUSABLE_TYPE`."""
     parts = _parts(kind, []) if "pydantic" in sys.modules else []
     validated = [part for part in parts if hasattr(part, "__pydantic_validator__")]
-    has_structs = any(hasattr(part, "__struct_fields__") for part in parts)  # which Pydantic cannot decode
-    if not validated and (has_structs or not parts or not _has_constraint(kind)):
-        _refuse_unknown_classes(msgspec.inspect.type_info(kind))
-        return _msgspec_codec(kind)
+    if not validated and not _is_unknown(msgspec.inspect.type_info(kind)):
+        is_checked = parts and _has_constraint(kind) and not any(map(_declares_encoding, parts))
+        return _checked_codec(kind) if is_checked else _msgspec_codec(kind)
     adapter = _adapter(kind)
     if bytes in parts and all(map(dataclasses.is_dataclass, validated)):
         unvalidated = _msgspec_codec(kind)
@@ -71,6 +71,22 @@ def codec_of(kind: Any) -> Codec:
 def _msgspec_codec(kind: Any) -> Codec:
     encoder = msgspec.json.Encoder(enc_hook=_encode_unknown)
     return Codec(encoder.encode, msgspec.json.Decoder(kind, dec_hook=_decode_unknown).decode)
+
+
+def _checked_codec(kind: Any) -> Codec:
+    """Pydantic only checks what msgspec has decoded, so that adding a constraint changes no stored value."""
+    codec = _msgspec_codec(kind)
+    try:
+        adapter = _adapter(kind)
+    except TypeError:  # for example, Pydantic does not know a `Struct`
+        return codec
+
+    def decode(data: bytes) -> Any:
+        value = codec.decode(data)
+        _validate(adapter.validate_python, value)
+        return value
+
+    return codec._replace(decode=decode)
 
 
 def _encode_unknown(value: object) -> object:
@@ -122,8 +138,12 @@ def _arguments(kind: Any) -> tuple[Any, ...]:
     """Bytes that declare their encoding, as `Base64Bytes` does, do not count as `bytes`."""
     if get_origin(kind) is not Annotated:
         return get_args(kind)
-    inner, *metadata = get_args(kind)
-    return () if inner is bytes and any(hasattr(one, "encoder") for one in metadata) else (inner,)
+    inner = get_args(kind)[0]
+    return () if inner is bytes and _declares_encoding(kind) else (inner,)
+
+
+def _declares_encoding(kind: Any) -> bool:
+    return get_origin(kind) is Annotated and any(hasattr(one, "encoder") for one in get_args(kind)[1:])
 
 
 def _field_types(kind: Any) -> list[Any]:
@@ -156,10 +176,12 @@ def _has_constraint(kind: Any) -> bool:
     return is_known or any(map(_has_constraint, _arguments(kind)))
 
 
-def _refuse_unknown_classes(info: object) -> None:
-    """A decoder would accept them, and then reject every value. A record's fields may be unused, so they pass."""
+def _is_unknown(info: object) -> bool:
+    """Return whether msgspec does not know a class or its items. Raises TypeError if Pydantic does not either.
+
+    A record's fields may be unused, so they pass.
+    """
     if isinstance(info, msgspec.inspect.CustomType) and info.cls is not object:
         _adapter(info.cls)
-    for name in ("item_type", "value_type"):
-        if hasattr(info, name):
-            _refuse_unknown_classes(getattr(info, name))
+        return True
+    return any(_is_unknown(getattr(info, name)) for name in ("item_type", "value_type") if hasattr(info, name))
