@@ -7,11 +7,14 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
+from trio.testing import memory_stream_pair
 
+from tests.client.fake_cluster import cluster_of
 from tests.client.flavors import for_each_client
 from tests.client.operations import CALLS
 from tests.harness.servers import free_ports
 from trioetcd.api import messages as m
+from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.client import DeadlineExceeded, LeaseLost, blocking, connect
 from trioetcd.testing.server import MemoryServer
 from trioetcd.testing.virtual import VirtualEtcd
@@ -214,3 +217,35 @@ async def test_syncing_notices_a_restore_before_the_watch_does(autojump_clock):
                 await client.put("k", "restored")
                 await mirror.wait_synced()
                 assert mirror["k"] == b"restored"
+
+
+@pytest.mark.parametrize(
+    "error", [ApiError(Code.DEADLINE_EXCEEDED, "context deadline exceeded"), ApiError.of(ErrorKind.TIMEOUT)]
+)
+async def test_a_busy_caller_is_cancelled_even_if_the_servers_timeout_arrives_first(autojump_clock, transport, error):
+    stalls = []
+
+    async def time_out(call):
+        await call.read(m.PutRequest)
+        await trio.sleep(0.5)
+        stalls.append(1)
+        await call.refuse(error)
+
+    def make_streams():
+        ours, theirs = memory_stream_pair()
+        receive_some = ours.receive_some
+
+        async def receive_late(size=None):
+            data = await receive_some(size)
+            if stalls:
+                autojump_clock.jump(stalls.pop())  # another task has kept the loop busy
+            return data
+
+        ours.receive_some = receive_late
+        return ours, theirs
+
+    async with cluster_of(time_out) as (client, cluster):
+        cluster.make_streams = make_streams
+        with trio.move_on_after(1) as scope:
+            await client.put("k")
+    assert scope.cancelled_caught

@@ -26,7 +26,7 @@ from trioetcd.client.errors import ProtocolError, error_of
 from trioetcd.client.transport import Messages, NoGrpc, Untouched
 from trioetcd.client.transport.failures import error_of_page
 from trioetcd.client.transport.grpc_watches import SharedWatches
-from trioetcd.client.transport.methods import Method
+from trioetcd.client.transport.methods import Method, cancel_if_late
 from trioetcd.client.transport.tracing import TRACEPARENT
 from trioetcd.error_groups import first_error
 from trioetcd.net.http2 import Block, ClientConnection, ClientStream, encode_block
@@ -155,6 +155,7 @@ class GrpcConnection:
         await trio.lowlevel.wait_task_rescheduled(abort)
         trailers = stream.trailers
         if trailers is None or trailers.get(b"grpc-status") != b"0" or not stream.parts:
+            await cancel_if_late()
             raise self._error_of(stream)
         data = stream.parts[0] if len(stream.parts) == 1 else b"".join(stream.parts)
         end = _PREFIX_BYTES + int.from_bytes(data[:_PREFIX_BYTES])  # a set compression flag makes this too large

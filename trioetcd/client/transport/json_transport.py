@@ -13,7 +13,7 @@ from trioetcd.api.errors import Code
 from trioetcd.api.schema import check_integers
 from trioetcd.client.errors import ProtocolError, Unavailable, error_of
 from trioetcd.client.transport import ConnectionFailed, Messages, ServerGone
-from trioetcd.client.transport.methods import Method
+from trioetcd.client.transport.methods import Method, cancel_if_late
 from trioetcd.client.transport.tracing import TRACEPARENT
 from trioetcd.client.transport.wire import LINES, error_of_body
 from trioetcd.net.http11 import ClientConnection, ClientExchange, HttpError
@@ -48,6 +48,7 @@ class JsonConnection:
             response = await self._http.request("POST", method.json_path, headers, _encoded(request))
         self.since = trio.current_time()
         if response.status != 200:
+            await cancel_if_late()
             raise error_of_body(response.status, response.body)
         return _line(method, response.body) if method.is_streamed else _decoded(method.response, response.body, method)
 

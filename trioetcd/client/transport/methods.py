@@ -34,12 +34,18 @@ class Method(NamedTuple):
     def timeout(self) -> bytes | None:
         """Return the `grpc-timeout` for the current task's deadline, if this is a unary RPC.
 
-        It ends a little later than the deadline, even if the clocks drift, so the caller is cancelled first.
+        It ends a little later than the deadline, even if the clocks drift. See `cancel_if_late`.
         """
         if self.is_streamed or (deadline := trio.current_effective_deadline()) == math.inf:
             return None
         milliseconds = max(deadline - trio.current_time(), 0) * 1001 + 2
         return b"%dm" % milliseconds if milliseconds < _TIMEOUT_MAX else None
+
+
+async def cancel_if_late() -> None:
+    """Call this before raising a call's error. On a busy loop, the server's timeout can arrive before Trio's own."""
+    if trio.current_time() >= trio.current_effective_deadline():
+        await trio.lowlevel.checkpoint()
 
 
 _READS: Final = (
