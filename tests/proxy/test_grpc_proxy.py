@@ -25,7 +25,7 @@ from tests.harness.servers import free_ports, lone_member, running
 from tests.harness.wire import Connection
 from tests.net.tls.authority import Authority
 from tests.node.auth.auth_calls import log_in, set_up
-from tests.proxy.rig import create, upstream_of, watchers
+from tests.proxy.rig import create, drain, proxied, upstream_of, watchers
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import RPCS
@@ -387,3 +387,21 @@ def test_the_proxy_command_serves_clients(tmp_path: Path) -> None:
                 assert b'"count":"1"' in connection.request("POST", "/v3/kv/range", b'{"key":"YQ=="}').body
             process.send_signal(signal.SIGTERM)
             assert process.wait(60) == 0
+
+
+async def test_the_end_of_a_watch_is_no_reason_to_replace_the_connection_to_a_member(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as cluster, proxied(cluster) as client:
+        await client.call(m.PutRequest(key=b"a"))
+        dials, dial = [], cluster.network.dial
+
+        async def count(*args: Any) -> Any:
+            dials.append(args)
+            return await dial(*args)
+
+        cluster.network.dial = count
+        for _ in range(3):
+            async with client.stream(create()) as stream:
+                await drain(stream, 2)
+            await trio.sleep(20)
+            await client.call(m.PutRequest(key=b"a"))
+        assert not dials

@@ -432,7 +432,7 @@ class Channel:
             raise
         except trio.Cancelled:
             # Cancellation is the normal end of a stream. `Watch` passes it on only while waiting to be created.
-            if not is_open or isinstance(request, m.WatchRequest):
+            if not is_open or can_resume:
                 self._links.note_stall(link, started_at)
             raise
 
