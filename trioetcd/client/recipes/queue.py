@@ -232,15 +232,27 @@ class Queue(Generic[V]):
         finally:
             claim._is_closed = True  # noqa: SLF001 # the claim's own block
         writes = [delete_op(key) for key in (keys.item, keys.counter, *keys.claims)]
-        if (destination := claim._destination) is not None:  # noqa: SLF001 # the claim's own block
-            # No other claim has this revision, and `put` never uses the suffix 0.
-            writes.append(put_op(item_key(destination, revision, 0), item.value))
         is_ours = [mod_revision_of(item.key) == item.mod_revision, *(lease_of(key) == lease for key in keys.claims)]
-        finish = partial(self._calls.txn, compare=is_ours, success=writes)  # giving up would repeat the work
-        if not (
-            await persist(finish, self._random, repeatable=False, deadline=self._channel.retry_deadline())
-        ).succeeded:
+        finish = partial(self._calls.txn, compare=is_ours, success=writes)
+        if (destination := claim._destination) is not None:  # noqa: SLF001 # the claim's own block
+            finish = partial(self._move, is_ours, writes, destination, item.value, revision)
+        deadline = self._channel.retry_deadline()  # giving up at once would repeat the work
+        if not (await persist(finish, self._random, repeatable=False, deadline=deadline)).succeeded:
             raise LeaseLost(f"the item {item.key!r} was changed or removed by another client during processing")
+
+    async def _move(
+        self, is_ours: list[m.Compare], writes: list[m.RequestOp], queue: bytes, value: bytes, claimed_at: int
+    ) -> m.TxnResponse:
+        """Append a value to another queue, in one transaction with `writes`."""
+        with suppress(PermissionDenied):  # a user who may not read that queue cannot see its imported items
+            while True:
+                key = await next_item_key(self._calls, queue, self._random.randrange(1, 1000))
+                compare, success = [*is_ours, create_revision_of(key) == 0], [*writes, put_op(key, value)]
+                response = await self._calls.txn(compare=compare, success=success, failure=[get_op(key)])
+                if response.succeeded or not response.responses[0].response_range.kvs:
+                    return response
+        key = item_key(queue, claimed_at, 0)  # no other claim has this revision, and `put` never uses the suffix 0
+        return await self._calls.txn(compare=is_ours, success=[*writes, put_op(key, value)])
 
     async def _with_claim_prefixes(self, take: Callable[[Sequence[bytes]], Awaitable[T]]) -> T:
         """Call `take` with the prefixes under which this user can store claims."""
