@@ -74,7 +74,9 @@ def locked(server: MemoryServer, script: str, *, setup: str = "", **options: obj
     line = [sys.executable, "-c", PROGRAM.format(setup), f"--endpoints={server.endpoints[0]}", "lock", Path.cwd().name]
     with (
         Path("errors").open("w") as errors,
-        subprocess.Popen([*line, "sh", "-c", script], stderr=errors, start_new_session=True, **options) as process,
+        subprocess.Popen(
+            [*line, "sh", "-c", script], start_new_session=True, **{"stderr": errors} | options
+        ) as process,
     ):
         try:
             until(lambda: Path("started").exists() or process.poll() is not None, "the step")
@@ -185,6 +187,31 @@ def test_a_command_reads_the_terminal_and_ctrl_c_is_not_sent_twice(server: Memor
         os.close(keyboard)
         os.close(terminal)
     assert (Path("typed").read_text(), Path("cleaned").exists(), Path("twice").exists()) == ("hello\n", True, False)
+
+
+@pytest.mark.slow
+def test_a_command_leaves_the_standard_input_to_the_caller(server: MemoryServer) -> None:
+    """As with etcdctl, `while read host; do trioetcd lock NAME ssh "$host" ...; done < hosts` visits every host."""
+    Path("hosts").write_text("a\nb\n")
+    with Path("hosts").open() as hosts, locked(server, "cat > taken; sh step", stdin=hosts):
+        assert (Path("taken").read_text(), hosts.read()) == ("", "a\nb\n")
+
+
+@pytest.mark.slow
+def test_a_cleanup_continues_if_the_notice_cannot_be_written(server: MemoryServer) -> None:
+    """Ctrl-C also ends the `tee` of `2>&1 | tee log`, and a hangup takes the terminal away."""
+    with locked(server, "exec 2> /dev/null; sh step; true", stderr=subprocess.PIPE) as process:
+        process.stderr.close()
+        process.terminate()
+        with server.connect() as client:
+            (lease,) = holders(server)
+            seen = [client.lease_time_to_live(lease).TTL]
+            until(
+                lambda: seen.append(client.lease_time_to_live(lease).TTL) or not 0 <= seen[-1] <= seen[-2], "a renewal"
+            )
+        assert is_running(step())
+        Path("finish").write_text("\n")
+        assert process.wait(SECONDS_MAX) != 0
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ import os
 import signal
 import subprocess
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from math import inf
 from typing import Final
 
@@ -38,8 +38,11 @@ async def run_locked(command: Sequence[str], environment: Mapping[str, str]) -> 
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, *handled) as signals:
         async with _open_witness() as witness, adopting_orphans() as unrelated:
             try:
-                # The command inherits this process's descriptors, because `<(...)` passes a pipe as one.
-                child = await trio.lowlevel.open_process([*command], env=environment, close_fds=False)
+                # The command inherits this process's descriptors, because `<(...)` passes a pipe as one. As with
+                # etcdctl, its input is empty, so that it cannot consume the input of a loop that runs `lock`.
+                child = await trio.lowlevel.open_process(
+                    [*command], env=environment, stdin=subprocess.DEVNULL, close_fds=False
+                )
             except OSError as error:
                 raise Refusal(f"{error.filename or command[0]}: {error.strerror or error}") from None
             run = _Run(Descendants(child, unrelated), witness)
@@ -73,7 +76,7 @@ class _Run:
             await self._terminate(lambda one: not shared or one.group != os.getpgrp() or one.ignores(shared))
             if left := await self._wait(_GRACE_SECONDS):
                 self._may_kill = True
-                click.echo(f"keeping the lock until processes {_ids(left)} exit; another signal kills them", err=True)
+                _notify(f"keeping the lock until processes {_ids(left)} exit; another signal kills them")
                 await self._wait(inf)
         return None if self._is_interrupted or shared or code is None else 128 - code
 
@@ -110,9 +113,14 @@ class _Run:
         deadline = trio.current_time() + _GRACE_SECONDS
         while left := await self._tree.running():
             if not sum(_send(one, _KILL) for one in left) or trio.current_time() > deadline:
-                click.echo(f"Warning: cannot kill processes {_ids(left)}", err=True)
+                _notify(f"Warning: cannot kill processes {_ids(left)}")
                 return
             await trio.sleep(_POLL_SECONDS)
+
+
+def _notify(message: str) -> None:
+    with suppress(OSError):  # the signal may have ended the terminal, or the reader of a pipe
+        click.echo(message, err=True)
 
 
 def _ids(processes: Sequence[Process]) -> str:
