@@ -59,6 +59,26 @@ async def test_scheduled_snapshots_of_a_learner_are_saved_unless_it_is_cut_off(a
         assert "may be cut off" in job.result.stderr
 
 
+async def test_a_stale_learner_does_not_replace_the_scheduled_snapshot_of_a_voter(autojump_clock):
+    async def dial_only_learner(endpoint):
+        if endpoint.host != "b":
+            raise ConnectionRefusedError
+        return await world.dial(endpoint)
+
+    async with open_world() as world:
+        await world.succeed("auth disable")
+        await world.etcd.cluster.add_member(is_learner=True)
+        await trio.sleep(5)
+        await world.etcd.slow_disk(1, 100)
+        await world.root.put("only at the voter")
+        async with world.running("snapshot save s --every=10s --keep=1 --endpoints=a:2379,b:2379 --user=") as job:
+            await trio.sleep(5)
+            world.relay.dial = dial_only_learner
+            await world.etcd.cut_connections()
+            await trio.sleep(40)
+        assert job.stdout.count("Snapshot saved") == 1, job.result.output
+
+
 @pytest.mark.parametrize(
     ("line", "expected"),
     [

@@ -29,7 +29,7 @@ from trioetcd.cli.ctl.progress import Progress
 from trioetcd.cli.ctl.settings import Duration
 from trioetcd.cli.output_file import is_stdout, output_file
 from trioetcd.cli.stores import is_url, open_store, recipient_option
-from trioetcd.client import Client, EtcdError, Unavailable
+from trioetcd.client import Client, EtcdError
 from trioetcd.client.transport.failures import Meaning, persist, with_meaning
 
 _DIGEST_BYTES: Final = 32
@@ -48,7 +48,7 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
 
     With --every, a UTC timestamp is added to each name: backup.snap becomes backup-20270131T235900Z.snap. A failed
     snapshot is reported, and the schedule continues. Without a quorum these fail, so that they cannot be outdated.
-    A learner cannot check the quorum, so it is skipped if it has applied nothing since the last snapshot.
+    A learner cannot check the quorum. It must be the only endpoint, and is skipped if it has applied nothing new.
     """
     if every is None and keep is not None:
         raise bad_arguments("--keep requires --every")
@@ -95,15 +95,11 @@ async def _require_current(call: Invocation, saved_index: int) -> int:
     """Raise an error if a snapshot may be outdated. Return the applied index at a learner, and otherwise 0.
 
     A learner serves no linearizable request, and never notices that its leader is gone. Only its progress shows that.
+    Among several endpoints it is not used, because it may be older than the last snapshot of a voter.
     """
     if len(call.settings.endpoints) > 1 or not (status := await call.client.status()).isLearner:
-        try:
-            await call.client.member_list(linearizable=True)
-        except Unavailable:
-            if not (status := await call.client.status()).isLearner:
-                raise
-        else:
-            return 0
+        await call.client.member_list(linearizable=True)
+        return 0
     if not status.leader or status.raftAppliedIndex == saved_index:
         raise Refusal("skipped a snapshot: the learner has received nothing new, so it may be cut off")
     return status.raftAppliedIndex
