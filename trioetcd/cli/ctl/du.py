@@ -11,7 +11,8 @@ import click
 
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, unbounded
-from trioetcd.cli.ctl.folders import entry_of, json_field
+from trioetcd.cli.ctl.folders import entry_of
+from trioetcd.cli.ctl.json_lines import bytes_field
 from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.client import EtcdError
 
@@ -59,7 +60,7 @@ async def _note_history(call: Invocation, live_bytes: int) -> None:
 
 def _print(call: Invocation, sizes: Counter[bytes], counts: Counter[bytes]) -> None:
     if call.settings.write_out == "json":
-        groups = [{**json_field("prefix", one), "bytes": n, "keys": counts[one]} for one, n in sizes.most_common()]
+        groups = [{**bytes_field("prefix", one), "bytes": n, "keys": counts[one]} for one, n in sizes.most_common()]
         click.echo(json.dumps({"bytes": sizes.total(), "keys": counts.total(), "prefixes": groups}))
         return
     for group, size in sizes.most_common():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -25,13 +24,6 @@ def entry_of(key: bytes, prefix: bytes) -> Entry:
     """Return the entry under `prefix` that has `key`. A slash right after the prefix is part of the entry's name."""
     end = key.find(b"/", len(prefix) + 1)
     return Entry(key, is_folder=False) if end < 0 else Entry(key[: end + 1], is_folder=True)
-
-
-def json_field(name: str, key: bytes) -> dict[str, str]:
-    try:
-        return {name: key.decode()}
-    except UnicodeDecodeError:
-        return {f"{name}_base64": base64.b64encode(key).decode()}
 
 
 class Listing:

@@ -44,13 +44,13 @@ def lease_line(lease_id: int, ttl: int) -> str:
 
 
 def key_line(pair: m.KeyValue) -> str:
-    fields = _bytes_field("key", pair.key) | _bytes_field("value", pair.value)
+    fields = bytes_field("key", pair.key) | bytes_field("value", pair.value)
     if pair.lease:
         fields["lease"] = lease_text(pair.lease)
     return escape_line(json.dumps(fields, ensure_ascii=False))
 
 
-def _bytes_field(name: str, data: bytes) -> dict[str, str]:
+def bytes_field(name: str, data: bytes) -> dict[str, str]:
     try:
         return {name: data.decode()}
     except UnicodeDecodeError:

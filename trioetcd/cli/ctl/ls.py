@@ -9,7 +9,8 @@ import click
 
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, unbounded
-from trioetcd.cli.ctl.folders import Listing, json_field
+from trioetcd.cli.ctl.folders import Listing
+from trioetcd.cli.ctl.json_lines import bytes_field
 from trioetcd.cli.ctl.key_completion import complete_key
 from trioetcd.cli.ctl.output.terminal import escape_line
 
@@ -26,7 +27,7 @@ async def list_level(call: Invocation, prefix: str) -> None:
     as_json: list[dict[str, str]] = []
     while entries := await listing.next_page():
         if call.settings.write_out == "json":
-            as_json += (json_field("prefix" if one.is_folder else "key", one.name) for one in entries)
+            as_json += (bytes_field("prefix" if one.is_folder else "key", one.name) for one in entries)
         else:
             click.echo("\n".join(escape_line(os.fsdecode(one.name)) for one in entries))
     if call.settings.write_out == "json":
