@@ -31,6 +31,8 @@ class Process(NamedTuple):
     is_zombie: bool = False
     ignored: int = 0
     """The mask of the signals that it ignores, where the platform reports that."""
+    started: int = 0
+    """Its start time, where the platform reports that. A later process can have the same ID."""
 
     def ignores(self, number: int) -> bool:
         return bool(self.ignored >> (number - 1) & 1)
@@ -43,7 +45,7 @@ class Descendants:
         """`unrelated` are this process's earlier children, or None if it adopts no orphans."""
         self.child = child
         self._unrelated = unrelated
-        self._known = {child.pid}
+        self._known: set[tuple[int, int]] = set()
 
     async def running(self) -> list[Process]:
         """Return the processes that have not exited, with parents before their children."""
@@ -55,16 +57,17 @@ class Descendants:
         adopted = set()
         if self._unrelated is not None:
             adopted = {one.pid for one in children[os.getpid()]} - self._unrelated - {self.child.pid}
-        roots = self._known | adopted
+        known = {one.pid for one in table if (one.pid, one.started) in self._known}
+        roots = known | adopted | ({self.child.pid} if is_child_running else set())
         found = [one for one in table if one.pid in roots and one.parent not in roots]
         for one in found:  # the list grows
             found += children.pop(one.pid, [])
-        self._known = {one.pid for one in found}
+        self._known = {(one.pid, one.started) for one in found}
         for one in found:
             if one.is_zombie and one.pid in adopted:
                 with suppress(ChildProcessError):  # a concurrent search was faster
                     os.waitpid(one.pid, os.WNOHANG)  # noqa: ASYNC222 # it does not wait
-        if is_child_running and self.child.pid not in self._known:  # the table is unavailable
+        if is_child_running and all(one.pid != self.child.pid for one in found):  # the table is unavailable
             found.insert(0, Process(self.child.pid))
         # An adopted zombie may have started another process after the table was listed, so it counts once.
         return [one for one in found if not one.is_zombie or one.pid in adopted]
@@ -113,7 +116,7 @@ def _read_proc() -> Iterator[Process]:
             except OSError:  # it has exited, or is hidden from this user
                 continue
             is_zombie = fields[0] == b"Z" and int(fields[17]) <= 1
-            yield Process(int(folder.name), int(fields[1]), int(fields[2]), is_zombie, int(fields[30]))
+            yield Process(int(folder.name), int(fields[1]), int(fields[2]), is_zombie, int(fields[30]), int(fields[19]))
 
 
 def _read_ps() -> Iterator[Process]:
