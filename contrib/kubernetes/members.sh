@@ -3,7 +3,7 @@
 #
 # Usage: members.sh [--namespace NAMESPACE] COMMAND
 #
-#   ctl ARGUMENT...   Run `trioetcd ARGUMENT...` in a ready Pod.
+#   ctl ARGUMENT...   Run `trioetcd ARGUMENT...` in a ready Pod, without standard input.
 #   add POD           Make POD a voting member, with a new data directory. POD is an unready Pod, or the next one.
 #   remove POD        Remove the last Pod and its member.
 #   pause [POD...]    Recreate the Pods (default: all) without starting their members, to work on their volumes.
@@ -163,6 +163,11 @@ remove() {
   await "the cluster to remove $POD" is_removed
   list_members "$count"
   kube scale statefulset trioetcd --replicas "$count"
+  # After an interrupted `add`, the template would otherwise pause every Pod that is recreated.
+  if [ -n "$(of_set '{.spec.template.spec.initContainers}')" ]; then
+    await "$POD to stop" is_resumed "$POD"
+    resume
+  fi
   remind "$count"
 }
 
