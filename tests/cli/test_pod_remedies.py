@@ -47,6 +47,7 @@ def test_other_messages_and_other_members_are_left_alone() -> None:
     assert adapt_to_pod("cannot start: Address in use", "trioetcd-3", POD) == "cannot start: Address in use"
     message = MARKED
     assert adapt_to_pod(message, "node1", POD) == message
+    assert adapt_to_pod(message, "etcd-0", POD | {"POD_NAME": "etcd-0"}) == message  # unknown to members.sh
     assert adapt_to_pod(message, "trioetcd-3", {"KUBERNETES_SERVICE_HOST": "10.96.0.1"}) == message  # a static Pod
     assert adapt_to_pod(message, "trioetcd-3", {"POD_NAME": "trioetcd-3"}) == message
 

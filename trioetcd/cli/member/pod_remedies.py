@@ -11,6 +11,7 @@ import shlex
 from collections.abc import Mapping
 from typing import Final
 
+_POD_NAME: Final = re.compile(r"trioetcd-\d+")
 _UNLISTED: Final = "set --name to"
 _NEEDS_A_HOST: Final = re.compile(
     rf"\saside\b|if other members have the data|trioetcd (?:join|recover|member add|member replace)|{_UNLISTED}"
@@ -21,10 +22,11 @@ _CLAUSE_END: Final = re.compile(r"[.:;] ")
 def adapt_to_pod(message: str, name: str, environment: Mapping[str, str]) -> str:
     """Return the message with the steps of `contrib/kubernetes`, from the first clause that needs a host.
 
-    Only a member that is named after its Pod counts. kubeadm's static Pods have their files and flags on a host.
+    Only a member that is named after its Pod counts. kubeadm's static Pods have their files and flags on a host, and
+    `members.sh` can only manage a StatefulSet that is named `trioetcd`.
     """
     is_in_pod = "KUBERNETES_SERVICE_HOST" in environment and environment.get("POD_NAME") == name
-    if not is_in_pod or (step := _NEEDS_A_HOST.search(message)) is None:
+    if not (is_in_pod and _POD_NAME.fullmatch(name)) or (step := _NEEDS_A_HOST.search(message)) is None:
         return message
     ends = [end.start() for end in _CLAUSE_END.finditer(message, 0, step.start() + 1)]
     namespace = ["--namespace", environment["POD_NAMESPACE"]] if "POD_NAMESPACE" in environment else []
