@@ -64,6 +64,7 @@ def server() -> Iterator[MemoryServer]:
         ("timeout 30 trioetcd snapshot save - --every 1s", 128, ""),
         (f"trioetcd snapshot save s >&2; trioetcd utl export s /dev/stdout | {RESTORE_INPUT}", 0, ""),
         (f"{BACK_UP}; trioetcd backup restore b /dev/stdout | {RESTORE_INPUT}", 0, ""),
+        (f'{BACK_UP}; (b=$PWD/b; cd /proc; trioetcd backup restore "$b" -) | {RESTORE_INPUT}', 0, ""),  # read-only
         ("trioetcd lock l cat <(echo inherited)", 0, "inherited\n"),
         ("trioetcd lock l sh -c 'kill -KILL $$'", 137, ""),
         ("echo nonsense | trioetcd watch --interactive", 3, ""),

@@ -68,7 +68,7 @@ def restore(
     """
     target = target_of(revision, time_ms)
     require_new(file)
-    scratch = None if file.exists() else file.parent  # a pipe has no usable directory
+    scratch = None if file.exists() or is_stdout(file) else file.parent  # a pipe has no usable directory
 
     def write(point: Point) -> tuple[Point, int]:
         with output_file(file) as output:
