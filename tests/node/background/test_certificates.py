@@ -99,6 +99,14 @@ async def test_a_renewed_certificate_is_used_only_once_it_is_valid(autojump_cloc
     assert days_left() == 200
 
 
+async def test_an_expired_certificate_does_not_replace_a_valid_one(tmp_path):
+    log, now = Lines(), time.time()
+    server = TlsServer(write_certificate(tmp_path, (-1, 100)), endpoint="peer", log=log.logger)
+    write_certificate(tmp_path, (-300, -1))
+    assert [one.expires_at > now for one in server.expiries(now)] == [True]
+    assert "expired at" in log.having("keeping the previous ones")[0]["error"]
+
+
 @pytest.mark.parametrize("is_renewal", [False, True])
 async def test_a_premature_certificate_is_used_and_reported_if_no_valid_one_is_loaded(
     autojump_clock, nursery, tmp_path, is_renewal

@@ -14,7 +14,7 @@ import trio
 
 from trioetcd.config.tls import KeyPair, NamedFile
 from trioetcd.net.tls.certificate import SUBJECT_ALT_NAME, Certificate, elements, parse_certificate
-from trioetcd.net.tls.files import Premature, ReadFile, read_certificates
+from trioetcd.net.tls.files import BadFile, Premature, ReadFile, read_certificates
 from trioetcd.net.tls.reasons import TlsFailure
 
 Endpoint = Literal["client", "peer", "upstream"]
@@ -61,11 +61,14 @@ def file_expiries(endpoint: Endpoint, pair: KeyPair | None, ca: NamedFile | None
 
 
 def checked_renewal(current: Sequence[Expiry], renewed: list[Expiry]) -> list[Expiry]:
-    """Return `renewed`, or raise `Premature` if it would replace a valid certificate with one that is not valid yet."""
+    """Return `renewed`, or raise `BadFile` if it would replace a valid certificate with one that is not valid now."""
     old, new = (next((one for one in ones if one.kind == "certificate"), None) for ones in (current, renewed))
     now = time.time()
-    if old is not None and new is not None and old.starts_at <= now < min(old.expires_at, new.starts_at):
-        raise Premature(f"{new.source} is not valid until {format_time(new.starts_at)}", new.starts_at - now)
+    if old is not None and new is not None and old.starts_at <= now < old.expires_at:
+        if now < new.starts_at:
+            raise Premature(f"{new.source} is not valid until {format_time(new.starts_at)}", new.starts_at - now)
+        if new.expires_at <= now:
+            raise BadFile(f"{new.source} expired at {format_time(new.expires_at)}")
     return renewed
 
 
