@@ -136,6 +136,15 @@ async def test_every_member_in_turn_replaces_itself(autojump_clock, state, snaps
             assert member.parts.machine.members.is_removed(former)
 
 
+async def test_a_member_with_a_wal_directory_replaces_itself(autojump_clock):
+    async with healing_cluster() as cluster:
+        member = follower(cluster)
+        await lose_disk(member)
+        member.config = replace(member.config, wal_dir=Path("/volume"))
+        await member.start()
+        await assert_is_voter(cluster, member)
+
+
 async def test_clients_never_meet_the_learner(autojump_clock):
     async with healing_cluster(disk_seconds=0.05) as cluster:
         await lose_disk(member := follower(cluster))
@@ -548,11 +557,14 @@ async def test_a_process_that_cannot_listen_removes_nobody(autojump_clock, monke
         ("the WAL volume is not mounted", "use the original --wal-dir"),
         ("another program's directory", "is the data directory of PostgreSQL"),
         ("a read-only directory", "cannot be used to store data"),
+        ("a WAL directory that cannot be created", "cannot be used to store data"),
+        ("a read-only WAL directory", "Read-only file system"),
     ],
 )
 async def test_a_process_that_cannot_use_its_directory_removes_nobody(autojump_clock, mistake, message):
-    def refuse_writes(_operation):
-        raise OSError(errno.EROFS, "Read-only file system")
+    def refuse_writes(operation):
+        if "WAL" not in mistake or "/volume" in operation:
+            raise OSError(errno.EROFS, "Read-only file system")
 
     async with healing_cluster() as cluster:
         leader, member = cluster.leader(), follower(cluster)
@@ -567,6 +579,10 @@ async def test_a_process_that_cannot_use_its_directory_removes_nobody(autojump_c
             member.filesystem.create(config.data_dir / "PG_VERSION").close()
         else:
             member.wipe()
+            if "WAL" in mistake:
+                member.config = replace(config, wal_dir=Path("/volume"))
+            if mistake == "a read-only WAL directory":
+                member.filesystem.make_directory(Path("/volume"))
             member.before_operation = refuse_writes
 
         assert message in await error_of(member)

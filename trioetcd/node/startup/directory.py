@@ -51,10 +51,12 @@ from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import Entry, EntryType, HardState, SnapshotMetadata
 from trioetcd.storage.engine import Engine, EngineDamage
 from trioetcd.storage.filesystem import (
+    TEMPORARY_SUFFIX,
     DirectoryInUse,
     DiskFailure,
     how_to_fix,
     how_to_grant_access,
+    replace_file,
 )
 from trioetcd.storage.identity.claims import BOOTSTRAP_TERM
 from trioetcd.storage.machine import StateMachine
@@ -168,6 +170,7 @@ class DataDirectory:
                 self._acquire(stack)
                 if self._filesystem.exists(self._config.layout.database):
                     make_engine(self._config, self._environment, stack)
+                self._check_wal_writable(stack)
 
     def refuse(self, refusal: Refusal) -> NoReturn:
         if refusal.mark is not None and self._files is not None:
@@ -187,6 +190,15 @@ class DataDirectory:
         check_owner(filesystem, config.data_dir, self._environment.log)
         filesystem.make_directory(config.data_dir)
         stack.enter_context(filesystem.lock(config.data_dir))
+
+    def _check_wal_writable(self, stack: ExitStack) -> None:
+        directory = self._config.wal_directory
+        if directory.absolute().is_relative_to(self._config.layout.member.absolute()):
+            return  # before the format file exists, `member/wal` would look like etcd's
+        lock_wal(self._filesystem, directory, stack)
+        probe = directory / f"probe{TEMPORARY_SUFFIX}"
+        replace_file(self._filesystem, probe, b"")
+        self._filesystem.unlink(probe)
 
     def _lock(self) -> None:
         config, filesystem = self._config, self._filesystem
