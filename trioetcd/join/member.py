@@ -6,6 +6,7 @@ import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, replace
+from typing import Final
 
 import trio
 
@@ -13,6 +14,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.client import Client, EtcdError, Tls, connect
 from trioetcd.client.transport.endpoints import split_endpoints
+from trioetcd.client.transport.failures import is_final
 from trioetcd.config import InitialMember, MemberConfig, StartRefused, Url, parse_url
 from trioetcd.join.membership import (
     RETRY_SECONDS,
@@ -27,6 +29,9 @@ from trioetcd.join.membership import (
 from trioetcd.log import Logger
 from trioetcd.parking import cancel_at
 from trioetcd.storage.vacancies import is_replacement
+
+_REFUSED_SECONDS_MAX: Final = 60.0
+"""A refusal lasts until an operator acts, and each attempt may cost the cluster a password check."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -117,8 +122,8 @@ async def _add(client: Client, config: MemberConfig, log: Logger) -> Added:
         if one.name == config.name and not is_at(one, own):
             raise ChangeRefused(f"--name={config.name} is already used by member {one.ID:x}; choose a different --name")
     others = [parse_url(url) for one in members for url in one.peerURLs if not is_at(one, own)]
-    local = [url for url in config.initial_advertise_peer_urls if url.is_loopback]
-    if local and not any(url.is_loopback for url in others):
+    local = [url for url in config.initial_advertise_peer_urls if _is_local(url)]
+    if local and not any(map(_is_local, others)):
         raise ChangeRefused(
             f"the other members cannot reach {local[0]}; set --initial-advertise-peer-urls and --listen-peer-urls to "
             "an address that they can reach"
@@ -129,6 +134,11 @@ async def _add(client: Client, config: MemberConfig, log: Logger) -> Added:
     added = await add_learner(client, sorted(own), log.info)
     log.info("this member was added to the cluster as a learner", member_id=f"{added.member.ID:x}")
     return added
+
+
+def _is_local(url: Url) -> bool:
+    """Return whether the URL leads to the host that dials it."""
+    return url.is_loopback or url.is_unspecified
 
 
 def _is_former_self(member: m.Member) -> bool:
@@ -150,6 +160,7 @@ async def _become_voter(cluster: Cluster, config: MemberConfig, status: _Status,
     await status.is_up.wait()
     urls = {str(url) for url in config.initial_advertise_peer_urls}
     reported: set[str] = set()
+    seconds = RETRY_SECONDS
 
     def report(line: str) -> None:
         if line not in reported:
@@ -165,9 +176,10 @@ async def _become_voter(cluster: Cluster, config: MemberConfig, status: _Status,
                     await promote(client, own.ID, report)
                     log.info("this member was promoted to voter", member_id=f"{own.ID:x}")
             return
-        except (EtcdError, ChangeRefused) as error:
+        except (EtcdError, ChangeRefused, ValueError) as error:
             report(f"cannot confirm the promotion, retrying: {error}")
-        await trio.sleep(RETRY_SECONDS)
+            seconds = min(2 * seconds, _REFUSED_SECONDS_MAX) if is_final(error) else RETRY_SECONDS
+        await trio.sleep(seconds)
 
 
 async def _undo_add(cluster: Cluster, added: Added, log: Logger) -> None:
