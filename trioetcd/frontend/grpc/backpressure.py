@@ -18,7 +18,7 @@ from trioetcd.frontend.grpc.status import trailers_only
 from trioetcd.net.http2 import ServerConnection, Stream, StreamOwner
 
 UNREAD_BYTES_MAX: Final = 256 << 20
-"""The per-connection limit on output blocked by flow control. Above it, new requests and large responses wait."""
+"""The per-connection limit on output blocked by flow control. Above it, new requests and responses wait."""
 _POSTPONED_BYTES_MAX: Final = 64 << 20
 """The limit on memory used by postponed requests. Further requests are rejected."""
 _STREAM_BYTES: Final = 1_000
@@ -39,7 +39,7 @@ class SharedMemory(Protocol):
 
 
 class Backpressure:
-    """Postpones requests and large responses while the client is not reading its output."""
+    """Postpones requests and responses while the client is not reading its output."""
 
     def __init__(self, connection: ServerConnection, output: Output, tasks: CallTasks, memory: SharedMemory) -> None:
         self._connection = connection
@@ -96,8 +96,8 @@ class Backpressure:
         return True
 
     def postpones_response(self, respond: Callable[[], None]) -> bool:
-        """If too much output is queued, schedule `respond` for later and return True."""
-        if self._connection.outgoing_bytes <= _OUTGOING_BYTES_MAX:
+        """If there is no capacity, schedule `respond` for later and return True."""
+        if self.has_capacity:
             return False
         self.postponed.append(respond)
         self.resume()

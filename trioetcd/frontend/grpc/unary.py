@@ -174,11 +174,10 @@ class _GrpcCall(UnaryCall, StreamOwner):
         return timeout_seconds(self._stream)
 
     def wake(self, value: object) -> None:
-        """Run the second step, postponing it if too much output is already queued."""
-        session = self._session
-        if not session.connection.outgoing_bytes or not session.backpressure.postpones_response(
-            partial(self.wake, value)
-        ):
+        """Run the second step, postponing it if too much output is queued or unread."""
+        connection = self._session.connection
+        has_output = connection.unsent_bytes or connection.outgoing_bytes
+        if not has_output or not self._session.backpressure.postpones_response(partial(self.wake, value)):
             UnaryCall.wake(self, value)
 
     def respond(self, response: object) -> None:
