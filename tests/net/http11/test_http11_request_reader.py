@@ -5,10 +5,11 @@ from __future__ import annotations
 from contextlib import suppress
 from itertools import pairwise
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.net.http11.readers import body_of, make_reader
+from tests.net.http11.readers import body_of, make_reader, read
 from trioetcd.net.http11 import HttpError
 
 bodies = st.binary(max_size=40)
@@ -84,3 +85,15 @@ def test_the_connect_method_is_parsed_like_any_other_method() -> None:
     reader.feed(b"CONNECT a:1 HTTP/1.1\r\nHost: a\r\nUpgrade: x\r\nConnection: Upgrade\r\n\r\n")
     assert reader.take() is not None
     assert reader.error is None
+
+
+@pytest.mark.parametrize("ends", [[b"\r\n"], [b"\r", b"\n"], [b"\r\n\r\n"]])
+def test_line_ends_are_skipped_only_after_a_post(ends: list[bytes]) -> None:
+    reader, post, get = make_reader(), written("/a", b"{}"), b"GET /b HTTP/1.1\r\nHost: a\r\n\r\n"
+    assert [one.target for one in read(reader, post + b"".join(ends) + get)] == ["/a", "/b"]
+    assert reader.take_known(post) is not None
+    assert not any(read(reader, end) for end in ends)
+    assert not reader.in_head, "the connection is idle"
+    assert [one.target for one in read(reader, get)] == ["/b"]
+    with pytest.raises(HttpError):
+        read(reader, b"".join(ends) + get)

@@ -38,7 +38,7 @@ class RequestReader:
         self._head_bytes_max = head_bytes_max
         self._buffer = bytearray()
         self._searched = 0  # offset at which to resume searching for the blank line
-        self._is_first = True  # the connection's first line has not been checked yet
+        self._last_method: str | None = None  # None until the first request
         self._body: BodyReader | None = None  # reads the body of `_open`
         self._open: Request | None = None  # the request whose body is incomplete
 
@@ -64,7 +64,7 @@ class RequestReader:
         known = self._header_cache.find(head) if end else None
         if known is None or known[1] != len(body):
             return None
-        self._is_first = False
+        self._last_method = known[0].method
         return known[0], body
 
     def feed(self, data: bytes) -> None:
@@ -89,8 +89,10 @@ class RequestReader:
             raise
 
     def _take(self) -> Request | None:
-        if self._is_first and not self._check_first_line():
+        if self._last_method is None and not self._check_first_line():
             return None
+        if self._last_method == "POST" and self._buffer[0] in b"\r\n":  # some clients end a body with a line end
+            self._buffer = self._buffer.lstrip(b"\r\n")
         found = _HEAD_END.search(self._buffer, self._searched)
         end = len(self._buffer) if found is None else found.end()
         if end >= self._head_bytes_max:
@@ -106,6 +108,7 @@ class RequestReader:
             request = self._parse(head)
             self._header_cache.learn(head, request)
         del self._buffer[:end]
+        self._last_method = request.method
         self._start_body(request)
         return request
 
@@ -116,7 +119,6 @@ class RequestReader:
             return False
         if not _FIRST_LINE.match(line):
             raise NotHttp("the connection did not start with an HTTP/1 request line")
-        self._is_first = False
         return True
 
     def _parse(self, head: bytes) -> Request:
