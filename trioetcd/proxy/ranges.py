@@ -14,12 +14,15 @@ from trioetcd.api.proto_codec import encode
 
 _TTL_SECONDS: Final = 1.0
 _ENTRIES_MAX: Final = 2048  # as in etcd
+_BYTES_MAX: Final = 64 << 20
+_KV_BYTES: Final = 256  # a decoded pair, without its key and value
 
 
 class _Entry(NamedTuple):
     request: m.RangeRequest
     response: m.RangeResponse
     expires: float
+    size_bytes: int
 
 
 class RangeCache:
@@ -28,6 +31,7 @@ class RangeCache:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._entries: OrderedDict[tuple[str, bytes], _Entry] = OrderedDict()  # in order of expiry
+        self._size_bytes = 0
         self.hits = 0
         self.misses = 0
         self.generation = 0
@@ -36,7 +40,7 @@ class RangeCache:
     def get(self, token: str, request: m.RangeRequest) -> m.RangeResponse | None:
         now = self._clock()
         while self._entries and next(iter(self._entries.values())).expires <= now:
-            self._entries.popitem(last=False)
+            self._drop(next(iter(self._entries)))
         entry = self._entries.get((token, encode(request)))
         if entry is None:
             self.misses += 1
@@ -49,10 +53,18 @@ class RangeCache:
         if generation != self.generation:
             return
         key = token, encode(request)
-        self._entries[key] = _Entry(request, response, self._clock() + _TTL_SECONDS)
-        self._entries.move_to_end(key)
-        if len(self._entries) > _ENTRIES_MAX:
-            self._entries.popitem(last=False)
+        size_bytes = len(key[1]) + sum(_KV_BYTES + len(kv.key) + len(kv.value) for kv in response.kvs)
+        self._drop(key)
+        if size_bytes > _BYTES_MAX:
+            return
+        self._entries[key] = _Entry(request, response, self._clock() + _TTL_SECONDS, size_bytes)
+        self._size_bytes += size_bytes
+        while len(self._entries) > _ENTRIES_MAX or self._size_bytes > _BYTES_MAX:
+            self._drop(next(iter(self._entries)))
+
+    def _drop(self, key: tuple[str, bytes]) -> None:
+        if (entry := self._entries.pop(key, None)) is not None:
+            self._size_bytes -= entry.size_bytes
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -62,10 +74,11 @@ class RangeCache:
         self.generation += 1
         if not isinstance(request, m.PutRequest):
             self._entries.clear()
+            self._size_bytes = 0
             return
         for key, entry in list(self._entries.items()):
             if _contains(entry.request, request.key):
-                del self._entries[key]
+                self._drop(key)
 
 
 def _contains(request: m.RangeRequest, key: bytes) -> bool:
