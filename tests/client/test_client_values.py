@@ -12,7 +12,7 @@ from datetime import UTC, date, datetime, timedelta
 from enum import StrEnum
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Any, Generic, NamedTuple, NewType, TypedDict, TypeVar
+from typing import Annotated, Any, Generic, NamedTuple, NewType, TypedDict, TypeVar
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -336,6 +336,33 @@ def test_a_class_or_a_constraint_that_only_pydantic_knows_is_a_value_type(kind, 
     with pytest.raises(InvalidValue) as raised:
         decode_value(m.KeyValue(value=invalid), kind)
     assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "invalid"),
+    [
+        (Annotated[str, "a note"], "ab", b"\xff"),
+        (pydantic.StrictStr, '"quoted"', b"\xff"),
+        (pydantic.constr(max_length=2), "ab", b"secret"),
+        (Annotated[NewType("Name", str), msgspec.Meta(max_length=2)], "ab", b"secret"),
+        (pydantic.conbytes(max_length=2), b"\xff\xfe", b"secret"),
+    ],
+)
+def test_annotated_text_and_bytes_are_read_as_they_are_written(kind, value, invalid):
+    assert decode_value(m.KeyValue(value=encode_value(value, kind)), kind) == value
+    with pytest.raises(InvalidValue) as raised:
+        decode_value(m.KeyValue(value=invalid), kind)
+    assert "secret" not in str(raised.value)
+
+
+@pytest.mark.process
+def test_the_stored_form_does_not_depend_on_whether_pydantic_was_imported():
+    script = (
+        "from pathlib import Path; from trioetcd.client.core.values import encode_value; "
+        "print(encode_value({b'abcd': Path('a')}, dict[bytes, Path]).decode(), end='')"
+    )
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, check=True, timeout=120)
+    assert done.stdout == encode_value({b"abcd": Path("a")}, dict[bytes, Path])
 
 
 class Quota(TypedDict):

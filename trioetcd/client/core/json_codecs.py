@@ -57,6 +57,7 @@ def codec_of(kind: Any) -> Codec:
         is_checked = parts and _has_constraint(kind) and not any(map(_declares_encoding, parts))
         return _checked_codec(kind) if is_checked else _msgspec_codec(kind)
     adapter = _adapter(kind)
+    parts = parts or _parts(kind, [])  # Pydantic may have been imported only now
     if bytes in parts and all(map(dataclasses.is_dataclass, validated)):
         unvalidated = _msgspec_codec(kind)
         as_data = partial(msgspec.to_builtins, builtin_types=[bytes], enc_hook=_encode_unknown)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from types import UnionType
-from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Generic, Protocol, cast, get_origin
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Generic, Protocol, cast, get_args, get_origin
 
 from trioetcd.api import messages as m
 from trioetcd.client.errors import InvalidValue
@@ -97,10 +97,14 @@ def _is_raw(kind: object) -> bool:
     return isinstance(kind, type) and issubclass(kind, str | bytes | bytearray)
 
 
-def _decoder(value_type: object) -> Callable[[bytes], Any]:
-    kind = value_type
-    while hasattr(kind, "__supertype__"):  # a `NewType`
+def _without_new_types(kind: Any) -> Any:
+    while hasattr(kind, "__supertype__"):
         kind = kind.__supertype__
+    return kind
+
+
+def _decoder(value_type: object) -> Callable[[bytes], Any]:
+    kind = _without_new_types(value_type)
     origin = get_origin(kind) or kind
     is_class = isinstance(origin, type) or origin is Annotated
     if not is_class or origin is UnionType:  # in a union, text could be JSON or not
@@ -115,6 +119,10 @@ def _decoder_of_class(kind: Any) -> Callable[[bytes], Any]:
     from trioetcd.client.core import json_codecs
 
     try:
-        return json_codecs.codec_of(kind).decode
+        codec = json_codecs.codec_of(kind)
     except json_codecs.UNUSABLE_TYPE as error:
         raise TypeError(f"{_name_of(kind)} cannot be a value_type: {error}") from error
+    if get_origin(kind) is Annotated and _is_raw(inner := _without_new_types(get_args(kind)[0])):
+        read = _decoder_of_class(inner)
+        return lambda data: codec.decode(codec.encode(read(data)))  # not stored as JSON, but the codec has the checks
+    return codec.decode
