@@ -163,6 +163,35 @@ async def test_timeouts_in_a_slow_cluster_do_not_keep_a_mirror_reloading(autojum
         assert mirror._loads <= 3
 
 
+@pytest.mark.parametrize("is_first_call", [False, True])
+@pytest.mark.parametrize("kind", [m.LockRequest, m.CampaignRequest])
+async def test_giving_up_a_wait_for_another_client_keeps_the_connection(autojump_clock, kind, is_first_call):
+    async def dial(endpoint):
+        dials.append(endpoint)
+        return await etcd.cluster.network.dial("client", endpoint.url)
+
+    dials = []
+    async with VirtualEtcd(1).running() as etcd, etcd.connect() as holder, holder.lock("name"):
+        lease = await holder.lease_grant(60)
+        async with etcd.connect(open_stream=dial) as client:
+            if not is_first_call:
+                await client.get("k")
+            with trio.move_on_after(2) as scope:
+                await client.call(kind(name=b"name", lease=lease.ID))
+            await client.get("k")
+    assert (scope.cancelled_caught, len(dials)) == (True, 1)
+
+
+async def test_giving_up_a_wait_at_a_frozen_member_moves_the_next_call(autojump_clock):
+    async with on_a_follower("grpc") as (etcd, own, client):
+        await client.get("k")
+        await etcd.pause(own)
+        with trio.move_on_after(2):
+            await client.call(m.LockRequest(name=b"name"))
+        with trio.fail_after(0.2):
+            await client.get("k")
+
+
 # -- slow members
 
 

@@ -244,3 +244,25 @@ async def test_a_watch_outlasts_a_login_that_times_out_on_the_server(autojump_cl
 
     async with cluster_of(handle, credentials=CREDENTIALS) as (client, _), client.watch("k") as watch:
         assert watch.next_revision == 8
+
+
+@pytest.mark.parametrize("is_first_call", [False, True])
+async def test_a_promotion_that_ends_without_a_leader_is_not_repeated(
+    autojump_clock: MockClock, *, is_first_call: bool
+) -> None:
+    """The member may have proposed or forwarded it. A second one would then fail for good, although it succeeded."""
+    promotions = []
+
+    async def lose_leader(call: Call) -> None:
+        if call.path == "/v3/kv/range":
+            await answer(call)
+        else:
+            promotions.append(await call.read(m.MemberPromoteRequest))
+            await call.refuse(ApiError.of(ErrorKind.NO_LEADER))
+
+    async with cluster_of(lose_leader) as (client, _):
+        if not is_first_call:
+            await client.get("k")
+        with pytest.raises(etcd.Unavailable, match="no leader"):
+            await client.call(m.MemberPromoteRequest(ID=1))
+    assert len(promotions) == 1

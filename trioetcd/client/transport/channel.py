@@ -10,7 +10,7 @@
     no endpoint agrees on TLS or gRPC       raises Unavailable immediately, with the reasons
     the outcome is unknown, as after a      reads are retried for `retry_seconds`; a write raises that error
     proxy's error page
-    the member has no leader                any call is retried for `retry_seconds`
+    the member has no leader                any call but a promotion is retried for `retry_seconds`
     the server's timeout expired, or the    the call raises that error; work in the background retries by itself
     client is over a limit
     a learner refused the call              any call moves to the next endpoint, if there is one
@@ -48,7 +48,15 @@ from trioetcd.client.blocks import ENCLOSING_LEASES, HAS_OWN_DEADLINE, Tasks
 from trioetcd.client.errors import DeadlineExceeded, EtcdError, FailedPrecondition, Unavailable
 from trioetcd.client.transport import BROKEN, CannotConnect, Messages, NoGrpc, Untouched, tracing
 from trioetcd.client.transport.endpoints import Endpoint, adoptable, parse_endpoints
-from trioetcd.client.transport.failures import FAILURES, Meaning, blames_endpoint, is_final, meaning_of, with_meaning
+from trioetcd.client.transport.failures import (
+    FAILURES,
+    Meaning,
+    blames_endpoint,
+    failure_of,
+    is_final,
+    meaning_of,
+    with_meaning,
+)
 from trioetcd.client.transport.link import Link, Unresponsive, reason_of
 from trioetcd.client.transport.links import Links
 from trioetcd.client.transport.login import Logins
@@ -235,11 +243,11 @@ class Channel:
                     preferred.contact.served()
                     return response
                 except trio.Cancelled:
-                    self._links.note_stall(preferred, started_at)
+                    self._note_cancelled(preferred, request, started_at)
                     raise
                 except FAILURES as error:
                     preferred.note_error(error)
-                    self._record_or_raise(preferred, error, [], started_at, repeatable=may_repeat)
+                    self._record_or_raise(preferred, failure_of(request, error), [], started_at, repeatable=may_repeat)
             return await self._call(request, response_type, token, repeatable=may_repeat)
         except EtcdError as error:
             # A new user without a name gets the same error as a call without a token.
@@ -345,10 +353,10 @@ class Channel:
             try:
                 response = await link.call(method, request, token, repeatable=repeatable)
             except trio.Cancelled:
-                self._links.note_stall(link, started_at)
+                self._note_cancelled(link, request, started_at)
                 raise
             except FAILURES as error:
-                self._record_or_raise(link, error, failures, started_at, repeatable=repeatable)
+                self._record_or_raise(link, failure_of(request, error), failures, started_at, repeatable=repeatable)
                 self._links.avoid(link, started_at)
                 if link.closed:
                     break
@@ -359,6 +367,12 @@ class Channel:
         if all(_is_mismatch(failure) for failure in failures):
             raise with_meaning(_unavailable(_NO_ENDPOINT, failures), Meaning.NOT_APPLIED) from failures[-1]
         raise _AllEndpointsFailed(failures) from failures[-1]
+
+    def _note_cancelled(self, link: Link, request: object, started_at: float) -> None:
+        if isinstance(request, _WAITS):  # a long wait is normal, so connections and watches stay where they are
+            self._links.avoid(link, started_at)
+        else:
+            self._links.note_stall(link, started_at)
 
     def _record_or_raise(
         self, link: Link, error: Exception, failures: list[Exception], started_at: float, *, repeatable: bool

@@ -16,6 +16,7 @@ from enum import Enum
 from random import Random
 from typing import Final, TypeVar
 
+from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.errors import DeadlineExceeded, EtcdError, Unavailable
@@ -76,6 +77,17 @@ def _usual_meaning(error: BaseException) -> Meaning:
 def with_meaning(error: E, meaning: Meaning) -> E:
     """Record a meaning that only the sender can know, such as that of several attempts together. Return `error`."""
     setattr(error, _KNOWN, meaning)
+    return error
+
+
+def failure_of(request: object, error: Exception) -> Exception:
+    """Return `error`, with the meaning that it has for this request.
+
+    A member retries a promotion across leader changes, so it can report `no leader` after it has proposed one.
+    """
+    is_leaderless = isinstance(error, EtcdError) and error.message == ErrorKind.NO_LEADER.message
+    if is_leaderless and isinstance(request, m.MemberPromoteRequest):
+        setattr(error, _KNOWN, Meaning.UNKNOWN)
     return error
 
 
