@@ -63,6 +63,23 @@ async def test_the_source_is_unfenced_if_the_switch_script_times_out(autojump_cl
         assert await writable(pair) == ["source"]
 
 
+@pytest.mark.parametrize("code", [Code.INTERNAL, Code.UNKNOWN])
+async def test_the_source_is_unfenced_despite_an_unexplained_error(
+    autojump_clock: MockClock, pair: Pair, code: Code
+) -> None:
+    errors = [EtcdError(code, "unexplained")]
+
+    async def fail_once(request: object) -> object:
+        if errors:
+            raise errors.pop()
+        return await pair.source_client.call(request)
+
+    source = Intercepted(pair.source_client, m.AlarmAction.DEACTIVATE, fail_once)
+    with pytest.raises(PromotionFailed, match="fence was lifted"):
+        await pair.promote(source=source, switch=trio.sleep_forever, pause_seconds_max=1)
+    assert await writable(pair) == ["source"]
+
+
 async def test_cancelling_a_promotion_unfences_the_source(autojump_clock: MockClock, pair: Pair) -> None:
     with trio.move_on_after(5):
         await pair.promote(switch=trio.sleep_forever)

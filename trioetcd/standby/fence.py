@@ -25,11 +25,10 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.standby import Roster, StandbyResponse
 from trioetcd.client import Client, EtcdError
-from trioetcd.client.transport.failures import is_final
 from trioetcd.standby.ancestry import read_any_status
 from trioetcd.standby.compatibility import draw_cluster_fence_id, is_cluster_fence
 from trioetcd.standby.session import StandbySession, header_of, read_status
-from trioetcd.standby.source import CALL_SECONDS, Caller, Runtime, Source
+from trioetcd.standby.source import CALL_SECONDS, Caller, Runtime, Source, is_permanent
 from trioetcd.storage.identity.history import decode_history
 
 UNATTRIBUTED: Final = (
@@ -141,7 +140,7 @@ async def lift_fence(source: Source, fence_id: int, *, is_in_flight: bool = Fals
             if (await source.call(request, CALL_SECONDS)).alarms or not is_in_flight:
                 return True
         except EtcdError as error:
-            if is_final(error) or is_last_attempt:
+            if is_permanent(error) or is_last_attempt:  # giving up leaves the source read-only
                 raise
         if is_last_attempt:
             return False
