@@ -74,6 +74,45 @@ async def test_an_earlier_generation_is_kept_if_the_last_one_is_damaged(autojump
     assert folders(archive)[0] == last - 1
 
 
+async def replace_source_and_damage_the_evidence(archive, pair):
+    last = folders(archive)[-1]
+    await replace_source(pair, None)
+    async with archive.recording(**SCHEDULE):
+        await trio.sleep(1.2)
+        archive.store.objects[f"generation-{last + 1:06}/manifest.json"] = b"damaged"
+        await trio.sleep(4)
+
+
+async def test_a_generation_is_kept_if_damage_hides_the_replacement(autojump_clock, archive, pair):
+    last = await record(archive, writes=5)
+    before = archive.restored_hash()
+    await replace_source_and_damage_the_evidence(archive, pair)
+    assert folders(archive)[0] == last
+    assert archive.restored_hash(f"--generation={last}") == before
+    archive.verify(0, "--restore")
+
+
+async def test_damage_does_not_displace_the_kept_generation(autojump_clock, archive, pair):
+    last = await record(archive, writes=5)
+    await replace_source(pair, None)
+    await record(archive, writes=1)
+    await replace_source_and_damage_the_evidence(archive, pair)
+    assert folders(archive)[0] == last
+
+
+async def test_the_kept_generation_needs_its_key_until_its_folder_is_deleted(autojump_clock, archive, pair):
+    archive.use_encryption()
+    last = await record(archive, writes=5)
+    await replace_source(pair, None)
+    old = archive.key.rename(archive.key.with_name("old"))
+    archive.use_encryption()
+    await record(archive, writes=1)
+    assert "needs another --identity" in archive.verify(1)
+    archive.verify(0, f"--identity={old}")
+    archive.store.delete_folder(f"generation-{last:06}")
+    archive.verify(0)
+
+
 async def test_a_lost_file_of_the_kept_generation_is_reported_until_its_folder_is_deleted(
     autojump_clock, archive, pair
 ):

@@ -82,10 +82,13 @@ def _keep_before_replacement(archive: Archive, survey: Survey, log: Logger) -> i
     """Mark the last intact generation before a replacement in `survey`, if any. Return the kept number, or 0."""
     store, former = archive.store, archive.kept_number()
     try:
-        replacements = [one for one in breaks(survey) if one.link.needs_choice and one.link is not Link.HIDDEN]
+        doubts = [one for one in breaks(survey) if one.link.needs_choice]
     except BackupError as error:
         log.error("a generation is damaged", error=str(error))
         return former
+    replacements = [one for one in doubts if one.link is not Link.HIDDEN]
+    if not replacements and not archive.kept_numbers():  # damage may hide one, but must not displace a known one
+        replacements = doubts
     if not replacements:
         return former
     earlier = [one for one in reversed(survey.complete) if one.number < replacements[-1].later.number]
