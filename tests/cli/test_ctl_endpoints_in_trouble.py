@@ -59,6 +59,21 @@ async def test_scheduled_snapshots_of_a_learner_are_saved_unless_it_is_cut_off(a
         assert "may be cut off" in job.result.stderr
 
 
+@pytest.mark.parametrize("flags", ["", "--every=1h"])
+async def test_a_repeated_download_does_not_silently_use_a_member_that_is_cut_off(autojump_clock, flags):
+    async with open_world(3) as world:
+        await world.succeed("auth disable")
+        await world.etcd.partition(1)
+        await trio.sleep(15)
+        await world.succeed("put latest v --endpoints=a:2379 --user=")
+        world.relay.arm(DISTURBANCES["reset before"], 1)
+        async with world.running(f"snapshot save s {flags} --command-timeout=1m --user=") as job:
+            await trio.sleep(60)
+        assert world.relay.struck == "Snapshot"
+        [saved] = await trio.Path().glob("s*")
+        assert b"latest" in await saved.read_bytes() or (not flags and "has no leader" in job.result.stderr)
+
+
 async def test_a_stale_learner_does_not_replace_the_scheduled_snapshot_of_a_voter(autojump_clock):
     async def dial_only_learner(endpoint):
         if endpoint.host != "b":

@@ -96,6 +96,24 @@ def test_client_commands(server: MemoryServer, tmp_path: Path, script: str, stat
     assert "Traceback" not in done.stderr
 
 
+@pytest.mark.parametrize("command", ["snapshot save", "utl export s", "export"])
+def test_a_dash_with_a_directory_names_a_file(
+    server: MemoryServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    def run(line: str) -> str:
+        result = CliRunner().invoke(main, line.split(), env={"ETCDCTL_ENDPOINTS": server.endpoints[0]})
+        assert result.exit_code == 0, result.output
+        return result.output
+
+    monkeypatch.chdir(tmp_path)
+    run("put dash v")
+    run("snapshot save s")
+    run(f"{command} ./-")
+    assert b"dash" in Path("-").read_bytes()
+    if command == "export":
+        assert "imported 0 keys" not in run("import ./-")
+
+
 def test_an_export_to_a_named_pipe_fails_if_its_reader_has_gone(server: MemoryServer, tmp_path: Path) -> None:
     with server.connect() as client:
         client.put("large", bytes(500_000))

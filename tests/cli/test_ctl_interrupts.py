@@ -101,6 +101,27 @@ def test_ctrl_c_in_a_pipeline_does_not_store_the_truncated_input(
         assert client.get_value("k") is None
 
 
+def test_ctrl_c_that_arrives_with_a_response_stops_an_import_before_it_waits_for_input(server: MemoryServer) -> None:
+    script = """
+import signal, sys, trio
+from trioetcd.cli import main
+from trioetcd.cli.ctl import export_import
+
+async def interrupted(*arguments, put_all=export_import._put_all):
+    await put_all(*arguments)
+    signal.raise_signal(signal.SIGINT)
+    for _ in range(5):  # Trio gets the signal when the response has already woken the command
+        await trio.lowlevel.cancel_shielded_checkpoint()
+
+export_import._put_all = interrupted
+main(sys.argv[1:])
+"""
+    process = python(server, "-c", script, "import")
+    process.stdin.writelines(f'{{"key": "{number}", "value": "v"}}\n' for number in range(150))
+    process.stdin.flush()
+    assert outcome(process)[0] == 5
+
+
 @pytest.mark.slow
 def test_ctrl_c_at_the_end_of_the_input_stops_an_import_that_is_connected(server: MemoryServer) -> None:
     script = """

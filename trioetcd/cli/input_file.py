@@ -14,14 +14,13 @@ from typing import IO, Any, Final
 
 import click
 
+from trioetcd.cli.file_argument import FileArgument
+
 _COPIES: Final = "trioetcd.cli.input_file"
 
 
-class InputFile(click.Path):
+class InputFile(FileArgument):
     """A path argument that is passed through `rereadable`."""
-
-    def __init__(self, **settings: bool) -> None:
-        super().__init__(path_type=Path, **settings)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         path: Any = super().convert(value, param, ctx)

@@ -21,6 +21,7 @@ from trioetcd.backup.verification import Verification
 from trioetcd.cli.backup.reading import Console, location_argument, parse_time, reads_backup
 from trioetcd.cli.backup.stopping import scratch_directory
 from trioetcd.cli.ctl.arguments import command
+from trioetcd.cli.file_argument import FileArgument
 from trioetcd.cli.output_file import is_stdout, output_file, require_new
 from trioetcd.cli.replication.runtime import PositiveDuration, real_runtime
 from trioetcd.storage.engine import Engine
@@ -56,7 +57,7 @@ def scratch_engine(parent: Path | None) -> Iterator[Engine]:
 
 @command()
 @location_argument
-@click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
+@click.argument("file", type=FileArgument(dir_okay=False))
 @point_options
 @reads_backup(retry_timeout="30m")
 def restore(

@@ -20,6 +20,7 @@ from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.json_lines import KeyLine, LeaseLine, LineError, key_line, lease_line, read_line
 from trioetcd.cli.ctl.progress import Progress
+from trioetcd.cli.file_argument import FileArgument
 from trioetcd.cli.input_file import InputFile
 from trioetcd.cli.output_file import output_file
 from trioetcd.cli.process.interrupts import raise_if_interrupted
@@ -48,7 +49,7 @@ class _Count:
 
 
 @command("export")
-@click.argument("file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True), default="-")
+@click.argument("file", type=FileArgument(dir_okay=False, allow_dash=True), default="-")
 @click.option("--prefix", default="", help="Export only keys with this prefix.")
 @unbounded
 async def export(call: Invocation, file: Path, prefix: str) -> None:
@@ -147,6 +148,7 @@ async def _import(client: Client, lines: Iterable[LeaseLine | KeyLine], count: _
         count.add(len(batch))
         new_leases.clear()
         batch.clear()
+        await trio.lowlevel.checkpoint_if_cancelled()  # a Ctrl-C that came with the response must not wait for input
 
     for line in lines:
         is_full = max(len(new_leases), len(batch)) == _OPS_MAX

@@ -6,7 +6,7 @@ import hashlib
 import posixpath
 import re
 import tempfile
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from datetime import UTC, datetime
 from functools import partial
@@ -14,7 +14,7 @@ from io import BufferedIOBase
 from math import inf
 from pathlib import Path
 from random import Random
-from typing import Final
+from typing import Final, TypeVar
 
 import click
 import trio
@@ -27,10 +27,13 @@ from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_line, escape_text
 from trioetcd.cli.ctl.progress import Progress
 from trioetcd.cli.ctl.settings import Duration
+from trioetcd.cli.file_argument import file_path
 from trioetcd.cli.output_file import is_stdout, output_file
 from trioetcd.cli.stores import is_url, open_store, recipient_option
 from trioetcd.client import Client, EtcdError
 from trioetcd.client.transport.failures import Meaning, persist, with_meaning
+
+T = TypeVar("T")
 
 _DIGEST_BYTES: Final = 32
 
@@ -56,17 +59,14 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
         raise bad_arguments("--every needs a file name, not standard output")
     if every == 0:
         raise bad_arguments("--every must be longer than 0s")
-    folder, name = posixpath.split(file) if is_url(file) else (str(Path(file).parent), Path(file).name)
+    folder, name = posixpath.split(file) if is_url(file) else (str(file_path(file).parent), Path(file).name)
     if is_url(file) and not (name and is_url(folder)):
         raise bad_arguments("the URL must name an object, as in s3://BUCKET/backup.snap")
     with _refusing(file):
         store = open_store(folder)
     if every is None:
         with call.failing_as(code=Exit.INTERRUPTED):
-            with _refusing(file):
-                if not (await call.client.status()).leader:
-                    click.echo("Warning: the member has no leader, so it may lack the latest writes", err=True)
-            await _save(call, store, name, encrypt)
+            await _save(call, store, name, encrypt, partial(_warn_without_leader, call))
         return
     call.lift_timeout()
     stem, suffix, seconds = Path(name).stem, Path(name).suffix, call.settings.command_seconds or inf
@@ -77,9 +77,7 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
         newest = f"{stem}-{datetime.now(UTC):%Y%m%dT%H%M%SZ}{suffix}"
         try:
             with trio.move_on_after(seconds) as timeout, _refusing(file):
-                index = await _require_current(call, saved_index)
-                await _save(call, store, newest, encrypt)
-                saved_index = index
+                saved_index = await _save(call, store, newest, encrypt, partial(_require_current, call, saved_index))
             if timeout.cancelled_caught:
                 reason = await timeout_reason(call.client, call.settings, seconds)
                 click.echo(f"Error: {escape_text(reason)}", err=True)
@@ -89,6 +87,11 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
         except Refusal as error:
             click.echo(f"Error: {escape_text(str(error))}", err=True)
         await trio.sleep_until(started + every)
+
+
+async def _warn_without_leader(call: Invocation) -> None:
+    if not (await call.client.status()).leader:
+        click.echo("Warning: the member has no leader, so it may lack the latest writes", err=True)
 
 
 async def _require_current(call: Invocation, saved_index: int) -> int:
@@ -127,21 +130,25 @@ def _refusing(location: str) -> Iterator[None]:
         raise Refusal(f"{location}: {error.strerror or error}", Exit.INTERRUPTED) from error
 
 
-async def _save(call: Invocation, store: Store, name: str, encrypt: Cipher | None) -> None:
+async def _save(
+    call: Invocation, store: Store, name: str, encrypt: Cipher | None, check: Callable[[], Awaitable[T]]
+) -> T:
+    """Save a snapshot of a member that has passed `check`, and return the result of that."""
     location = store.locate(name)
     is_piped = is_stdout(Path(location))
     with _refusing(location):
         async with _output(store, name) as output:
             if encrypt is None:
-                version = await _receive(call, output)
+                checked, version = await _receive(call, output, check)
             else:
                 with tempfile.TemporaryFile() as plaintext:
-                    version = await _receive(call, plaintext)
+                    checked, version = await _receive(call, plaintext, check)
                     plaintext.seek(0)
                     await trio.to_thread.run_sync(encrypt, plaintext, output)
     click.echo(f"Snapshot saved at {location}", err=is_piped)
     if version:
         click.echo(f"Server version {escape_line(version)}", err=is_piped)
+    return checked
 
 
 @asynccontextmanager
@@ -155,10 +162,17 @@ async def _output(store: Store, name: str) -> AsyncIterator[BufferedIOBase]:
             await trio.to_thread.run_sync(store.put, name, file, abandon_on_cancel=True)
 
 
-async def _receive(call: Invocation, file: BufferedIOBase) -> str:
+async def _receive(call: Invocation, file: BufferedIOBase, check: Callable[[], Awaitable[T]]) -> tuple[T, str]:
+    async def attempt() -> tuple[T, str]:  # each one may reach another member
+        try:
+            checked = await check()
+        except EtcdError as error:  # the client has already retried it
+            with_meaning(error, Meaning.FINAL)
+            raise
+        return checked, await _download(call.client, file)
+
     deadline = trio.current_time() + call.settings.short_command_seconds
-    download = partial(_download, call.client, file)
-    return await persist(download, Random(0), repeatable=True, deadline=deadline)  # noqa: S311 # only for jitter
+    return await persist(attempt, Random(0), repeatable=True, deadline=deadline)  # noqa: S311 # only for jitter
 
 
 async def _download(client: Client, file: BufferedIOBase) -> str:

@@ -12,6 +12,7 @@ import click
 from trioetcd.cli.ctl.arguments import Unreadable
 from trioetcd.cli.ctl.exits import Exit
 from trioetcd.cli.ctl.settings import CtlGroup, Duration
+from trioetcd.cli.file_argument import FileArgument
 from trioetcd.cli.files.output import FORMATS
 from trioetcd.cli.input_file import InputFile
 from trioetcd.cli.leading import FlagsAnywhere
@@ -227,7 +228,7 @@ def import_(sources: tuple[Path, ...], *, source_wal_dir: Path | None, skip_hash
 
 @utl.command("export")
 @click.argument("sources", metavar="SOURCE...", nargs=-1, required=True, type=InputFile())
-@click.argument("file", type=click.Path(path_type=Path))
+@click.argument("file", type=FileArgument())
 @click.option("--wal-dir", type=click.Path(path_type=Path), help="WAL directory, if outside the data directory.")
 @click.option("--skip-hash-check", is_flag=True, help="Accept a snapshot whose SHA-256 is missing or wrong.")
 @click.option("--salvage", is_flag=True, help="Save the last consistent state of a damaged data directory.")
