@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import signal
+import sys
 from collections import defaultdict
 from collections.abc import Generator, Iterator
 from importlib.util import find_spec
@@ -18,6 +19,9 @@ from trioetcd.testing.simulation import seeded_scheduler
 _PASSED_KEY = "trioetcd/passed-in-quick-run"
 _SLOW_TIMEOUT_SECONDS = 600
 _UMASK = 0o022
+
+# etcd3gw imports eventlet if it is installed, and that replaces dnspython's modules. Only subprocesses need it.
+sys.modules["eventlet"] = None
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -29,7 +29,7 @@ RELEASED = {
     "keys": "HasLeaseId",
     "lease": "Lease",
     "line": "Place",
-    "link": "CannotConnect",
+    "link": "Link",
     "links": "Links",
     "lock": "Lock",
     "methods": "Method",

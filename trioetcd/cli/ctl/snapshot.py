@@ -45,9 +45,10 @@ _DIGEST_BYTES: Final = 32
 @recipient_option
 @unbounded
 async def save(call: Invocation, file: str, every: float | None, keep: int | None, encrypt: Cipher | None) -> None:
-    """Save a snapshot of a member to FILE, which may be an s3:// URL, or - for standard output.
+    """Save a snapshot of a member to FILE.
 
-    FILE is written atomically. A local file is readable only by its owner. The member does not need a quorum.
+    FILE may be an s3:// URL, or - for standard output. It is written atomically, and a local file is readable only by
+    its owner. The member does not need a quorum.
 
     With --every, a UTC timestamp is added to each name: backup.snap becomes backup-20270131T235900Z.snap. A failed
     snapshot is reported, and the schedule continues. Without a quorum these fail, so that they cannot be outdated.
