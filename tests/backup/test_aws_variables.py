@@ -54,9 +54,13 @@ def list_backup(variables: dict[str, str]) -> Result:
 def test_trailing_white_space_in_any_variable_is_ignored(
     server: HTTPServer, clean: dict[str, str], suffix: str
 ) -> None:
+    requests = []
     for variables in (clean, *(clean | {name: value + suffix} for name, value in clean.items())):
         assert "s3://bucket/a contains no backup" in list_backup(variables).output
-    assert server.seen == server.seen[:1] * (1 + len(clean))
+        requests.append(server.seen)
+        server.seen = []
+    assert requests[0]
+    assert requests == requests[:1] * (1 + len(clean))
 
 
 def test_an_endpoint_without_a_scheme_is_refused_until_it_has_one(server: HTTPServer, clean: dict[str, str]) -> None:

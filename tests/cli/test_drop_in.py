@@ -18,7 +18,7 @@ def served(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[MemberConfig
     """The configurations with which a member would have started."""
     configs: list[MemberConfig] = []
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("trioetcd.cli.member.serve._run_until_stopped", lambda config, *_: configs.append(config) or 0)
+    monkeypatch.setattr("trioetcd.cli.member.serve._run_until_stopped", lambda config, *_: configs.append(config) or [])
     return configs
 
 

@@ -194,7 +194,7 @@ async def test_the_previous_ca_stays_in_use_if_the_ca_file_becomes_corrupt(
     if flaw == "a letter":
         ca.path.write_bytes(good[:60] + b"\xe9" + good[61:])
     else:
-        ca.path.write_bytes(good.replace(b"-----END CERTIFICATE-----", b"# the caf\xc3\xa9's") + good)
+        ca.path.write_bytes(good.replace(b"-----END CERTIFICATE-----", b"the caf\xc3\xa9's") + good)
     stream = await shake(server, member)
     assert stream is not None
     await stream.aclose()

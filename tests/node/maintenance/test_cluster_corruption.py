@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import traceback
 from dataclasses import replace
 
 import pytest
@@ -228,7 +229,8 @@ async def test_a_slow_compact_hash_check_whose_read_fails_is_not_repeated_at_onc
     failed_at = []
 
     async def time_out(_reads):
-        failed_at.append(trio.current_time())
+        if any(frame.filename == corruption.__file__ for frame in traceback.extract_stack()):  # other tasks read too
+            failed_at.append(trio.current_time())
         raise ApiError.of(ErrorKind.TIMEOUT)
 
     slow_hashing(monkeypatch, corruption, 5)
