@@ -25,6 +25,7 @@ from trioetcd.client import EtcdError
 from trioetcd.client.blocks import background
 from trioetcd.client.transport.failures import persist
 from trioetcd.config import StartRefused, parse_url
+from trioetcd.error_groups import first_error
 from trioetcd.join.member import Cluster, run_joining
 from trioetcd.log import null_logger
 
@@ -276,8 +277,8 @@ async def join(cell):
             options = {"is_new": True, "run": run_member, "log": null_logger(), "stop": trio.Event()}
             await nursery.start(partial(run_joining, cluster, config, **options))
             await cell.until(is_voter)
-    except StartRefused as refusal:
-        cell.expect_cause(str(refusal))
+    except* StartRefused as refusals:
+        cell.expect_cause(str(first_error(refusals)))
         if cell.is_under_way:
             raise
 
