@@ -108,7 +108,8 @@ HTTP_ROUTES = [
 ]
 SUFFIXES = {
     "/debug/pprof/profile": "?seconds=0",
-    **dict.fromkeys(("/raft/stream/append", "/raft/stream/message", "/members/promote"), "/1"),
+    **dict.fromkeys(("/raft/stream/append", "/raft/stream/message"), "/1"),
+    "/members/promote": "/{member_id}",  # an unknown member would be refused before the credentials are checked
 }
 
 # Requests that pass validation, and so reach the permission check, but leave the setup intact. Others are empty.
@@ -258,6 +259,8 @@ class Deployment:
     async def set_up(self) -> None:
         for listener in ("client", "gRPC-only", "proxy", "gateway"):
             await self.as_root(listener, m.RangeRequest(key=b"ready"))
+        (status,) = await self.as_root("client", m.StatusRequest())
+        self.member_id = status.header.member_id
         for grpc, http in (("client", "client"), ("gRPC-only", "HTTP-only")):
             await self.as_root(grpc, *SETUP)
             async with aclosing(ClientConnection(await self.dial(http, "root", "http/1.1"), host="localhost")) as v2:
@@ -321,9 +324,8 @@ class Prober:
                 await connection.aclose()
                 connection = await self.connect()
             body = b"" if route.request is None else json_codec.encode(route.request)
-            async with connection.stream(
-                route.method, route.path + SUFFIXES.get(route.path, ""), headers, body
-            ) as call:
+            suffix = SUFFIXES.get(route.path, "").format(member_id=self.deployment.member_id)
+            async with connection.stream(route.method, route.path + suffix, headers, body) as call:
                 status, _ = await call.receive_head()
                 is_endless = status == 200 and route.path.endswith(("/watch", "/observe"))
                 text = (await (call.receive_some() if is_endless else call.receive_body())).decode()

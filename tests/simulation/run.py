@@ -34,6 +34,7 @@ from tests.simulation.watchers import Watcher
 from tests.simulation.workload import Workload
 from tests.simulation.world import TRIGGERS, Fault, World
 from trioetcd.api import messages as m
+from trioetcd.client.transport.methods import Method
 from trioetcd.config.auto_compaction import PeriodicCompaction
 from trioetcd.log import Logger, null_logger
 from trioetcd.node.background import auto_compaction, lease_expiry
@@ -84,6 +85,8 @@ def run_world(world: World, *, log: Logger | None = None, instrument: trio.abc.I
         stack.enter_context(simulation.processor.attached())
         stack.enter_context(patch.object(ThreadedMember, "on_operation", simulation.crash_images.note_operation))
         stack.enter_context(patch.dict(WatchStream.__init__.__kwdefaults__, events_max=world.watch_queue))
+        if world.seed % 4 >= 2:  # a request with a deadline takes other paths, and over JSON is never served inline
+            stack.enter_context(patch.object(Method, "timeout", lambda _: None))
         for name, value in (_LIMITS | world.limits).items():
             stack.enter_context(patch(name, value))
         if world.repeats_batch_ids:
