@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.tiers import DEFERRED, EXPECTED_SKIPS, QUICK_VARIABLE, Unavailable
+from tests.long_tests import find_long
 from trioetcd.testing.simulation import seeded_scheduler
 
 _PASSED_KEY = "trioetcd/passed-in-quick-run"
@@ -27,6 +28,7 @@ sys.modules["eventlet"] = None
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--quick", action="store_true", help="defer tests that are marked slow or need external programs")
     parser.addoption("--remaining", action="store_true", help="run the tests that did not pass in the last --quick run")
+    parser.addoption("--long", choices=("exclude", "only"), help="what to do with the tests in long_tests.txt")
     parser.addoption("--scheduler-seed", type=int, default=0, help="try another order of Trio's tasks (default: 0)")
 
 
@@ -99,13 +101,22 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.skip(reason=DEFERRED))
         elif not item.get_closest_marker("timeout"):
             item.add_marker(pytest.mark.timeout(_SLOW_TIMEOUT_SECONDS))
+    if config.option.long:
+        ids = {item.nodeid for item in items}
+        long, outdated = find_long(ids)
+        if outdated and config.args_source is not config.ArgsSource.ARGS:
+            raise pytest.UsageError(f"these lines of long_tests.txt match no test: {outdated}")
+        _deselect(config, items, long if config.option.long == "exclude" else ids - long)
     if config.option.remaining:
         # Only a recorded pass deselects a test, so no test can fall between the two runs.
-        passed = set(config.cache.get(_PASSED_KEY, []))
-        config.hook.pytest_deselected(items=[item for item in items if item.nodeid in passed])
-        items[:] = [item for item in items if item.nodeid not in passed]
+        _deselect(config, items, set(config.cache.get(_PASSED_KEY, [])))
     if hasattr(config, "workerinput"):
         _start_long_files_first(items)
+
+
+def _deselect(config: pytest.Config, items: list[pytest.Item], ids: set[str]) -> None:
+    config.hook.pytest_deselected(items=[item for item in items if item.nodeid in ids])
+    items[:] = [item for item in items if item.nodeid not in ids]
 
 
 def _is_slow(item: pytest.Item) -> bool:

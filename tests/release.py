@@ -56,7 +56,7 @@ def checks(seed):
         **{name: (name, "--seed", seed, "--seconds", seconds) for name, seconds in SEEDED_SECONDS.items()},
         "raft": ("raft", "--start", seed, "--seeds", 3000, "--jobs", 1),
         **{name: (name, "--seed", seed) for name in ("faults", "soak")},
-        **{name: (name,) for name in ("leases", "kubelet")},
+        **{name: (name,) for name in ("leases", "kubelet", "long-tests")},
         **{f"fuzz {name}": ("fuzz", name) for name in TARGETS},
         **{
             f"mutants {part}": ("mutants", "--seed", seed, "--part", part, MUTANT_PARTS)
