@@ -39,7 +39,8 @@ def test_a_killed_paused_or_partitioned_leader_is_replaced_and_can_rejoin(fault:
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_advancing_the_clock_expires_exactly_the_leases_that_are_due(size: int) -> None:
-    with MemoryServer(size) as etcd, etcd.connect() as client:
+    """A new leader would extend the leases, and a busy machine can exceed the default election timeout."""
+    with MemoryServer(size, heartbeat_interval=100, election_timeout=2000) as etcd, etcd.connect() as client:
         for ttl in (60, 120, 86_400):
             client.put(str(ttl), lease=client.lease_grant(ttl))
         for seconds, left in ((30, 3), (30, 2), (60, 1), (86_400, 0)):
