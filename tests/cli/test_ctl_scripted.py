@@ -19,6 +19,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.cli import main
 from trioetcd.cli.ctl import command, keys
+from trioetcd.cli.ctl.settings import Settings
 from trioetcd.testing.server import MemoryServer
 
 
@@ -39,14 +40,14 @@ def test_lease_keep_alive_retries_during_an_outage_until_the_lease_expires(
     answers = [1, None, 1, 0] if answers_again else [1]
     asked: list[int] = []
 
-    async def answer(_: etcd.Client, lease: int) -> m.LeaseKeepAliveResponse:
+    async def answer(_: object, lease: int) -> m.LeaseKeepAliveResponse:
         asked.append(lease)
         ttl = answers.pop(0) if answers else None
         if ttl is None:
             raise etcd.Unavailable(Code.UNAVAILABLE, "nobody is there")
         return m.LeaseKeepAliveResponse(ID=lease, TTL=ttl)
 
-    monkeypatch.setattr(etcd.Client, "lease_keep_alive", answer)
+    monkeypatch.setattr("trioetcd.client.core.lease.keep_alive", answer)
     found = run("lease", "keep-alive", "1f")
     assert found.exit_code == 0, found.output
     renewals = 2 if answers_again else 1
@@ -108,4 +109,12 @@ def test_waiting_for_stdin_does_not_count_towards_the_command_timeout(server: Me
 
 async def test_a_timeout_at_a_learner_names_that_cause(server: MemoryServer) -> None:
     learner = SimpleNamespace(status=AsyncMock(return_value=m.StatusResponse(leader=1, isLearner=True)))
-    assert "is a learner" in await command._cause(learner, SimpleNamespace(endpoints=server.endpoints, tls=None))
+    settings = Settings(
+        endpoints=tuple(server.endpoints),
+        command_seconds=None,
+        dial_seconds=60,
+        write_out="simple",
+        is_hex=False,
+        credentials=None,
+    )
+    assert "is a learner" in await command._cause(learner, settings)
