@@ -130,11 +130,14 @@ def _is_slow(item: pytest.Item) -> bool:
 def _start_long_files_first(items: list[pytest.Item]) -> None:
     """Order files by a rough estimate of their run time, so that the xdist workers finish together."""
     seconds: dict[Path, float] = defaultdict(float)
+    slow_functions = set()
     for item in items:
         if item.get_closest_marker("skip"):
             continue
         if item.get_closest_marker("timeout"):
-            seconds[item.path] += 20
+            function = item.nodeid.partition("[")[0]
+            seconds[item.path] += 1 if function in slow_functions else 10
+            slow_functions.add(function)
         else:
             seconds[item.path] += 2 if item.get_closest_marker("process") else 0.1
     items.sort(key=lambda item: -seconds[item.path])

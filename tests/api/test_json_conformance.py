@@ -255,6 +255,7 @@ def test_encoding_matches_etcd(gateway: Gateway) -> None:
         assert json_codec.encode(json_codec.decode(response_type, body)) == body
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/v3/watch", "/v3/lease/keepalive"])
 def test_etcd_rejects_every_streaming_request_that_the_trioetcd_decoder_rejects(gateway: Gateway, path: str) -> None:
     cls = m.WatchRequest if path == "/v3/watch" else m.LeaseKeepAliveRequest

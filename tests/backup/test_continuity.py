@@ -53,6 +53,7 @@ async def overtake(pair: Pair, revision: int) -> None:
         pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compacted", [0, 5, 9])
 async def test_a_source_that_was_wiped_and_overtook_the_backup_is_not_restored_by_default(
     autojump_clock: MockClock, archive: Backups, pair: Pair, has_identity: bool, compacted: int
@@ -76,6 +77,7 @@ async def test_a_source_that_was_wiped_and_overtook_the_backup_is_not_restored_b
     assert "Restored revision 5 " in archive.restore("--generation=1")
 
 
+@pytest.mark.slow
 async def test_a_source_that_was_restored_from_an_older_snapshot_is_not_restored_silently(
     autojump_clock: MockClock, archive: Backups, pair: Pair, has_identity: bool
 ) -> None:
@@ -93,6 +95,7 @@ async def test_a_source_that_was_restored_from_an_older_snapshot_is_not_restored
         assert "Warning: the backup cannot confirm" in archive.restore()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("writes", "compacts"), [(0, False), (0, True), (3, False), (3, True)])
 async def test_an_ordinary_restart_is_not_a_replacement(
     autojump_clock: MockClock, archive: Backups, pair: Pair, has_identity: bool, writes: int, compacts: bool
@@ -117,6 +120,7 @@ async def test_an_ordinary_restart_is_not_a_replacement(
     assert "Restored revision 4 " in archive.restore("--revision=4")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("survivor", ["old", "new"])
 @pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
 async def test_a_redeployment_during_which_two_backups_run_is_not_a_replacement(
@@ -144,6 +148,7 @@ def racing_starts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trioetcd.backup.job.Backup._read_previous", lambda _: None)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("racing_starts")
 @pytest.mark.parametrize("survivor", [0, 1])
 @pytest.mark.parametrize("has_election", [False, True])
@@ -186,6 +191,7 @@ async def test_a_backup_that_missed_the_previous_generation_does_not_hide_a_repl
     assert archive.restore().startswith("Warning: the backup cannot confirm")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_restored", [False, True])
 @pytest.mark.parametrize(("before", "after"), [(0, 1), (1, 9), (9, 1)])
 @pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
@@ -247,7 +253,7 @@ async def record_meanwhile(archive, pair, *, unseen):
 
 
 @pytest.mark.usefixtures("earlier_writers")
-@pytest.mark.slow(unless={"unseen": 5, "writes": 2})
+@pytest.mark.slow
 @pytest.mark.parametrize("is_restored", [False, True])
 @pytest.mark.parametrize("rotates", [False, True])
 @pytest.mark.parametrize(("unseen", "writes"), [(0, 0), (0, 2), (0, 20), (5, 2)])
@@ -276,6 +282,7 @@ async def test_a_backup_that_reconnects_is_compared_with_what_a_second_one_recor
         assert f"Restored revision {last} " in archive.restore(f"--generation={number}")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("earlier_writers")
 @pytest.mark.parametrize("is_restored", [False, True])
 @pytest.mark.parametrize("archive", ["encrypted"], indirect=True)

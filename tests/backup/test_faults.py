@@ -117,6 +117,7 @@ async def test_the_backup_resumes_when_the_source_cluster_is_unfenced(
     assert "Restored revision 22 " in archive.restore()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reverse", [False, True])
 @pytest.mark.parametrize("seconds", [1000, 3])
 async def test_a_slow_copy_of_a_backup_directory_is_restorable_despite_concurrent_backup_writes(
@@ -182,6 +183,7 @@ async def test_incremental_backup_continues_when_there_is_no_disk_space_for_a_sn
         assert archive.status().problem == ""
 
 
+@pytest.mark.slow
 async def test_the_backup_catches_up_on_a_large_revision_over_a_slow_link(
     autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
@@ -196,6 +198,7 @@ async def test_the_backup_catches_up_on_a_large_revision_over_a_slow_link(
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("refused", ["manifest.json", "snapshot.db"])
 async def test_a_healthy_recording_continues_if_the_next_generation_cannot_follow_the_source(
     autojump_clock: MockClock, archive: Backups, pair: Pair, monkeypatch: pytest.MonkeyPatch, refused: str
@@ -309,6 +312,7 @@ async def test_a_signal_leaves_no_decrypted_files_even_if_it_arrives_during_the_
     assert ([*scratch.iterdir()], done.returncode) == ([], 128 + number), done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", [["snapshot.db"], ["000001.changes"], ["snapshot.db", "snapshot.sha256"], ["*.json"]])
 async def test_a_half_deleted_generation_is_reported_as_expired(
     autojump_clock: MockClock, archive: Backups, lost: list[str]
@@ -327,6 +331,7 @@ async def test_a_half_deleted_generation_is_reported_as_expired(
     assert "Restored revision 25 " in archive.restore()
 
 
+@pytest.mark.slow
 async def test_a_generation_with_a_future_date_does_not_stop_retention(
     autojump_clock: MockClock, archive: Backups
 ) -> None:

@@ -40,6 +40,7 @@ def drop_summaries(archive: Backups) -> None:
         del objects[name]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_summaries", [True, False])
 async def test_restore_and_verify_download_each_file_at_most_once(
     autojump_clock: MockClock, archive: Backups, has_summaries: bool
@@ -123,6 +124,7 @@ async def test_list_shows_the_ranges_of_verify_without_the_key_or_any_segment(
     assert (rows[0]["first_revision"], rows[-1]["last_revision"]) == (2, 52)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_summaries", [True, False])
 async def test_log_finds_a_deletion_and_reads_only_the_segments_in_its_time_range(
     autojump_clock: MockClock, archive: Backups, pair: Pair, has_summaries: bool

@@ -134,6 +134,7 @@ async def test_the_examples_in_the_errors_about_times_are_accepted(autojump_cloc
             archive.log(f"--since={example}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_encrypted", [False, True])
 @pytest.mark.parametrize("wrong_host", ["backup", "monitor"])
 async def test_verify_passes_once_the_wrong_clock_is_corrected(
@@ -158,6 +159,7 @@ async def test_verify_passes_once_the_wrong_clock_is_corrected(
     assert "the backup is stale" in archive.verify(1, "--max-age=5s")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_encrypted", [False, True])
 @pytest.mark.parametrize("writes", [0, 2])
 async def test_verify_passes_once_the_clock_of_a_running_backup_is_corrected(

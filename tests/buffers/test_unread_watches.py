@@ -25,6 +25,7 @@ def small_budget(monkeypatch):
     monkeypatch.setattr(watch_stream, "ALL_BYTES_MAX", BUDGET_BYTES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", V3_WATCHERS)
 async def test_unread_replays_stay_small_and_lose_nothing(autojump_clock, protocol):
     async with MemoryCluster(1) as cluster:

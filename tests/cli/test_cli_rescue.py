@@ -50,6 +50,7 @@ DAMAGE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGE)
 @pytest.mark.parametrize("command", ["check", "recover", "export"])
 def test_the_remedy_for_a_damaged_wal_rescues_an_intact_database(data, damage, command, tmp_path, monkeypatch):

@@ -144,6 +144,7 @@ def test_exporting_a_stopped_member_includes_unapplied_wal_entries(members: list
     assert "already exists" in run("utl", "export", members[1], tmp_path / "etcd.snap").output
 
 
+@pytest.mark.slow
 def test_wal_dump_prints_no_error_when_stdout_is_a_closed_pipe(members: list[Path]) -> None:
     reader, writer = os.pipe()
     os.close(reader)  # as `| head` does

@@ -64,6 +64,7 @@ def test_the_watchdog_is_not_armed_before_the_member_is_ready(tmp_path: Path) ->
                 process.kill()
 
 
+@pytest.mark.slow
 def test_a_request_limit_above_the_maximum_refuses_the_request_and_not_the_start(tmp_path: Path) -> None:
     server = lone_member("trioetcd", tmp_path, extra=[f"--max-request-bytes={100 << 20}"])
 

@@ -96,6 +96,7 @@ wait $manager  # it takes its groups of processes away
 """Runs a private systemd user instance in temporary namespaces."""
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_a_real_systemd_starts_and_stops_the_unit() -> None:
     """systemd is notified when the member is ready, and the data is in the unit's state directory."""

@@ -94,6 +94,7 @@ async def test_a_stale_learner_does_not_replace_the_scheduled_snapshot_of_a_vote
         assert job.stdout.count("Snapshot saved") == 1, job.result.output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "expected"),
     [

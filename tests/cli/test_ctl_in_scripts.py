@@ -53,6 +53,7 @@ def server() -> Iterator[MemoryServer]:
         yield server
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "status", "output"),
     [
@@ -149,6 +150,7 @@ def test_a_snapshot_from_a_pipe_gives_the_same_result_as_the_file(
         assert result(f"/dev/fd/{cat.stdout.fileno()}", "from-pipe") == expected
 
 
+@pytest.mark.slow
 def test_certificates_and_the_configuration_can_come_from_pipes(tmp_path: Path) -> None:
     member, files = lone_member("trioetcd", tmp_path), Certificates(tmp_path)
     files.secure([member])
@@ -166,6 +168,7 @@ def test_certificates_and_the_configuration_can_come_from_pipes(tmp_path: Path) 
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["lock {} true", "lock {}", "elect {} value"])
 def test_a_signal_while_waiting_for_a_turn_is_not_success(server: MemoryServer, line: str) -> None:
     name = line.replace(" ", "-")
@@ -252,6 +255,7 @@ def test_ctrl_c_ends_an_interactive_watch_that_waits_for_input(server: MemorySer
         assert (process.wait(20), process.stderr.read()) == (5, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["snapshot save", "export"])
 def test_sigterm_leaves_no_partial_file_behind(tmp_path: Path, command: str) -> None:
     waits = (

@@ -60,6 +60,7 @@ def outcome(process: subprocess.Popen[str]) -> tuple[int, str]:
             process.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "body",
     [
@@ -84,6 +85,7 @@ def test_ctrl_c_ends_a_watch_whose_output_nobody_reads(server: MemoryServer) -> 
     assert outcome(process) == (5, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "start", "filler"),
     [("put k", "", "v"), ("txn", "\nput k ", "v"), ("import", '{"key": "k", "value": "v"}', " ")],

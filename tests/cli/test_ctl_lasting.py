@@ -54,6 +54,7 @@ def end(process: subprocess.Popen[str]) -> int:
     return process.returncode
 
 
+@pytest.mark.slow
 def test_watch_prints_each_event_and_runs_the_given_command_for_each_event(server: Server) -> None:
     run(server, "put", "w", "1")
     show = 'import os; print(os.environ["ETCD_WATCH_EVENT_TYPE"], os.environ["ETCD_WATCH_KEY"], flush=True)'
@@ -64,6 +65,7 @@ def test_watch_prints_each_event_and_runs_the_given_command_for_each_event(serve
     assert end(process) != 0
 
 
+@pytest.mark.slow
 def test_the_lock_command_holds_the_lock_until_a_signal_arrives_or_its_child_process_exits(server: Server) -> None:
     holder = start(server, "lock", "l")
     (key, _) = lines(holder, 2)
@@ -88,6 +90,7 @@ def test_elect_wins_an_election_and_elect_listen_prints_the_leader(server: Serve
     assert run(server, "get", "--prefix", "e/") == ""
 
 
+@pytest.mark.slow
 def test_make_mirror_copies_existing_keys_and_later_changes(server: Server, tmp_path: Path) -> None:
     target = lone_member("trioetcd", tmp_path)
     with running(target):
@@ -101,6 +104,7 @@ def test_make_mirror_copies_existing_keys_and_later_changes(server: Server, tmp_
         end(process)
 
 
+@pytest.mark.slow
 def test_snapshot_save_writes_a_valid_file_with_owner_only_permissions(server: Server, tmp_path: Path) -> None:
     run(server, "put", "s", "1")
     file = tmp_path / "backup.snap"

@@ -40,6 +40,7 @@ from trioetcd.testing.member import open_client
 CLUSTER_ID = 7
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_promoted", [False, True])
 @pytest.mark.parametrize("is_removed", [False, True])
 async def test_member_replace_can_be_rerun_after_the_new_member_has_started(
@@ -71,6 +72,7 @@ async def test_member_replace_can_be_rerun_after_the_new_member_has_started(
         assert {one.name: one.isLearner for one in members} == dict.fromkeys(voters, False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["same address", "new address", "new address, old member down"])
 async def test_member_replace_can_be_rerun_after_the_new_member_has_taken_the_old_name(autojump_clock, place):
     async with MemoryCluster(3) as cluster:
@@ -105,6 +107,7 @@ async def test_member_replace_can_be_rerun_after_the_new_member_has_taken_the_ol
         await assert_is_voter(cluster, new)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("delay_seconds", [0, 0.003, 1])
 @pytest.mark.parametrize("is_same_member", [True, False])
 async def test_two_overlapping_runs_both_succeed(autojump_clock, delay_seconds, is_same_member):

@@ -106,6 +106,7 @@ async def test_a_wildcard_peer_certificate_is_accepted_if_any_ptr_record_of_the_
         assert await may_connect_from(certificate, "192.0.2.1") == is_accepted
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_secure_srv_discovery_uses_the_tls_flags_given_on_the_command_line(
     system_dns: Nameserver, tmp_path: Path
@@ -199,6 +200,7 @@ def member_of(registry: Server, token: str, number: int) -> MemberConfig:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.process
 async def test_members_find_each_other_through_a_discovery_token(registry: Server) -> None:
     found: dict[int, MemberConfig] = {}

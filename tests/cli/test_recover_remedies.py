@@ -73,6 +73,7 @@ async def test_starting_a_majority(autojump_clock, tmp_path, count, remedy):
         await cluster.members[1].client.put("later", "value")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["working directory", "earlier copy", "separate WAL", "member", "member/db"])
 async def test_the_backup_is_a_complete_data_directory(autojump_clock, tmp_path, monkeypatch, state):
     async with cluster_on(tmp_path / "a folder", 2, Lines()) as cluster:
@@ -214,6 +215,7 @@ def test_installing_leveldb(file, tmp_path):
     assert "revision 2," in run("check", tmp_path / "data")
 
 
+@pytest.mark.slow
 async def test_starting_a_standby_member_that_stopped_during_a_resync(autojump_clock, tmp_path, monkeypatch):
     def exported_revision():
         stopped = StoppedMember(

@@ -42,6 +42,7 @@ def test_top_prints_json_even_when_the_cluster_has_no_quorum(survivor: str) -> N
     assert down["errors"]
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_top_fits_80_columns(survivor: str) -> None:
     screen, terminal = pty.openpty()
@@ -54,6 +55,7 @@ def test_top_fits_80_columns(survivor: str) -> None:
     assert {"MEMBER", "ROLE", "LAG", "PUT/s", "CPU", "DATABASE"} <= set(lines[0].split())
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_a_member_with_a_separate_http_port_is_not_shown_as_down(tmp_path: Path) -> None:
     member = lone_member("trioetcd", tmp_path)
@@ -77,6 +79,7 @@ def test_a_member_that_refuses_its_status_is_not_shown_as_down(monkeypatch: pyte
     assert "puts_per_second" in row
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("refused", [None, "status", "metrics"])
 def test_another_member_at_an_advertised_url_is_not_taken_for_its_owner(
     monkeypatch: pytest.MonkeyPatch, refused: str | None
@@ -123,6 +126,7 @@ def test_du_prints_json() -> None:
     }
 
 
+@pytest.mark.slow
 def test_du_reports_the_history_that_it_does_not_list() -> None:
     with MemoryServer() as server, server.connect() as client:
         du = ["du", f"--endpoints={server.endpoints[0]}"]

@@ -191,6 +191,7 @@ def test_tables_escape_control_characters(endpoint: str, line: str) -> None:
     assert shown.replace("\n", "").isprintable()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     ["get --prefix title/", "role list", "role list -w json", "member list", "export", "member replace x http://x:1"],
@@ -209,6 +210,7 @@ def test_values_written_to_a_pipe_are_not_escaped(endpoint: str) -> None:
     assert ctl(endpoint, "get", "--prefix", "title/", "--print-value-only") == f"one\n\ttwo{SET_TITLE}\n"
 
 
+@pytest.mark.slow
 def test_member_add_prints_environment_variables_that_a_shell_can_safely_source(endpoint: str) -> None:
     added, _, variables = ctl(endpoint, "member", "add", "b", "--learner", "--peer-urls=http://127.0.0.1:1").split(
         "\n", 2

@@ -18,6 +18,7 @@ from trioetcd.client import EtcdError, Unavailable, connect
 from trioetcd.testing.virtual import VirtualEtcd
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.2, 2, 100])
 async def test_writes_get_past_a_member_that_has_lost_its_peers(autojump_clock, transport, seconds):
     async with VirtualEtcd().running() as etcd:

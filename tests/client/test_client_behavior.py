@@ -64,6 +64,7 @@ async def test_keys_watches_and_recipes_work_in_the_trio_asyncio_and_blocking_cl
         assert (await client.leases()).leases == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("block", LEASED)
 @for_each_client
 async def test_losing_a_lease_interrupts_a_call_that_is_blocked_inside_the_lease_context(
@@ -123,6 +124,7 @@ async def test_a_txn_guarded_by_a_lock_succeeds_only_while_the_lock_is_held(
             assert not (await client.txn(compare=[first.guard])).succeeded
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wire", ["auto", "grpc", "json"])
 @for_each_client
 async def test_writes_skip_an_endpoint_that_closes_every_new_connection(
@@ -140,6 +142,7 @@ async def test_writes_skip_an_endpoint_that_closes_every_new_connection(
         assert await connected.get_value("k") == b"after"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wire", ["grpc", "json"])
 @for_each_client
 async def test_the_client_fails_over_after_a_call_to_a_paused_member_times_out(

@@ -27,6 +27,7 @@ def etcd():
         yield server
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stream", STREAMS)
 @for_each_client
 async def test_closing_a_stream_ends_iteration_for_concurrent_readers(flavor, etcd, stream):
@@ -52,6 +53,7 @@ async def test_closing_a_watch_or_mirror_raises_a_runtime_error_in_a_blocked_rea
         await start(wait)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stream", STREAMS)
 @for_each_client
 async def test_a_closed_stream_does_not_reopen(flavor, etcd, stream):

@@ -123,6 +123,7 @@ async def on_a_follower(wire):
             yield etcd, own, client
 
 
+@pytest.mark.slow
 @WIRES
 @pytest.mark.parametrize("fault", ["pause", "partition"])
 @pytest.mark.parametrize("seconds", [0.2, 1])
@@ -141,6 +142,7 @@ async def test_watches_and_mirrors_leave_a_member_with_the_first_call_that_times
                 assert mirror["k"] == (await anext(watch)).value == value
 
 
+@pytest.mark.slow
 @WIRES
 async def test_a_pending_renewal_leaves_a_member_with_the_first_call_that_times_out(autojump_clock, wire):
     async with on_a_follower(wire) as (etcd, own, client), client.lease(60) as lease:
@@ -195,6 +197,7 @@ async def test_giving_up_a_wait_at_a_frozen_member_moves_the_next_call(autojump_
 # -- slow members
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 async def test_a_lease_is_kept_while_each_renewal_takes_a_quarter_of_its_ttl(autojump_clock, monkeypatch, size):
     async def slow(channel, lease_id):

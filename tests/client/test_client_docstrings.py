@@ -48,6 +48,7 @@ def test_no_example_has_lost_its_indentation():
     assert len([*examples()]) > 30
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("file", "code"), [*examples()])
 def test_an_example_runs(file, code):
     kind, module = MODULES.get(file, ("trio", core))

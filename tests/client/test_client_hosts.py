@@ -137,6 +137,7 @@ except RuntimeError:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("script", [IN_A_MIRROR_READ, IN_A_CALL], ids=["mirror", "call"])
 def test_a_signal_handler_can_use_the_client_that_it_interrupted(etcd, script):

@@ -39,6 +39,7 @@ def logged(caplog, level):
 # -- visibility
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("transport")
 @pytest.mark.parametrize("size", [1, 3], ids=["no-server", "no-quorum"])
 async def test_an_outage_is_logged_once_and_shows_in_the_time_since_contact(autojump_clock, caplog, size):
@@ -227,6 +228,7 @@ fork(after_closing)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_a_child_that_is_forked_during_an_outage_uses_the_inherited_mirror_and_catches_up(etcd):
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", FORKING, *etcd.endpoints]

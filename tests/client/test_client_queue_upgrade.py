@@ -88,6 +88,7 @@ async def test_workers_of_old_and_new_releases_skip_items_claimed_by_the_other_r
         assert (await client.get("", prefix=True)).count == 0
 
 
+@pytest.mark.slow
 @for_each_client
 async def test_racing_workers_of_old_and_new_releases_receive_each_item_exactly_once(
     flavor: Flavor, etcd: MemoryServer, old: OldWorker

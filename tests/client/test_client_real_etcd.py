@@ -223,6 +223,7 @@ async def test_no_event_is_lost_behind_a_proxy_that_cuts_connections(members: li
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["etcd", "trioetcd"])
 async def test_grpc_works_over_tls(kind: str, tmp_path: Path) -> None:
     if kind == "etcd" and etcd_binary() is None:

@@ -190,6 +190,7 @@ async def test_a_worker_does_not_delete_a_queue_item_claimed_by_another_worker(
 # -- holders
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compacts", [False, True], ids=["deleted", "deleted-and-compacted"])
 @pytest.mark.parametrize("holder", HOLDERS)
 @for_each_client
@@ -209,6 +210,7 @@ async def test_deleting_a_leased_lock_election_or_queue_key_raises_a_lease_lost_
         assert (await client.leases()).leases == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("held", "wanted"), [("lock", "lock"), ("read_lock", "write_lock"), ("write_lock", "read_lock")]
 )

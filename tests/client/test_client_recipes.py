@@ -68,6 +68,7 @@ async def test_a_barrier_blocks_waiters_until_the_holder_releases_the_barrier(au
         assert passed_at[0] - opened_at < 1
 
 
+@pytest.mark.slow
 async def test_a_queue_delivers_each_item_once_in_fifo_order(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         queue = cluster.client.queue("q")

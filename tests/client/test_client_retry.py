@@ -215,6 +215,7 @@ async def test_a_write_that_a_learner_refuses_goes_to_the_next_endpoint(autojump
     assert seen == ["one", "two", "one"]
 
 
+@pytest.mark.slow
 async def test_a_registration_fails_only_if_every_endpoint_is_a_learner(autojump_clock: MockClock) -> None:
     async def refuse(call: Call) -> None:
         await call.refuse(ApiError.of(ErrorKind.NOT_SUPPORTED_FOR_LEARNER))

@@ -123,6 +123,7 @@ async def test_a_dead_connection_is_replaced_although_no_call_waits_for_long(aut
 # -- releasing
 
 
+@pytest.mark.slow
 @WIRES
 @pytest.mark.parametrize("frozen", ["follower", "leader"])
 @pytest.mark.parametrize("ending", ["release", "cancel", "close"])
@@ -174,6 +175,7 @@ async def test_a_lease_id_that_is_granted_again_is_not_revoked_in_the_background
 # -- queues
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["work", "claim"])
 @pytest.mark.parametrize("fault", ["pause", "kill"])
 async def test_an_idle_worker_outlasts_an_outage(autojump_clock, method, fault):

@@ -106,6 +106,7 @@ def etcd():
         yield server
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Job, Task, Model, Checked])
 @for_each_client
 async def test_records_are_stored_as_json_wherever_a_value_is_written(flavor, etcd, kind):
@@ -137,6 +138,7 @@ def test_a_transaction_reads_its_own_typed_write(etcd):
         assert client.transact(retry) == client.get_value("k", value_type=Job) == Job("a", 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bad", [b"", b"\xff", b'{"name":1}', b'{"name":"a","tries":-1}'])
 @for_each_client
 async def test_a_value_that_does_not_decode_is_reported_and_does_not_end_the_mirror(flavor, etcd, caplog, bad):
@@ -190,6 +192,7 @@ def test_an_unsupported_value_type_is_refused_before_any_read(etcd, kind):
             client.put("k", Job)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("value", "kind"),
     [

@@ -60,6 +60,7 @@ def test_an_import_path_from_an_earlier_release_resolves_to_the_moved_module(old
     assert module.__spec__.name == module.__name__
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "program",
     [

@@ -186,6 +186,7 @@ CLOSED = (
 )  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "case",
     [*RULES_OF_KEYS, *RULES_OF_ADMINISTRATION, *TOKENS, *WATCHES, *LEASES, *CONCURRENCY],

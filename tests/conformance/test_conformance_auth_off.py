@@ -37,6 +37,7 @@ AUTH = (
 )  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", AUTH, ids=lambda case: case.name)
 def test_requests_before_auth_is_enabled_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

@@ -188,6 +188,7 @@ COMPACTION = (
 )  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", PUT, ids=lambda case: case.name)
 def test_put_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

@@ -99,6 +99,7 @@ EXPIRY = case(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", GRANT, ids=lambda case: case.name)
 def test_lease_grant_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

@@ -161,6 +161,7 @@ def test_membership_calls_match_etcd(check: Callable[[Case], None], case: Case) 
     check(case)
 
 
+@pytest.mark.slow
 def test_adding_a_voter_that_never_starts_matches_etcd(keeper: PairKeeper, check: Callable[[Case], None]) -> None:
     """The new voter counts toward the quorum and halts the cluster, so this test uses a throwaway pair."""
     keeper.close()

@@ -25,6 +25,7 @@ def _short_socket_paths(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.chdir(tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [
@@ -98,6 +99,7 @@ async def test_invalid_join_settings_are_rejected_before_the_data_dir_is_created
     assert not await trio.Path("data").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["use an empty data directory", "To keep this data"])
 @pytest.mark.parametrize("joins", [False, True])
 async def test_the_remedies_for_a_directory_of_another_cluster(remedy: str, joins: bool) -> None:
@@ -137,6 +139,7 @@ async def test_a_member_of_a_cluster_restarts_with_its_peer_url(remedy: dict[str
 JOINING = {"join": ["unix://b:2"], "listen_peer_urls": "unix://a:1"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mistake", "remedy", "corrected"),
     [

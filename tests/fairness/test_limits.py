@@ -200,6 +200,7 @@ async def test_blocking_a_user_spares_the_others_on_its_connection(autojump_cloc
         assert [world.client(name).connections for name in ("alice", "root", "10.0.0.1")] == [1, 1, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["grpc", "json", "http2", "websocket"])
 async def test_a_token_that_is_not_applied_yet_does_not_hide_a_blocked_user(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path, "users: {alice: {blocked: true}}", size=3) as world:
@@ -320,6 +321,7 @@ async def test_delayed_refusals_are_bounded_and_not_logged_as_slow(autojump_cloc
         assert float(total.split()[-1]) < limiter.PAUSE_SECONDS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 async def test_the_client_library_reports_a_block_without_retrying_in_a_loop(autojump_clock, tmp_path, transport):
     async with (

@@ -49,6 +49,7 @@ def test_a_name_is_taken_as_written(name):
     assert list(parse(f"users:\n  {name}: {{watchers: 1}}").users) == [name]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "problem"),
     [

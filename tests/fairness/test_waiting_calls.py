@@ -117,6 +117,7 @@ async def test_users_that_share_a_connection_wait_separately(autojump_clock, tmp
         assert await of_alice() == REFUSED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", UNARY)
 @pytest.mark.parametrize(("timeout", "seconds"), [(None, 5), ("60S", 5), ("3S", 1.5), ("200m", 0.1)])
 async def test_a_call_without_a_turn_is_refused_in_time(autojump_clock, tmp_path, protocol, timeout, seconds):
@@ -128,6 +129,7 @@ async def test_a_call_without_a_turn_is_refused_in_time(autojump_clock, tmp_path
         assert (await keys(world), client.refusals, client.waiting) == ([HELD], 1, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("protocol", "how"), [*((one, "close") for one in (*UNARY, "v2")), *((one, "cancel") for one in MULTIPLEXED)]
 )
@@ -157,6 +159,7 @@ async def test_blocking_refuses_the_calls_that_wait(autojump_clock, tmp_path, pr
         assert (outcome, 0 < seconds < 2, await keys(world)) == (REFUSED, True, [HELD])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", UNARY)
 @pytest.mark.parametrize("request_", [m.LeaseKeepAliveRequest(ID=1), *RELEASES.values()], ids=["renew", *RELEASES])
 async def test_renewals_and_releases_pass_waiting_reads(autojump_clock, tmp_path, protocol, request_):
@@ -251,6 +254,7 @@ async def test_a_release_that_runs_out_of_time_refuses_the_earlier_writes(autoju
         assert (await later(), await keys(world)) == ("", [b"later"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_a_new_watch_stream_waits_without_a_time_limit(autojump_clock, tmp_path, protocol):
     async with exhausted(tmp_path, "grpc") as (world, _):

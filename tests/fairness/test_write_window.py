@@ -86,6 +86,7 @@ async def test_the_members_own_writes_have_no_window(proposals):
     assert writers(take_all(proposals)).total() == 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("connections", [1, 100, 6000])
 async def test_floods_leave_places_in_the_queue_for_a_light_client(proposals, connections):
     for name in range(5):

@@ -90,6 +90,7 @@ def calling(request, monkeypatch):
         yield open_caller
 
 
+@pytest.mark.slow
 async def test_permissions(autojump_clock, calling):
     async with calling() as caller:
         await set_up(caller.member)
@@ -111,6 +112,7 @@ async def test_limits(autojump_clock, calling):
         assert await caller.code(RANGE, KEY | {"revision": 100}) is Code.OUT_OF_RANGE
 
 
+@pytest.mark.slow
 async def test_calls_through_a_follower_with_and_without_a_leader(autojump_clock, calling):
     async with calling(3) as caller:
         await caller.member.services.lease.lease_grant(m.LeaseGrantRequest(TTL=60, ID=1), ANYONE)
@@ -123,6 +125,7 @@ async def test_calls_through_a_follower_with_and_without_a_leader(autojump_clock
         assert await caller.code(PUT, KEY, (b"Grpc-Timeout", b"1S")) is Code.DEADLINE_EXCEEDED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "message"), [(PUT, KEY), (RANGE, KEY), (RENEW, {"ID": 1})])
 async def test_a_disconnect_cancels_the_call(autojump_clock, calling, path, message):
     async with calling(3) as caller:

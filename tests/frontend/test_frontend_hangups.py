@@ -111,16 +111,19 @@ def system(request):
         yield
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("writer", WRITERS)
 async def test_a_lost_write_is_not_repeated_after_its_client_hangs_up(autojump_clock, system, writer):
     assert not await is_applied(writer, hangs_up=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("writer", [name for name in WRITERS if name != "websocket"])
 async def test_a_lost_write_is_repeated_while_its_client_waits(autojump_clock, writer):
     assert await is_applied(writer, hangs_up=False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hangs_up", [False, True])
 @pytest.mark.parametrize("writer", ["json", "grpc"])
 async def test_the_proxy_cancels_a_write_whose_client_hangs_up(autojump_clock, writer, hangs_up):

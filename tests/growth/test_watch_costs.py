@@ -74,6 +74,7 @@ def test_stale_watchers_share_their_replays(machine: StateMachine) -> None:
     assert replays_until(machine, lambda: not machine.watch_hub.has_unsynced, []) <= 3 * FULL_REPLAYS
 
 
+@pytest.mark.slow
 def test_watching_distinct_prefixes_takes_about_linear_work() -> None:
     def work_per_watcher(count: int) -> float:
         stream = WatchStream(StateMachine.open(engine=MemoryEngine()).watch_hub, lambda: None)

@@ -49,6 +49,7 @@ async def test_a_lagging_follower_waits_for_the_requested_revision_before_servin
         assert [kv.value for kv in found.kvs] == [b"1"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("isolated_seconds", "seconds_max"), [(None, 0.01), (0, 1.01), (5, 1.01)])
 async def test_a_read_at_a_future_revision_is_rejected_within_a_second(
     autojump_clock, read_at, isolated_seconds, seconds_max

@@ -113,6 +113,7 @@ async def test_a_lease_with_too_many_keys_to_list_can_still_be_revoked(
     assert (await client.get("k", prefix=True)).count == 0
 
 
+@pytest.mark.slow
 async def test_a_large_deletion_does_not_block_requests_while_the_storage_engine_is_slow(
     autojump_clock: MockClock,
 ) -> None:
@@ -146,6 +147,7 @@ async def test_a_large_deletion_does_not_block_requests_while_the_storage_engine
         assert len({member.parts.machine.digest() for member in cluster.members}) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("asked", ["snapshot", "hash", "hash after a compaction"])
 async def test_snapshots_and_hashes_include_acknowledged_writes(autojump_clock: MockClock, asked: str) -> None:
     async with MemoryCluster(1, slice_size=SliceSize(keys=4, deletions=2)) as cluster:

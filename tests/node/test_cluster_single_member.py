@@ -94,6 +94,7 @@ async def test_a_full_disk_stops_the_member_and_loses_no_acknowledged_write(auto
         assert (await member.client.get("", prefix=True, count_only=True)).count in (written, written + 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("disk_seconds", [0.0, 0.02])
 @pytest.mark.parametrize("mode", CrashMode)
 async def test_a_crash_loses_no_acknowledged_write(

@@ -266,6 +266,7 @@ def test_no_remaining_ttl_is_recorded_when_checkpoints_are_disabled(world: World
     assert world.record() == []
 
 
+@pytest.mark.slow
 def test_revoked_leases_leave_no_state_behind(world: World) -> None:
     for number in range(1, 20_001):
         world.grant(number, 9_000_000_000)

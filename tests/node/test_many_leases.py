@@ -86,6 +86,7 @@ class Iterations(trio.abc.Instrument):
         self.count += 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 async def test_a_large_batch_of_lease_renewals_takes_few_event_loop_iterations(autojump_clock: MockClock, route):
     """On a busy member an iteration takes milliseconds, so even 16 renewals per iteration would be too few."""
@@ -117,6 +118,7 @@ async def test_renewing_many_leases_clears_their_checkpoints_in_few_round_trips(
         assert cluster.network.dials - dials < 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 async def test_many_expired_leases_are_revoked_in_few_round_trips(autojump_clock: MockClock, route):
     async with distant_cluster(3, RTT_SECONDS) as cluster, connected(cluster, route) as client:
@@ -130,6 +132,7 @@ async def test_many_expired_leases_are_revoked_in_few_round_trips(autojump_clock
         assert cluster.network.dials - dials < 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 async def test_a_keep_alive_stream_delivers_earlier_responses_before_failing_with_permission_denied(
     autojump_clock: MockClock, route
@@ -149,6 +152,7 @@ async def test_a_keep_alive_stream_delivers_earlier_responses_before_failing_wit
         assert (await ask(leader, m.LeaseTimeToLiveRequest(ID=3), alice)).TTL <= 50
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "request_", [m.LeaseKeepAliveRequest(ID=1), m.LeaseTimeToLiveRequest(ID=1)], ids=["renewal", "ttl"]
 )

@@ -53,6 +53,7 @@ async def refusal_of(command, *args):
 # -- corruption
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["leader", "follower"])
 @pytest.mark.parametrize("address", ["same", "new"])
 async def test_replacing_the_member_that_the_corrupt_alarm_names(autojump_clock, place, address):
@@ -85,6 +86,7 @@ async def test_replacing_the_member_that_the_corrupt_alarm_names(autojump_clock,
         await assert_is_voter(cluster, new)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_own", [True, False], ids=["its own keys", "a peer's keys"])
 async def test_replacing_a_member_after_the_initial_corruption_check(autojump_clock, is_own):
     async with MemoryCluster(3, initial_corrupt_check=True) as cluster:
@@ -120,6 +122,7 @@ async def test_replacing_a_member_whose_database_lacks_a_revision(autojump_clock
         await assert_is_voter(cluster, member)
 
 
+@pytest.mark.slow
 async def test_adding_a_member_with_a_foreign_log_again(autojump_clock, monkeypatch):
     monkeypatch.setattr(Standing, "judge", lambda *_: None)  # as between earlier releases, which compare no histories
     fetch_all = StatementFetcher.fetch_all
@@ -154,6 +157,7 @@ async def test_adding_a_member_with_a_foreign_log_again(autojump_clock, monkeypa
 # -- cluster ID mismatch
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["join", "correct the data directory", "correct the peer URL"])
 async def test_a_member_of_another_cluster(autojump_clock, remedy):
     logs = Logs()
@@ -212,6 +216,7 @@ async def test_a_member_of_another_cluster(autojump_clock, remedy):
 # -- different histories
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kept", ["forced", "restored"])
 async def test_keeping_the_history_of_a_minority(autojump_clock, tmp_path, kept):
     logs = Logs()
@@ -260,6 +265,7 @@ async def test_removing_a_member_that_may_not_support_a_request(autojump_clock):
         await assert_is_voter(cluster, first)
 
 
+@pytest.mark.slow
 async def test_opening_the_firewall(autojump_clock):
     logs = Logs()
     async with logs.cluster() as cluster:
@@ -277,6 +283,7 @@ async def test_opening_the_firewall(autojump_clock):
         await assert_is_voter(cluster, member)
 
 
+@pytest.mark.slow
 async def test_correcting_the_peer_url_that_a_peer_cannot_reach(autojump_clock):
     logs = Logs()
     async with logs.cluster() as cluster:
@@ -343,6 +350,7 @@ async def test_replacing_instead_of_joining(autojump_clock):
 # -- member replace
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["give the new member another URL", "first to discard its data"])
 async def test_replacing_a_running_member_at_its_own_address(autojump_clock, remedy):
     async with MemoryCluster(3) as cluster:
@@ -360,6 +368,7 @@ async def test_replacing_a_running_member_at_its_own_address(autojump_clock, rem
         await assert_is_voter(cluster, new)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["Choose another URL", "finish with"])
 async def test_replacing_a_member_at_the_address_of_a_voter(autojump_clock, remedy):
     async with MemoryCluster(3) as cluster:

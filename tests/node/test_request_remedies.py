@@ -75,6 +75,7 @@ async def test_range_requests_find_the_keys_of_a_large_lease(autojump_clock, mon
         assert [one.key for one in (await cluster.client.get("", prefix=True)).kvs if one.lease == granted.ID] == KEYS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["range", "snapshot"])
 async def test_retrying_a_stream_whose_store_was_replaced(autojump_clock, tmp_path, monkeypatch, kind):
     always_send_snapshots(monkeypatch)

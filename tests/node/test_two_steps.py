@@ -101,6 +101,7 @@ async def test_only_common_rpcs_have_a_handler_split_into_begin_and_finish_steps
         ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "who"), [(1, "leader"), (3, "leader"), (3, "follower")])
 async def test_begin_finish_handlers_return_the_same_responses_as_async_handlers(
     autojump_clock: MockClock, size: int, who: str
@@ -233,6 +234,7 @@ async def test_beginning_a_put_or_txn_raises_a_would_block_error_near_the_storag
 # -- late errors, and abandoned calls
 
 
+@pytest.mark.slow
 async def test_pending_reads_and_writes_fail_on_an_isolated_leader(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         member = await cluster.wait_leader()

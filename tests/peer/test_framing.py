@@ -40,6 +40,7 @@ messages = st.builds(
 )
 
 
+@pytest.mark.slow
 @relaxed
 @given(st.lists(messages, max_size=4))
 def test_frames_round_trip(batch: list[Message]) -> None:

@@ -115,6 +115,7 @@ async def test_a_corrupt_frame_closes_the_stream_and_the_reason_is_logged(
     await one.handler.wait_received(4)  # redialed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cut", range(0, 400, 23))
 async def test_a_stream_that_breaks_at_any_byte_reconnects(autojump_clock, cluster, nursery, make, cut) -> None:
     """The proxy between the members resets the first connections after `cut` bytes from the server."""

@@ -42,6 +42,7 @@ def health_check(*options: str) -> list[str]:
     return [python, *options, *words]
 
 
+@pytest.mark.slow
 def test_the_image_runs_a_member_that_passes_its_health_check(tmp_path: Path) -> None:
     image = dockerfile()
     client_port, peer_port = free_ports(2)
@@ -76,6 +77,7 @@ def test_the_image_runs_a_member_that_passes_its_health_check(tmp_path: Path) ->
     assert exit_code(check) == 1
 
 
+@pytest.mark.slow
 def test_the_health_check_loads_the_client_only_for_unusual_settings(tmp_path: Path) -> None:
     certificates, member = Certificates(tmp_path), lone_member("trioetcd", tmp_path)
     certificates.secure([member])
@@ -163,6 +165,7 @@ def test_the_image_user_and_volume_match_the_pod_spec() -> None:
     assert image["VOLUME"] == [pod["containers"][0]["volumeMounts"][0]["mountPath"]]
 
 
+@pytest.mark.slow
 def test_the_image_provides_the_etcd_etcdctl_and_etcdutl_commands(tmp_path: Path) -> None:
     (link,) = (line for line in dockerfile()["RUN"] if "ln -s" in line)
     places = {"/usr/local/bin": str(tmp_path), "/opt/trioetcd": str(tmp_path)}

@@ -33,6 +33,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         yield member
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_a_documented_program_runs(server: Server, program: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert ADDRESS in program

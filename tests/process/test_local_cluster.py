@@ -40,6 +40,7 @@ def assert_restarts(message: str, endpoints: str) -> None:
             member.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGHUP])
 def test_the_cluster_command_serves_requests_and_stops_its_members_on_sigint_or_sighup(
     tmp_path: Path, stop: signal.Signals
@@ -250,6 +251,7 @@ def test_a_folder_with_a_comma_is_refused(tmp_path: Path) -> None:
     assert not [*tmp_path.iterdir()]
 
 
+@pytest.mark.slow
 def test_a_cluster_started_in_a_checkout_runs_its_members_from_that_checkout(tmp_path: Path) -> None:
     shutil.copytree(REPOSITORY / "trioetcd", tmp_path / "trioetcd")
     with (tmp_path / "trioetcd/__init__.py").open("a") as file:

@@ -134,6 +134,7 @@ def test_kube_apiserver_loses_no_writes_or_watch_events_during_migration_and_rol
     assert load.events == {name: LIFECYCLE for names in load.completed for name in names}
 
 
+@pytest.mark.slow
 def test_the_documented_commands_copy_keys_between_clusters(page: Page) -> None:
     with MemoryServer() as old, MemoryServer() as new, old.connect() as source, new.connect() as target:
         source.put("a", "b")

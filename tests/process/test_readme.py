@@ -11,6 +11,7 @@ from tests.harness.servers import REPOSITORY
 from tests.process.page import Page
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_the_first_commands_run_without_etcdctl(tmp_path: Path) -> None:
     page = Page("../README.md", tmp_path)

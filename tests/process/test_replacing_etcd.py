@@ -97,6 +97,7 @@ def keys_as_root(server: Server) -> list[m.KeyValue]:
         return client.get("", prefix=True).kvs
 
 
+@pytest.mark.slow
 def test_import_keeps_a_key_whose_lease_was_granted_without_an_auth_token(tmp_path: Path) -> None:
     etcd, member = lone_member("etcd", tmp_path / "etcd", extra=WAL_ONLY), lone_member("trioetcd", tmp_path)
     with running(etcd):
@@ -183,6 +184,7 @@ def identity(server: Server) -> tuple[object, ...]:
     return listed["header"]["cluster_id"], listed["header"]["member_id"], listed["members"]
 
 
+@pytest.mark.slow
 @each_etcd
 def test_a_single_member_data_dir_is_converted_and_etcd_can_run_on_the_saved_original(
     kind: str, tmp_path: Path
@@ -240,6 +242,7 @@ def test_converting_a_data_dir_from_a_multi_member_cluster_requires_force_new_cl
         assert put(member, "b", "1") == 3
 
 
+@pytest.mark.slow
 @each_etcd
 def test_data_dir_conversion_is_aborted_if_etcd_starts_concurrently(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -62,6 +62,7 @@ def test_a_truncated_sstable_is_reported_at_exit_and_at_the_next_start(server: S
         server.stop()
 
 
+@pytest.mark.slow
 def test_hash_kv_detects_a_truncated_sstable_without_triggering_sigbus(server: Server) -> None:
     try:
         server.spawn()

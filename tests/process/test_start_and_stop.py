@@ -63,6 +63,7 @@ def started(server: Server) -> Iterator[Server]:
 # ---- stopping
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_sigterm_or_sigint_stops_the_member_gracefully(server: Server, number: signal.Signals) -> None:
     with started(server):
@@ -82,6 +83,7 @@ def test_sigterm_stops_the_member_while_clients_are_connected(server: Server) ->
         assert server.process.wait(EXIT_SECONDS_MAX) == 0
 
 
+@pytest.mark.slow
 def test_a_second_sigterm_aborts_the_graceful_shutdown(server: Server) -> None:
     """A graceful shutdown gives requests in flight five seconds. Here, one is waiting for a lock."""
     with started(server):
@@ -133,6 +135,7 @@ def test_initial_cluster_flags_are_ignored_after_the_first_start(filled: Server)
         assert len(everything(filled)[1]) == FILL
 
 
+@pytest.mark.slow
 def test_data_survives_sigkill(server: Server) -> None:
     with started(server):
         for number in range(FILL):
@@ -223,6 +226,7 @@ def engine_files(server: Server) -> list[Path]:
     )
 
 
+@pytest.mark.slow
 def test_database_corruption_never_causes_silent_data_loss(filled: Server) -> None:
     """The WAL can no longer replay what is in the database, so corruption must not look like an older state."""
     files = engine_files(filled)
@@ -257,6 +261,7 @@ def check_not_as_if_empty(server: Server) -> None:
         server.stop()
 
 
+@pytest.mark.slow
 def test_the_startup_log_identifies_the_member_and_contains_the_same_ready_message_as_etcd(server: Server) -> None:
     """etcd's operators look for these lines in the startup log."""
     with started(server), contextlib.suppress(Refused):

@@ -336,6 +336,7 @@ def test_the_proxy_refuses_to_start_if_its_client_certificate_has_a_common_name(
             assert process.wait(60) == status
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_the_proxy_can_skip_verifying_member_certificates(tmp_path: Path) -> None:
     port, secure = free_ports(2)
@@ -355,6 +356,7 @@ def test_the_proxy_can_skip_verifying_member_certificates(tmp_path: Path) -> Non
             process.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_the_proxy_command_serves_clients(tmp_path: Path) -> None:
     (port,) = free_ports(1)

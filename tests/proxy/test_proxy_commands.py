@@ -39,6 +39,7 @@ def started(kind: str, member: Server, *flags: str, ulimit: str = "-n") -> Itera
             process.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "ulimit"),
     [("gateway", "-S -n 200"), ("grpc-proxy", "-S -n 200"), ("grpc-proxy", "-n 200")],
@@ -93,6 +94,7 @@ def refusal(line: str) -> str:
     return result.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["gateway", "grpc-proxy"])
 @pytest.mark.parametrize("host", ["127.0.0.1", ""])
 def test_an_endpoint_that_is_the_listen_address_is_refused(kind: str, host: str) -> None:
@@ -105,6 +107,7 @@ def test_a_client_certificate_without_its_key_is_refused() -> None:
     assert "--cert and --key must be used together" in refusal("grpc-proxy start --cert=proxy.pem")
 
 
+@pytest.mark.slow
 def test_the_ca_file_may_be_a_pipe() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:  # listening comes after the last use of the file
         flags = f"--listen-addr=127.0.0.1:{taken.getsockname()[1]} --endpoints=127.0.0.1:1"

@@ -102,6 +102,7 @@ async def test_keep_alives_on_one_stream_are_forwarded_concurrently(autojump_clo
             assert [(one.ID, one.TTL) for one in await drain(stream)] == [(lease, 5) for lease in leases]
 
 
+@pytest.mark.slow
 async def test_one_stream_can_have_thousands_of_watches_on_one_key(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxied(cluster) as proxy, proxy.stream(create()) as stream:
         for _ in range(2999):
@@ -219,6 +220,7 @@ async def test_requests_with_require_leader_fail_while_the_cluster_has_no_leader
         assert values(await drain(patient)) == [b"1", b"1"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("requires_leader", [False, True])
 async def test_watches_fail_over_from_a_partitioned_member(autojump_clock: MockClock, requires_leader: bool) -> None:
     async with (

@@ -235,6 +235,7 @@ async def check(call: Callable[[], Awaitable[Any]], outcome: object) -> None:
         assert await call() == outcome
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flavor", FLAVORS.values(), ids=list(FLAVORS))
 @pytest.mark.parametrize("name", ROWS)
 def test_parameter(server: MemoryServer, request: pytest.FixtureRequest, flavor: Flavor, name: str) -> None:

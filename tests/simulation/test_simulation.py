@@ -25,6 +25,7 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
 
+@pytest.mark.slow(unless={"seed": 2})
 @pytest.mark.parametrize("seed", range(2, 10, 2))
 def test_a_simulated_cluster_violates_no_invariant(seed):
     world = draw_world(seed)
@@ -33,6 +34,7 @@ def test_a_simulated_cluster_violates_no_invariant(seed):
     assert report.states["put served inline"] > report.states["put served by a task"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 3])
 def test_a_storm_violates_no_invariant(seed):
     world = draw_world(seed)
@@ -41,11 +43,13 @@ def test_a_storm_violates_no_invariant(seed):
     assert all(report.states[state] for state in ("crash image", "new leader", "put served inline"))
 
 
+@pytest.mark.slow
 def test_a_run_that_focuses_on_the_archive_serves_entries_from_the_wal():
     """Whether a follower falls behind depends on the seed, and on the size of its cluster."""
     assert any(run_world(draw_world(seed, "archive")).states["entries from the WAL"] for seed in range(10))
 
 
+@pytest.mark.slow
 def test_a_run_that_focuses_on_latency_has_one_fault_and_bounds_its_requests():
     report = run_world(draw_world(1, "latency"))
     assert report.faults == {"flood": 1}
@@ -79,6 +83,7 @@ class Steps(trio.abc.Instrument):
         self.taken.append((trio.current_time(), task.name))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [14, 15])
 def test_the_same_seed_produces_an_identical_run(seed):
     world, first, second = replace(draw_world(seed), size=3, has_auth=True, has_proxy=not seed % 2), Steps(), Steps()

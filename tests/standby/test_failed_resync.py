@@ -93,6 +93,7 @@ async def apply_remedy(cluster: MemoryCluster, message: str, remedy: str) -> Non
         await cluster.members[0].client.call(m.MemberRemoveRequest(ID=int(member_id, 16)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failing", [1, 3])
 async def test_all_members_abandon_a_resync_that_any_of_them_cannot_build(
     autojump_clock: MockClock, behind: Pair, failing: int
@@ -126,6 +127,7 @@ async def test_a_standby_can_be_promoted_with_its_old_data_after_an_abandoned_re
     assert [kv.key for kv in (await behind.standby_client.get("", prefix=True)).kvs] == [b"first"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["start the member", "mend the disks", "remove the member and mend the disks"])
 async def test_members_that_cannot_build_keep_running_while_another_member_is_down(
     autojump_clock: MockClock, behind: Pair, remedy: str
@@ -159,6 +161,7 @@ async def test_members_that_cannot_build_keep_running_while_another_member_is_do
     await standby.wait_converged()
 
 
+@pytest.mark.slow
 async def test_a_member_that_cannot_build_catches_up_from_a_snapshot_of_the_leader(
     autojump_clock: MockClock, behind: Pair
 ) -> None:
@@ -209,6 +212,7 @@ async def test_members_reach_the_same_decision_through_crashes_and_failing_disks
     await standby.wait_converged(timeout_seconds=200)
 
 
+@pytest.mark.slow
 async def test_nothing_is_downloaded_while_any_member_lacks_space(autojump_clock: MockClock, behind: Pair) -> None:
     for number in range(4):
         await behind.source_client.put(f"large/{number}", bytes(1_000_000))
@@ -238,6 +242,7 @@ async def test_install_is_refused_if_a_member_has_lost_its_space(autojump_clock:
         await behind.standby_client.call(StandbyRequest(Action.INSTALL, 1, session.status.sequence + 1, revision=9))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "pair_",
     [
@@ -265,6 +270,7 @@ async def test_a_client_cannot_vote(autojump_clock: MockClock, pair: Pair) -> No
         await pair.standby_client.call(StandbyRequest(102, session=-1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["start", "remove"])
 async def test_a_resync_that_a_dead_member_blocks_is_reported_and_downloads_nothing(
     autojump_clock: MockClock, behind: Pair, remedy: str
@@ -282,6 +288,7 @@ async def test_a_resync_that_a_dead_member_blocks_is_reported_and_downloads_noth
         assert (len(downloads), (await read_status(behind.standby_client)).error) == (1, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["start", "remove"])
 async def test_a_rejoin_that_a_dead_member_blocks_fences_the_old_source_and_names_the_remedy(
     autojump_clock: MockClock, tmp_path: Path, remedy: str
@@ -300,6 +307,7 @@ async def test_a_rejoin_that_a_dead_member_blocks_fences_the_old_source_and_name
         assert await writable(pair) == ["source"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["free disk space", "start the missing member"])
 async def test_members_can_be_changed_again_once_a_stuck_resync_is_resolved(
     autojump_clock: MockClock, behind: Pair, remedy: str
@@ -324,6 +332,7 @@ async def test_members_can_be_changed_again_once_a_stuck_resync_is_resolved(
     assert machine_of(standby).store.get(b"first")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("when", ["before the download", "before the install", "during the install"])
 async def test_a_rejoin_that_lacks_space_succeeds_when_it_is_repeated_with_more(
     autojump_clock: MockClock, pair: Pair, when: str
@@ -359,6 +368,7 @@ async def test_a_rejoin_that_lacks_space_succeeds_when_it_is_repeated_with_more(
     await back.wait_equal()
 
 
+@pytest.mark.slow
 async def test_an_operator_can_log_in_and_read_the_cause_during_a_stuck_resync(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:

@@ -91,6 +91,7 @@ async def force(pair: Pair, member: MemoryMember) -> None:
         await start_again(pair.standby)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("forces", [1, 2])
 async def test_a_standby_that_was_forced_lifts_its_earlier_fence(
     autojump_clock: MockClock, tmp_path: Path, forces: int
@@ -134,6 +135,7 @@ async def test_unfence_fails_while_another_alarm_stops_the_source(
     assert await writable(pair) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "evidence"), [("trioetcd", "the source"), ("etcd", "the snapshot"), ("etcd", "the replicator")]
 )

@@ -46,6 +46,7 @@ async def test_forced_promotion_is_refused_while_the_source_is_writable(
     await pair.standby_client.put("k", "v")
 
 
+@pytest.mark.slow
 async def test_forced_promotion_needs_only_a_quorum_of_standby_members_and_cancels_watches(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:
@@ -81,6 +82,7 @@ async def test_a_failed_promotion_keeps_the_source_fenced_after_a_concurrent_for
     assert await writable(pair) == ["standby"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_only_endpoint", [False, True])
 async def test_forced_promotion_is_refused_if_only_one_source_member_is_isolated(
     autojump_clock: MockClock, large_pair: Pair, is_only_endpoint: bool
@@ -117,6 +119,7 @@ async def test_forced_promotion_is_refused_if_the_source_returns_an_error(
     assert await writable(pair) == ["source"]
 
 
+@pytest.mark.slow
 async def test_forced_promotion_succeeds_if_a_majority_of_source_members_are_down(
     autojump_clock: MockClock, large_pair: Pair
 ) -> None:
@@ -154,6 +157,7 @@ async def test_an_added_but_unstarted_standby_member_does_not_block_a_forced_pro
     assert await pair.standby_client.get_value("k") == b"v"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicator", ["running", "stopped", "never started"])
 async def test_forced_promotion_is_refused_if_only_the_named_source_member_has_died(
     autojump_clock: MockClock, large_pair: Pair, replicator: str
@@ -180,6 +184,7 @@ async def test_forced_promotion_is_refused_if_the_endpoints_belong_to_no_member(
     assert await writable(pair) == ["source"]
 
 
+@pytest.mark.slow
 async def test_forced_promotion_counts_members_that_were_added_later(autojump_clock: MockClock, pair: Pair) -> None:
     async with pair.following():
         added = [await pair.source.add_member() for _ in range(2)]

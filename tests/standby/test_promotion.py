@@ -226,6 +226,7 @@ async def test_rollback_unfences_the_source_even_if_the_fence_request_was_delaye
     assert await writable(pair) == ["source"]
 
 
+@pytest.mark.slow
 async def test_a_delayed_fence_request_is_undone_if_the_promotion_was_rolled_back(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -238,6 +239,7 @@ async def test_a_delayed_fence_request_is_undone_if_the_promotion_was_rolled_bac
         assert await writable(pair) == ["source"]
 
 
+@pytest.mark.slow
 async def test_a_failed_retry_reports_that_the_source_is_still_fenced_by_an_earlier_promotion_attempt(
     autojump_clock: MockClock, pair: Pair
 ) -> None:

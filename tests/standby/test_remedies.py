@@ -44,6 +44,7 @@ async def disarm(client: Client) -> None:
         await client.call(m.AlarmRequest(m.AlarmAction.DEACTIVATE, one.memberID, one.alarm))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["repair", "force"])
 @pytest.mark.parametrize("names_member", [True, False], ids=["one member differs", "no majority agrees"])
 async def test_a_corrupt_source_is_repaired_or_abandoned(
@@ -92,6 +93,7 @@ async def test_a_source_whose_fence_is_unsafe_can_be_replaced_in_three_ways(
     await pair.standby_client.put("k", "v")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("winner", ["source", "standby"])
 @pytest.mark.parametrize("cause", ["may have been promoted", "could not be lifted", "still fenced by another attempt"])
 async def test_a_fence_that_a_failed_promotion_leaves_is_resolved_by_either_command(

@@ -34,6 +34,7 @@ from trioetcd.storage.changes import Diverged
 from trioetcd.storage.internal_ops import MemberAttributes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_identity", [True, False])
 @pytest.mark.parametrize("mistake", ["wipe", "restore", "roll back"])
 async def test_a_source_that_lost_data_and_left_no_trace_does_not_erase_the_standby(
@@ -118,6 +119,7 @@ async def test_writes_that_precede_a_new_leaders_branch_leave_the_standby_with_p
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["elections", "restore", "restore with a bump"])
 async def test_a_source_that_still_has_all_data_resyncs_the_standby_without_confirmation(
     autojump_clock: MockClock, pair: Pair, event: str
@@ -143,6 +145,7 @@ async def test_a_source_that_still_has_all_data_resyncs_the_standby_without_conf
     await pair.promote()
 
 
+@pytest.mark.slow
 async def test_a_source_without_identity_resyncs_the_standby_if_no_key_is_lost_or_it_is_trusted(
     autojump_clock: MockClock, pair: Pair
 ) -> None:

@@ -39,6 +39,7 @@ def staged_chunks(pair: Pair) -> int:
     return len([*machine_of(pair.standby).engine.range(META_STANDBY_SNAPSHOT, prefix_end(META_STANDBY_SNAPSHOT))])
 
 
+@pytest.mark.slow
 async def test_a_standby_resyncs_after_the_source_compacts_past_its_revision(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:
@@ -133,6 +134,7 @@ async def test_resync_with_an_invalid_snapshot_fails_and_keeps_the_standby_data(
     assert await pair.standby_client.get_value("first") == b"1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("evidence", ["bump", "different key", "seen going back"])
 async def test_a_source_restored_from_backup_overwrites_the_standby_only_with_confirmation(
     autojump_clock: MockClock, pair: Pair, evidence: str
@@ -157,6 +159,7 @@ async def test_a_source_restored_from_backup_overwrites_the_standby_only_with_co
         await pair.source.client.put("k", "v")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_compacted", [False, True])
 async def test_the_old_source_rejoins_as_a_standby_and_fails_back_after_a_fenced_promotion(
     autojump_clock: MockClock, pair: Pair, is_compacted: bool

@@ -49,6 +49,7 @@ async def family(request: pytest.FixtureRequest, pair: Pair) -> AsyncIterator[Fa
             yield Family(first, second)
 
 
+@pytest.mark.slow
 async def test_a_standby_reports_its_siblings_fence_and_then_follows_the_sibling(
     autojump_clock: MockClock, family: Family
 ) -> None:
@@ -69,6 +70,7 @@ async def test_a_standby_reports_its_siblings_fence_and_then_follows_the_sibling
     assert await writable(family.successor) == ["standby"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["fenced", "stopped", "unchecked", "wiped and stopped"])
 async def test_the_second_standby_is_promoted_only_if_the_operator_ignores_the_fence(
     autojump_clock: MockClock, family: Family, source: str
@@ -93,6 +95,7 @@ async def test_the_second_standby_is_promoted_only_if_the_operator_ignores_the_f
     await second.standby_client.put("k", "v")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_following", [False, True])
 async def test_a_source_that_has_rejoined_as_a_standby_counts_as_fenced(
     autojump_clock: MockClock, pair: Pair, is_following: bool
@@ -111,6 +114,7 @@ async def test_a_source_that_has_rejoined_as_a_standby_counts_as_fenced(
         await second.force(ignores_fence=True)
 
 
+@pytest.mark.slow
 async def test_the_report_ends_when_the_siblings_promotion_is_rolled_back(
     autojump_clock: MockClock, family: Family
 ) -> None:
@@ -144,6 +148,7 @@ async def test_only_one_of_two_concurrent_forced_promotions_from_a_corrupt_sourc
     assert await writable(first) == ["standby"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["follow", "rejoin"])
 @pytest.mark.parametrize("is_forced", [False, True])
 async def test_a_standby_that_is_behind_its_promoted_sibling_needs_no_confirmation(

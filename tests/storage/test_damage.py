@@ -43,6 +43,7 @@ def test_a_truncated_manifest_does_not_silently_hide_keys(directory: Directory, 
         assert fault_of(directory, damage, tmp_path / "copy") is None, length
 
 
+@pytest.mark.slow
 def test_a_member_with_a_missing_or_stale_file_serves_all_data_or_reports_corruption(
     directory: Directory, tmp_path: Path
 ) -> None:
@@ -51,6 +52,7 @@ def test_a_member_with_a_missing_or_stale_file_serves_all_data_or_reports_corrup
             assert fault_of(directory, damage, tmp_path / "copy") is None, damage
 
 
+@pytest.mark.slow
 def test_a_member_with_a_bit_flip_or_a_truncated_file_serves_all_data_or_reports_corruption(
     directory: Directory, tmp_path: Path
 ) -> None:
@@ -164,6 +166,7 @@ for n in range(start, 1 << 30):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_the_database_opens_intact_after_the_writing_process_is_killed(tmp_path: Path) -> None:
     """Repeatedly kill a process that writes, flushes and compacts continuously."""

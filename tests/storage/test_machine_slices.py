@@ -124,6 +124,7 @@ def write_all(machine: StateMachine) -> None:
         next(steps)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_incremental_apply_gives_the_same_results_as_applying_in_one_step(
     seed: int, monkeypatch: pytest.MonkeyPatch

@@ -33,6 +33,7 @@ def largest_step(step) -> int:
     return largest
 
 
+@pytest.mark.slow
 def test_adding_a_key_to_the_index_never_makes_a_large_allocation() -> None:
     index = KeyIndex()
     assert largest_step(lambda number, key: index.add(key, revision(2, number))) < STEP_BYTES_MAX

@@ -38,6 +38,7 @@ def test_the_client_of_an_exiting_member_stays_open_until_the_member_has_stopped
     simulate(main, seed=seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("turns", range(8))
 @pytest.mark.parametrize("is_connected", [False, True])
 @pytest.mark.parametrize("transport", ["grpc", "json"])

@@ -80,6 +80,7 @@ async def test_a_client_that_pings_too_often_is_disconnected(autojump_clock: obj
         assert client.goaways[0][1:] == (11, b"too_many_pings")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_call", [False, True], ids=["idle", "watching"])
 @pytest.mark.parametrize(
     ("gaps", "is_served"),
@@ -151,6 +152,7 @@ async def test_an_http2_protocol_error_closes_the_connection_with_goaway(tcp: bo
         assert client.goaways[0][1] == 6
 
 
+@pytest.mark.slow
 async def test_the_server_stops_reading_requests_from_a_client_that_reads_no_responses(tcp: bool) -> None:
     member = FakeMember()
     async with serving(member, tcp=tcp) as server:

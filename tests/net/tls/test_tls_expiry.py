@@ -146,6 +146,7 @@ async def test_warnings_start_30_days_before_the_expiry(autojump_clock, nursery,
     assert capture.entries[0]["expires"] == "1971-01-01T00:00:00Z"
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_the_grpc_proxy_warns_about_its_certificate_and_exports_its_expiry(tmp_path: Path) -> None:
     file, key = issue_for_days(CA, tmp_path / "proxy", name="proxy", days=(-345, 20))
@@ -171,6 +172,7 @@ def test_the_grpc_proxy_warns_about_its_certificate_and_exports_its_expiry(tmp_p
     assert samples["trioetcd_certificate_lifetime_seconds"].value == pytest.approx(365 * DAY_SECONDS, abs=60)
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_the_grpc_proxy_exports_the_expiry_of_the_files_that_it_uses_for_members(tmp_path: Path) -> None:
     now = datetime.now(UTC)

@@ -73,7 +73,7 @@ async def test_listeners_accept_and_reject_the_expected_certificates(
 @pytest.mark.parametrize(
     ("dial", "version"), [(dialer_verdict, "TLSv1_2"), (dialer_verdict, "TLSv1_3"), (library_verdict, "TLSv1_3")]
 )
-@pytest.mark.slow(unless={"dial": library_verdict})
+@pytest.mark.slow
 async def test_clients_accept_and_reject_the_expected_certificates(
     tmp_path: Path, dial: Callable[..., Awaitable[str]], version: str
 ) -> None:
@@ -82,6 +82,7 @@ async def test_clients_accept_and_reject_the_expected_certificates(
     check("server", [(case, await dial(case, tmp_path, version)) for case in cases + host_cases()])
 
 
+@pytest.mark.slow
 async def test_mutual_peer_tls_accepts_every_certificate_valid_for_client_server_and_peer_use(tmp_path: Path) -> None:
     async def serve(server: TlsServer, stream: trio.SocketStream) -> None:
         await (await server.secure(stream)).aclose()

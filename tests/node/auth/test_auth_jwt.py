@@ -98,6 +98,7 @@ def token(claims: Claims, *, key: str = "rsa", method: str = "RS256", headers: d
 GOOD: Claims = {"username": "alice", "revision": 7, "exp": NOW + 10}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "key"),
     [
@@ -148,6 +149,7 @@ def test_a_public_key_verifies_but_cannot_sign(public: str) -> None:
     assert refused.value == ApiError(*VERIFY_ONLY)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "claims",
     [
@@ -181,6 +183,7 @@ def _with_header(**header: object) -> str:
     return ".".join((urlsafe_b64encode(json_text.dumps(header)).rstrip(b"=").decode(), claims, signature))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "made",
     [

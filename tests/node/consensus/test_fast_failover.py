@@ -121,6 +121,7 @@ async def test_without_pre_vote_a_campaign_waits_for_the_election_timeout(
     assert not case.core.campaigns
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("members", [3, 5])
 async def test_a_killed_leader_is_replaced_before_an_election_timeout(
@@ -248,6 +249,7 @@ async def test_a_learner_does_not_campaign_when_the_leader_dies(autojump_clock: 
         assert learner.parts.leadership.state is StateType.FOLLOWER
 
 
+@pytest.mark.slow
 async def test_failover_stays_fast_across_repeated_leader_failures(
     autojump_clock: MockClock,
 ) -> None:
@@ -263,6 +265,7 @@ async def test_failover_stays_fast_across_repeated_leader_failures(
             await cluster.wait_converged()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("down_seconds", [0.0, 0.05, 0.15])
 async def test_a_quick_leader_restart_does_not_delay_the_election(
     autojump_clock: MockClock, down_seconds: float
@@ -296,6 +299,7 @@ async def test_a_lease_does_not_expire_early_after_a_fast_failover(autojump_cloc
         assert trio.current_time() - kept_at < 4 + 3 * ELECTION_SECONDS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("heartbeat_ms", [100, 1000])
 async def test_a_member_with_a_longer_election_timeout_does_not_take_over(
     autojump_clock: MockClock, heartbeat_ms: int

@@ -63,6 +63,7 @@ async def transfer(cluster, leader):
     await leader.client.call(m.MoveLeaderRequest(targetID=cluster.others(leader)[0].id))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize(
     ("fault", "seconds_max"), [(kill, 1.0), (freeze, 3.0), (isolate, 3.0), (stop, 0.25), (transfer, 0.25)]
@@ -176,6 +177,7 @@ async def test_a_pending_write_is_not_reproposed_if_a_received_snapshot_may_alre
         assert await version_of(follower, "key") == 1
 
 
+@pytest.mark.slow
 async def test_a_pending_login_is_reproposed_even_if_a_received_snapshot_may_already_contain_it(
     autojump_clock, monkeypatch
 ):

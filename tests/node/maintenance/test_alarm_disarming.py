@@ -33,6 +33,7 @@ async def remaining_alarms(member):
     return [alarm.memberID for alarm in (await member.client.call(m.AlarmRequest())).alarms]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_manual", [False, True])
 async def test_removing_a_member_disarms_its_quota_alarm_but_not_a_manually_raised_alarm(autojump_clock, is_manual):
     async with MemoryCluster(3, quota_backend_bytes=QUOTA) as cluster:
@@ -42,6 +43,7 @@ async def test_removing_a_member_disarms_its_quota_alarm_but_not_a_manually_rais
         assert await remaining_alarms(first) == ([leaving.id] if is_manual else [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reason", [None, "manual", "auto-disarm is off", "the others are full too"])
 @pytest.mark.parametrize("event", ["killed", "isolated"])
 async def test_the_alarm_of_a_member_that_is_down_is_disarmed_unless_there_is_a_reason(autojump_clock, event, reason):

@@ -108,6 +108,7 @@ async def checks(cluster, result):
     return float(re.search(f'trioetcd_corruption_checks_total{{result="{result}"}} (.*)', text)[1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "corrupt"), [(3, [0]), (5, [0, 3]), (5, [1, 2])])
 async def test_the_corrupt_alarm_names_the_members_whose_hash_differs_from_the_majority(
     autojump_clock, log_path, size, corrupt
@@ -120,6 +121,7 @@ async def test_the_corrupt_alarm_names_the_members_whose_hash_differs_from_the_m
         assert await checks(cluster, "inconsistent")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ["two members", "three hashes", "one member is down"])
 async def test_the_corrupt_alarm_names_no_member_when_no_hash_has_a_majority(autojump_clock, log_path, case):
     async with checked_cluster(2 if case == "two members" else 3, log_path) as cluster:
@@ -141,6 +143,7 @@ def slow_hashing(monkeypatch, module, seconds):
     monkeypatch.setattr(module, "hash_keys", hash_keys)
 
 
+@pytest.mark.slow
 async def test_the_timeout_for_peer_hashes_grows_with_the_local_hashing_time(autojump_clock, log_path, monkeypatch):
     slow_hashing(monkeypatch, corruption, 40)
     slow_hashing(monkeypatch, peer_handler, 100)
@@ -150,6 +153,7 @@ async def test_the_timeout_for_peer_hashes_grows_with_the_local_hashing_time(aut
         assert await blamed(leader, 120) == {follower.id}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reason", ["timed out", "no listener"])
 async def test_a_member_skipped_by_the_corruption_check_is_logged_and_counted(
     autojump_clock, log_path, monkeypatch, reason
@@ -180,6 +184,7 @@ async def test_corruption_is_detected_on_a_follower_that_lags_behind_steady_writ
         assert await blamed(leader, 0) == {follower.id}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_partitioned", [False, True])
 async def test_the_compact_hash_check_is_retried_until_every_member_has_responded(autojump_clock, is_partitioned):
     async with MemoryCluster(3, compact_hash_check_interval_seconds=8.0) as cluster:
@@ -205,6 +210,7 @@ async def test_the_check_waits_for_a_follower_that_has_yet_to_apply_the_compacti
         assert await blamed(leader) == {leader.id}
 
 
+@pytest.mark.slow
 async def test_the_compact_hash_check_is_repeated_until_it_can_name_the_corrupt_member(autojump_clock):
     async with MemoryCluster(3, compact_hash_check_interval_seconds=8.0) as cluster:
         leader, follower, _ = await leader_first(cluster)
@@ -225,6 +231,7 @@ async def test_the_timeout_for_peer_hashes_grows_with_the_election_timeout(autoj
         assert await blamed(leader) == {follower.id}
 
 
+@pytest.mark.slow
 async def test_a_slow_compact_hash_check_whose_read_fails_is_not_repeated_at_once(autojump_clock, monkeypatch):
     failed_at = []
 

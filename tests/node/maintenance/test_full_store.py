@@ -46,6 +46,7 @@ def machine_of(cluster: MemoryCluster):
     return cluster.members[0].parts.machine
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("live_count", "revisions_kept_min"), [(0, 70), (60, 12), (80, 4)])
 async def test_updates_never_fail_and_recent_history_stays(
     autojump_clock: object, tmp_path: Path, live_count: int, revisions_kept_min: int
@@ -120,6 +121,7 @@ async def test_an_operators_alarm_compacts_nothing(autojump_clock: object) -> No
         assert machine_of(cluster).store.compact_revision < 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 async def test_the_measured_history_is_exactly_what_a_compaction_frees(autojump_clock: object, seed: int) -> None:
     random = Random(seed)
@@ -156,6 +158,7 @@ async def test_the_quota_warning_separates_history_from_live_data(autojump_clock
     assert warning["history-bytes"] == pytest.approx(655_000, rel=0.01)
 
 
+@pytest.mark.slow
 async def test_sampling_does_not_miss_a_single_busy_key_among_many(autojump_clock: object) -> None:
     async with MemoryCluster(1) as cluster:
         for start in range(0, 20_040, 120):

@@ -37,6 +37,7 @@ def delete(path, _):
     shutil.rmtree(path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "lose"),
     [
@@ -62,6 +63,7 @@ async def test_a_member_exits_when_it_loses_a_directory(tmp_path, autojump_clock
             assert await member.client.get_value("key") == b"value"
 
 
+@pytest.mark.slow
 async def test_a_member_may_replace_its_own_files(tmp_path, autojump_clock):
     settings = {"snapshot_count": 5, "snapshot_catchup_entries": 1, "max_wals": 1, "wal_segment_bytes": 8000}
     async with cluster_on(tmp_path, 3, log := Lines(), **settings) as cluster:
@@ -106,6 +108,7 @@ async def hash_for_peer(cluster, leader):
     await cluster.start_all()  # with the initial corruption check
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("find", [send_snapshot, read, back_up, apply_write, rewrite, hash_for_peer])
 async def test_a_leader_that_finds_damage_hands_over_and_exits(tmp_path, autojump_clock, find):
     settings = {"snapshot_count": 5, "snapshot_catchup_entries": 1, "initial_corrupt_check": find is hash_for_peer}

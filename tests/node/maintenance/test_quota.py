@@ -211,6 +211,7 @@ async def test_overwriting_keys_and_compacting_never_raises_the_alarm_even_acros
         assert 70_000 < status.dbSizeInUse < 71_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["it was down", "its database lost unsynced writes"])
 async def test_replaying_writes_that_were_compacted_later_does_not_raise_the_alarm(
     autojump_clock: object, cause: str

@@ -204,6 +204,7 @@ async def test_raising_an_extended_quota(autojump_clock):
         await assert_is_voter(cluster, member)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["check the disk for errors", "Check the disk; or", "trioetcd member replace"])
 async def test_the_explanation_of_a_bus_error(autojump_clock, tmp_path, remedy):
     """`tests/process/test_short_table.py` causes the signal itself."""

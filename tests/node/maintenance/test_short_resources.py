@@ -125,6 +125,7 @@ async def test_a_separate_wal_disk_needs_space_for_one_segment(tmp_path, autojum
             assert [line["path"] for line in log.having("the disk is almost full")] == [str(wal / "wal")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("live_share", [0, 0.7])
 async def test_an_idle_member_survives_without_a_free_file_descriptor(
     tmp_path, monkeypatch, autojump_clock, live_share

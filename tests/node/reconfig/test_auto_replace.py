@@ -123,6 +123,7 @@ async def interrupt_after_removal(cluster, member, through):
 # -- healing
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["new", "existing"])
 @pytest.mark.parametrize("snapshot_count", [100_000, 5])
 async def test_every_member_in_turn_replaces_itself(autojump_clock, state, snapshot_count):
@@ -159,6 +160,7 @@ async def test_a_member_whose_usual_command_is_join_replaces_itself(autojump_clo
         await join(cluster, member, cluster.leader())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("second", ["intact", "lagging"])
 async def test_an_empty_member_that_boots_first_after_a_power_failure_replaces_itself(autojump_clock, second):
     """It finds no peer, so it writes bootstrap entries. Only the intact member has the last acknowledged write."""
@@ -180,6 +182,7 @@ async def test_an_empty_member_that_boots_first_after_a_power_failure_replaces_i
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_a_founder_replaces_itself_once_it_lists_the_members_that_joined(autojump_clock):
     async with healing_cluster(1) as cluster:
         (founder,) = cluster.members
@@ -192,6 +195,7 @@ async def test_a_founder_replaces_itself_once_it_lists_the_members_that_joined(a
         await assert_is_voter(cluster, founder)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_interrupted", [False, True])
 async def test_the_advertised_url_may_be_spelled_differently_than_the_registered_one(autojump_clock, is_interrupted):
     urls = [Url("http", "127.0.0.1", port) for port in (1, 2, 3)]
@@ -212,6 +216,7 @@ async def test_the_advertised_url_may_be_spelled_differently_than_the_registered
         await assert_is_voter(cluster, member)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("earlier", [("m0", "m1"), ("m2",)], ids=["the peers", "the empty member"])
 async def test_a_replacement_works_beside_0_6_0(autojump_clock, earlier):
     with earlier_members.running_releases(dict.fromkeys(earlier, "0.6.0")):
@@ -222,6 +227,7 @@ async def test_a_replacement_works_beside_0_6_0(autojump_clock, earlier):
             await assert_is_voter(cluster, member)
 
 
+@pytest.mark.slow
 async def test_no_credentials_are_needed(autojump_clock):
     async with healing_cluster(bcrypt_cost=4) as cluster:
         for request in (
@@ -238,6 +244,7 @@ async def test_no_credentials_are_needed(autojump_clock):
             assert await client.get_value(WITNESS) == b"intact"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("max_learners", [1, 2])
 async def test_two_of_five_members_replace_themselves_at_once(autojump_clock, max_learners):
     async with healing_cluster(5, max_learners=max_learners) as cluster, supervised_under_writes(cluster) as nursery:
@@ -246,6 +253,7 @@ async def test_two_of_five_members_replace_themselves_at_once(autojump_clock, ma
             nursery.start_soon(member.start)
 
 
+@pytest.mark.slow
 async def test_one_of_five_members_replaces_itself_while_another_is_down(autojump_clock):
     async with healing_cluster(5) as cluster, supervised_under_writes(cluster):
         down, member, *_ = cluster.others(cluster.leader())
@@ -256,6 +264,7 @@ async def test_one_of_five_members_replaces_itself_while_another_is_down(autojum
         await down.start()
 
 
+@pytest.mark.slow
 async def test_two_interrupted_replacements_survive_restarts_and_each_other(autojump_clock):
     async with healing_cluster(5) as cluster:
         leader = cluster.leader()
@@ -271,6 +280,7 @@ async def test_two_interrupted_replacements_survive_restarts_and_each_other(auto
             await cluster.start_all()
 
 
+@pytest.mark.slow
 async def test_a_lost_successor_is_replaced_even_if_the_first_peer_to_respond_does_not_know_it(autojump_clock):
     """The successor has no name yet, but it may have acknowledged entries."""
     async with healing_cluster(5) as cluster, trio.open_nursery() as nursery:
@@ -291,6 +301,7 @@ async def test_a_lost_successor_is_replaced_even_if_the_first_peer_to_respond_do
         assert member.id != added.member.ID
 
 
+@pytest.mark.slow
 async def test_a_learner_is_replaced_by_a_learner(autojump_clock):
     async with healing_cluster() as cluster:
         learner = await cluster.add_member(is_learner=True)
@@ -392,6 +403,7 @@ async def replace_with_fault(cluster, monkeypatch, fault, number):
 # -- a removed member stays removed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["new", "existing"])
 @pytest.mark.parametrize("when", ["before the loss", "after its own removal", "as a learner", "after a replacement"])
 async def test_a_member_that_the_operator_removed_stays_removed(autojump_clock, when, state):
@@ -444,6 +456,7 @@ def twin_of(cluster, member):
     return twin
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seen_by", ["everyone", "the twin", "the peers", "the leader", "the leader, one way"])
 async def test_a_former_self_that_still_runs_is_not_replaced(autojump_clock, seen_by):
     async with healing_cluster() as cluster:
@@ -472,6 +485,7 @@ async def test_a_former_self_that_still_runs_is_not_replaced(autojump_clock, see
         await wait_healed(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("token", ["etcd-cluster", "another"])
 @pytest.mark.parametrize("own_peers", ["run", "start later"])
 async def test_an_empty_member_with_a_stale_name_leaves_a_twin_cluster_alone(autojump_clock, token, own_peers):
@@ -551,6 +565,7 @@ async def test_a_process_that_cannot_listen_removes_nobody(autojump_clock, monke
         assert listed(leader) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mistake", "message"),
     [
@@ -594,6 +609,7 @@ async def test_a_process_that_cannot_use_its_directory_removes_nobody(autojump_c
         await assert_is_voter(cluster, member)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "down"), [(2, 0), (3, 1), (5, 2)])
 async def test_nothing_changes_without_a_quorum(autojump_clock, size, down):
     async with healing_cluster(size) as cluster, trio.open_nursery() as nursery:
@@ -617,6 +633,7 @@ async def test_nothing_changes_without_a_quorum(autojump_clock, size, down):
                 await member.stop()
 
 
+@pytest.mark.slow
 async def test_a_member_that_waits_for_a_quorum_is_alive_but_not_ready(autojump_clock):
     async def probe(path):
         return (await get(cluster.network.host("kubelet"), str(url), path)).status
@@ -635,6 +652,7 @@ async def test_a_member_that_waits_for_a_quorum_is_alive_but_not_ready(autojump_
         assert [await probe(path) for path in ("/livez", "/readyz", "/health")] == [200, 200, 200]
 
 
+@pytest.mark.slow
 async def test_two_empty_members_of_three_wait(autojump_clock):
     async with healing_cluster() as cluster, trio.open_nursery() as nursery:
         leader = cluster.leader()
@@ -649,6 +667,7 @@ async def test_two_empty_members_of_three_wait(autojump_clock):
             await member.stop()
 
 
+@pytest.mark.slow
 async def test_the_former_self_is_kept_until_there_is_room_for_a_learner(autojump_clock):
     async with healing_cluster() as cluster, trio.open_nursery() as nursery:
         leader, member = cluster.leader(), follower(cluster)
@@ -661,6 +680,7 @@ async def test_the_former_self_is_kept_until_there_is_room_for_a_learner(autojum
         await wait_healed(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["Restart one with that flag", "trioetcd member replace"])
 async def test_the_peers_need_the_flag_too(autojump_clock, remedy):
     async with MemoryCluster(3) as cluster:
@@ -689,6 +709,7 @@ async def test_a_member_without_the_flag_is_not_replaced(autojump_clock):
         assert cluster.leader().parts.machine.members.knows(member.id)
 
 
+@pytest.mark.slow
 async def test_a_request_affects_only_a_stopped_member_at_its_own_peer_url(autojump_clock):
     async with healing_cluster(5) as cluster:
         leader = cluster.leader()

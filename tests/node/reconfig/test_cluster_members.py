@@ -68,6 +68,7 @@ async def test_a_new_member_catches_up_from_a_snapshot(autojump_clock: MockClock
         await cluster.wait_converged()
 
 
+@pytest.mark.slow
 async def test_a_learner_rejects_most_calls_until_promoted(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -100,6 +101,7 @@ async def test_a_learner_rejects_most_calls_until_promoted(autojump_clock: MockC
         assert leader.parts.promotion.succeeded == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [0, 3])
 async def test_the_learner_limit_is_enforced(autojump_clock: MockClock, limit: int) -> None:
     async with MemoryCluster(3, max_learners=limit, strict_reconfig_check=False) as cluster:
@@ -272,6 +274,7 @@ async def test_concurrent_changes_are_all_applied(autojump_clock: MockClock) -> 
         await cluster.wait_converged()
 
 
+@pytest.mark.slow
 async def test_a_membership_change_waits_for_a_quorum_and_is_applied_once(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, strict_reconfig_check=False) as cluster:
         leader = await cluster.wait_leader()
@@ -429,6 +432,7 @@ async def test_a_wiped_member_rejoins_with_unchanged_flags_after_being_removed_a
         assert (await lost.client.get("key")).kvs[0].value == b"value"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("missed", ["the addition", "the removal and the addition"])
 @pytest.mark.parametrize("number", range(4))
 async def test_a_replaced_member_rejoins_although_one_peer_lags(
@@ -451,6 +455,7 @@ async def test_a_replaced_member_rejoins_although_one_peer_lags(
         assert lost.id == added.member.ID
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(4))
 async def test_a_wiped_member_cannot_rejoin_even_if_a_lagging_peer_never_saw_it_start(
     autojump_clock: MockClock, number: int
@@ -472,6 +477,7 @@ async def test_a_wiped_member_cannot_rejoin_even_if_a_lagging_peer_never_saw_it_
             await lost.start()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("operations", range(1, 60, 6))
 async def test_a_member_that_crashes_while_joining_restarts_with_its_assigned_id(
     autojump_clock: MockClock, operations: int

@@ -39,6 +39,7 @@ async def force(member):
 # -- members that meet
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("past", [Past.RESTORED, Past.PROMOTED])
 async def test_empty_members_yield_to_a_cluster_whose_ids_do_not_follow_from_its_flags(autojump_clock, tmp_path, past):
     async with MemoryCluster(3, start=False) as cluster:
@@ -56,6 +57,7 @@ async def test_empty_members_yield_to_a_cluster_whose_ids_do_not_follow_from_its
         assert intact.is_running
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", [None, BEFORE_MEETINGS])
 async def test_former_members_yield_to_members_that_were_added_after_the_force(autojump_clock, release):
     with running_releases(dict.fromkeys(("m1", "m2"), release)):
@@ -73,6 +75,7 @@ async def test_former_members_yield_to_members_that_were_added_after_the_force(a
             assert any(map(is_marked, former))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_written", [False, True])
 async def test_founders_that_elected_a_leader_on_empty_disks_replace_themselves(autojump_clock, has_written):
     async with MemoryCluster(3, auto_replace=True) as cluster:
@@ -124,6 +127,7 @@ async def test_a_forced_cluster_guards_a_former_address_for_a_week(autojump_cloc
 # -- strangers
 
 
+@pytest.mark.slow
 async def test_both_members_log_that_they_cannot_meet(autojump_clock):
     logs, twin_logs = Logs(), Logs()
     async with logs.cluster(seed=1) as cluster, twin_logs.cluster(seed=2) as twin:
@@ -134,6 +138,7 @@ async def test_both_members_log_that_they_cannot_meet(autojump_clock):
         assert "does not reach it" in twin_logs.of(twin.members[0], NOT_MET)[0]["reason"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings", [{"initial_corrupt_check": True}, {"corrupt_check_interval_seconds": 2.0}], ids=str
 )
@@ -190,6 +195,7 @@ async def test_a_malformed_visit_is_rejected(autojump_clock, path):
 # -- beside 0.6.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("upgraded", ["production", "staging"])
 async def test_a_stale_name_in_a_running_cluster_of_the_previous_release_marks_nobody(autojump_clock, upgraded):
     """The name is in the cluster that runs 0.6.0, so the upgraded one can call back."""
@@ -205,6 +211,7 @@ async def test_a_stale_name_in_a_running_cluster_of_the_previous_release_marks_n
                 assert [await is_serving(one) for one in (*earlier.members[1:], *current.members)] == [True] * 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("old", ["founder", "witnesses"])
 async def test_an_empty_founder_stops_whichever_side_runs_the_previous_release(autojump_clock, old):
     with running_releases(dict.fromkeys(["m0"] if old == "founder" else ["m1", "m2"], BEFORE_MEETINGS)):
@@ -219,6 +226,7 @@ async def test_an_empty_founder_stops_whichever_side_runs_the_previous_release(a
             assert is_marked(founder)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mistake", ["evicted", "rolled back"])
 async def test_a_mark_of_the_previous_release_holds_until_a_force(autojump_clock, mistake):
     with running_releases(releases := dict.fromkeys(("m0", "m1", "m2"), BEFORE_MEETINGS)):

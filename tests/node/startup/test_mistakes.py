@@ -30,6 +30,7 @@ def logs():
     return Logs()
 
 
+@pytest.mark.slow
 async def test_forcing_a_stale_follower_leaves_the_majority_serving(autojump_clock, logs):
     async with logs.cluster() as cluster:
         stale, leader = await follower_of(cluster)
@@ -63,6 +64,7 @@ async def test_one_peer_cannot_stop_a_majority_by_reporting_its_removal(autojump
         assert logs.of(leader, "waiting for other peers to confirm")
 
 
+@pytest.mark.slow
 async def test_a_removed_member_that_reaches_only_one_peer_still_stops(autojump_clock):
     async with MemoryCluster(3) as cluster:
         removed, leader = await follower_of(cluster)
@@ -77,6 +79,7 @@ async def test_a_removed_member_that_reaches_only_one_peer_still_stops(autojump_
             await removed.wait_ended()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bump", [0, 1_000_000])
 async def test_one_restored_member_is_refused_by_the_others(autojump_clock, logs, tmp_path, bump):
     async with logs.cluster() as cluster:
@@ -96,6 +99,7 @@ async def test_one_restored_member_is_refused_by_the_others(autojump_clock, logs
         assert logs.of(leader, "the peer was restored from a snapshot, and the other was not")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bumps", [(0, 0, 0), (9, 9, 9), (9, 0, 0)])
 async def test_members_restored_from_one_file_join_only_those_with_the_same_options(autojump_clock, tmp_path, bumps):
     async with MemoryCluster(3) as cluster:
@@ -109,6 +113,7 @@ async def test_members_restored_from_one_file_join_only_those_with_the_same_opti
         assert [await is_serving(one) for one in cluster.members] == [bump == bumps[-1] for bump in bumps]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_original_late", [False, True])
 async def test_a_copy_of_a_running_member_stops(autojump_clock, logs, is_original_late):
     async with logs.cluster() as cluster:
@@ -179,6 +184,7 @@ async def test_a_rename_works_and_is_logged(autojump_clock, logs):
         assert [line["stored_name"] for line in logs.of(member, "renaming this member")] == ["m0"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_registered", [False, True])
 async def test_a_member_moves_to_a_new_address(autojump_clock, logs, is_registered):
     async with logs.cluster() as cluster:
@@ -211,6 +217,7 @@ async def test_a_cluster_forced_at_a_new_address_can_be_joined(autojump_clock):
         await write(await cluster.add_member(through=survivor.client))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["leader", "follower"])
 async def test_a_rolled_back_member_stops_even_after_an_election(autojump_clock, place):
     async with MemoryCluster(3) as cluster:
@@ -231,6 +238,7 @@ async def test_a_rolled_back_member_stops_even_after_an_election(autojump_clock,
         await write(successor)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mistake", ["wipe", "roll back"])
 @pytest.mark.parametrize("delay_seconds", [0, 20], ids=["together", "the intact member is late"])
 @pytest.mark.parametrize("seed", range(3))

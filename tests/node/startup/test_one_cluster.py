@@ -53,6 +53,7 @@ def conflict_metric(member):
 # -- directories
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 5])
 async def test_the_vote_of_an_empty_member_does_not_elect_a_lagging_one(autojump_clock, size):
     async with MemoryCluster(size) as cluster:
@@ -89,6 +90,7 @@ async def test_an_empty_member_that_was_stopped_does_not_found_a_cluster_with_an
         assert not await is_serving(empty[1])
 
 
+@pytest.mark.slow
 async def test_an_empty_member_that_started_first_replaces_itself_at_its_next_start(autojump_clock):
     async with MemoryCluster(3, auto_replace=True) as cluster:
         empty, *others = cluster.members
@@ -102,6 +104,7 @@ async def test_an_empty_member_that_started_first_replaces_itself_at_its_next_st
         await assert_is_voter(cluster, empty)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_written", [False, True])
 async def test_a_founder_with_an_empty_disk_stops_when_its_peers_reach_it(autojump_clock, has_written):
     async with MemoryCluster(1) as cluster:
@@ -125,6 +128,7 @@ async def test_a_founder_with_an_empty_disk_stops_when_its_peers_reach_it(autoju
         assert await count_keys(founder) == has_written
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("content", [None, b"", b"\xff" * 20, b"xyz"])
 async def test_a_directory_that_lost_only_its_id_file_keeps_its_identity(autojump_clock, content):
     async with MemoryCluster(3) as cluster:
@@ -162,6 +166,7 @@ async def test_a_member_refuses_a_peer_that_has_recorded_another_directory_for_i
         assert member.parts.standing.judge(peer.id, header._replace(recorded=1)) == OWN_MISPLACED
 
 
+@pytest.mark.slow
 async def test_members_upgrade_and_roll_back_one_by_one_and_then_know_every_directory(autojump_clock):
     releases = dict.fromkeys(("m0", "m1", "m2"), "0.5.0")
     with running_releases(releases):
@@ -203,6 +208,7 @@ async def test_a_restarting_member_knows_its_peers_before_they_can_connect(autoj
 # -- forced members
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("are_forced_too", [False, True])
 async def test_former_members_do_not_serve_beside_a_forced_one(autojump_clock, are_forced_too):
     async with MemoryCluster(3) as cluster:
@@ -227,6 +233,7 @@ async def test_former_members_do_not_serve_beside_a_forced_one(autojump_clock, a
             await join(cluster, member, survivor)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("writers", "serving"),
     [("", "forced"), ("forced", "forced"), ("former", "former"), ("forced former", "forced former")],
@@ -340,6 +347,7 @@ async def test_a_forced_member_ignores_a_restored_copy_that_got_the_address_of_a
         assert [await is_serving(one) for one in (survivor, restored)] == [True, True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["restart as before", "force this member anyway", "force a copy for a test"])
 async def test_a_force_beside_a_quorum_is_refused_once(autojump_clock, remedy):
     async with MemoryCluster(3) as cluster:
@@ -400,6 +408,7 @@ async def test_of_two_forced_copies_of_one_directory_only_one_keeps_serving(auto
 # -- rollbacks
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", [None, b"", b"\xff\xfe"])
 async def test_members_that_were_shown_to_be_rolled_back_know_it_after_a_restart(autojump_clock, damage):
     async with MemoryCluster(3) as cluster:
@@ -427,6 +436,7 @@ async def test_members_that_were_shown_to_be_rolled_back_know_it_after_a_restart
             await others[0].stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("elections", [0, 2])
 async def test_a_rolled_back_majority_without_writes_stops_when_the_intact_member_starts(autojump_clock, elections):
     async with MemoryCluster(3) as cluster:
@@ -452,6 +462,7 @@ async def test_a_rolled_back_majority_without_writes_stops_when_the_intact_membe
 # -- other clusters
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["running", "second", "last"])
 async def test_listing_a_running_member_in_the_initial_cluster_does_not_found_a_second_cluster(autojump_clock, order):
     async with MemoryCluster(3, start=False) as cluster:
@@ -473,6 +484,7 @@ async def test_listing_a_running_member_in_the_initial_cluster_does_not_found_a_
         await join(cluster, second, first)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bump", [0, 1000])
 async def test_a_backup_that_is_restored_at_the_address_of_a_dead_member_does_not_stop_the_cluster(
     autojump_clock, tmp_path, bump
@@ -489,6 +501,7 @@ async def test_a_backup_that_is_restored_at_the_address_of_a_dead_member_does_no
         await write(leader)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_same_snapshot", [False, True])
 async def test_members_that_etcdutl_restored_join_only_those_with_the_same_data(
     autojump_clock, tmp_path, is_same_snapshot
@@ -507,6 +520,7 @@ async def test_members_that_etcdutl_restored_join_only_those_with_the_same_data(
         assert [await is_serving(one) for one in cluster.members] == [is_same_snapshot, True, True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_old_first", [False, True])
 async def test_a_restored_majority_serves_although_an_old_member_ran_beside_it(autojump_clock, tmp_path, is_old_first):
     async with MemoryCluster(3) as cluster:

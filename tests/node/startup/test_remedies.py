@@ -54,6 +54,7 @@ def with_older_wal(member, older):
         member.filesystem.overwrite(WAL / name, 0, older.filesystem.content(WAL / name))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "state",
     [
@@ -111,6 +112,7 @@ async def test_member_replace(autojump_clock, tmp_path, state):
         await assert_is_voter(cluster, member)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("damage", "remedy"),
     [
@@ -138,6 +140,7 @@ async def test_putting_the_files_back(autojump_clock, size, damage, remedy):
         await assert_is_voter(cluster, member)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_wiped", [False, True])
 async def test_joining_after_a_removal(autojump_clock, is_wiped):
     async with MemoryCluster(3) as cluster:
@@ -237,6 +240,7 @@ async def test_returning_to_files_that_belong_together(autojump_clock, remedy):
         await assert_is_voter(cluster, member)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["damaged", "removed"])
 async def test_a_separate_wal_directory_is_moved_aside_too(autojump_clock, tmp_path, state):
     async with cluster_on(tmp_path, 3, log := Lines()) as cluster:

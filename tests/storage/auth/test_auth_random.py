@@ -220,6 +220,7 @@ class Generator:
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_random_requests_from_random_users_match_the_model(seed: int) -> None:
     chance = random.Random(seed)

@@ -8,6 +8,7 @@ import pytest
 from tests.storage.state_model.scenario import LIMITS, run_seed
 
 
+@pytest.mark.slow
 def test_the_state_machine_matches_its_model():
     reached = sum(map(run_seed, range(20)), Counter())
     states = ("pending deletion", "sliced response", "watch events", "watcher compacted", "restart", "install")
