@@ -5,9 +5,10 @@ from __future__ import annotations
 import base64
 import json
 import os
+import re
 import subprocess
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from itertools import count
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -45,6 +46,13 @@ class PageError(AssertionError):
     """The page threw an exception, or did not reach the expected state."""
 
 
+class Navigated(PageError):
+    """The document was replaced during a command."""
+
+
+_NAVIGATED = re.compile("target navigated|context was destroyed|Cannot find (default execution )?context")
+
+
 class Page:
     """One tab. Expressions are JavaScript, in which `find(selector)` returns the first matching element."""
 
@@ -61,7 +69,8 @@ class Page:
             message = json.loads(await self._socket.get_message())
             if message.get("id") == number:
                 if "error" in message:
-                    raise PageError(f"{method}: {message['error']['message']}")
+                    text = message["error"]["message"]
+                    raise (Navigated if _NAVIGATED.search(text) else PageError)(f"{method}: {text}")
                 result: dict[str, Any] = message["result"]
                 return result
             self._note(message)
@@ -91,8 +100,9 @@ class Page:
         """Wait until an expression is truthy, and return its value."""
         with trio.move_on_after(seconds_max):
             while True:
-                if found := await self.value(_FOUND % expression):
-                    return found
+                with suppress(Navigated):  # the next document is polled instead
+                    if found := await self.value(_FOUND % expression):
+                        return found
                 await trio.sleep(0.05)
         text = await self.value("document.body.innerText")
         raise PageError(f"not within {seconds_max} s: {expression}\nthe page said {self.problems}\nand shows:\n{text}")

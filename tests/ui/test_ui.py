@@ -398,7 +398,7 @@ async def test_a_page_loaded_without_quorum_allows_edits_once_it_returns(secured
         await page.open(f"http://127.0.0.1:{secured[0].client_port}/ui/#/keys?key=secret")
         await log_in(page, "root", "r")
         secured[1].kill()
-        await page.value("location.reload()")
+        await page.send("Page.reload")
         requests = "performance.getEntriesByType('resource').filter((one) => one.name.endsWith('user/get'))"
         await page.wait(f"{requests}.some((one) => one.responseStatus >= 400)")
         secured[1].spawn()
