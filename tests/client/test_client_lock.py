@@ -172,6 +172,27 @@ async def test_an_election_observer_sees_every_leader_and_proclaimed_value_in_or
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [(etcd.delete_op("e/1", range_end="e/3"), [b"1", b"3"]), (etcd.put_op("e/1", "no lease"), [b"1", b"2"])],
+    ids=["two-deleted-together", "lease-detached"],
+)
+async def test_an_election_observer_reports_only_real_leaders(
+    autojump_clock: MockClock, change: m.RequestOp, expected: list[bytes]
+) -> None:
+    async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
+        client, told = cluster.client, []
+        for number in (1, 2, 3):
+            await client.put(f"e/{number}", str(number), lease=await client.lease_grant(60, lease_id=number))
+        nursery.start_soon(note_leaders, client, told)
+        await trio.sleep(1)
+        await client.txn(success=[change])
+        await trio.sleep(1)
+        assert told == expected
+        assert (await client.election("e").leader()).value == told[-1]
+        nursery.cancel_scope.cancel()
+
+
 async def test_proclaiming_after_the_election_key_is_deleted_raises_a_lease_lost_error(
     autojump_clock: MockClock,
 ) -> None:

@@ -112,19 +112,20 @@ class Observation:
         self._watch = await self._connection.enter_async_context(watch)
 
     async def _follow(self) -> None:
-        """Wait for the next change to the candidates and apply it."""
+        """Apply the next revision as a whole, because a candidate that is deleted with the leader never leads."""
         assert self._watch is not None
         try:
-            event = await anext(self._watch)
+            events = await self._watch.next_revision_events()
         except Compacted:
             await self._disconnect()
             return
         self.header = self._watch.header
-        assert event.kv is not None, "every event has a key"
-        if event.is_delete:
-            self._candidates.pop(event.kv.key, None)
-        elif self._queue.is_candidate(event.kv):
-            self._candidates[event.kv.key] = event.kv
+        for event in events:
+            assert event.kv is not None, "every event has a key"
+            if not event.is_delete and self._queue.is_candidate(event.kv):
+                self._candidates[event.kv.key] = event.kv
+            else:
+                self._candidates.pop(event.kv.key, None)
 
 
 class Election:
