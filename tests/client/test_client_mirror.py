@@ -56,6 +56,21 @@ async def test_watch_events_can_be_grouped_by_revision(autojump_clock: MockClock
         assert [event.is_delete for event in await anext(revisions)] == [True, True]
 
 
+@pytest.mark.parametrize(("view", "expected"), [("items", [(b"a", b"1"), (b"b", b"2")]), ("values", [b"1", b"2"])])
+async def test_a_loop_over_a_mirror_may_await_while_a_key_is_deleted(
+    autojump_clock: MockClock, view: str, expected: list[object]
+) -> None:
+    async with MemoryCluster(1) as cluster:
+        await cluster.client.txn(success=[etcd.put_op("a", "1"), etcd.put_op("b", "2")])
+        async with cluster.client.mirror("", prefix=True) as mirror:
+            seen = []
+            for one in getattr(mirror, view)():
+                seen.append(one)
+                await cluster.client.delete("b")
+                await mirror.wait_synced()
+            assert seen == expected
+
+
 async def test_a_mirror_stays_in_sync_through_a_cluster_restart_and_a_compaction(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         client = cluster.client

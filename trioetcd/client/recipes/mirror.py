@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, ItemsView, Iterator, Mapping, ValuesView
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -167,6 +167,14 @@ class Mirror(Contents[V]):
         A connection without changes is checked about every 10 seconds, so a healthy mirror can report that much.
         """
         return self._seconds_since_contact()
+
+    def items(self) -> ItemsView[bytes, V]:
+        """Return the items at the current revision, so that a loop over them may await."""
+        return self.snapshot().items()
+
+    def values(self) -> ValuesView[V]:
+        """Return the values at the current revision."""
+        return self.snapshot().values()
 
     def changes(self) -> Changes:
         """Yield the current revision, and again after each change: `async for revision in mirror.changes()`.
