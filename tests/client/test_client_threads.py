@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 
@@ -47,6 +48,29 @@ def test_blocking_calls_and_streams_work(client: blocking.Client) -> None:
         client.get("k/1", revision=1)
     assert client.at(client.member_list().members[0].clientURLs[0]).status().version
     assert client.namespace("k/").get_value("1") == b"b"
+
+
+def repeat_until_it_raises(call: Callable[[], object]) -> None:
+    while True:
+        call()
+        time.sleep(0.05)
+
+
+def test_updating_a_failed_registration_in_blocking_code_raises_the_cause(client: blocking.Client) -> None:
+    with pytest.raises(core.RequestTooLarge), client.register("k") as registration:
+        repeat_until_it_raises(lambda: registration.update(bytes(1_600_000)))
+
+
+def test_setting_aside_a_lost_item_in_blocking_code_raises_lease_lost(client: blocking.Client) -> None:
+    def work() -> None:
+        with client.queue("jobs").claim(ttl=60) as claim:
+            client.delete("__jobs/", prefix=True)
+            repeat_until_it_raises(lambda: claim.set_aside("failed"))
+
+    client.queue("jobs").put("job")
+    with pytest.raises(core.LeaseLost):
+        work()
+    assert (client.queue("jobs").qsize(), client.queue("failed").qsize()) == (1, 0)
 
 
 def test_the_blocking_client_supports_locks_elections_queues_barriers_and_stm(client: blocking.Client) -> None:

@@ -384,7 +384,7 @@ class RegistrationBase(Facade[RunnerT, core.Registration]):
         """Change the value. It is written in the background. Raises RuntimeError after the block has exited."""
         inner, encoded = self._inner, encode_value(value)
         if self._block.result.is_done:
-            raise Closed("this registration is closed")
+            raise self._block.result.error or Closed("this registration is closed")
 
         def update() -> None:
             with suppress(RuntimeError):  # the block has exited since, and the key is gone either way

@@ -69,7 +69,7 @@ class Claim(Generic[V]):
         self.attempt = attempt
         """How many times `Queue.claim` has delivered the item, including this time and workers that died."""
         self._destination: bytes | None = None
-        self._is_closed = False
+        self._end: Exception | None = None  # blocking code is still inside the block when a loss ends the claim
 
     def __repr__(self) -> str:
         return f"<Claim of {len(self._pair.value)} bytes, attempt {self.attempt}>"
@@ -81,8 +81,8 @@ class Claim(Generic[V]):
 
     def set_aside(self, queue: Text) -> None:
         """When the block succeeds, move the item to the named queue atomically, instead of deleting it."""
-        if self._is_closed:
-            raise Closed("this claim is closed: its block has exited")
+        if self._end is not None:
+            raise self._end
         self._destination = to_bytes(queue)
 
 
@@ -230,7 +230,8 @@ class Queue(Generic[V]):
             async with abandon_if_deleted(self._calls, keys.claims[0], seen_at=revision, lease=lease):
                 yield claim
         finally:
-            claim._is_closed = True  # noqa: SLF001 # the claim's own block
+            end = lease.lost_error() if lease.is_lost else Closed("this claim is closed: its block has exited")
+            claim._end = end  # noqa: SLF001 # the claim's own block
         writes = [delete_op(key) for key in (keys.item, keys.counter, *keys.claims)]
         is_ours = [mod_revision_of(item.key) == item.mod_revision, *(lease_of(key) == lease for key in keys.claims)]
         finish = partial(self._calls.txn, compare=is_ours, success=writes)
