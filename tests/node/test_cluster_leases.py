@@ -11,6 +11,7 @@ from trio.testing import MockClock
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.fairness.flows import current_flow
 from trioetcd.node.calls import ANYONE
 from trioetcd.storage.internal_ops import LeaseExpired, LeasesRemaining
 from trioetcd.storage.requests import RaftRequest
@@ -137,6 +138,32 @@ async def test_a_keep_alive_clears_the_checkpointed_ttl(autojump_clock: MockCloc
         await cluster.wait_leader()
         await cluster.wait_for(lambda: is_gone_somewhere(cluster, 7), "the lease to expire", timeout_seconds=60)
         assert trio.current_time() - kept_at >= 30
+
+
+async def test_a_busy_clients_keep_alive_does_not_overtake_the_checkpoint_that_it_clears(
+    autojump_clock: MockClock,
+) -> None:
+    async with MemoryCluster(1, lease_checkpoint_interval_seconds=20.0) as cluster:
+        member = await cluster.wait_leader()
+        await grant(member, 7, 30)
+        await trio.sleep(17)
+        member.stall_disk()
+        token = current_flow.set(member.parts.clients.open_flow("10.9.9.9"))
+        async with trio.open_nursery() as nursery:
+            for key in (b"being synced", b"waiting before the checkpoint"):
+                nursery.start_soon(put, member, key, 0)
+                await trio.sleep(2)
+            nursery.start_soon(keep_alive, member, 7)
+            await trio.sleep(0.1)
+            nursery.start_soon(member.services.kv.put, m.PutRequest(b"fills the entry", bytes(1 << 20)), ANYONE)
+            await trio.sleep(0.1)
+            member.release_disk()
+        current_flow.reset(token)
+        kept_at = trio.current_time()
+        await member.kill()
+        await member.start()
+        await trio.sleep_until(kept_at + 29)
+        assert not is_gone(cluster, 7)
 
 
 async def test_a_leader_with_a_stalled_disk_does_not_expire_a_lease_renewed_by_its_successor(

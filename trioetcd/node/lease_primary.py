@@ -134,14 +134,17 @@ class LeasePrimary:
     async def _clear(self, leases: Sequence[Lease], term: int) -> None:
         """Clear checkpoints through Raft, so that the next leader does not expire the leases early.
 
-        Proposals are ordered, so this follows all earlier checkpoints. No new checkpoint is taken in the meantime.
+        This must follow all earlier checkpoints, so it is proposed as the member's own request, like them. A client's
+        requests have a queue of their own, and could overtake them. No new checkpoint is taken in the meantime.
         """
         cleared = [m.LeaseCheckpoint(ID=lease.id, remaining_TTL=0) for lease in leases]
         with ExitStack() as stack:
             for lease in leases:
                 stack.enter_context(self._lessor.clearing(lease))
             try:
-                await self._proposals.submit(RaftRequest(LeasesRemaining(term=term, checkpoints=cleared)))
+                await self._proposals.submit(
+                    RaftRequest(LeasesRemaining(term=term, checkpoints=cleared)), bounded=False
+                )
             except ApiError as error:
                 if error == ApiError.of(ErrorKind.NOT_LEADER):
                     raise NotPrimary("leadership was lost during the request") from error
