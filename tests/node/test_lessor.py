@@ -274,3 +274,15 @@ def test_revoked_leases_leave_no_state_behind(world: World) -> None:
     assert len(world.lessor._expiries) < 2000  # there is no public accessor
     status = world.lessor.status()
     assert (status.granted, status.revoked, status.leases, status.expired) == (20_000, 20_000, 0, 0)
+
+
+def test_revoked_leases_leave_no_state_behind_a_lease_that_expires_earlier(world: World) -> None:
+    world.grant(1, 3600)
+    for number in range(2, 5000):
+        world.now += 0.1
+        world.grant(number, 86_400)
+        world.do(m.LeaseRevokeRequest(ID=number))
+        assert world.expired() == []
+    assert len(world.lessor._expiries._buckets) < 2000  # there is no public accessor
+    world.now += 3600
+    assert world.expired() == [1]

@@ -70,9 +70,11 @@ class _Schedule:
             yield self._buckets[self._order[0]].pop()
 
     def keep(self, wanted: Callable[[Lease], bool]) -> None:
-        """Remove the leases for which `wanted` returns False."""
-        for bucket, leases in self._buckets.items():
-            self._buckets[bucket] = [lease for lease in leases if wanted(lease)]
+        """Remove the leases for which `wanted` returns False, and the buckets that this leaves empty."""
+        self._buckets = {
+            bucket: kept for bucket, leases in self._buckets.items() if (kept := [*filter(wanted, leases)])
+        }
+        self._order = sorted(self._buckets)
         self._count = sum(map(len, self._buckets.values()))
 
 
