@@ -139,8 +139,8 @@ class AssembledComponents(Components):
         self._make_reconfiguration()
         self.defragmenter = self._make_defragmenter(durations)
         self.applier = self._make_applier()
-        self._make_auth()
         self.reads = self._make_reads()
+        self._make_auth()
         self.promotion = Promotion(
             raw_node=self.raw_node,
             wait_linearizable=self.reads.wait_linearizable,
@@ -335,7 +335,7 @@ class AssembledComponents(Components):
             machine=self.machine,
             tokens=self.tokens,
             wait_applied=self.applier.wait_applied,
-            timeout_seconds=config.request_timeout_seconds,
+            wait_linearizable=self.reads.wait_linearizable,
         )
         self.passwords = Passwords(
             cost=config.bcrypt_cost, secrets=environment.secrets, run_blocking=environment.run_blocking

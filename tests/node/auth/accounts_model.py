@@ -170,7 +170,7 @@ class Scenario:
             for token in self.model.tokens:  # as if their entries were replayed from the WAL
                 self.tokens.keep(token.user, token.text)
         self.authenticator = Authenticator(
-            machine=self.machine, tokens=self.tokens, wait_applied=None, timeout_seconds=1
+            machine=self.machine, tokens=self.tokens, wait_applied=None, wait_linearizable=None
         )
 
     def wait(self) -> None:

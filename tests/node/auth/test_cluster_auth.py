@@ -192,15 +192,33 @@ async def denied(member: MemoryMember, request: object, token: str) -> None:
         await ask(member, request, token)
 
 
-async def test_a_token_with_a_future_raft_index_is_rejected_after_waiting_for_that_index(
-    autojump_clock: MockClock,
+@pytest.mark.parametrize("size", [1, 3])
+async def test_a_token_from_a_longer_log_is_rejected_before_its_client_gives_up(
+    autojump_clock: MockClock, size: int
 ) -> None:
-    async with MemoryCluster(1, bcrypt_cost=4) as cluster:
-        member = cluster.members[0]
-        await set_up(member)
-        started = trio.current_time()
-        assert await outcome(member, PUT_A, "abcdefghijklmnop.99999999") == BAD_TOKEN
-        assert 0 < trio.current_time() - started <= member.config.request_timeout_seconds
+    """After a restore or a standby's promotion, clients have such tokens, and log in again only on this error."""
+    async with MemoryCluster(size, bcrypt_cost=4) as cluster:
+        await set_up(await cluster.wait_leader())
+        await cluster.wait_converged()
+        for member in cluster.members:
+            with trio.fail_after(0.5):
+                assert await outcome(member, PUT_A, "abcdefghijklmnop.99999999") == BAD_TOKEN
+
+
+async def test_a_new_token_needs_no_quorum_once_its_entry_is_applied(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(3, bcrypt_cost=4) as cluster:
+        leader = await cluster.wait_leader()
+        behind = cluster.others(leader)[0]
+        await set_up(leader)
+        await cluster.wait_converged()
+        behind.stall_disk()
+        alice = await log_in(leader, "alice", "apw")
+        await trio.sleep(0.2)
+        cluster.isolate(behind)
+        assert not behind.parts.authenticator.is_known(CallContext(alice))
+        behind.release_disk()
+        with trio.fail_after(0.5):
+            assert await outcome(behind, m.RangeRequest(key=b"a", serializable=True), alice) is None
 
 
 async def test_login_with_the_old_password_fails_if_the_password_changes_during_verification(

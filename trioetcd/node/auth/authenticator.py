@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import trio
@@ -26,12 +28,12 @@ class Authenticator:
         machine: StateMachine,
         tokens: TokenProvider,
         wait_applied: WaitApplied,
-        timeout_seconds: float,
+        wait_linearizable: Callable[[], Awaitable[None]],
     ) -> None:
         self.machine: Final = machine
         self._tokens: Final = tokens
         self._wait_applied = wait_applied
-        self._timeout_seconds = timeout_seconds
+        self._wait_linearizable = wait_linearizable
         machine.auth.set_token_store(tokens)
 
     def is_on(self) -> bool:
@@ -104,8 +106,18 @@ class Authenticator:
     async def wait_known(self, context: CallContext) -> None:
         """Wait until the entry that granted the token is applied, so that a new token works on every member.
 
-        The wait is bounded by the request timeout. This does not validate the token.
+        The wait also ends once this member has caught up with the leader, or has timed out trying. A token from before
+        a restore names an entry that may never exist, and its client logs in again only if it is rejected in time.
+        This does not validate the token.
         """
-        if context.token is not None and self.is_on() and not self.is_known(context):
-            with trio.move_on_after(self._timeout_seconds):
-                await self._wait_applied(self._tokens.awaited_index(context.token))
+        if context.token is None or not self.is_on() or self.is_known(context):
+            return
+
+        async def end_after(wait: Callable[[], Awaitable[None]]) -> None:
+            with suppress(ApiError):  # the caller then finds the token unknown
+                await wait()
+            nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(end_after, partial(self._wait_applied, self._tokens.awaited_index(context.token)))
+            await end_after(self._wait_linearizable)
