@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
-from trio.testing import MockClock, memory_stream_pair
+from trio.testing import MockClock, lockstep_stream_pair, memory_stream_pair
 
 from trioetcd.net.http11 import (
     BadBody,
@@ -519,6 +519,61 @@ async def test_requests_received_during_a_slow_request_are_served_afterwards(aut
         assert not ended.is_set()
 
 
+async def test_an_upload_can_be_refused_after_a_slow_request(autojump_clock: MockClock) -> None:
+    """Closing reads what the client still sends, so the task that watched for a disconnect must have stopped."""
+    peer = Peer()
+
+    async def slow() -> None:
+        await trio.sleep(5)
+        await peer.connection.respond(200, [], b"")
+
+    async with guarded(peer, slow) as ended:
+        await peer.send(GET + b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10000000\r\n\r\n")
+        await ended.wait()
+    assert await peer.received() == expected(b"") + expected(b"", b"Connection: close\r\n")
+
+
+async def test_closing_stops_a_disconnect_watcher_whose_buffer_is_full(autojump_clock: MockClock) -> None:
+    peer = Peer()
+    await peer.send(GET)
+    assert await peer.connection.next_request() is not None
+    await peer.send(GET * 5000)
+    async with trio.open_nursery() as nursery:
+        peer.connection.watch_disconnect(nursery, trio.CancelScope())
+        await trio.sleep(1)
+        await peer.connection.aclose()
+        await trio.sleep(1)
+        assert not nursery.child_tasks
+
+
+async def test_slow_pipelined_requests_share_one_limit_on_reading_ahead(autojump_clock: MockClock) -> None:
+    peer = Peer()
+
+    async def slow() -> None:
+        await trio.sleep(1)
+        await peer.connection.respond(200, [], b"")
+
+    async with guarded(peer, slow):
+        await peer.send(GET * 30_000)
+        await trio.sleep(10.5)
+        _, buffered = await peer.connection.hijack()
+    assert len(buffered) <= 128 << 10
+
+
+@pytest.mark.parametrize("following", [GET, b"\r\n"], ids=["pipelined request", "line end"])
+async def test_the_header_timeout_does_not_apply_while_a_response_is_sent(
+    autojump_clock: MockClock, following: bytes
+) -> None:
+    peer = Peer()
+    theirs, peer.stream = lockstep_stream_pair()
+    peer.connection = ServerConnection(theirs, date=DATE)
+    async with guarded(peer, lambda: peer.connection.respond(200, [], b"body")) as ended:
+        await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\nx" + following)
+        await trio.sleep(60)
+        assert not ended.is_set()
+        assert await peer.received() == expected(b"body")
+
+
 class Unhurried(trio.abc.Stream):
     """A stream that returns data even if the reader was just cancelled, as any stream may."""
 
@@ -558,6 +613,27 @@ async def test_a_request_read_while_the_disconnect_watcher_is_being_cancelled_is
         await connection.respond(200, [], b"")
         nursery.start_soon(send_one_and_end)
         assert await connection.next_request() is not None
+
+
+async def test_a_body_read_while_the_disconnect_watcher_is_being_cancelled_is_not_lost(
+    autojump_clock: MockClock,
+) -> None:
+    theirs, ours = memory_stream_pair()
+    connection = ServerConnection(Unhurried(theirs), date=DATE)
+    await ours.send_all(GET + b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\n")
+    assert await connection.next_request() is not None
+
+    async def send_body() -> None:
+        await trio.sleep(1)
+        await ours.send_all(b"body")
+
+    async with trio.open_nursery() as nursery:
+        connection.watch_disconnect(nursery, nursery.cancel_scope)
+        await trio.testing.wait_all_tasks_blocked()
+        await connection.respond(200, [], b"")
+        nursery.start_soon(send_body)
+        assert await connection.next_request() is not None
+        assert await connection.read_body(4) == b"body"
 
 
 async def test_a_slow_body_times_out(autojump_clock: MockClock) -> None:

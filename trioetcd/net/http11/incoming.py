@@ -42,7 +42,7 @@ class Incoming:
 
     async def wait_end(self) -> None:
         """Wait for the client to disconnect, buffering a limited amount of pipelined data."""
-        kept = 0
+        kept = len(self.reader.leftover)
         while kept < RECEIVE_BYTES:
             before = self._received_bytes
             try:
@@ -110,7 +110,7 @@ class Incoming:
         while not request.complete:
             request.parts.clear()
             before = self._received_bytes
-            if left < 0 or not await self._receive_exclusively():
+            if left < 0 or not await self.receive():
                 return False
             self._raise_error()
             left -= self._received_bytes - before
@@ -119,15 +119,11 @@ class Incoming:
     async def _receive_body(self, request: Request) -> bool:
         """Receive more of the body, raising any pending parse error. Return False at EOF."""
         self._raise_error()
-        if not await self._receive_exclusively():
+        if not await self.receive():
             return False
         if not request.complete and not request.parts:
             self._raise_error()
         return True
-
-    async def _receive_exclusively(self) -> bool:
-        await self.stop_watch()
-        return await self.receive()
 
     def _raise_error(self) -> None:
         if self.reader.error is not None:

@@ -20,6 +20,7 @@ class Outgoing:
         self._date = date
         self._pending_head = b""  # headers to send with the first chunk
         self._chunked = True
+        self.is_finishing = False  # the end of a response is waiting for the client to read
 
     def start_stream(self, head: bytes, fields: bytes, *, chunked: bool) -> None:
         """Start a streaming response. `fields` holds connection headers; all headers are sent with the first chunk."""
@@ -55,4 +56,6 @@ class Outgoing:
         """Send the last part of a response, which may be batched with other connections."""
         sent = 0 if self._inline_stream is None else self._inline_stream.send_soon(data)
         if sent < len(data):
+            self.is_finishing = True
             await self._stream.send_all(memoryview(data)[sent:] if sent else data)
+            self.is_finishing = False

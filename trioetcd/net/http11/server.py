@@ -127,13 +127,13 @@ class ServerConnection:
                     return None
                 self._state, self._request = TRANSITIONS[self._state]["skip"], None
             assert self._state == "ready", "respond to the current request before reading the next"
+            if await self._incoming.stop_watch():  # it must not compete for the next request's body
+                continue
             request = self._reader.take()
             if request is not None:
                 self._state, self._request = TRANSITIONS[self._state]["take"], request
                 self.requests_served += 1
                 return request
-            if await self._incoming.stop_watch():
-                continue  # that task's last read may have completed a request
             if begin is not None and self._shared_stream is not None:
                 if not await self._serve_inline(self._shared_stream, begin):
                     return None
@@ -362,7 +362,8 @@ class ServerConnection:
     def phase(self) -> Phase:
         """The connection's state. A new connection starts in `Phase.HEAD`."""
         if self._state == "ready":
-            return Phase.HEAD if not self.requests_served or self._reader.in_head else Phase.IDLE
+            is_in_head = self._reader.in_head and not self._outgoing.is_finishing  # reading waits for sending
+            return Phase.HEAD if not self.requests_served or is_in_head else Phase.IDLE
         return Phase.HEAD if self._state in ("skipping", "done") else Phase.BUSY
 
     def has_hung_up(self) -> bool:
@@ -372,8 +373,8 @@ class ServerConnection:
     def watch_disconnect(self, nursery: trio.Nursery, scope: trio.CancelScope) -> bool:
         """Arrange for `scope` to be canceled if the client disconnects during the current request.
 
-        This may start a task, which runs until the next read. Return False if the caller must try again later, because
-        the request is incomplete or is being served inline.
+        This may start a task, which runs until the next request. Return False if the caller must try again later,
+        because the request is incomplete or is being served inline.
         """
         request = self._request
         is_complete = request is None or request.complete
@@ -416,6 +417,7 @@ class ServerConnection:
                 request.started_call.abandon()
             elif state == "skipping" and not self._incoming.has_ended:
                 await self._linger()
+            await self._incoming.stop_watch()  # with a full buffer, it would not notice that the stream has closed
         finally:
             self._begin = _begin_nothing  # break the reference cycle
             try:
