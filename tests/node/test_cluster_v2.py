@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
+from contextlib import ExitStack
 from typing import Any
 from unittest.mock import patch
 
@@ -15,6 +16,7 @@ from tests.node.v2_calls import ask, connected
 from trioetcd.log import null_logger
 from trioetcd.node.v2.auth import Caller, V2Auth
 from trioetcd.node.v2.keys import V2Keys
+from trioetcd.storage.v2.request import V2Request
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
@@ -135,6 +137,26 @@ async def test_many_v2_watchers_of_one_key_all_receive_the_event(autojump_clock:
         await ask(cluster, member, "PUT", "keys/a", "value=1")
         await trio.sleep(1)
         assert [event["node"]["value"] for event in found] == ["1"] * count
+
+
+async def test_a_v2_watcher_waits_for_each_other_watcher_only_once(autojump_clock: MockClock) -> None:
+    """A wake-up per event would queue up without bound while a key with many streams changes continuously."""
+    async with MemoryCluster(1, enable_v2=True) as cluster, trio.open_nursery() as nursery:
+        keys = _keys_of(cluster.members[0])
+        with ExitStack() as stack:
+            *_, quiet = (
+                stack.enter_context(keys.watching(path, recursive=False, stream=True, since=0))
+                for path in [b"/1/busy"] * 100 + [b"/1/quiet"]
+            )
+            await ask(cluster, cluster.members[0], "PUT", "keys/other", "value=1")
+            nursery.start_soon(quiet.next_event)
+            for path in [b"/1/busy"] * 50 + [b"/1/quiet"]:
+                await keys.change(V2Request(method="PUT", path=path))
+            await nursery.start(keys.run)
+            for _ in range(20):
+                await trio.lowlevel.checkpoint()
+            assert len(nursery.child_tasks) == 1, "the quiet key's watcher is still waiting"
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_client_certificate_identifies_a_v2_user(autojump_clock: MockClock) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -46,7 +46,7 @@ class V2Keys:
         self._quota = quota
         self._known = known
         self._wall_seconds = wall_seconds
-        self._woken: deque[Signal] = deque()
+        self._woken: OrderedDict[Signal, None] = OrderedDict()  # at most one entry per watcher
         self._work = Signal()
 
     @property
@@ -89,7 +89,7 @@ class V2Keys:
         signal = Signal()
 
         def wake() -> None:
-            self._woken.append(signal)
+            self._woken[signal] = None
             self._work.set()
 
         store = self.store
@@ -107,7 +107,7 @@ class V2Keys:
             await self._work.wait()
             while self._woken:
                 for _ in range(min(_WAKE_BATCH_SIZE, len(self._woken))):
-                    self._woken.popleft().set()
+                    self._woken.popitem(last=False)[0].set()
                 await trio.lowlevel.checkpoint()
 
 
