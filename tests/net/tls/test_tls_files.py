@@ -43,8 +43,9 @@ def pair(authority: Authority, tmp_path: Path) -> KeyPair:
         lambda text: text.encode("utf-16-le"),
         lambda text: text.encode("utf-16-be"),
         lambda text: b"  Subject: \xe9\n" + text.encode() + b"\n\n",
+        lambda text: b"0: Certificate\n" + text.encode(),  # from `openssl storeutl`; DER starts with the same byte
     ],
-    ids=["byte order mark", "UTF-16", "CRLF", "CR", "CRLF twice", "UTF-16LE", "UTF-16BE", "surrounding text"],
+    ids=["byte order mark", "UTF-16", "CRLF", "CR", "CRLF twice", "UTF-16LE", "UTF-16BE", "surrounding text", "zero"],
 )
 def test_pem_formatting_variants_are_loaded(pair: KeyPair, saved: object) -> None:
     for file in pair:

@@ -92,7 +92,7 @@ def read_revoked(file: NamedFile, read: ReadFile) -> Revocations:
     from cryptography import x509  # noqa: PLC0415 # slow to import, and not needed without TLS
 
     content = _read(file, read)
-    is_der = content[:1] == bytes([_DER_SEQUENCE])
+    is_der = _is_der(content)
     # Splitting at BEGIN lines makes a truncated block an error. Skipping it would admit revoked certificates.
     blocks = [] if is_der else _text(file, content).split(_BEGIN_CRL)[1:]
     if not is_der and not blocks:
@@ -115,7 +115,7 @@ def read_revoked(file: NamedFile, read: ReadFile) -> Revocations:
 def _blocks(file: NamedFile, read: ReadFile, *, kind: str, converter: str) -> list[tuple[str, str]]:
     """Return the label and text of each PEM block. `kind` is the label that errors name as expected."""
     content, expected = _read(file, read), f"a {kind.lower()}"
-    if content[:1] == bytes([_DER_SEQUENCE]):
+    if _is_der(content):
         if content[4:7] == b"\x02\x01\x03":  # version 3 of a PFX, RFC 7292
             converter = "openssl pkcs12 -nodes"
         raise BadFile(
@@ -131,6 +131,11 @@ def _blocks(file: NamedFile, read: ReadFile, *, kind: str, converter: str) -> li
             invalid = next(character for character in block if not character.isascii())
             raise BadFile(f"{file} contains {invalid!r} within a PEM block {label}; expected base64 up to its END line")
     return blocks
+
+
+def _is_der(content: bytes) -> bool:
+    """The tag of a DER sequence is also the digit 0, which may start the text before a PEM block."""
+    return content[:1] == bytes([_DER_SEQUENCE]) and b"-----BEGIN " not in content
 
 
 def _read(file: NamedFile, read: ReadFile) -> bytes:
