@@ -103,6 +103,21 @@ async def test_the_source_address_of_a_peer_must_match_the_peer_certificate(auth
     assert "does not match the peer's address 127.0.0.1" in refusal
 
 
+async def test_a_peer_on_a_unix_socket_has_no_address_to_match(authority: Authority) -> None:
+    config = TlsConfig(own=authority.issue("localhost"), trusted_ca=authority.file, checks_address=True)
+    server, _ = serving(config)
+    near, far = map(trio.SocketStream, trio.socket.socketpair())
+
+    async def dial() -> None:
+        async with await TlsClient(config, log=null_logger()).secure(near, host="localhost") as stream:
+            await stream.receive_some()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(dial)
+        async with await server.secure(far) as accepted:
+            assert accepted.certificate is not None
+
+
 async def test_a_client_certificate_with_malformed_subject_alternative_names_is_refused(authority: Authority) -> None:
     """A CA may sign malformed names without validating them. Such a certificate must not crash a member."""
     own = authority.issue("localhost")

@@ -158,7 +158,7 @@ class TlsServer:
             return None
         if violation := allowlist_violation(certificate, config):
             raise TlsFailure(f"client certificate authentication failed: {violation}")
-        if config.checks_address and not await may_connect_from(certificate, remote):
+        if config.checks_address and remote and not await may_connect_from(certificate, remote):
             raise TlsFailure(f"the certificate does not match the peer's address {remote}: {certificate}")
         if revoked := self._revoked.current().serial_numbers.intersection(session.serial_numbers):
             raise TlsFailure(f"certificate serial {min(revoked):x} revoked: {certificate}")
