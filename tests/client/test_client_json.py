@@ -255,3 +255,22 @@ async def test_closing_the_client_fails_an_in_flight_call_with_an_unavailable_er
         await theirs.aclose()
     with pytest.raises(RuntimeError, match="closed"):
         await client.get("k")
+
+
+async def test_stream_errors_in_the_format_of_etcd_3_6_keep_their_codes(autojump_clock: trio.testing.MockClock) -> None:
+    async def handle(call: Call) -> None:
+        if call.path != "/v3/watch":
+            await call.respond(403, b'{"error":{"code":7,"message":"etcdserver: permission denied"}}\n')
+            return
+        await call.begin()
+        await call.tell(created(1))
+        if call.member == "one":
+            await call.send(b'{"error":{"code":14,"message":"error reading from server: EOF"}}\n')
+        else:
+            await call.tell(batch(2))
+        await call.end()
+
+    async with cluster_of(handle) as (client, _), client.watch("k") as watch:
+        assert await revisions_of(watch, 1) == [2]
+        with pytest.raises(etcd.PermissionDenied):
+            await client.lease_keep_alive(1)

@@ -11,11 +11,11 @@ import trio
 from trioetcd.api import json_codec
 from trioetcd.api.errors import Code
 from trioetcd.api.schema import check_integers
-from trioetcd.client.errors import ProtocolError, Unavailable, error_of
+from trioetcd.client.errors import ProtocolError, Unavailable
 from trioetcd.client.transport import ConnectionFailed, Messages, ServerGone
 from trioetcd.client.transport.methods import Method, cancel_if_late
 from trioetcd.client.transport.tracing import TRACEPARENT
-from trioetcd.client.transport.wire import LINES, error_of_body
+from trioetcd.client.transport.wire import LINES, error_of_body, error_of_line
 from trioetcd.net.http11 import ClientConnection, ClientExchange, HttpError
 from trioetcd.net.http11 import ServerGone as HttpServerGone
 
@@ -136,7 +136,7 @@ def _encoded(request: object) -> bytes:
 def _line(method: Method, data: bytes) -> Any:
     line = _decoded(LINES[method.response], data, method)
     if line.error is not None:
-        raise error_of(line.error.grpc_code, line.error.message)
+        raise error_of_line(line.error)
     return line.result or method.response()
 
 

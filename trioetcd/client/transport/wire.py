@@ -25,12 +25,13 @@ class ErrorBody:
 
 @message("trioetcd.client.StreamError")
 class StreamError:
-    """The error that ends a stream after its first line."""
+    """The error that ends a stream. etcd 3.6 and later send `code` instead of `grpc_code`."""
 
     grpc_code: int = uint32(1)
     http_code: int = uint32(2)
     message: str = string(3)
     http_status: str = string(4)
+    code: int = uint32(5)
 
 
 @message("trioetcd.client.WatchLine")
@@ -83,9 +84,14 @@ def error_of_body(status: int, body: bytes) -> EtcdError:
     )
 
 
+def error_of_line(error: StreamError) -> EtcdError:
+    """Return the exception for the last line of a stream."""
+    return error_of(error.grpc_code or error.code, error.message)
+
+
 def _error_of_stream_body(body: bytes) -> EtcdError | None:
     try:
         line = json_codec.decode(WatchLine, body)
     except json_codec.JsonError:
         return None
-    return None if line.error is None else error_of(line.error.grpc_code, line.error.message)
+    return None if line.error is None else error_of_line(line.error)
