@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 import trio
 from trio.testing import MockClock
@@ -11,6 +13,7 @@ from tests.proxy.rig import PROGRESS, PROXY_URL, create, drain, proxied, values,
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
 from trioetcd.net.http11 import ClientConnection, Response
+from trioetcd.proxy.broadcasts import Broadcaster
 from trioetcd.testing.cluster import MemoryCluster
 
 NO_LEADER = "^etcdserver: no leader$"
@@ -303,3 +306,26 @@ async def test_the_proxy_is_healthy_with_auth_enabled(autojump_clock: MockClock)
         await cluster.members[1].kill()
         await trio.sleep(5)
         assert (await http(cluster, "GET", "/health")).status == 503
+
+
+async def test_a_progress_response_that_overtakes_events_does_not_discard_them(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """etcd 3.5.1 reports its current revision immediately, even while a watch is catching up."""
+
+    def dispatch(broadcaster: Broadcaster, response: m.WatchResponse, real: Any = Broadcaster._dispatch) -> None:
+        if response.events:
+            real(broadcaster, m.WatchResponse(header=response.header, watch_id=-1))
+        real(broadcaster, response)
+
+    def send(broadcaster: Broadcaster, request: m.WatchRequest, real: Any = Broadcaster._send) -> None:
+        if request.progress_request is None:
+            real(broadcaster, request)
+
+    monkeypatch.setattr(Broadcaster, "_dispatch", dispatch)
+    monkeypatch.setattr(Broadcaster, "_send", send)
+    async with MemoryCluster(1) as cluster, proxied(cluster) as proxy, proxy.stream(create()) as stream:
+        stream.send(PROGRESS)
+        await drain(stream)
+        await cluster.client.put("a", "1")
+        assert values(await drain(stream)) == [b"1"]

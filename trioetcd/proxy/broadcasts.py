@@ -74,6 +74,8 @@ class Watcher:
         self.is_created = False
         self.id = INVALID_ID
         self.next_revision = request.start_revision  # all earlier events are queued; 0 until the member has chosen
+        self.unsent_revision = request.start_revision
+        """Like `next_revision`, but unaffected by responses to progress requests, which etcd may send too early."""
         self.broadcast: Broadcast | None = None  # None while paused
 
 

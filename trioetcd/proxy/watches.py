@@ -156,7 +156,7 @@ class ProxiedWatch(OpenWatch):
             return
         watcher.is_created = True
         watcher.id = watcher.request.watch_id or self._allocate_id()
-        watcher.next_revision = watcher.next_revision or header.revision + 1
+        watcher.next_revision = watcher.unsent_revision = watcher.next_revision or header.revision + 1
         self._watchers[watcher.id] = watcher
         self._finish_create(watcher, header)
 
@@ -179,14 +179,15 @@ class ProxiedWatch(OpenWatch):
         """Queue events, or a progress notification if there are none."""
         if self._queued_bytes >= _QUEUED_BYTES_MAX:
             for watcher in watchers if events else ():
-                watcher.next_revision = max(watcher.next_revision, events[0].mod_revision)
+                watcher.next_revision = max(watcher.unsent_revision, events[0].mod_revision)
                 self._broadcaster.unsubscribe(watcher)
                 self._paused[watcher] = None
             return
-        starts = [watcher.next_revision for watcher in watchers]
+        starts = [watcher.unsent_revision if events else watcher.next_revision for watcher in watchers]
         end = (events[-1].mod_revision if events else header.revision) + 1
         for watcher in watchers:
             watcher.next_revision = max(watcher.next_revision, end)
+            watcher.unsent_revision = max(watcher.unsent_revision, end)
         messages = self._messages(watchers, starts, header, events)
         if (first := next(messages, None)) is not None:  # an empty entry could block `accepts_more` indefinitely
             self._enqueue(chain([first], messages), size_bytes + _RECIPIENT_BYTES * len(watchers))
