@@ -6,11 +6,12 @@ import math
 import pickle
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, datetime, timedelta
 from enum import StrEnum
 from ipaddress import IPv4Address
+from numbers import Real
 from pathlib import Path
 from typing import Annotated, Any, Generic, NamedTuple, NewType, TypedDict, TypeVar
 from zoneinfo import ZoneInfo
@@ -411,6 +412,18 @@ def test_the_declaration_that_the_warning_names_has_one_encoding(caplog, other):
     assert decode_value(m.KeyValue(value=stored), kind) == kind(b"abcd\xff\xfe\xfd")
     assert encode_value(kind(b"abcd\xff\xfe\xfd")) == stored
     assert not caplog.records
+
+
+def test_a_pydantic_dataclass_does_not_decode_bytes_twice():
+    kind = record_of(declared=pydantic.Base64Bytes, plain=bytes, other=Checked | None)
+    with pytest.raises(TypeError, match=r"declare all of them as pydantic\.Base64Bytes"):
+        decode_value(m.KeyValue(value=b'{"declared":"YWJjZA==","plain":"YWJjZA=="}'), kind)
+
+
+@pytest.mark.parametrize(("field_type", "value"), [(Iterable[str], ["a"]), (Real, 1.5)])
+def test_a_field_of_an_abstract_type_holds_plain_json(field_type, value):
+    kind = record_of(field=field_type)
+    assert decode_value(m.KeyValue(value=encode_value(kind(value))), kind) == kind(value)
 
 
 def test_bytes_that_only_a_model_holds_cause_no_warning(caplog):

@@ -37,6 +37,10 @@ _MIXED_BYTES: Final = (
     "base64, and a value that was written one way reads back as other bytes the other way. Declare them as "
     "pydantic.Base64Bytes, which is always base64, and write again any values that are stored as text."
 )
+_TWO_ENCODINGS: Final = (
+    "it mixes plain `bytes` with bytes that declare an encoding, which Pydantic would decode a second time; declare "
+    "all of them as pydantic.Base64Bytes"
+)
 
 
 class Codec(NamedTuple):
@@ -59,6 +63,8 @@ def codec_of(kind: Any) -> Codec:
     adapter = _adapter(kind)
     parts = parts or _parts(kind, [])  # Pydantic may have been imported only now
     if bytes in parts and all(map(dataclasses.is_dataclass, validated)):
+        if any(_declares_encoding(part) and get_args(part)[0] is bytes for part in parts):
+            raise TypeError(_TWO_ENCODINGS)
         unvalidated = _msgspec_codec(kind)
         as_data = partial(msgspec.to_builtins, builtin_types=[bytes], enc_hook=_encode_unknown)
         return unvalidated._replace(
@@ -95,7 +101,8 @@ def _encode_unknown(value: object) -> object:
 
 
 def _decode_unknown(kind: Any, data: object) -> object:
-    return data if kind is object else _validate(_adapter(kind).validate_python, data)
+    """Plain JSON may already be an instance, as a list is an `Iterable`."""
+    return data if isinstance(data, get_origin(kind) or kind) else _validate(_adapter(kind).validate_python, data)
 
 
 @lru_cache(maxsize=256)
