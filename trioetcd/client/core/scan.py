@@ -35,7 +35,7 @@ class Scan(Generic[P]):
         self._pairs: deque[Any] = deque()
         self._reads = Reads("scan")
         self._slice_ends_at = 0.0
-        self.revision: int = request.revision
+        self.revision: int = max(request.revision, 0)  # servers read the latest one for a negative number too
         """The revision being read. If none was requested, it is 0 until the first page arrives."""
 
     def __aiter__(self) -> Scan[P]:
@@ -69,6 +69,10 @@ class Scan(Generic[P]):
         page = await self._get(request)
         if not self.revision and page.header is not None:
             self.revision = page.header.revision
+        if page.more and page.kvs and not page.kvs[-1].key:
+            # A namespace can have an empty key. No page can start after it, because b"\0" selects all keys again.
+            self._request = replace(request, limit=2, revision=self.revision)
+            return
         self._pairs.extend(page.kvs)
         next_key = page.kvs[-1].key + b"\0" if page.kvs else b""
         self._request = replace(request, key=next_key, revision=self.revision) if page.more and next_key else None
