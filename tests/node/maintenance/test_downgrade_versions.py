@@ -21,3 +21,8 @@ def test_invalid_versions_are_rejected(text: str) -> None:
     with pytest.raises(ApiError) as refused:
         parse_minor(text)
     assert refused.value == ApiError.of(ErrorKind.WRONG_DOWNGRADE_VERSION_FORMAT)
+
+
+def test_a_number_that_is_too_long_to_convert_is_rejected() -> None:
+    with pytest.raises(ApiError):
+        parse_minor("3." + "9" * 5000)

@@ -17,7 +17,8 @@ from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import RaftRequest
 
 # The go-semver syntax. Pre-release and build suffixes are optional and ignored.
-_VERSION: Final = re.compile(r"([0-9]+)\.([0-9]+)\.([0-9]+)(?:-[0-9A-Za-z.-]*)?(?:\+[0-9A-Za-z.-]*)?", re.ASCII)
+_NUMBER: Final = "([0-9]{1,100})"  # `int` refuses thousands of digits
+_VERSION: Final = re.compile(rf"{_NUMBER}\.{_NUMBER}\.{_NUMBER}(?:-[0-9A-Za-z.-]*)?(?:\+[0-9A-Za-z.-]*)?", re.ASCII)
 _NUMBER_MAX: Final = 2**63 - 1
 
 Minor = tuple[int, int]
