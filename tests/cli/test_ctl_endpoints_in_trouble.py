@@ -125,3 +125,31 @@ async def test_a_login_for_tls_endpoints_is_not_sent_to_an_advertised_url_withou
             result = await world.run(f"{line} --endpoints=https://a:2379 {login}")
             assert (password.encode() in in_clear, b"authorization" in in_clear.lower()) == (False, False)
             assert expected in result.output
+
+
+async def add_learner_with_auth(world):
+    await world.succeed("auth disable")
+    await world.etcd.cluster.add_member(is_learner=True)
+    await world.succeed("auth enable")
+    await trio.sleep(5)
+    [learner] = [one for one in (await world.root.member_list()).members if one.isLearner]
+    return learner
+
+
+async def test_member_replace_keeps_a_running_learner_that_refuses_logins(autojump_clock):
+    """After an interruption, the replacement may run as a learner with the old member's name and address."""
+    async with open_world() as world:
+        learner = await add_learner_with_auth(world)
+        async with world.running(f"member replace {learner.name} {learner.peerURLs[0]}") as job:
+            await trio.sleep(30)
+        assert f"{learner.ID:x} is a voter" in job.result.output, job.result.output
+        assert job.result.exit_code == 0
+
+
+async def test_member_replace_removes_a_stopped_learner_although_auth_is_enabled(autojump_clock):
+    async with open_world() as world:
+        learner = await add_learner_with_auth(world)
+        await world.etcd.kill(1)
+        async with world.running(f"member replace {learner.name} {learner.peerURLs[0]}") as job:
+            await trio.sleep(30)
+        assert f"removed {learner.ID:x}" in job.result.output, job.result.output

@@ -103,7 +103,9 @@ async def _is_reachable(call: Invocation, member: m.Member) -> bool:
 
     async def probe(url: str) -> None:
         nonlocal is_reachable
-        settings = call.settings.without_login() if call.settings.exposes_login(url) else call.settings
+        # A learner refuses logins as if it were unavailable, but rejects an anonymous call like any running member.
+        can_log_in = not (member.isLearner or call.settings.exposes_login(url))
+        settings = call.settings if can_log_in else call.settings.without_login()
         try:
             async with open_client(settings, [url]) as client:
                 header = _header_of(await client.status())
