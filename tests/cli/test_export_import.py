@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
 import pytest
 import trio
 from click.testing import CliRunner, Result
 from trio.testing import MockClock
 
+from tests.fairness.limited import limited
 from tests.node.distance import distant_cluster
 from trioetcd.api import messages as m
 from trioetcd.cli import main
 from trioetcd.cli.ctl import export_import
 from trioetcd.cli.ctl.json_lines import KeyLine, LeaseLine, LineError, read_line
+from trioetcd.client import EtcdError
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.server import MemoryServer
 
@@ -111,3 +114,19 @@ def test_commands_accept_a_negative_lease_id_as_they_print_it():
         run("lease", "keep-alive", "--once", lease)
         assert run("lease", "revoke", lease) == "lease fffffffffffffffe revoked\n"
         assert run("get", "k") == ""
+
+
+async def test_many_leases_are_copied_under_a_low_rate_limit(autojump_clock: MockClock, tmp_path: Path):
+    """A member refuses the calls that it cannot start within five seconds, so not all of a batch fit."""
+    lines = [line for one in range(1, 31) for line in (LeaseLine(one, 600), KeyLine(b"%02d" % one, b"", one))]
+    exported, count = [], export_import._Count("copied")
+    async with limited(tmp_path, "default: {calls-per-second: 2}") as world:
+        await export_import._import(world.cluster.client, lines, count)
+        await export_import._export(world.cluster.client, b"", exported.append, count)
+    assert [read_line(line) for line in exported] == lines
+
+
+async def test_a_blocked_import_fails(autojump_clock: MockClock, tmp_path: Path):
+    async with limited(tmp_path, "default: {blocked: true}") as world:
+        with pytest.raises(EtcdError, match="too many requests"):
+            await export_import._import(world.cluster.client, [LeaseLine(1, 600)], export_import._Count("imported"))

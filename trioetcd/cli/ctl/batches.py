@@ -1,11 +1,17 @@
-"""Writes a batch to a server whose limits for a transaction are unknown."""
+"""Sends a batch of work to a server whose limits are unknown."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import TypeVar
+
+import trio
 
 from trioetcd.api import messages as m
-from trioetcd.client import InvalidArgument
+from trioetcd.client import EtcdError, InvalidArgument
+from trioetcd.client.transport.failures import is_over_limit
+
+T = TypeVar("T")
 
 
 async def write_in_parts(
@@ -20,3 +26,22 @@ async def write_in_parts(
         middle = len(ops) // 2
         await write_in_parts(write, ops[:middle])
         await write_in_parts(write, ops[middle:])
+
+
+async def call_for_each(call: Callable[[T], Awaitable[None]], items: Iterable[T]) -> None:
+    """Make the calls concurrently, and then repeat one at a time those that a rate limit has refused."""
+    refused: list[T] = []
+
+    async def attempt(item: T) -> None:
+        try:
+            await call(item)
+        except EtcdError as error:
+            if not is_over_limit(error):
+                raise
+            refused.append(item)
+
+    async with trio.open_nursery() as nursery:
+        for item in items:
+            nursery.start_soon(attempt, item)
+    for item in refused:
+        await call(item)

@@ -15,7 +15,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.ctl.batches import write_in_parts
+from trioetcd.cli.ctl.batches import call_for_each, write_in_parts
 from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.json_lines import KeyLine, LeaseLine, LineError, key_line, lease_line, read_line
@@ -105,9 +105,7 @@ async def _granted_ttls(client: Client, lease_ids: Iterable[int]) -> dict[int, i
         if lease.TTL >= 0:
             ttls[lease_id] = lease.grantedTTL
 
-    async with trio.open_nursery() as nursery:
-        for lease_id in lease_ids:
-            nursery.start_soon(look_up, lease_id)
+    await call_for_each(look_up, lease_ids)
     return ttls
 
 
@@ -176,18 +174,15 @@ def _numbered(text: IO[str]) -> Iterator[LeaseLine | KeyLine]:
         raise Refusal(f"the input is not UTF-8: {error.reason}; save it as UTF-8", Exit.INVALID_INPUT) from error
 
 
-async def _grant(client: Client, line: LeaseLine) -> None:
-    try:
-        await client.lease_grant(line.ttl, lease_id=line.id)
-    except EtcdError as error:
-        if error.message != ErrorKind.LEASE_EXIST.message:
-            raise
-
-
 async def _grant_all(client: Client, leases: Iterable[LeaseLine]) -> None:
-    async with trio.open_nursery() as nursery:
-        for lease in leases:
-            nursery.start_soon(_grant, client, lease)
+    async def grant(line: LeaseLine) -> None:
+        try:
+            await client.lease_grant(line.ttl, lease_id=line.id)
+        except EtcdError as error:
+            if error.message != ErrorKind.LEASE_EXIST.message:
+                raise
+
+    await call_for_each(grant, leases)
 
 
 async def _put_all(client: Client, lines: Iterable[KeyLine]) -> None:
