@@ -234,3 +234,31 @@ def test_a_flag_after_the_command(
         assert (done.exit_code, client.get("k").header.revision) == (0, 1), done.output
     assert Path("arguments").read_text() == f"{arguments}\n"
     assert ("--password is passed to sh" in done.stderr, "secret" in done.stderr) == (warns, False)
+
+
+@pytest.mark.slow
+def test_a_failure_is_reported_although_the_caller_ignores_sigchld(server: MemoryServer) -> None:
+    """The setting is inherited, and makes the kernel discard the exit codes of children."""
+    program = PROGRAM.format("import signal; signal.signal(signal.SIGCHLD, signal.SIG_IGN)")
+    line = [sys.executable, "-c", program, f"--endpoints={server.endpoints[0]}", "lock", "l", "sh", "-c", "exit 7"]
+    assert subprocess.run(line, check=False, timeout=SECONDS_MAX).returncode == 7
+
+
+INTERRUPTED_SEARCH = """
+import os, signal
+from trioetcd.cli.process import descendants
+def interrupted(read=descendants._read_table):
+    descendants._read_table = read
+    os.killpg(0, signal.SIGINT)
+    return read()
+descendants._read_table = interrupted
+"""
+
+
+@pytest.mark.slow
+def test_ctrl_c_just_before_the_command_starts_is_not_lost(server: MemoryServer) -> None:
+    line = [sys.executable, "-c", PROGRAM.format(INTERRUPTED_SEARCH), f"--endpoints={server.endpoints[0]}", "lock", "l"]
+    done = subprocess.run(
+        [*line, "sh", "-c", "sleep 5; touch finished"], check=False, start_new_session=True, timeout=SECONDS_MAX
+    )
+    assert (done.returncode, Path("finished").exists()) == (5, False)

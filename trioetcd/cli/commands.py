@@ -18,7 +18,7 @@ import click
 from trioetcd import garbage
 from trioetcd.cli.ctl.exits import Exit
 from trioetcd.cli.leading import take_leading
-from trioetcd.cli.process.cleanup import obey_signals_as_first_process
+from trioetcd.cli.process.cleanup import keep_exit_codes, obey_signals_as_first_process
 from trioetcd.cli.process.streams import open_closed_streams
 from trioetcd.cli.tokens import scan
 
@@ -102,6 +102,7 @@ class Commands(click.Group):
         """Behave as `etcd` or `etcdutl` when invoked through a link with that name."""
         open_closed_streams()
         obey_signals_as_first_process()
+        keep_exit_codes()
         args = sys.argv[1:] if args is None else args
         name = {"etcd": "serve", "etcdutl": "utl"}.get(prog_name or Path(sys.argv[0]).name)
         if name is None or (name == "serve" and args and args[0] in ("gateway", "grpc-proxy")):

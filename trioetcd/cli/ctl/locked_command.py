@@ -35,8 +35,9 @@ async def run_locked(command: Sequence[str], environment: Mapping[str, str]) -> 
     """Return the command's exit code, or None if a signal has stopped it. Cancellation means that the lock is lost."""
     hangups = [one for one in signal.Signals if one.name in ("SIGHUP", "SIGQUIT")]
     handled = [one for one in hangups if signal.getsignal(one) != signal.SIG_IGN]  # for nohup
-    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, *handled) as signals:
-        async with _open_witness() as witness, adopting_orphans() as unrelated:
+    async with _open_witness() as witness, adopting_orphans() as unrelated:
+        # The caller cancels on an earlier signal, which kills the witness but cannot reach the command.
+        with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, *handled) as signals:
             try:
                 # The command inherits this process's descriptors, because `<(...)` passes a pipe as one. As with
                 # etcdctl, its input is empty, so that it cannot consume the input of a loop that runs `lock`.

@@ -26,6 +26,12 @@ def obey_signals_as_first_process() -> None:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
 
 
+def keep_exit_codes() -> None:
+    """Undo an inherited SIG_IGN for SIGCHLD. With it, every child seems to have exited with 0."""
+    if hasattr(signal, "SIGCHLD") and signal.getsignal(signal.SIGCHLD) == signal.SIG_IGN:
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+
+
 def _die(number: int, _: object) -> None:
     """Take the signal's default action, or exit with the code that a shell would report for it."""
     signal.signal(number, signal.SIG_DFL)
