@@ -65,7 +65,8 @@ def _prompt_password(call: Invocation, name: str, *, interactive: bool) -> str:
     with call.outside_timeout():
         if not interactive:
             return read_line().strip()
-        first = prompt_password(f"Password of {name}")
+        if not (first := prompt_password(f"Password of {name}")):
+            raise bad_arguments("empty password")
         if first != prompt_password(f"Type password of {name} again for confirmation"):
             raise bad_arguments("given passwords are different")
         return first

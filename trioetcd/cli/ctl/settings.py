@@ -168,7 +168,8 @@ def take_settings(arguments: dict[str, Any]) -> Settings:
     context = click.get_current_context()
     defaults = {name for name in given if context.get_parameter_source(_PREFIX + name) is ParameterSource.DEFAULT}
     endpoints, in_urls = _endpoints(given["endpoints"])
-    credentials = credentials_of(given["user"], given["password"]) or in_urls
+    # A token takes precedence, so prompting for a password would only consume a line of the command's input.
+    credentials = None if given["auth_jwt_token"] else credentials_of(given["user"], given["password"]) or in_urls
     typed = {
         name: given[name]
         for name in ("cacert", "cert", "key", "insecure_skip_tls_verify", "insecure_transport", "use_proxy")

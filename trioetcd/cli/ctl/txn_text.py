@@ -159,7 +159,7 @@ def _unescaped(match: re.Match[bytes]) -> bytes:
 
 def _parsed(command: click.Command, words: list[str]) -> dict[str, Any]:
     """Parse a command's arguments into keyword arguments for its request builder."""
-    with command.make_context(command.name, words) as context:
+    with command.make_context(command.name, words, help_option_names=[]) as context:
         options = {name: value for name, value in context.params.items() if not name.startswith("global_")}
     arguments = {name: options.pop(name) for name in ("key", "range_end", "value") if name in options}
     return arguments | {"options": options}

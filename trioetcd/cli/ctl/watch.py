@@ -70,7 +70,7 @@ async def _read_watches(call: Invocation) -> None:
                 if words[:1] != ["watch"]:
                     click.echo(f"Invalid command {line.strip()} (only support watch)", err=True)
                     continue
-                with watch.make_context("watch", words[1:]) as context:
+                with watch.make_context("watch", words[1:], help_option_names=[]) as context:
                     given, command = dict(context.params), context.meta.get("command", [])
                 keys = _watched_range(given["key"], given["range_end"], prefix=given["prefix"])
             except (click.UsageError, Refusal) as error:

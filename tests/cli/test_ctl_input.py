@@ -1,0 +1,33 @@
+"""What commands read from standard input, and what they must not take it for."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.cli.virtual_commands import open_world
+from trioetcd.api import messages as m
+
+
+@pytest.mark.parametrize("line", ["user add new", "user passwd root"])
+async def test_an_empty_answer_to_the_password_prompt_is_refused(autojump_clock, line):
+    """It usually comes from an unset variable."""
+    async with open_world() as world:
+        before = await world.succeed("auth status")
+        result = await world.run(line, "\n\n")
+        assert (result.exit_code, result.stderr) == (128, "Error: empty password\n")
+        assert await world.succeed("auth status") == before
+
+
+async def test_a_value_is_not_read_as_a_password_that_a_token_makes_unnecessary(autojump_clock):
+    async with open_world() as world:
+        user, password = world.etcd.credentials
+        token = (await world.root.call(m.AuthenticateRequest(name=user, password=password))).token
+        await world.succeed(f"put k --user={user} --auth-jwt-token={token}", "first\nsecond\n")
+        assert (await world.root.get("k")).kvs[0].value == b"first\nsecond\n"
+
+
+@pytest.mark.parametrize(("line", "text"), [("txn", "\nput k --help\n\n\n"), ("watch -i", "watch k --help\n")])
+async def test_help_in_a_request_does_not_end_the_command_with_success(autojump_clock, line, text):
+    async with open_world() as world:
+        result = await world.run(line, text)
+        assert (result.exit_code, "unknown flag: --help" in result.stderr) == (3, True), result.output
