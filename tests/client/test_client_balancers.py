@@ -9,12 +9,14 @@ from functools import partial
 
 import pytest
 import trio
+from trio.testing import memory_stream_pair
 
+from tests.client import fake_cluster
 from tests.client.fake_cluster import Call, FakeCluster, cluster_of
 from tests.net.sockets.name_server import NameServer
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.client import EtcdError, Unavailable, connect
+from trioetcd.client import EtcdError, ProtocolError, Unavailable, connect
 from trioetcd.testing.virtual import VirtualEtcd
 
 
@@ -86,3 +88,37 @@ async def test_the_client_leaves_a_frozen_first_address(transport):
             async with connect(f"members.test:{port}", transport=transport, dial_seconds=0.3) as client:
                 await client.put("k")
             nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("transport", ["json"], indirect=True)
+@pytest.mark.parametrize("is_watch", [False, True])
+async def test_the_client_returns_to_grpc_if_the_endpoint_has_no_gateway(
+    autojump_clock, transport, monkeypatch, is_watch
+):
+    """A balancer closes the connections that it gives to a dead member, as does a server without gRPC."""
+
+    async def serve(call):
+        await (call.respond(404, b"Not Found") if isinstance(call, Call) else answer_by_key(call))
+
+    async def balance(endpoint):
+        if not dead:
+            return await cluster.open_stream(endpoint)
+        ours, theirs = dead.pop()
+        await theirs.aclose()
+        return ours
+
+    async def use():
+        if is_watch:
+            async with client.watch("k"):
+                return
+        await client.put("k")
+
+    dead = [memory_stream_pair()]
+    async with trio.open_nursery() as nursery:
+        cluster = FakeCluster(serve, nursery)
+        async with connect("balancer:2379", open_stream=balance, transport="auto") as client:
+            with pytest.raises(ProtocolError, match="HTTP 404"):
+                await use()
+            monkeypatch.setattr(fake_cluster, "TRANSPORT", "grpc")  # the fake speaks one protocol at a time
+            await use()
+        nursery.cancel_scope.cancel()

@@ -21,7 +21,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.client.blocks import Tasks
-from trioetcd.client.errors import EtcdError
+from trioetcd.client.errors import EtcdError, ProtocolError
 from trioetcd.client.transport import BROKEN, CannotConnect, Messages, NoGrpc, ServerGone, ServerSilent, Untouched
 from trioetcd.client.transport.addresses import Addresses
 from trioetcd.client.transport.contact import Contact
@@ -125,6 +125,7 @@ class Link:
 
     def note_error(self, error: Exception) -> None:
         """Record what an error reveals about the endpoint."""
+        self._doubt_fallback(error)
         if not blames_endpoint(error):
             if isinstance(error, EtcdError):
                 self.contact.served()
@@ -207,6 +208,7 @@ class Link:
             self._note_no_grpc(error)
             raise
         except FAILURES as error:
+            self._doubt_fallback(error)
             if blames_endpoint(error):
                 self.note_error(error)
             raise
@@ -287,6 +289,11 @@ class Link:
         if self._transport == "grpc":
             raise CannotConnect(f"the server does not serve gRPC: {reason_of(error)}") from error
         self._has_grpc = False
+
+    def _doubt_fallback(self, error: Exception) -> None:
+        """Negotiate again if the endpoint has no gateway. A balancer may only have given gRPC to a dead member."""
+        if isinstance(error, ProtocolError):
+            self._has_grpc = self._transport != "json"
 
     # -- JSON
 
