@@ -12,6 +12,7 @@ from tests.harness.mistakes import (
     at_address,
     configure,
     failure_of,
+    kill_all,
     read_snapshot,
     restore_pairs,
     save_snapshot,
@@ -27,13 +28,11 @@ from trioetcd.testing.cluster import MemoryCluster
 RESTORED_ALONE = "was restored as a cluster of its own"
 
 
-async def restore_without_flags(cluster, member, folder):
+async def restore_without_flags(cluster, member, folder, peer_urls=(DEFAULT_PEER_URL,)):
     await write_witness(cluster)
     snapshot = await save_snapshot(member, folder)
     await member.kill()
-    defaults = replace(
-        member.config, name="default", initial_cluster=(), initial_advertise_peer_urls=(DEFAULT_PEER_URL,)
-    )
+    defaults = replace(member.config, name="default", initial_cluster=(), initial_advertise_peer_urls=peer_urls)
     restore_pairs(member, read_snapshot(snapshot), defaults)
 
 
@@ -87,11 +86,32 @@ async def test_a_member_that_was_restored_without_flags_stops_unless_it_has_a_wr
                 await assert_is_stopped_or_reported(cluster, member, has_written=True)
 
 
-async def test_a_restore_without_flags_serves_at_an_address_that_the_cluster_does_not_list(autojump_clock, tmp_path):
+@pytest.mark.parametrize(("has_url", "is_forced"), [(False, True), (True, False), (True, True)])
+async def test_neither_a_force_nor_its_own_url_lets_a_lone_restore_start_beside_its_cluster(
+    autojump_clock, tmp_path, has_url, is_forced
+):
+    """It would be a rival, so one write would stop an idle majority."""
+    async with MemoryCluster(3) as cluster:
+        member, _ = await follower_of(cluster)
+        peer_urls = member.config.initial_advertise_peer_urls if has_url else (DEFAULT_PEER_URL,)
+        await restore_without_flags(cluster, member, tmp_path, peer_urls)
+        configure(member, force_new_cluster=is_forced)
+        await try_start(member)
+        assert "has a quorum" in str(failure_of(member))
+        assert not is_marked(member)
+        await kill_all(cluster)
+        await member.start()
+        assert await is_serving(member)
+
+
+@pytest.mark.parametrize("is_forced", [False, True])
+async def test_a_restore_without_flags_serves_at_an_address_that_the_cluster_does_not_list(
+    autojump_clock, tmp_path, is_forced
+):
     async with MemoryCluster(3) as cluster:
         member, _ = await follower_of(cluster)
         await restore_without_flags(cluster, member, tmp_path)
-        at_address(member, "10.0.1.1")
+        at_address(member, "10.0.1.1", force_new_cluster=is_forced)
         await start_together(member, settle_seconds=3)
         assert [await is_serving(one) for one in cluster.members] == [True] * 3
 

@@ -248,8 +248,11 @@ def stops_force(own: Statement, other: Statement) -> bool:
     """Return whether forcing this member would create a rival of a side that serves.
 
     Its own cluster counts even if they have not met: the name of a member that has just moved is often still stale.
+    A restored member also asks the peers in its flags, which a copy at another address may share with its original.
     """
     facts = facts_about(own, other)
+    if Fact.UNELECTED in facts and Fact.RIVALS not in facts:
+        return False
     is_known = bool(facts & (Fact.MET | Fact.SAME_ORIGIN))
     return is_known and (Fact.PEER_QUORUM | Fact.RELATED) in facts and Fact.PEER_LOST_DIRECTORY not in facts
 

@@ -58,12 +58,14 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     """The peer URLs in the member's flags, unless they are the default. Only the member itself may act on them."""
 
     @property
+    def is_restored_alone(self) -> bool:
+        return bool(self.lineage.seed) and len(self.members) == 1
+
+    @property
     def unregistered_urls(self) -> tuple[str, ...]:
         """The advertised URLs of a member that was restored as a cluster of one, if the restore was given others."""
-        is_restored_alone = bool(self.lineage.seed) and len(self.members) == 1
-        return (
-            self.advertised_urls if is_restored_alone and not urls_overlap(self.advertised_urls, self.peer_urls) else ()
-        )
+        is_unregistered = self.is_restored_alone and not urls_overlap(self.advertised_urls, self.peer_urls)
+        return self.advertised_urls if is_unregistered else ()
 
     @property
     def history(self) -> History:

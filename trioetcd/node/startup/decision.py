@@ -93,8 +93,8 @@ def urls_to_ask(config: MemberConfig, directory: Directory | None) -> list[str]:
         others = () if has_moved(config, own.members) else own.members
     else:
         others = tuple(one for one in own.members if one.id != own.member_id)
-    is_unlisted_restore = bool(own.unregistered_urls) and not own.claim.origin  # only its flags name its cluster
-    flagged = peer_urls_to_query(config) if directory.is_blank or own.claim == BLANK or is_unlisted_restore else []
+    is_lone_restore = own.is_restored_alone and not own.claim.origin  # only its flags name its cluster
+    flagged = peer_urls_to_query(config) if directory.is_blank or own.claim == BLANK or is_lone_restore else []
     listed = (url for one in others for url in one.peer_urls)
     advertised = tuple(map(str, config.initial_advertise_peer_urls))
     is_own = chosen_peer_urls(config) or urls_overlap(advertised, own.peer_urls)  # the default may be another member's
