@@ -37,14 +37,14 @@ _LOWEST: Final = (3, 5)
 def defragment(data_dir: Path, *, wait_seconds: float) -> None:
     """Reclaim the disk space of compacted history."""
     log = make_logger(LogConfig(), sink=open_sink(LogConfig().outputs))
-    directory = Layout(data_dir).member
-    folder = LevelEngineFolder(directory=directory, filesystem=OsFileSystem(), log=log)
+    layout = Layout(data_dir)
+    folder = LevelEngineFolder(directory=layout.member, filesystem=OsFileSystem(), log=log)
     member = StoppedMember(data_dir=data_dir, wal_dir=None, filesystem=OsFileSystem(), log=log)  # locks exclusively
     with when_free(member.held, wait_seconds):
         engine = folder.open(create=False)
         try:
             machine = StateMachine.open(engine=engine)
-            run_interruptibly(partial(defragment_stopped, machine, directory, log.bind(data_dir=str(data_dir))))
+            run_interruptibly(partial(defragment_stopped, machine, layout.database, log.bind(data_dir=str(data_dir))))
         except BaseExceptionGroup as group:
             error = sole_error(group)
             raise click.ClickException(str(error.__cause__)) if isinstance(error, ApiError) else error from None

@@ -38,12 +38,11 @@ class Space(NamedTuple):
 class DiskMonitor:
     """`last` holds the latest measurements of the `data` and `wal` directories, unless their size is unknown.
 
-    Every measurement may raise `OSError`.
+    It also has `database`, if that is a link to another disk or a mount point. Every measurement may raise `OSError`.
     """
 
     def __init__(self, *, config: MemberConfig, environment: Environment) -> None:
-        self._data = config.layout.member
-        self._wal = config.wal_directory
+        self._layout = config.layout
         self._environment = environment
         self._log = environment.log
         self._throttle = Throttle(interval_seconds=WARNING_INTERVAL_SECONDS, clock=trio.current_time)
@@ -53,21 +52,25 @@ class DiskMonitor:
     @property
     def last_spare_bytes(self) -> int | None:
         """The result of `spare_bytes` as of the latest measurement."""
-        return self.last["data"].spare_bytes if "data" in self.last else None
+        return min((space.spare_bytes for name, space in self.last.items() if name != "wal"), default=None)
+
+    @property
+    def _last_of_database(self) -> Space | None:
+        return self.last.get("database") or self.last.get("data")
 
     def last_free_inodes(self) -> int | None:
         """Return the free inodes on the database's disk as of the latest measurement."""
-        return self.last["data"].free_inodes if "data" in self.last else None
+        return space.free_inodes if (space := self._last_of_database) else None
 
     async def spare_bytes(self) -> int | None:
-        """Return the space that optional data may take on the database's disk. It is negative if the disk is low."""
+        """Return the space that a new database may take, in `data` and then in `database`. It can be negative."""
         await self._measure()
         return self.last_spare_bytes
 
     async def free_bytes(self) -> int | None:
         """Return all free space on the database's disk."""
         await self._measure()
-        return self.last["data"].free_bytes if "data" in self.last else None
+        return space.free_bytes if (space := self._last_of_database) else None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Measure periodically until cancelled."""
@@ -83,24 +86,21 @@ class DiskMonitor:
         self.last = await self._environment.probe(self._read)
 
     def _read(self) -> dict[str, Space]:
-        environment, segment_bytes = self._environment, self._environment.wal_segment_bytes
-        data, wal = environment.identify(self._data), environment.identify(self._wal)
-        data_bytes, data_inodes = environment.free_bytes(self._data), environment.free_inodes(self._data)
-        if data is None or wal is None or data.device == wal.device:
-            data_required = wal_required = DATABASE_RESERVE_BYTES + segment_bytes
-            wal_bytes, wal_inodes = data_bytes, data_inodes
-        else:
-            data_required, wal_required = DATABASE_RESERVE_BYTES, segment_bytes
-            wal_bytes, wal_inodes = environment.free_bytes(self._wal), environment.free_inodes(self._wal)
-        found = (
-            ("data", self._data, data_bytes, data_required, data_inodes),
-            ("wal", self._wal, wal_bytes, wal_required, wal_inodes),
-        )
-        return {
-            name: Space(path, free, required, inodes)
-            for name, path, free, required, inodes in found
-            if free is not None
-        }
+        environment, layout = self._environment, self._layout
+        paths = {"data": layout.member, "wal": layout.wal, "database": layout.database}
+        needs = {"wal": environment.wal_segment_bytes, "database": DATABASE_RESERVE_BYTES}
+        devices = {name: found.device for name, path in paths.items() if (found := environment.identify(path))}
+        data_device = devices.get("data")
+        disks: dict[int | None, Space | None] = {}  # each is measured once, so that its directories agree
+        spaces = {}
+        for name, path in paths.items():
+            if (device := devices.get(name, data_device)) not in disks:
+                required = sum(size for one, size in needs.items() if devices.get(one, data_device) == device)
+                free = environment.free_bytes(path)
+                disks[device] = None if free is None else Space(path, free, required, environment.free_inodes(path))
+            if (space := disks[device]) is not None and (name != "database" or device != data_device):
+                spaces[name] = space._replace(path=path)
+        return spaces
 
     def _report(self, name: str, space: Space) -> None:
         log = self._log.bind(path=str(space.path))
