@@ -167,5 +167,11 @@ def test_overriding_a_packaged_default_causes_no_warning() -> None:
     packaged = {"TRIOETCD_PACKAGED_DEFAULTS": "ETCD_NAME=a ETCD_DATA_DIR=/a", "ETCD_NAME": "a", "ETCD_DATA_DIR": "/a"}
     assert gather({}, packaged).given() == {"name": "a", "data-dir": "/a"}
     assert gather({"name": "b"}, packaged | {"TRIOETCD_DATA_DIR": "/b"}).warnings == ()
-    assert gather({"config-file": "file"}, packaged, read=lambda _: b"name: b").warnings == ()
+    assert gather({"config-file": "file"}, packaged, read=lambda _: b"{name: b, data-dir: /b}").warnings == ()
     assert gather({"name": "b"}, packaged | {"ETCD_NAME": "own"}).warnings == ("--name=b overrides ETCD_NAME=own",)
+
+
+def test_a_packaged_default_that_a_file_discards_without_a_replacement_causes_a_warning() -> None:
+    packaged = {"TRIOETCD_PACKAGED_DEFAULTS": "ETCD_NAME=a ETCD_DATA_DIR=/a", "ETCD_NAME": "a", "ETCD_DATA_DIR": "/a"}
+    settings = gather({"config-file": "file"}, packaged, read=lambda _: b"name: b")
+    assert settings.warnings == ("--config-file=file is set, so these are ignored: ETCD_DATA_DIR",)

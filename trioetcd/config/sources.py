@@ -121,7 +121,7 @@ def look_up(
     problems, misread = Problems(), set[str]()
     if files := [setting for flag, setting in candidates if flag.name == "config-file" and setting.text]:
         with problems.gather():
-            candidates = _of_file(files[-1], read, [one for one in candidates if one[1] not in packaged], warnings)
+            candidates = _of_file(files[-1], read, candidates, packaged, warnings)
     checked = []
     for flag, setting in candidates:
         with problems.gather(setting.origin):
@@ -170,19 +170,25 @@ def _of_environment(environment: Mapping[str, str], warnings: list[str]) -> Iter
 
 
 def _of_file(
-    file: Setting, read: Callable[[Path], bytes], others: Iterable[tuple[Flag, Setting]], warnings: list[str]
+    file: Setting,
+    read: Callable[[Path], bytes],
+    others: Iterable[tuple[Flag, Setting]],
+    packaged: Collection[Setting],
+    warnings: list[str],
 ) -> list[tuple[Flag, Setting]]:
     try:
         content = read(Path(_checked(FLAGS["config-file"], file.text)))
     except OSError as error:
         raise ConfigError(f"{file.origin}={file.text} cannot be read: {error.strerror or error}") from error
-    ignored = sorted({setting.origin for flag, setting in others if flag.name != "config-file"})
-    if ignored:
-        warnings.append(f"{file.origin}={file.text} is set, so these are ignored: {', '.join(ignored)}")
     from trioetcd.config.file import read_config_file  # noqa: PLC0415 # PyYAML is slow to import
 
-    settings = read_config_file(content, path=file.text, warnings=warnings)
-    return [(flag, Setting(text, origin)) for flag, text, origin in settings]
+    found = read_config_file(content, path=file.text, warnings=warnings)
+    settings = [(flag, Setting(text, origin)) for flag, text, origin in found]
+    in_file = {flag for flag, _ in settings}
+    lost = [(flag, setting) for flag, setting in others if setting not in packaged or flag not in in_file]
+    if ignored := sorted({setting.origin for flag, setting in lost if flag.name != "config-file"}):
+        warnings.append(f"{file.origin}={file.text} is set, so these are ignored: {', '.join(ignored)}")
+    return settings
 
 
 def _checked(flag: Flag, text: str) -> str:
