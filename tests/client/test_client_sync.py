@@ -33,3 +33,9 @@ async def test_a_client_that_was_given_a_plaintext_endpoint_follows_the_members_
     async with open_channel(["https://a:1", "http://a:2"], random=Random(0)) as channel:
         for url in ("https://b:1", "http://b:2"):
             assert await sync(channel, [url]) == [url]
+
+
+async def test_an_advertised_url_that_cannot_be_dialed_is_skipped():
+    async with open_channel(["http://a:1"], random=Random(0)) as channel:
+        assert await sync(channel, ["http://b:0"]) == ["http://a:1"]
+        assert await sync(channel, ["http://b:237900", "http://b:2"]) == ["http://b:2"]

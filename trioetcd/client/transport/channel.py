@@ -47,7 +47,7 @@ from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import ENCLOSING_LEASES, HAS_OWN_DEADLINE, Tasks
 from trioetcd.client.errors import DeadlineExceeded, EtcdError, FailedPrecondition, Unavailable
 from trioetcd.client.transport import BROKEN, CannotConnect, Messages, NoGrpc, Untouched, tracing
-from trioetcd.client.transport.endpoints import Endpoint, adoptable, parse_endpoints
+from trioetcd.client.transport.endpoints import Endpoint, adoptable, is_endpoint, parse_endpoints
 from trioetcd.client.transport.failures import (
     FAILURES,
     Meaning,
@@ -457,7 +457,7 @@ class Channel:
         """
         listed = await self.call(m.MemberListRequest(linearizable=True), m.MemberListResponse)
         urls = [url for member in listed.members if member.name and not member.isLearner for url in member.clientURLs]
-        if not urls:
+        if not (urls := [*filter(is_endpoint, urls)]):  # a member may advertise any port, such as 0
             return
         if not (endpoints := adoptable(self._links.given, parse_endpoints(urls))):
             message = f"keeping the current endpoints, because the members advertise none with TLS: {', '.join(urls)}"

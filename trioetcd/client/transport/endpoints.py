@@ -78,7 +78,7 @@ def split_endpoints(given: str | Sequence[str]) -> tuple[list[str], tuple[str, s
     if not found:
         return urls, None
     user, colon, password = min(found).partition(":")
-    if len(found) > 1 or not (user and colon) or (isinstance(given, str) and not all(map(_is_endpoint, urls))):
+    if len(found) > 1 or not (user and colon) or (isinstance(given, str) and not all(map(is_endpoint, urls))):
         raise ValueError(_BAD_CREDENTIALS)
     _refuse_cut_password(texts)
     return urls, (unquote(user), unquote(password))
@@ -91,7 +91,8 @@ def _refuse_cut_password(texts: Sequence[str]) -> None:
             raise ValueError(_BAD_CREDENTIALS)
 
 
-def _is_endpoint(text: str) -> bool:
+def is_endpoint(text: str) -> bool:
+    """Return True if `parse_endpoint` accepts the text."""
     try:
         parse_endpoint(text)
     except ValueError:
