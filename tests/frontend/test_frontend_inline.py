@@ -418,6 +418,27 @@ async def test_shutdown_cancels_a_pending_fast_path_call_after_the_grace_period(
         assert differences(before, server.counts())["Put"] == Counts(1, {Code.CANCELED: 1}, len(KEY), 0)
 
 
+@pytest.mark.parametrize("is_inline", [False, True])
+async def test_shutdown_lets_a_response_be_read_within_the_grace_period(autojump_clock: MockClock, is_inline) -> None:
+    async with running() as server:
+        reading, stalled = await server.client(), await server.client()
+        server.kv.value = b"v" * 750_000
+        for client in (reading, stalled):
+            expected = await read_slowly(client, get(), 1)
+        begun = server.kv.begun
+        for number, client in enumerate((reading, stalled)):
+            client.socket.sendall(get() if is_inline else get(KEY, b"New-%d: header" % number))
+        await trio.sleep(1)
+        assert server.kv.begun - begun == 2 * is_inline
+        server.listener.stop(grace_seconds=5)
+        await trio.sleep(2)
+        assert await read_slowly(reading, b"", 0.1) == expected
+        assert reading.is_ended()
+        assert server.listener.status().connections == 1
+        await trio.sleep(5)
+        assert server.listener.status().connections == 0
+
+
 async def test_shutdown_does_not_wait_for_a_half_closed_client_with_an_unread_response(
     autojump_clock: MockClock,
 ) -> None:

@@ -125,16 +125,18 @@ class Http1Session(Session):
         return self._connection.phase is Phase.BUSY
 
     def finish(self) -> None:
-        """Close the connection after the current request, or immediately if it is idle or streaming."""
+        """Close the connection after the current response, or immediately if it is idle or streaming."""
         self._connection.finish()
-        if self._scope is not None and (self._is_stream or not self.is_busy):
-            self._scope.cancel()
+        if self._is_stream or not (self.is_busy or self._connection.is_sending):
+            self.close_idle()
 
     def activity(self) -> int | None:
         return None if self.is_busy or self._is_handling else self._connection.requests_served
 
     def close_idle(self) -> None:
-        self.finish()
+        self._connection.finish()
+        if self._scope is not None:
+            self._scope.cancel()
 
     async def run(self) -> None:
         """Serve requests; the reaper enforces deadlines and notices clients that disconnect."""

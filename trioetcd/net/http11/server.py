@@ -366,6 +366,12 @@ class ServerConnection:
             return Phase.HEAD if not self.requests_served or is_in_head else Phase.IDLE
         return Phase.HEAD if self._state in ("skipping", "done") else Phase.BUSY
 
+    @property
+    def is_sending(self) -> bool:
+        """True if the end of a response is waiting for a client that has not hung up."""
+        has_unsent = self._shared_stream is not None and bool(self._shared_stream.unsent)
+        return (has_unsent or self._outgoing.is_finishing) and not self.has_hung_up()
+
     def has_hung_up(self) -> bool:
         """Return True if the client is known to have closed the connection, or at least its sending side."""
         return self._incoming.has_ended or has_hung_up(self._stream)
@@ -383,8 +389,10 @@ class ServerConnection:
         return is_complete and self._call is None
 
     def finish(self) -> None:
-        """Stop serving after the current request. To close an idle connection, cancel its task."""
+        """Stop serving after the current request and its response. To close an idle connection, cancel its task."""
         self._last = True
+        if self._shared_stream is not None and self._state == "ready" and self.is_sending:
+            self._shared_stream.stop_receiving()
 
     def detach(self) -> trio.abc.Stream:
         """Release the stream with the current request pushed back onto it, for the WebSocket handshake."""
