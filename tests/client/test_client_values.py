@@ -390,6 +390,12 @@ def test_a_constraint_does_not_change_how_a_value_is_stored(item_type, item):
     assert encode_value({1: item}, kind) == stored
 
 
+@pytest.mark.parametrize("validator", [pydantic.BeforeValidator, pydantic.PlainValidator])
+def test_a_validator_of_raw_input_is_not_given_a_decoded_value(validator):
+    kind = list[Annotated[datetime, validator(datetime.fromisoformat)]]
+    assert decode_value(m.KeyValue(value=b'["2020-01-01T00:00:00Z"]'), kind) == [datetime(2020, 1, 1, tzinfo=UTC)]
+
+
 def record_of(**fields):
     return make_dataclass("Record", [(name, kind, None) for name, kind in fields.items()])
 

@@ -41,6 +41,7 @@ _TWO_ENCODINGS: Final = (
     "it mixes plain `bytes` with bytes that declare an encoding, which Pydantic would decode a second time; declare "
     "all of them as pydantic.Base64Bytes"
 )
+_RAW_VALIDATORS: Final = ("BeforeValidator", "PlainValidator", "WrapValidator")
 
 
 class Codec(NamedTuple):
@@ -58,7 +59,7 @@ def codec_of(kind: Any) -> Codec:
     parts = _parts(kind, []) if "pydantic" in sys.modules else []
     validated = [part for part in parts if hasattr(part, "__pydantic_validator__")]
     if not validated and not _is_unknown(msgspec.inspect.type_info(kind)):
-        is_checked = parts and _has_constraint(kind) and not any(map(_declares_encoding, parts))
+        is_checked = parts and _has_constraint(kind) and not any(map(_expects_raw_input, parts))
         return _checked_codec(kind) if is_checked else _msgspec_codec(kind)
     adapter = _adapter(kind)
     parts = parts or _parts(kind, [])  # Pydantic may have been imported only now
@@ -152,6 +153,12 @@ def _arguments(kind: Any) -> tuple[Any, ...]:
 
 def _declares_encoding(kind: Any) -> bool:
     return get_origin(kind) is Annotated and any(hasattr(one, "encoder") for one in get_args(kind)[1:])
+
+
+def _expects_raw_input(kind: Any) -> bool:
+    """Such a type cannot check a value that is already decoded."""
+    metadata = get_args(kind)[1:] if get_origin(kind) is Annotated else ()
+    return _declares_encoding(kind) or any(type(one).__name__ in _RAW_VALIDATORS for one in metadata)
 
 
 def _field_types(kind: Any) -> list[Any]:
