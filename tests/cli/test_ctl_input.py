@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 
 from tests.cli.virtual_commands import open_world
@@ -31,3 +33,27 @@ async def test_help_in_a_request_does_not_end_the_command_with_success(autojump_
     async with open_world() as world:
         result = await world.run(line, text)
         assert (result.exit_code, "unknown flag: --help" in result.stderr) == (3, True), result.output
+
+
+@pytest.mark.parametrize(
+    ("line", "text"),
+    [
+        ("put k", "v"),
+        ("txn", "\nput k v\n\n\n"),
+        ("import", '{"key": "k", "value": "v"}\n'),
+        ("user add new --interactive=false", "secret\n"),
+    ],
+)
+async def test_a_command_waits_for_input_that_its_parent_left_non_blocking(autojump_clock, line, text):
+    """Python would otherwise take the first pause of the producer for the end of the input."""
+    original, (reader, writer) = os.dup(0), os.pipe()
+    try:
+        os.set_blocking(reader, False)
+        os.dup2(reader, 0)
+        async with open_world() as world:
+            await world.succeed(line, text)
+        assert os.get_blocking(reader)
+    finally:
+        os.dup2(original, 0)
+        for descriptor in (original, reader, writer):
+            os.close(descriptor)

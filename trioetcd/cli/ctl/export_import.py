@@ -20,6 +20,7 @@ from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.json_lines import KeyLine, LeaseLine, LineError, key_line, lease_line, read_line
 from trioetcd.cli.ctl.progress import Progress
+from trioetcd.cli.ctl.stdin import blocking_input
 from trioetcd.cli.file_argument import FileArgument
 from trioetcd.cli.input_file import InputFile
 from trioetcd.cli.output_file import output_file
@@ -117,7 +118,9 @@ async def import_(call: Invocation, file: Path) -> None:
 
     FILE is validated before anything is written. Existing keys are overwritten, so an import can be repeated.
     """
-    if str(file) != "-":
+    if str(file) == "-":
+        blocking_input()
+    else:
         with file.open(encoding="utf-8-sig") as text:
             for _ in _numbered(text):
                 pass

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from typing import Any, Final
 
 import click
@@ -15,6 +14,7 @@ from trioetcd.cli.ctl.arguments import OneOf, command
 from trioetcd.cli.ctl.command import Invocation, connected
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.key_completion import complete_key, complete_value
+from trioetcd.cli.ctl.stdin import blocking_input
 from trioetcd.client import FROM_KEY, prefix_end
 
 _EITHER: Final = "`--prefix` and `--from-key` cannot be set at the same time, choose one"
@@ -112,7 +112,7 @@ def put_request(key: str, value: str | None, options: dict[str, Any], *, reads_i
         if value is not None:
             raise bad_arguments("put command needs only 1 argument when 'ignore-value' is set")
     elif value is None:
-        data = sys.stdin.buffer.read() if reads_input else b""
+        data = blocking_input().read() if reads_input else b""
         if not data:
             raise bad_arguments(_PUT_NEEDS)
     return m.PutRequest(

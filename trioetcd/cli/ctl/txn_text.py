@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import os
 import re
-import sys
 from collections.abc import Iterator
 from typing import Any, BinaryIO, Final
 
@@ -23,6 +22,7 @@ from trioetcd.cli.ctl import keys
 from trioetcd.cli.ctl.arguments import Unreadable, command
 from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal
+from trioetcd.cli.ctl.stdin import blocking_input
 
 _COMPARE: Final = re.compile(r'(\w+)\(("(?:[^"\\]|\\.)*")\)\s*(=|!=|<|>)\s*("(?:[^"\\]|\\.)*")')
 _WORD: Final = re.compile(r'"(?:[^"\\]|\\.)*"|\'[^\']*\'|[^\'"\s]\S*|["\']', re.ASCII)
@@ -67,13 +67,14 @@ async def txn(call: Invocation, *, interactive: bool) -> None:
         if interactive:
             click.echo(text)
 
+    source = blocking_input()
     with call.outside_timeout():
         prompt("compares:")
-        compare = read_compares(sys.stdin.buffer)
+        compare = read_compares(source)
         prompt("success requests (get, put, del):")
-        success = read_requests(sys.stdin.buffer)
+        success = read_requests(source)
         prompt("failure requests (get, put, del):")
-        failure = read_requests(sys.stdin.buffer)
+        failure = read_requests(source)
     call.display.show(await call.client.call(m.TxnRequest(compare=compare, success=success, failure=failure)))
 
 
