@@ -189,6 +189,16 @@ async def test_a_run_ends_when_the_learner_that_it_waits_for_is_removed(autojump
             await run_replace(cluster, leader, cluster.others(leader)[0].name, "http://10.0.1.1:2380")
 
 
+async def test_a_running_learner_is_replaced_although_the_cluster_allows_only_one(autojump_clock):
+    async with MemoryCluster(3) as cluster:
+        leader, url = await cluster.wait_leader(), "http://10.0.1.1:2380"
+        old = await cluster.add_member(is_learner=True)
+        old.may_fail = True
+        with trio.move_on_after(20):  # the command then waits for the new member
+            await run_replace(cluster, leader, old.name, url)
+        assert [one.peer_urls for one in leader.parts.machine.members.members() if one.is_learner] == [(url,)]
+
+
 @pytest.mark.parametrize("url", ["HTTP://127.0.0.1:1", "http://localhost:1", " http://127.0.0.1:1"])
 async def test_another_spelling_of_a_running_members_peer_url_is_refused(autojump_clock, monkeypatch, url):
     monkeypatch.setattr(Client, "status", AsyncMock(return_value=status_of(1)))

@@ -3,7 +3,8 @@
     add a learner --> wait for it to start and catch up --> promote it --> remove the old member
 
 This order never reduces the number of voters. If the old member is down, it is removed first: a cluster rejects new
-members while one is down, and the replacement may reuse its address.
+members while one is down, and the replacement may reuse its address. A learner is also removed first, because by
+default a cluster has room for only one.
 
 Progress is read from the member list, so an interrupted replacement continues when it is run again.
 """
@@ -73,6 +74,10 @@ async def replace_member(
     if leaving is None:
         report(f"the old {old} is not a member, so there is nothing to remove")
     elif await remove_if_down(cluster, leaving, members, peer_urls, is_running=is_running, report=report):
+        leaving = None
+    elif leaving.isLearner:
+        await remove(cluster, leaving.ID, report)
+        report(f"removed {leaving.ID:x} ({leaving.name}) because it is a learner")
         leaving = None
     if new is None:
         try:
