@@ -12,7 +12,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.standby.rig import Intercepted, Pair, machine_of, open_pair, start_again, stop_all, writable
+from tests.standby.rig import Intercepted, Pair, enable_auth, machine_of, open_pair, start_again, stop_all, writable
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.client import Compacted, EtcdError
@@ -126,6 +126,26 @@ async def test_forced_promotion_succeeds_if_a_majority_of_source_members_are_dow
     for member in large_pair.source.members[1:]:
         await member.kill()
     await large_pair.force()
+    await large_pair.standby_client.put("k", "v")
+
+
+async def test_a_member_that_has_no_quorum_for_a_login_counts_as_running(
+    autojump_clock: MockClock, large_pair: Pair
+) -> None:
+    async def force() -> None:
+        urls, login = [one.client_url for one in large_pair.source.members], ("root", "secret")
+        async with open_client(large_pair.source.network, urls, Random(0), credentials=login, retry_seconds=0) as new:
+            await large_pair.force(source=new)
+
+    async with large_pair.following():
+        await enable_auth(large_pair.source_client)
+    first, second, _ = large_pair.source.members
+    await first.kill()
+    large_pair.source.isolate(second)
+    with pytest.raises(PromotionFailed, match="may still have a quorum"):
+        await force()
+    await second.kill()
+    await force()
     await large_pair.standby_client.put("k", "v")
 
 
