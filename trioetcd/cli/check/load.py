@@ -14,7 +14,7 @@ from trioetcd.cli.ctl.command import Invocation
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.client.transport.failures import persist
 
-_CLEANUP_SECONDS_MAX: Final = 60
+_DELETE_SECONDS_MAX: Final = 60
 _RETRY_SECONDS: Final = 20
 
 LOAD_NAMES: Final = {"small": "s", "medium": "m", "large": "l", "xLarge": "xl"} | {
@@ -34,12 +34,14 @@ async def refuse_used_prefix(call: Invocation, prefix: str) -> None:
 
 async def clean_up(call: Invocation, prefix: str, *, compacts: bool, defragments: bool) -> None:
     """Delete the check's keys, even if the check was interrupted."""
-    with trio.move_on_after(_CLEANUP_SECONDS_MAX, shield=True):
-        delete, deadline = partial(call.client.delete, prefix, prefix=True), trio.current_time() + _RETRY_SECONDS
-        with call.failing_as("{}; the test's keys may remain"):
+    delete, deadline = partial(call.client.delete, prefix, prefix=True), trio.current_time() + _RETRY_SECONDS
+    with call.failing_as("{}; the test's keys may remain"):
+        with trio.move_on_after(_DELETE_SECONDS_MAX, shield=True) as timeout:
             deleted = await persist(delete, Random(0), repeatable=True, deadline=deadline)  # noqa: S311 # only jitter
-        if compacts and deleted.header is not None:
-            await call.client.compact(deleted.header.revision, physical=True)
-        for endpoint in call.settings.endpoints if defragments else ():
-            async with call.at(endpoint) as client:
-                await client.call(m.DefragmentRequest())
+        if timeout.cancelled_caught:
+            raise call.refusal(f"no response to the deletion within {_DELETE_SECONDS_MAX} s")
+    if compacts and deleted.header is not None:
+        await call.client.compact(deleted.header.revision, physical=True)
+    for endpoint in call.settings.endpoints if defragments else ():
+        async with call.at(endpoint) as client:
+            await client.call(m.DefragmentRequest())
