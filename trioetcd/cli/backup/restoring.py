@@ -70,12 +70,12 @@ def restore(
     target = target_of(revision, time_ms)
     require_new(file)
     scratch = None if file.exists() or is_stdout(file) else file.parent  # a pipe has no usable directory
+    with output_file(file) as output:  # once for all attempts, because a pipe's reader stops when it is closed
 
-    def write(point: Point) -> tuple[Point, int]:
-        with output_file(file) as output:
+        def write(point: Point) -> tuple[Point, int]:
             return point, _write_snapshot(point, output, scratch=scratch)
 
-    point, synced_ms = with_chosen(archive, target, write, number=generation, warn=console.warn)
+        point, synced_ms = with_chosen(archive, target, write, number=generation, warn=console.warn)
     console.echo(f"Restored revision {point.revision} from {point.generation.name} to {file}.", err=is_stdout(file))
     if revision is None:
         since = format_time(synced_ms) if synced_ms else "the generation's snapshot began"
