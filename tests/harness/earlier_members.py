@@ -29,6 +29,7 @@ _SHARED_SETTINGS = (
     "initial_cluster_token",
     "force_new_cluster",
     "auto_replace",
+    "client_limits_file",
 )
 _URL_SETTINGS = ("listen_peer_urls", "initial_advertise_peer_urls", "listen_client_urls", "advertise_client_urls")
 
@@ -50,7 +51,7 @@ def module_of(release, name):
 
 
 def config_for(release, config):
-    """Convert the settings that identify a member. The others keep that release's defaults."""
+    """Convert the settings that identify a member, its limits file and its retention. Others keep their defaults."""
     if release is None:
         return config
     old = module_of(release, "config")
@@ -59,7 +60,10 @@ def config_for(release, config):
     def urls(values):
         return tuple(old.parse_url(str(url)) for url in values)
 
+    if (retention := config.auto_compaction) is not None:
+        retention = getattr(module_of(release, "config.auto_compaction"), type(retention).__name__)(*retention)
     return old.MemberConfig(
+        auto_compaction=retention,
         initial_cluster=tuple(old.InitialMember(one.name, urls(one.peer_urls)) for one in config.initial_cluster),
         **{name: getattr(config, name) for name in _SHARED_SETTINGS if name in known},
         **{name: urls(getattr(config, name)) for name in _URL_SETTINGS},

@@ -229,8 +229,9 @@ def test_a_standby_of_0_5_0_keeps_its_state_through_a_rolling_upgrade_and_a_roll
             assert f"Promoted at revision {revision}" in page.run(promote.replace("./switch-clients", "true"))
 
 
-def test_a_standby_and_a_fence_of_0_6_0_survive_an_upgrade_a_rollback_and_a_forced_start(page: Page) -> None:
-    earlier, current = earlier_command(extract_earlier_version(page.folder / "old", "0.6.0")), command_of("trioetcd")
+@pytest.mark.parametrize("version", ["0.6.0", "0.7.0"])
+def test_a_standby_and_a_fence_survive_an_upgrade_a_rollback_and_a_forced_start(page: Page, version: str) -> None:
+    earlier, current = earlier_command(extract_earlier_version(page.folder / "old", version)), command_of("trioetcd")
     source = cluster_of("trioetcd", page.folder / "source", count=1)
     standby = cluster_of("trioetcd", page.folder / "standby", count=2)
     follow, (promote, unfence) = page.blocks("Creating a standby")[2], page.blocks("Promoting")
@@ -250,7 +251,7 @@ def test_a_standby_and_a_fence_of_0_6_0_survive_an_upgrade_a_rollback_and_a_forc
     with running(*source), blocking.connect([urls(source)]) as client:
         replicator = create_standby(page, source, standby)
         with running(*standby):
-            wait_copied(page, standby, client.put("k", "by 0.6.0").header.revision)
+            wait_copied(page, standby, client.put("k", f"by {version}").header.revision)
             stop(replicator)
             leave_fence(earlier)
         standby[0].use_program(current)
