@@ -53,7 +53,10 @@ async def add(call: Invocation, name: str, more: tuple[str, ...], peer_urls: str
     call.display.show(added)
     if call.display.is_simple:
         new = added.member.ID if added.member is not None else 0
-        named = [(name if new == one.ID else one.name, url) for one in added.members for url in one.peerURLs]
+        labels = {new: name}
+        for one in added.members:  # `serve` needs distinct names, but a member has none until it starts
+            labels.setdefault(one.ID, one.name if one.name not in ("", *labels.values()) else f"{one.ID:x}")
+        named = [(labels[one.ID], url) for one in added.members for url in one.peerURLs]
         variables = {
             "ETCD_NAME": name,
             "ETCD_INITIAL_CLUSTER": ",".join(f"{who}={url}" for who, url in named),
