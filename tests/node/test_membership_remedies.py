@@ -342,7 +342,7 @@ async def test_replacing_instead_of_joining(autojump_clock):
         await write_witness(cluster)
         await member.stop()
         message = await refusal_of(join, cluster, member, leader)
-        assert "has lost its data, run: trioetcd member replace" in message
+        assert "has lost its data, run `trioetcd member replace" in message
         await replace_as_advised(cluster, member, leader, message)
         await assert_is_voter(cluster, member)
 

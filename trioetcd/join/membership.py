@@ -6,6 +6,7 @@ concurrently for the same member.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -51,10 +52,10 @@ class AlreadyStarted(ChangeRefused):
     """A member that has run uses one of the peer URLs."""
 
     def __init__(self, member: m.Member, peer_urls: Sequence[str]) -> None:
+        command = shlex.join(["trioetcd", "member", "replace", f"{member.ID:x}", ",".join(peer_urls)])
         super().__init__(
             f"member {member.ID:x} ({member.name}) already uses the peer URL {member.peerURLs[0]}; choose a different "
-            f"URL or, if {member.name} has lost its data, run: "
-            f"trioetcd member replace {member.ID:x} {','.join(peer_urls)}"
+            f"URL or, if {member.name} has lost its data, run `{command} --endpoints OTHER-MEMBER-URL`"
         )
         self.member = member
 
