@@ -37,7 +37,14 @@ def suggesting_salvage(member: StoppedMember) -> Iterator[None]:
     try:
         yield
     except WalDamage as damage:
-        raise click.ClickException(f"{damage}\n{member.how_to_salvage()}") from damage
+        problem = f"{damage}\n"
+        if damage.file == (wal := Layout(member.data_dir).wal) and not wal.exists():
+            problem = (
+                f"{wal} does not exist. If this member runs with --wal-dir, link that directory and repeat this "
+                f"command:\n  ln -s WAL-DIR {shlex.quote(str(wal))}   # WAL-DIR must be an absolute path\n"
+                "Otherwise its write-ahead log is lost. "
+            )
+        raise click.ClickException(f"{problem}{member.how_to_salvage()}") from damage
 
 
 # -- check
@@ -96,12 +103,6 @@ def recover(directories: Sequence[Path]) -> None:
 def _candidate(directory: Path, stack: ExitStack) -> Survivor:
     member = stopped_member(directory)
     stack.enter_context(member.held())
-    if not (wal := Layout(directory).wal).exists():
-        raise click.ClickException(
-            f"{wal} does not exist. If this member runs with --wal-dir, link that directory and repeat this command:\n"
-            f"  ln -s WAL-DIR {shlex.quote(str(wal))}   # WAL-DIR must be an absolute path\n"
-            f"Otherwise its write-ahead log is lost. {member.how_to_salvage()}"
-        )
     with suggesting_salvage(member):
         log = member.read_log()
     return member.read_survivor(log)
