@@ -7,8 +7,9 @@ import socket
 import ssl
 from contextlib import suppress
 from dataclasses import replace
+from random import Random
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -33,6 +34,7 @@ from trioetcd.cli.ctl.settings import Settings
 from trioetcd.client import Client, ProtocolError, Tls
 from trioetcd.client.errors import error_of
 from trioetcd.config import InitialMember, StartRefused, parse_url
+from trioetcd.join.membership import ChangeRefused
 from trioetcd.join.replace import replace_member as replace_with
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
@@ -197,6 +199,26 @@ async def test_a_running_learner_is_replaced_although_the_cluster_allows_only_on
         with trio.move_on_after(20):  # the command then waits for the new member
             await run_replace(cluster, leader, old.name, url)
         assert [one.peer_urls for one in leader.parts.machine.members.members() if one.is_learner] == [(url,)]
+
+
+@pytest.mark.parametrize("is_response_lost", [False, True])
+async def test_a_run_ends_if_it_has_removed_its_only_endpoint(autojump_clock, is_response_lost):
+    async def call(request):
+        response = await client.call(request)
+        if isinstance(request, m.MemberRemoveRequest):
+            await old.wait_ended()
+            if is_response_lost:
+                raise error_of(*ErrorKind.STOPPED.value)
+        return response
+
+    async with MemoryCluster(3) as cluster:
+        old = cluster.others(await cluster.wait_leader())[0]
+        old.may_fail = True
+        # The old member counts as down, as if its advertised URL were unreachable from here.
+        options = {"is_running": AsyncMock(return_value=False), "request_start": Mock(), "report": Mock()}
+        async with open_client(cluster.network, [old.client_url], Random(0)) as client:
+            with trio.fail_after(120), pytest.raises(ChangeRefused, match="the endpoints of the other members"):
+                await replace_with(SimpleNamespace(call=call), old.name, ["http://10.0.1.1:2380"], **options)
 
 
 @pytest.mark.parametrize("url", ["HTTP://127.0.0.1:1", "http://localhost:1", " http://127.0.0.1:1"])

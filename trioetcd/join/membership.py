@@ -10,6 +10,7 @@ import shlex
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import trio
@@ -23,6 +24,8 @@ from trioetcd.config import urls_overlap
 T = TypeVar("T")
 
 RETRY_SECONDS: Final = 1.0
+_OUTAGE_SECONDS_MAX: Final = 60.0
+"""Limits a removal and the addition that may follow it, because the removed member may be the only endpoint."""
 
 Report = Callable[[str], None]
 """A progress callback. It may be called repeatedly with the same message."""
@@ -31,10 +34,10 @@ _NOT_READY: Final = frozenset(
     kind.message
     for kind in (
         *(ErrorKind.UNHEALTHY, ErrorKind.LEARNER_NOT_READY),
-        *(ErrorKind.MEMBER_NOT_ENOUGH_STARTED, ErrorKind.TOO_MANY_LEARNERS),
+        *(ErrorKind.MEMBER_NOT_ENOUGH_STARTED, ErrorKind.TOO_MANY_LEARNERS, ErrorKind.TIMEOUT),
     )
 )
-"""Refusals that end once the members have started or caught up."""
+"""Errors that end once the members have started or caught up."""
 _ALREADY_ADDED: Final = frozenset({ErrorKind.MEMBER_EXIST.message, ErrorKind.PEER_URL_EXIST.message})
 
 
@@ -45,7 +48,7 @@ class Caller(Protocol):
 
 
 class ChangeRefused(Exception):
-    """The membership change conflicts with the cluster's members, so retrying it cannot help."""
+    """The membership change conflicts with the cluster's members, or its endpoints are gone: retrying cannot help."""
 
 
 class AlreadyStarted(ChangeRefused):
@@ -83,14 +86,22 @@ async def list_members(cluster: Caller, *, linearizable: bool = True) -> tuple[m
     return members
 
 
-async def _when_ready(step: Callable[[], Awaitable[T]], report: Report, waiting: str) -> T:
-    """Repeat an idempotent step until the cluster accepts it, or refuses it for good."""
+async def _when_ready(step: Callable[[], Awaitable[T]], report: Report, waiting: str, outage_seconds: float = inf) -> T:
+    """Repeat an idempotent step until the cluster accepts it, refuses it for good, or is out for `outage_seconds`."""
+    deadline = inf
     while True:
         try:
             return await step()
         except EtcdError as error:
-            if is_final(error) and error.message not in _NOT_READY:
+            if error.message in _NOT_READY:
+                deadline = inf
+            elif is_final(error):
                 raise
+            elif trio.current_time() >= (deadline := min(deadline, trio.current_time() + outage_seconds)):
+                raise ChangeRefused(
+                    f"gave up after {outage_seconds:g} s ({error.message}). The last change may have been applied, and "
+                    "a member stops when it is removed: repeat this command with the endpoints of the other members"
+                ) from error
             report(f"{waiting} ({error.message})")
         await trio.sleep(RETRY_SECONDS)
 
@@ -123,7 +134,7 @@ async def add_learner(cluster: Caller, peer_urls: Sequence[str], report: Report)
             return await add()
         return Added(added.member, tuple(added.members), is_own=True)
 
-    return await _when_ready(add, report, "waiting for the cluster to accept a new member")
+    return await _when_ready(add, report, "waiting for the cluster to accept a new member", _OUTAGE_SECONDS_MAX)
 
 
 async def promote(cluster: Caller, member_id: int, report: Report) -> None:
@@ -142,4 +153,4 @@ async def remove(cluster: Caller, member_id: int, report: Report) -> None:
     """Remove a member, retrying until that is safe for the quorum."""
     send = partial(cluster.call, m.MemberRemoveRequest(ID=member_id))
     with suppress(MemberNotFound):  # already removed
-        await _when_ready(send, report, f"member {member_id:x} cannot be removed yet")
+        await _when_ready(send, report, f"member {member_id:x} cannot be removed yet", _OUTAGE_SECONDS_MAX)
