@@ -7,7 +7,7 @@ import trio
 
 from tests.buffers.held import held_bytes
 from tests.buffers.rows import PIECE, ROWS
-from tests.frontend.stalled_watchers import V3_WATCHERS
+from tests.frontend.stalled_watchers import V3_WATCHERS, over_grpc
 from tests.storage.mvcc.watching import World, drain, put, watch
 from trioetcd.api import messages as m
 from trioetcd.slicing import run_to_completion
@@ -110,3 +110,51 @@ def test_compaction_waits_a_while_for_a_watcher_that_only_the_shared_budget_hold
     received += drain(stream)
     assert received[-1].canceled != reads
     assert (sum(len(one.events) for one in received) == 5) == reads
+
+
+async def open_unread_watches(cluster, count):
+    connections = [await cluster.network.dial("client", cluster.members[0].client_url) for _ in range(count)]
+    for connection in connections:
+        await over_grpc(connection, 0)
+    await trio.sleep(0.1)
+    return connections
+
+
+async def test_an_unread_watch_does_not_hold_a_compaction_after_the_budget_was_freed(autojump_clock, monkeypatch):
+    monkeypatch.setattr("trioetcd.storage.mvcc.compaction.HELD_SLICES_MAX", 10)
+    async with MemoryCluster(1) as cluster:
+        client, (_, *others) = cluster.members[0].client, await open_unread_watches(cluster, 4)
+        for _ in range(10):
+            response = await client.put("k", bytes(100_000))
+        for connection in others:
+            await connection.aclose()
+        await trio.sleep(1)
+        with trio.fail_after(1):
+            await client.compact(response.header.revision, physical=True)
+
+
+async def test_unread_watches_do_not_keep_a_full_store_from_being_compacted(autojump_clock):
+    async with MemoryCluster(1, quota_backend_bytes=4_000_000, compact_when_full=True) as cluster:
+        await open_unread_watches(cluster, 8)
+        for _ in range(45):
+            await cluster.members[0].client.put("k", bytes(100_000))
+            await trio.sleep(1)
+
+
+def test_compaction_waits_for_as_long_as_a_watcher_that_is_held_to_its_share_keeps_reading(monkeypatch):
+    monkeypatch.setattr("trioetcd.storage.mvcc.watch_hub._UNSERVED_SLICES_MAX", 3)
+    world = World()
+    stall(world)
+    stream, compaction = world.stream(), world.machine.store.compaction
+    stream.create(watch(key=b"k"))
+    for _ in range(10):
+        world.do(put(b"k", bytes(SHARE_BYTES)))
+    world.do(m.CompactionRequest(revision=world.machine.store.revision))
+    received = []
+    for _ in range(12):
+        run_to_completion(world.hub.catch_up_slices())
+        compaction.run_slice()
+        compaction.run_slice()
+        received += drain(stream)
+    assert not compaction.is_pending
+    assert sum(len(one.events) for one in received) == 10
