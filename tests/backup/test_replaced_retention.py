@@ -131,3 +131,21 @@ async def test_a_restart_keeps_nothing(autojump_clock, archive):
     last = await record(archive, writes=5)
     await record(archive, writes=1)
     assert folders(archive)[0] > last
+
+
+async def test_a_copy_that_deletes_nothing_still_shows_the_generations_before_the_kept_one(
+    autojump_clock, archive, pair
+):
+    async with archive.recording(snapshot_seconds=1):
+        await archive.write(15)
+    copy, before = dict(archive.store.objects), archive.restored_hash("--revision=2")
+    await replace_source(pair, None)
+    await record(archive, writes=0)
+    assert 1 not in folders(archive)
+    archive.store.objects.update(copy)
+    for output in (archive.list(), archive.restore("--revision=2", code=1)):
+        assert "--generation 1\n" in output
+    assert archive.restored_hash("--generation=1", "--revision=2") == before
+    assert "generation-000001: revisions" in archive.verify(0)
+    archive.store.delete("generation-000001/snapshot.db")  # as after an interrupted deletion
+    assert "generation-000001: expired" in archive.verify(0)

@@ -2,8 +2,8 @@
 
     DESTINATION/
       expiring-000001          generations up to this one may have been deleted, in whole or in part
-      kept-000001              this one has expired, but stays because the source was replaced after it; it is read
-                               only on request, and earlier generations are ignored
+      kept-000001              this one has expired, but stays because the source was replaced after it; it and
+                               any earlier generations are restored only on request
       generation-000002/       one snapshot and the changes after it; independent of other generations
         manifest.json          written first
         witness                evidence of a common history with the previous generation (`continuity.py`)

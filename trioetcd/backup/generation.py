@@ -65,9 +65,15 @@ class Archive:
         return _kept_in(self.reader.list())
 
     def kept_numbers(self) -> list[int]:
-        """List the kept generation, unless there is none or an operator has deleted it."""
+        """List the kept generation, and any earlier ones that remain, as in a copy from which nothing is deleted."""
         names = self.reader.list()
-        return [one for one in _generations_in(names) if one == _kept_in(names)]
+        kept = _kept_in(names)
+        return [one for one in _generations_in(names) if one <= kept]
+
+    def is_kept(self, number: int) -> bool:
+        """Return whether retention keeps this generation, and no operator has deleted it."""
+        names = self.reader.list()
+        return number == _kept_in(names) and number in _generations_in(names)
 
     def numbers(self, only: int | None = None) -> list[int]:
         """List the generations after the kept one, oldest first, or just generation `only`."""
@@ -117,7 +123,7 @@ class Archive:
     def has_expired(self, number: int, problem: BackupError | None) -> bool:
         """Return whether retention explains a generation's problem."""
         is_marked = isinstance(problem, MissingFile) and any(number <= mark for mark in self.expiry_marks())
-        return is_marked and number not in self.kept_numbers()
+        return is_marked and not self.is_kept(number)
 
     def is_half_deleted(self, number: int, found: Generation | BackupError) -> bool:
         """Return whether a result of `open_each` lacks files because retention is deleting it, or was interrupted."""

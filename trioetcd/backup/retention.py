@@ -87,7 +87,7 @@ def _keep_before_replacement(archive: Archive, survey: Survey, log: Logger) -> i
         log.error("a generation is damaged", error=str(error))
         return former
     replacements = [one for one in doubts if one.link is not Link.HIDDEN]
-    if not replacements and not archive.kept_numbers():  # damage may hide one, but must not displace a known one
+    if not replacements and not archive.is_kept(former):  # damage may hide one, but must not displace a known one
         replacements = doubts
     if not replacements:
         return former
