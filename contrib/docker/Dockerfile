@@ -19,8 +19,8 @@ RUN python3 -m compileall -q -x '/(site-packages|test|idlelib|lib2to3|tkinter|tu
 RUN useradd --uid 65532 --no-create-home trioetcd && install --directory --owner 65532 --group 0 --mode 0770 /var/lib/trioetcd
 COPY --from=build /opt/trioetcd /opt/trioetcd
 COPY contrib/docker/healthcheck.py contrib/docker/launch /opt/trioetcd/libexec/
-# Under each of its names, the program starts through `launch`.
-RUN cd /opt/trioetcd/libexec && mv ../bin/trioetcd . && ln -s "$PWD/launch" ../bin/trioetcd && \
+# Under each of its names, the program starts through `launch`. COPY keeps the modes in the clone, which may be private.
+RUN cd /opt/trioetcd/libexec && chmod 0755 launch healthcheck.py && mv ../bin/trioetcd . && ln -s "$PWD/launch" ../bin/trioetcd && \
     for name in etcd etcdctl etcdutl; do ln -s trioetcd $name && ln -s "$PWD/launch" /usr/local/bin/$name; done && \
     /usr/local/bin/etcd --version
 ENV PATH=/opt/trioetcd/bin:/usr/local/bin:/usr/bin:/bin

@@ -172,9 +172,12 @@ def test_the_image_provides_the_etcd_etcdctl_and_etcdutl_commands(tmp_path: Path
     for folder in ("bin", "libexec"):
         (tmp_path / folder).mkdir()
     shutil.copy(Path(sys.executable).with_name("trioetcd"), tmp_path / "bin")
-    launch = Path(shutil.copy(REPOSITORY / "contrib/docker/launch", tmp_path / "libexec"))
-    launch.write_text(placed(launch.read_text(), places))
+    scripts = [tmp_path / "libexec" / name for name in ("launch", "healthcheck.py")]
+    for script in scripts:
+        script.write_text(placed((REPOSITORY / "contrib/docker" / script.name).read_text(), places))
+        script.chmod(0o700)  # COPY keeps the modes of a clone that was made with umask 077, and root owns the files
     subprocess.run(placed(link, places), shell=True, check=True)
+    assert [script.stat().st_mode & 0o777 for script in scripts] == [0o755, 0o755]
     for name, argument in (("etcd", "--version"), ("etcdctl", "version"), ("etcdutl", "version")):
         output = subprocess.check_output([tmp_path / name, argument], text=True)
         assert output.lower().startswith(f"{name} version: 3.")
