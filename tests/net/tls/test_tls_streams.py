@@ -29,7 +29,9 @@ def connector(request: pytest.FixtureRequest, authority: Authority) -> SecureCon
     )
 
 
-async def secure_pair(authority: Authority, connector: SecureConnector) -> tuple[SecureStream, SecureStream]:
+async def secure_pair(
+    authority: Authority, connector: SecureConnector, reader: EpollReader | None = None
+) -> tuple[SecureStream, SecureStream]:
     """Return the client's and the server's stream."""
     listening = TlsServer(TlsConfig(own=authority.issue("localhost")), endpoint="client", log=null_logger())
     ends = await connected()
@@ -37,7 +39,7 @@ async def secure_pair(authority: Authority, connector: SecureConnector) -> tuple
     async with trio.open_nursery() as nursery:
 
         async def serve() -> None:
-            streams.append(await listening.secure(ends[1]))
+            streams.append(await listening.secure(ends[1], reader=reader))
 
         nursery.start_soon(serve)
         client = await connector.secure(take_socket(ends[0]), "localhost")
@@ -185,3 +187,29 @@ async def test_a_corrupt_tls_record_raises_broken_resource_error_on_both_sides(
             with pytest.raises(trio.BrokenResourceError) as broken:
                 await stream.receive_some()
             assert isinstance(broken.value.__cause__, TlsFailure)
+
+
+@pytest.mark.parametrize("has_reader", [False, True])
+@pytest.mark.parametrize("last_words", [b"", b"last words"])
+async def test_close_notify_ends_the_stream_while_the_socket_stays_open(
+    authority: Authority, connector: SecureConnector, has_reader: bool, last_words: bytes
+) -> None:
+    """asyncio closes the socket only after it has received the reply to its close_notify."""
+    reader = EpollReader.create() if has_reader else None
+    async with trio.open_nursery() as nursery:
+        if reader is not None:
+            await nursery.start(reader.run)
+        client, server = await secure_pair(authority, connector, reader)
+        async with client, server:
+            session = client._sock.session  # no public method sends close_notify alone
+            records = session.encrypt(last_words) if last_words else b""
+            session.close()
+            socket.socket.send(client._sock, records + session.take_output())
+            with trio.fail_after(10):
+                assert [await server.receive_some() for _ in range(3)] == [last_words, b"", b""]
+            assert server.has_hung_up()
+            await server.send_all(b"reply")
+            assert await client.receive_some() == b"reply"
+        nursery.cancel_scope.cancel()
+    if reader is not None:
+        reader.close()

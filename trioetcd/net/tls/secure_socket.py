@@ -41,6 +41,8 @@ class SecureSocket(socket.socket):
         """Whether `recv` may return data even though the socket is not readable."""
         self._unsent: bytes | memoryview = b""  # ciphertext that the socket has not accepted yet
         self._owed = 0  # plaintext bytes in `_unsent` that were reported as unsent
+        if session.is_ended:
+            self._end_input()
 
     def recv(self, size: int, flags: int = 0) -> bytes:
         """Return `size` bytes, or fewer if no more are available. Raises `BlockingIOError` if there are none."""
@@ -65,13 +67,20 @@ class SecureSocket(socket.socket):
                 if not received:  # many clients close without close_notify; HTTP framing detects truncation
                     session.is_ended = True
                 break
+        if session.is_ended:
+            self._end_input()
         if len(data) >= size:
             self._decrypted, self.has_received = data[size:], True
             return data[:size]
-        self._decrypted, self.has_received = b"", False
+        self._decrypted, self.has_received = b"", session.is_ended
         if not data and not session.is_ended:
             raise BlockingIOError
         return data
+
+    def _end_input(self) -> None:
+        """Make the socket report EOF. The sender of a close_notify may wait for ours before it sends its FIN."""
+        with suppress(OSError):  # the connection is already closed in both directions
+            super().shutdown(socket.SHUT_RD)
 
     def send(self, data: Any, flags: int = 0) -> int:
         """Return the number of bytes accepted. Raises `BlockingIOError` if the socket is full.
