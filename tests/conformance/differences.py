@@ -184,6 +184,9 @@ ON_PURPOSE: dict[str, str] = {
         "An invalid HTTP/2 preface gets an HTTP/2 response, as RFC 9113 section 3.4 allows. etcd closes the "
         "connection without responding."
     ),
+    "a query that is too long for the multiplexer": (
+        "The request is served. If it is the first of a connection, etcd serves it only over TLS."
+    ),
     "Expect on an unknown path": ("The connection stays open, because the request body arrived with the headers."),
 }
 

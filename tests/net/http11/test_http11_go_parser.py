@@ -103,11 +103,18 @@ def test_requests_rejected_by_go_net_http_are_rejected(reader: RequestReader, da
 
 @pytest.mark.parametrize(
     "data",
-    [b"hello\r\n", b"\r\n" + LINE, b"GET / HTTP/2.0\r\n", b"GET  / HTTP/1.1\r\n", b"GET /\r\n", b"GET /" + b"x" * 5000],
+    [b"hello\r\n", b"\r\n" + LINE, b"GET / HTTP/2.0\r\n", b"GET  / HTTP/1.1\r\n", b"GET /\r\n", b"x" * 5000],
 )
 def test_non_http_input_is_rejected(reader: RequestReader, data: bytes) -> None:
     with pytest.raises(NotHttp):
         read(reader, data)
+
+
+def test_the_first_request_may_have_a_long_target() -> None:
+    """The v2 client sends the previous value of a compare-and-swap in the query."""
+    reader, target = make_reader(), "/v2/keys/a?prevValue=" + "x" * 5000
+    assert read(reader, b"PUT " + target.encode()) == []
+    assert [request.target for request in read(reader, b" HTTP/1.1\r\n" + HOST + b"\r\n")] == [target]
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ The request line and headers are buffered until complete, and then tried against
 Pipelined requests stay in the buffer until `take` is called.
 
 If the first line of a connection is not HTTP/1, the connection is closed without a response, as etcd's connection
-multiplexer (cmux) does.
+multiplexer (cmux) does. Only the start of a long line is checked here; the parsers check the rest.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from trioetcd.net.http11.messages import BadRequest, HttpError, NotHttp, Request
 
 _HEAD_END: Final = re.compile(rb"\n\r?\n")  # Go accepts bare LF line endings
 _HEAD_END_BYTES_MAX: Final = 3
-_FIRST_LINE: Final = re.compile(rb"[^ \n]* [^ \n]* HTTP/\+?0*1\.\+?[0-9]+\r?\n")
+_FIRST_LINE: Final = re.compile(rb"[^ \n]* (?:[^ \n]* HTTP/\+?0*1\.\+?[0-9]+\r?\n|/[^\n]*\Z)")
 _FIRST_LINE_BYTES_MAX: Final = 4096
 
 
@@ -113,7 +113,7 @@ class RequestReader:
         return request
 
     def _check_first_line(self) -> bool:
-        """Return True once the first line is complete. Raises NotHttp if it is not an HTTP/1 request line."""
+        """Return True once the first line is complete or long. Raises NotHttp if it is not an HTTP/1 request line."""
         line = self._buffer[:_FIRST_LINE_BYTES_MAX]
         if b"\n" not in line and len(line) < _FIRST_LINE_BYTES_MAX:
             return False
