@@ -14,6 +14,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
+from tests.cli.virtual_commands import open_world
 from tests.harness.certificates import Certificates
 from tests.harness.mistakes import at_address
 from tests.node.remedies import (
@@ -33,6 +34,7 @@ from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.settings import Settings
 from trioetcd.client import Client, ProtocolError, Tls
 from trioetcd.client.errors import error_of
+from trioetcd.client.transport.channel import Channel
 from trioetcd.config import InitialMember, StartRefused, parse_url
 from trioetcd.join.membership import ChangeRefused
 from trioetcd.join.replace import replace_member as replace_with
@@ -264,7 +266,7 @@ async def replace_in_place(
         return m.MemberListResponse(m.ResponseHeader(CLUSTER_ID), [old, m.Member(ID=2, name="other")])
 
     settings = Settings(
-        endpoints=(),
+        endpoints=("http://127.0.0.1:1",),
         command_seconds=None,
         dial_seconds=2,
         write_out="simple",
@@ -325,3 +327,28 @@ async def test_a_member_that_rejects_the_user_is_not_down(autojump_clock, monkey
     monkeypatch.setattr(Client, "status", AsyncMock(side_effect=error))
     with pytest.raises(outcome):
         await replace_in_place(["http://127.0.0.1:1"])
+
+
+async def test_a_member_whose_logins_are_slow_is_not_down(autojump_clock, monkeypatch):
+    log_in = Channel._log_in
+
+    async def log_in_slowly(channel):
+        await trio.sleep(replace_member.RESPONSE_SECONDS + 1)
+        await log_in(channel)
+
+    async with open_world() as world:
+        (old,) = (await world.root.member_list()).members
+        monkeypatch.setattr(Channel, "_log_in", log_in_slowly)
+        result = await world.run(f"member replace {old.name} {old.peerURLs[0]}")
+        assert "is still running" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("status", "outcome", "text"),
+    [(status_of(1), Refusal, "^$"), (status_of(2), Refusal, "member 2 responds"), (status_of(1, 99), Removed, "^$")],
+)
+async def test_a_login_identifies_the_server_that_responds(autojump_clock, monkeypatch, capsys, status, outcome, text):
+    monkeypatch.setattr(Client, "status", AsyncMock(side_effect=[error_of(*ErrorKind.USER_EMPTY.value), status]))
+    with pytest.raises(outcome):
+        await replace_in_place(["http://127.0.0.1:1"], credentials=("root", "password"))
+    assert re.search(text, capsys.readouterr().out)

@@ -99,33 +99,36 @@ async def _is_reachable(call: Invocation, member: m.Member) -> bool:
     """Each URL gets its own client, so that the retries at a closed one do not hide a rejection at another."""
     list_members = partial(call.client.call, m.MemberListRequest())
     cluster_id = _header_of(await persist(list_members, Random(0), repeatable=True)).cluster_id  # noqa: S311 # jitter
-    is_reachable = False
+    running: dict[str, str] = {}  # the URLs at which the member counts as running, each with a note if that is unclear
 
     async def probe(url: str) -> None:
-        nonlocal is_reachable
-        # A learner refuses logins as if it were unavailable, but rejects an anonymous call like any running member.
-        can_log_in = not (member.isLearner or call.settings.exposes_login(url))
-        settings = call.settings if can_log_in else call.settings.without_login()
-        try:
-            async with open_client(settings, [url]) as client:
-                header = _header_of(await client.status())
-        except EtcdError as error:
-            if not _is_rejection(error):
-                return
-            click.echo(escape_text(f"{member.name} counts as running, because {url} responds: {error.message}"))
-        else:
+        # A login may be slow, and a learner refuses it. But any running member rejects an anonymous call promptly.
+        anonymous = call.settings.without_login()
+        can_log_in = call.settings != anonymous and not call.settings.exposes_login(url)
+        for settings in (anonymous, call.settings) if can_log_in else (anonymous,):
+            try:
+                async with open_client(settings, [url]) as client:
+                    header = _header_of(await client.status())
+            except EtcdError as error:
+                if not _is_rejection(error):
+                    break
+                running[url] = f"{member.name} counts as running, because {url} responds: {error.message}"
+                continue
             if header.cluster_id != cluster_id:
-                return
-            if header.member_id != member.ID:  # as behind a load balancer
-                click.echo(escape_text(_with_connection(call, _unclear(member, url, header.member_id))))
-        is_reachable = True
-        nursery.cancel_scope.cancel()
+                running.pop(url, None)
+            else:  # another member may respond, as behind a load balancer
+                running[url] = "" if header.member_id == member.ID else _unclear(member, url, header.member_id)
+            break
+        if url in running:
+            nursery.cancel_scope.cancel()
 
     with trio.move_on_after(RESPONSE_SECONDS):
         async with trio.open_nursery() as nursery:
             for url in member.clientURLs:
                 nursery.start_soon(probe, url)
-    return is_reachable
+    if running and all(running.values()):
+        click.echo(escape_text(_with_connection(call, min(running.values()))))
+    return bool(running)
 
 
 def _header_of(response: m.MemberListResponse | m.StatusResponse) -> m.ResponseHeader:
