@@ -10,11 +10,13 @@ import sys
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
 from click.testing import CliRunner
 
+from tests.cli.virtual_commands import open_world
 from tests.harness.servers import REPOSITORY, cluster_of, lone_member, running
 from tests.process.client import put
 from trioetcd.api.errors import Code
@@ -139,3 +141,12 @@ def test_du_reports_the_history_that_it_does_not_list() -> None:
         assert f"`trioetcd compaction {revision} {du[1]}`" in note  # not that of the default endpoint
         assert CliRunner().invoke(main, ["compaction", "--physical", str(revision), du[1]]).exit_code == 0
         assert CliRunner().invoke(main, du).stderr == ""
+
+
+@pytest.mark.parametrize("body", [b"<html><body>Sign in first</body></html>", b"\xff", b"etcd_server_id 1\n"])
+async def test_top_reports_a_page_that_is_not_metrics(autojump_clock, monkeypatch, body) -> None:
+    page = SimpleNamespace(status=200, body=body)
+    monkeypatch.setattr("trioetcd.cli.ctl.member_metrics.fetch_page", AsyncMock(return_value=page))
+    async with open_world() as world:
+        (row,) = json.loads(await world.succeed("top -w json"))
+        assert (row["role"], row["errors"]) == ("leader", ["/metrics returned a page without a member's metrics"])

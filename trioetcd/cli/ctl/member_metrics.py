@@ -45,7 +45,10 @@ async def read_metrics(settings: Settings, endpoint: str) -> Reading:
     )
     if response.status != 200:
         raise OSError(f"/metrics returned HTTP {response.status}")
-    return _parse(response.body.decode(), trio.current_time())
+    try:
+        return _parse(response.body.decode(), trio.current_time())
+    except (ValueError, LookupError) as error:  # such as a proxy's login page
+        raise OSError("/metrics returned a page without a member's metrics") from error
 
 
 def _parse(text: str, at: float) -> Reading:
