@@ -48,7 +48,7 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
     """Save a snapshot of a member to FILE.
 
     FILE may be an s3:// URL, or - for standard output. It is written atomically, and a local file is readable only by
-    its owner. The member does not need a quorum.
+    its owner. The member needs a quorum only for a login with a password.
 
     With --every, a UTC timestamp is added to each name: backup.snap becomes backup-20270131T235900Z.snap. A failed
     snapshot is reported, and the schedule continues. Without a quorum these fail, so that they cannot be outdated.
