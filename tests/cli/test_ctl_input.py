@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 
 import pytest
+import trio
 
 from tests.cli.virtual_commands import open_world
 from trioetcd.api import messages as m
@@ -57,3 +58,19 @@ async def test_a_command_waits_for_input_that_its_parent_left_non_blocking(autoj
         os.dup2(original, 0)
         for descriptor in (original, reader, writer):
             os.close(descriptor)
+
+
+async def test_a_canceled_interactive_watch_leaves_the_others_running(autojump_clock):
+    async with open_world() as world, trio.open_nursery() as nursery:
+        nursery.start_soon((job := world.job("watch -i", "watch k\nwatch b a\n")).run)
+        await trio.sleep(1)
+        await world.root.put("k", "v")
+        await trio.sleep(1)
+        result = await job.interrupt()
+        assert (result.stdout, result.stderr) == ("PUT\nk\nv\n", "watch was canceled (mvcc: watcher range is empty)\n")
+
+
+async def test_interactive_watching_fails_once_every_watch_is_canceled(autojump_clock):
+    async with open_world() as world:
+        result = await world.run("watch -i", "watch b a\n")
+        assert (result.exit_code, "watch is canceled by the server" in result.stderr) == (5, True)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import shutil
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
 from functools import partial, wraps
 from math import inf
@@ -27,6 +27,7 @@ from trioetcd.cli.ctl.output.display import Display
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import OPTIONS, Settings, take_settings
 from trioetcd.cli.process.interrupts import raise_if_interrupted, run_interruptibly
+from trioetcd.cli.process.streams import complete_output
 from trioetcd.client import AuthFailed, Client, DeadlineExceeded, EtcdError, Unavailable
 from trioetcd.client.client import open_channel
 from trioetcd.client.errors import FailedPrecondition
@@ -138,8 +139,13 @@ async def with_discovered(settings: Settings) -> Settings:
     return replace(settings, endpoints=endpoints)
 
 
-def connected(function: Callable[..., Awaitable[None]], *, has_deadline: bool = True) -> Callable[..., None]:
-    """Wrap an async function as a click callback with the global options. `has_deadline` sets a default timeout."""
+def connected(
+    function: Callable[..., Awaitable[None]], *, has_deadline: bool = True, needs_reader: bool = False
+) -> Callable[..., None]:
+    """Wrap an async function as a click callback with the global options.
+
+    `has_deadline` sets a default timeout. With `needs_reader`, a closed pipe is an error, because work remains.
+    """
 
     @wraps(function)
     def run(**arguments: Any) -> None:
@@ -148,10 +154,11 @@ def connected(function: Callable[..., Awaitable[None]], *, has_deadline: bool = 
             seconds = settings.command_seconds
             if seconds is None:
                 seconds = Settings.COMMAND_SECONDS if has_deadline else inf
-            try:
-                run_interruptibly(partial(_run, settings, seconds, partial(function, **arguments)))
-            except BaseExceptionGroup as group:  # from a command that runs several tasks
-                raise first_error(group) from None
+            with complete_output():
+                try:
+                    run_interruptibly(partial(_run, settings, seconds, partial(function, **arguments)))
+                except BaseExceptionGroup as group:  # from a command that runs several tasks
+                    raise first_error(group) from None
         except Refusal as refusal:
             _end(str(refusal), refusal.code)
         except AuthFailed as error:
@@ -164,9 +171,11 @@ def connected(function: Callable[..., Awaitable[None]], *, has_deadline: bool = 
             if has_deadline:
                 _end("interrupted", Exit.INTERRUPTED)
             sys.exit(Exit.INTERRUPTED)  # Ctrl-C is the normal way to stop these commands
-        except BrokenPipeError:  # `| head` is not an error
+        except BrokenPipeError:
+            if needs_reader:
+                _end("the output was closed before the command had finished", Exit.IO)
             sys.stderr.close()
-            sys.exit(0)
+            sys.exit(0)  # `| head` is not an error
         except OSError as error:
             _end(str(error), Exit.IO)
 
@@ -174,8 +183,10 @@ def connected(function: Callable[..., Awaitable[None]], *, has_deadline: bool = 
     return run
 
 
-unbounded = partial(connected, has_deadline=False)
+unbounded = partial(connected, has_deadline=False, needs_reader=True)
 """Like `connected`, without a default timeout. An explicit one applies unless the command calls `lift_timeout`."""
+printing = partial(unbounded, needs_reader=False)
+"""Like `unbounded`, for a command that the reader of its output may end at any time, as `head` does."""
 
 
 async def _run(settings: Settings, seconds: float, function: Callable[[Invocation], Awaitable[None]]) -> None:
@@ -223,10 +234,5 @@ async def _cause(client: Client, settings: Settings) -> str:
 
 
 def _end(message: str, code: int) -> None:
-    try:
-        sys.stdout.flush()
-    except OSError:  # Python would fail again at exit, and replace `code` with 120
-        with suppress(OSError):
-            sys.stdout.close()
     click.echo(click.style("Error:", fg="red", bold=True) + f" {escape_text(message)}", err=True)
     sys.exit(code)

@@ -10,7 +10,7 @@ from typing import Final
 import click
 
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.ctl.command import Invocation, unbounded
+from trioetcd.cli.ctl.command import Invocation, printing
 from trioetcd.cli.ctl.folders import entry_of
 from trioetcd.cli.ctl.json_lines import bytes_field
 from trioetcd.cli.ctl.output.terminal import escape_line
@@ -22,7 +22,7 @@ _KEY_OVERHEAD_BYTES: Final = 36  # the revisions, version and lease that are sto
 
 @command("du")
 @click.argument("prefix", default="")
-@unbounded
+@printing
 async def usage(call: Invocation, prefix: str) -> None:
     """Print the bytes and keys in each folder under PREFIX, largest first. Supports -w json.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeVar
 
 import click
 import trio
@@ -20,6 +20,8 @@ from trioetcd.cli.ctl.pages import UNREADABLE, fetch_page
 from trioetcd.cli.ctl.settings import OPTIONS, CtlGroup
 from trioetcd.cli.leading import LeadingOption
 from trioetcd.client import Client, EtcdError, PermissionDenied
+
+T = TypeVar("T")
 
 _cluster = click.option(
     "--cluster", cls=LeadingOption, is_flag=True, help="Use all cluster members instead of only --endpoints."
@@ -69,9 +71,14 @@ async def health(call: Invocation, *, cluster: bool, http: bool) -> None:
     async with trio.open_nursery() as nursery:
         for one in endpoints:
             nursery.start_soon(look, one)
-    call.display.show_health([found[one] for one in endpoints])
+    _show_results(call.display.show_health, [found[one] for one in endpoints])
     if any(one.error for one in found.values()):
         raise Refusal("unhealthy cluster")
+
+
+def _show_results(show: Callable[[list[T]], None], results: list[T]) -> None:
+    with suppress(BrokenPipeError):  # the exit code reports a failed endpoint even if nobody reads the results
+        show(results)
 
 
 def _took(started: float) -> str:
@@ -131,7 +138,7 @@ async def status(call: Invocation, *, cluster: bool) -> None:
     """Show each endpoint's version, size and Raft state."""
     seconds = call.settings.short_command_seconds
     found, failure = await _each(call, "status", cluster=cluster, fetch=Client.status, seconds=seconds)
-    call.display.show_statuses(found)
+    _show_results(call.display.show_statuses, found)
     if failure is not None:
         sys.exit(1)
 
@@ -144,7 +151,7 @@ async def hashkv(call: Invocation, rev: int, *, cluster: bool) -> None:
     """Show the hash of each endpoint's key-value history."""
     request, seconds = m.HashKVRequest(revision=rev), call.settings.command_seconds
     found, failure = await _each(call, "hash", cluster=cluster, fetch=lambda one: one.call(request), seconds=seconds)
-    call.display.show_hashes(found)
+    _show_results(call.display.show_hashes, found)
     if failure is not None:
         raise failure
 

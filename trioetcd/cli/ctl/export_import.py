@@ -16,7 +16,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.batches import call_for_each, write_in_parts
-from trioetcd.cli.ctl.command import Invocation, unbounded
+from trioetcd.cli.ctl.command import Invocation, printing, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.json_lines import KeyLine, LeaseLine, LineError, key_line, lease_line, read_line
 from trioetcd.cli.ctl.progress import Progress
@@ -52,7 +52,7 @@ class _Count:
 @command("export")
 @click.argument("file", type=FileArgument(dir_okay=False, allow_dash=True), default="-")
 @click.option("--prefix", default="", help="Export only keys with this prefix.")
-@unbounded
+@printing
 async def export(call: Invocation, file: Path, prefix: str) -> None:
     """Write all keys with their values and leases to FILE, or standard output, as JSON lines.
 

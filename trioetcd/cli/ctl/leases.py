@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from trioetcd.api.go_compat.text import lease_text
-from trioetcd.cli.ctl.command import Invocation, connected, unbounded
+from trioetcd.cli.ctl.command import Invocation, connected, printing
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.keys import lease_id
 from trioetcd.cli.ctl.output.terminal import escape_text
@@ -59,7 +59,7 @@ async def list_leases(call: Invocation) -> None:
 @lease.command("keep-alive", needs="lease keep-alive command needs lease ID as argument")
 @click.argument("text", metavar="LEASE")
 @click.option("--once", is_flag=True, help="Renew the lease once and exit.")
-@unbounded
+@printing
 async def keep_alive(call: Invocation, text: str, *, once: bool) -> None:
     """Keep LEASE (hexadecimal) alive until interrupted."""
     number = lease_id(text)

@@ -12,7 +12,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.ctl.command import Invocation, unbounded
+from trioetcd.cli.ctl.command import Invocation, printing
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.locked_command import run_locked
 from trioetcd.client import LeaseLost
@@ -41,7 +41,7 @@ async def _until_signal(hold: Callable[[], Awaitable[None]]) -> None:
 )
 @click.argument("name")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
-@unbounded
+@printing
 async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int) -> None:
     """Hold the lock NAME until interrupted, or while COMMAND runs.
 
@@ -76,7 +76,7 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int) 
 @click.argument("name")
 @click.argument("proposal", required=False)
 @click.option("-l", "--listen", is_flag=True, help="Print each new leader instead of campaigning.")
-@unbounded
+@printing
 async def elect(call: Invocation, name: str, proposal: str | None, *, listen: bool) -> None:
     """Campaign in the election NAME with the value PROPOSAL until interrupted, or observe it with --listen."""
     call.lift_timeout()

@@ -8,7 +8,7 @@ import os
 import click
 
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.ctl.command import Invocation, unbounded
+from trioetcd.cli.ctl.command import Invocation, printing
 from trioetcd.cli.ctl.folders import Listing
 from trioetcd.cli.ctl.json_lines import bytes_field
 from trioetcd.cli.ctl.key_completion import complete_key
@@ -17,7 +17,7 @@ from trioetcd.cli.ctl.output.terminal import escape_line
 
 @command("ls", needs="ls takes at most one prefix")
 @click.argument("prefix", default="", shell_complete=complete_key)
-@unbounded
+@printing
 async def list_level(call: Invocation, prefix: str) -> None:
     """List the keys and folders under PREFIX, without the keys inside those folders. Supports -w json.
 

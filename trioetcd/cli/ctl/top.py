@@ -17,7 +17,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.ctl.command import Invocation, unbounded
+from trioetcd.cli.ctl.command import Invocation, printing
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.keyboard import until_key
 from trioetcd.cli.ctl.member_metrics import Reading, rates, read_metrics
@@ -101,11 +101,12 @@ class _Sample(NamedTuple):
 @click.option("--interval", type=Duration(), default="1s", show_default=True, help="Time between samples.")
 @click.option("--once", is_flag=True, help="Print once and exit. Implied by -w json and by redirected output.")
 @click.option("--clients", is_flag=True, help="Show the load that each user or address causes. Only for root.")
-@unbounded
+@printing
 async def top(call: Invocation, interval: float, *, once: bool, clients: bool) -> None:
-    """Show each member's role, lag, request rates and resource use until q or Ctrl+C. Works without quorum.
+    """Show each member's role, lag, request rates and resource use until q or Ctrl+C.
 
-    SLOW counts slow applies and slow linearizable reads. DATABASE is the size in use.
+    It needs a quorum only to log in with a password. SLOW counts slow applies and slow linearizable reads. DATABASE is
+    the size in use.
     """
     try:
         members = await _members(call)

@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any, BinaryIO, Final
 
 import click
@@ -20,7 +21,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.go_compat.text import signed_lease_id
 from trioetcd.cli.ctl import keys
 from trioetcd.cli.ctl.arguments import Unreadable, command
-from trioetcd.cli.ctl.command import Invocation, unbounded
+from trioetcd.cli.ctl.command import Invocation, printing
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.stdin import blocking_input
 
@@ -49,7 +50,7 @@ _TARGETS: Final = {
 
 @command(needs="txn command does not accept argument")
 @click.option("-i", "--interactive", is_flag=True, help="Prompt for each section.")
-@unbounded
+@printing
 async def txn(call: Invocation, *, interactive: bool) -> None:
     """Read a transaction from standard input and execute it.
 
@@ -65,7 +66,8 @@ async def txn(call: Invocation, *, interactive: bool) -> None:
 
     def prompt(text: str) -> None:
         if interactive:
-            click.echo(text)
+            with suppress(BrokenPipeError):  # it would end the command with success, but without its transaction
+                click.echo(text)
 
     source = blocking_input()
     with call.outside_timeout():

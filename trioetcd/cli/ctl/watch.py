@@ -13,7 +13,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.go_compat.text import quote
 from trioetcd.cli.ctl.arguments import CtlCommand, Unreadable
-from trioetcd.cli.ctl.command import Invocation, unbounded
+from trioetcd.cli.ctl.command import Invocation, printing
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.key_completion import complete_key
 from trioetcd.cli.ctl.output.terminal import escape_text
@@ -47,7 +47,7 @@ class WatchCommand(CtlCommand):
 @click.option("--prev-kv", is_flag=True, help="Also print the previous key-value pair of each event.")
 @click.option("--progress-notify", is_flag=True, help="Print periodic progress notifications.")
 @click.option("-i", "--interactive", is_flag=True, help="Read `watch [OPTIONS] KEY` lines from standard input.")
-@unbounded
+@printing
 async def watch(call: Invocation, key: str | None, range_end: str | None, **options: Any) -> None:
     """Print the events of KEY, or of the keys from KEY up to RANGE_END: `watch KEY [RANGE_END] [-- COMMAND ...]`.
 
@@ -58,11 +58,14 @@ async def watch(call: Invocation, key: str | None, range_end: str | None, **opti
     command = click.get_current_context().meta.get("command", [])
     if options.pop("interactive"):
         await _read_watches(call)
-        return
-    await _print_events(call, _watched_range(key, range_end, prefix=options["prefix"]), command, options)
+    else:
+        await _print_events(call, _watched_range(key, range_end, prefix=options["prefix"]), command, options)
+    raise Refusal("watch is canceled by the server", Exit.INTERRUPTED)
 
 
 async def _read_watches(call: Invocation) -> None:
+    """Return once the input has ended and the server has canceled every watch."""
+    has_watched = False
     async with trio.open_nursery() as nursery:
         while line := await trio.to_thread.run_sync(read_line, abandon_on_cancel=True):
             try:
@@ -78,7 +81,9 @@ async def _read_watches(call: Invocation) -> None:
                 continue
             options = {name: given[name] for name in ("rev", "prev_kv", "progress_notify")}
             nursery.start_soon(_print_events, call, keys, command, options)
-    raise Refusal("the input ended without a valid watch command", Exit.INVALID_INPUT)  # a watch never returns
+            has_watched = True
+    if not has_watched:
+        raise Refusal("the input ended without a valid watch command", Exit.INVALID_INPUT)
 
 
 def _watched_range(key: str | None, range_end: str | None, *, prefix: bool) -> tuple[bytes, bytes]:
@@ -92,6 +97,7 @@ def _watched_range(key: str | None, range_end: str | None, *, prefix: bool) -> t
 async def _print_events(
     call: Invocation, keys: tuple[bytes, bytes], command: Sequence[str], options: dict[str, Any]
 ) -> None:
+    """Return when the server cancels the watch."""
     key, range_end = keys
     try:
         async with call.client.watch(
@@ -110,7 +116,6 @@ async def _print_events(
                     await _run(command, event, _revision(response))
     except EtcdError as error:
         click.echo(f"watch was canceled ({escape_text(error.message)})", err=True)
-        raise Refusal("watch is canceled by the server", 5) from error
 
 
 async def _run(command: Sequence[str], event: m.Event, revision: int) -> None:

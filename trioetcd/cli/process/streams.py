@@ -1,9 +1,12 @@
-"""Replaces standard streams that the parent process has closed, as Go's runtime does."""
+"""Makes the standard streams behave as they do in Go, whatever state the parent process has left them in."""
 
 from __future__ import annotations
 
+import io
 import os
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 
@@ -14,3 +17,30 @@ def open_closed_streams() -> None:
             stream = Path(os.devnull).open(mode, encoding="utf-8")  # noqa: SIM115 # lasts as long as the process
             os.set_inheritable(stream.fileno(), True)  # takes no keywords
             setattr(sys, name, stream)
+
+
+@contextmanager
+def complete_output() -> Iterator[None]:
+    """Make each write to standard output complete or raise. The block must flush what it writes.
+
+    A non-blocking pipe or a full disk accepts only a part, and with PYTHONUNBUFFERED nothing would retry the rest.
+    """
+    stream = sys.__stdout__ if sys.__stdout__ is sys.stdout else None
+    if stream is not None:
+        if sys.platform != "win32":
+            os.set_blocking(stream.fileno(), True)
+        if isinstance(stream.buffer, io.RawIOBase):
+            sys.stdout = os.fdopen(stream.fileno(), "w", encoding=stream.encoding, errors=stream.errors, closefd=False)
+    try:
+        yield
+    except KeyboardInterrupt:
+        if stream is not None:  # flushing would wait for a reader that has stalled
+            with Path(os.devnull).open("wb") as nowhere:
+                os.dup2(nowhere.fileno(), stream.fileno())
+        raise
+    finally:
+        try:
+            sys.stdout.flush()
+        except OSError:  # the block has seen this error; Python would see it again at exit, and exit with 120
+            with suppress(OSError):
+                sys.stdout.close()
