@@ -14,6 +14,8 @@ from trio.testing import MockClock
 from tests.node.auth.auth_calls import set_up
 from trioetcd import client as etcd
 from trioetcd.api import messages as m
+from trioetcd.api.errors import ErrorKind
+from trioetcd.client.errors import error_of_reason
 from trioetcd.config.auth import JwtTokens
 from trioetcd.testing.cluster import MemoryCluster
 
@@ -134,3 +136,19 @@ async def test_adding_a_user_without_a_name_is_not_taken_for_a_stale_token(autoj
     async with guarded_cluster() as cluster, alice(cluster, "rpw", name="root") as root:
         with trio.fail_after(1), pytest.raises(etcd.EtcdError, match="user name is empty"):
             await root.call(m.AuthUserAddRequest(name="", password="secret"))
+
+
+async def test_a_watch_logs_in_again_if_its_expired_token_is_reported_as_a_denial(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    denial = error_of_reason(ErrorKind.PERMISSION_DENIED.message)
+    monkeypatch.setattr("trioetcd.client.core.watch.error_of_reason", lambda _: denial)  # as in etcd 3.5.1
+    async with MemoryCluster(1, auth_token_ttl_seconds=2, bcrypt_cost=4) as cluster, alice(cluster) as client:
+        await set_up(cluster.members[0])
+        await client.put("a", "1")
+        await trio.sleep(6)
+        async with client.watch("a", start_revision=1) as watch:
+            assert (await anext(watch)).value == b"1"
+        with pytest.raises(etcd.PermissionDenied):  # the first key is readable, but not the whole range
+            async with client.watch("a", range_end="z"):
+                pass

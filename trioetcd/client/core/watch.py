@@ -23,7 +23,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import Reads, pop_nowait
-from trioetcd.client.errors import Compacted, EtcdError, RolledBack, Unavailable, error_of_reason
+from trioetcd.client.errors import Compacted, EtcdError, PermissionDenied, RolledBack, Unavailable, error_of_reason
 from trioetcd.client.transport import Messages
 from trioetcd.client.transport.channel import Caller
 from trioetcd.client.transport.contact import LOGGER
@@ -212,6 +212,16 @@ class Watch:
         return None
 
     async def _connect(self) -> None:
+        try:
+            await self._create()
+        except PermissionDenied:
+            if not self._channel.has_credentials:
+                raise
+            # etcd 3.5.1 also denies a watch whose token has expired. A read replaces such a token, or is denied too.
+            await self._read_header()
+            await self._create()
+
+    async def _create(self) -> None:
         """Open a stream and wait until the watch is created. Close the stream on failure."""
         async with AsyncExitStack() as connection:
             request = m.WatchRequest(create_request=self._create_request())
@@ -226,12 +236,15 @@ class Watch:
         seen = min(self._highest_revision, self._next_revision - 1)
         if not 0 < self.header.revision < seen:
             return
-        # The member may only be lagging. A linearizable read returns the revision of the cluster.
-        request = m.RangeRequest(key=self._request.key or b"\0", count_only=True)
-        header = (await self._channel.call(request, m.RangeResponse)).header
+        header = await self._read_header()  # the member may only be lagging
         if header is not None and header.revision < seen:
             message = f"the cluster went back from revision {seen} to {header.revision}: it was restored or replaced"
             raise RolledBack(Code.OUT_OF_RANGE, message, header.revision)
+
+    async def _read_header(self) -> m.ResponseHeader | None:
+        """Read the watch's first key. The read is linearizable, so its header has the revision of the cluster."""
+        request = m.RangeRequest(key=self._request.key or b"\0", count_only=True)
+        return (await self._channel.call(request, m.RangeResponse)).header
 
     def _create_request(self) -> m.WatchCreateRequest:
         original = self._request
