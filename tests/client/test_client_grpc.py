@@ -281,3 +281,16 @@ async def test_a_large_write_to_a_frozen_member_still_fails(autojump_clock: Mock
         await cluster.pause(0)
         with trio.fail_after(81), pytest.raises(etcd.Unavailable, match="did not respond for 75 s"):
             await client.put("k", bytes(1_000_000))
+
+
+async def test_an_oversized_watch_request_does_not_end_other_watches(autojump_clock: MockClock) -> None:
+    async with (
+        MemoryCluster(1, max_request_bytes=1000) as cluster,
+        open_client(cluster.network, [cluster.members[0].client_url], Random(1), transport="grpc") as client,
+        client.watch("a") as watch,
+    ):
+        with pytest.raises(etcd.RequestTooLarge):
+            async with client.watch(bytes(600_000)):
+                pass
+        await client.put("a", "1")
+        assert (await anext(watch)).value == b"1"

@@ -18,7 +18,8 @@ from typing import Final, Protocol
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.client.transport import Messages
+from trioetcd.client.errors import RequestTooLarge
+from trioetcd.client.transport import Messages, Untouched
 
 HELD_BYTES_MAX: Final = 1 << 20
 """The buffer limit for each watch. It may be exceeded by one response."""
@@ -108,6 +109,9 @@ class SharedWatches:
                 error = trio.BrokenResourceError("the server closed the watch stream")
         except Exception as failure:  # noqa: BLE001 # re-raised by each watch's `receive`
             error = failure
+            if isinstance(failure, RequestTooLarge) and self._waiting:  # it concerns only the request in flight
+                self._waiting[0].end(failure)
+                error = Untouched("the server closed the stream because of another watch's request")
         finally:
             self.leave(error)
 
