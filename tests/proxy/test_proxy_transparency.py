@@ -329,3 +329,43 @@ async def test_a_progress_response_that_overtakes_events_does_not_discard_them(
         await drain(stream)
         await cluster.client.put("a", "1")
         assert values(await drain(stream)) == [b"1"]
+
+
+@pytest.mark.parametrize("request_", [m.RangeRequest(key=b"a"), m.PutRequest(key=b"a")], ids=["read", "write"])
+async def test_a_missing_leader_is_reported_while_the_other_members_are_down(
+    autojump_clock: MockClock, request_: object
+) -> None:
+    async with MemoryCluster(3) as cluster, proxied(cluster) as proxy:
+        for member in cluster.others(cluster.members[1]):
+            await member.kill()
+        await trio.sleep(5)
+        with pytest.raises(EtcdError, match=NO_LEADER):
+            await proxy.call(request_, requires_leader=True)
+
+
+async def test_a_watch_that_outlasted_an_outage_still_leaves_a_partitioned_member(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(3) as cluster, proxied(cluster) as proxy, proxy.stream(create()) as stream:
+        await stream.receive()
+        for member in cluster.members:
+            cluster.isolate(member)
+        await trio.sleep(10)
+        cluster.heal()
+        await trio.sleep(10)
+        [followed] = [one for one in cluster.members if one.parts.machine.watch_hub.status().watchers]
+        cluster.isolate(followed)
+        await trio.sleep(10)
+        await cluster.others(followed)[0].client.put("a", "1")
+        assert values(await drain(stream)) == [b"1"]
+
+
+@pytest.mark.parametrize("count", [1, 3])
+async def test_keep_alives_leave_a_frozen_member(autojump_clock: MockClock, count: int) -> None:
+    async with MemoryCluster(2) as cluster, proxied(cluster) as proxy:
+        leases = range(1, count + 1)
+        for lease in leases:
+            await ask(cluster.members[0], m.LeaseGrantRequest(ID=lease, TTL=5))
+        cluster.network.partition("proxy", cluster.members[0].name)
+        async with proxy.stream(m.LeaseKeepAliveRequest(ID=1)) as stream:
+            for lease in leases[1:]:
+                stream.send(m.LeaseKeepAliveRequest(ID=lease))
+            assert [(one.ID, one.TTL) for one in await drain(stream, 1.5)] == [(lease, 5) for lease in leases]

@@ -18,10 +18,11 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.client.backoff import Backoff
+from trioetcd.client.blocks import background
 from trioetcd.client.transport.grpc_watches import OpenMessages
 from trioetcd.node.calls import CallContext
 from trioetcd.parking import Signal
-from trioetcd.proxy.upstream import STREAM_ERRORS, Upstream, to_api_error
+from trioetcd.proxy.upstream import RPC_BY_NAME, STREAM_ERRORS, Upstream, to_api_error
 from trioetcd.storage.mvcc.watch_delivery import EventPool, SharedEvent
 from trioetcd.storage.mvcc.watch_stream import INVALID_ID
 
@@ -29,6 +30,7 @@ _ELECTION_SECONDS: Final = 2.0
 """How long established watches look for a member with a leader. This lets them survive an ordinary election."""
 _UNREACHABLE_SECONDS: Final = 5.0
 """How long new watches, and streams that require a leader, wait while no member is reachable."""
+_LEADER_POLL_SECONDS: Final = 5.0
 _PROGRESS_RETRY_SECONDS: Final = 0.5
 """etcd silently drops a progress request while any watch on the stream is catching up."""
 _TOO_MANY: Final = ApiError.of(ErrorKind.REQUEST_TOO_MANY_REQUESTS)
@@ -178,6 +180,7 @@ class Broadcaster:
                     await trio.sleep(Backoff(self._upstream.random).next_seconds())
                     return
             waited, no_leader = trio.current_time() - started, ApiError.of(ErrorKind.NO_LEADER)
+            requires_leader = True
             if no_leader in errors.values():
                 if waited >= _ELECTION_SECONDS or not responses:
                     requires_leader = self._context.require_leader
@@ -193,7 +196,9 @@ class Broadcaster:
         """Dispatch one member's responses, and return the error that ended its stream."""
         context = self._context._replace(require_leader=requires_leader)
         try:
-            async with self._upstream.open_watch(url, context) as self._stream:
+            async with background() as tasks, self._upstream.open_watch(url, context) as self._stream:
+                if not requires_leader:
+                    tasks.start_soon(self._cancel_after_election, tasks.cancel_scope)
                 for broadcast in self.broadcasts:
                     self._create(broadcast)
                 while (response := await self._stream.receive()) is not None:
@@ -214,6 +219,18 @@ class Broadcaster:
         self._confirmed.clear()
         self._merge_targets.clear()
         return error
+
+    async def _cancel_after_election(self, scope: trio.CancelScope) -> None:
+        """End a stream that requires no leader once there is one. It would not notice its member's next partition."""
+        while not scope.cancel_called:
+            await trio.sleep(_LEADER_POLL_SECONDS)
+            try:
+                request = m.LeaseKeepAliveRequest()  # unlike a read, it is exempt from rate limits
+                await self._upstream.call(RPC_BY_NAME["LeaseKeepAlive"], request, CallContext(require_leader=True))
+            except ApiError as error:
+                if error.code is Code.UNAVAILABLE:  # members check for a leader before they check credentials
+                    continue
+            scope.cancel()
 
     async def _forward_progress_requests(self) -> None:
         """Keep one request in flight at a time, so that no session gets a revision from before its own request."""

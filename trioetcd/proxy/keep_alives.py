@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import trio
@@ -82,26 +83,26 @@ class KeepAlives:
         """Send the renewals of these leases until none is waiting."""
         while pending := deque(self._unsent.pop(key) for key in keys if key in self._unsent):
             while pending:
-                if len(pending) > 1:
-                    with suppress(*STREAM_ERRORS):  # the call below fails over to another member, or reports the error
-                        await self._send_all(pending, context)
-                if pending:
-                    await self._send_first(pending, context)
+                send = partial(self._send, [renewal.request for renewal in pending], context)
+                try:
+                    for response in await self._upstream.with_failover(send):
+                        pending.popleft().finish(response)
+                except ApiError as error:
+                    for _ in range(1 if error == _DENIED else len(pending)):  # a denial concerns only one lease
+                        pending.popleft().finish(error)
         self._running.difference_update(keys)
 
-    async def _send_all(self, pending: deque[_Renewal], context: CallContext) -> None:
-        async with self._upstream.open_stream(_RPC, pending[0].request, context) as stream:
-            for renewal in list(pending)[1:]:
-                stream.send(renewal.request)
-            while pending and (response := await stream.receive()) is not None:
-                self._upstream.observe(response.header)
-                pending.popleft().finish(response)
-
-    async def _send_first(self, pending: deque[_Renewal], context: CallContext) -> None:
-        first = pending.popleft()
-        try:
-            first.finish(await self._upstream.call(_RPC, first.request, context))
-        except ApiError as error:
-            first.finish(error)
-            while pending and error != _DENIED:  # a denial concerns only one lease
-                pending.popleft().finish(error)
+    async def _send(
+        self, requests: Sequence[m.LeaseKeepAliveRequest], context: CallContext
+    ) -> list[m.LeaseKeepAliveResponse]:
+        """Return the responses to the leading requests, or raise the `ApiError` of the first one."""
+        responses: list[m.LeaseKeepAliveResponse] = []
+        if len(requests) > 1:
+            with suppress(*STREAM_ERRORS):  # the call below fails over to another member, or reports the error
+                async with self._upstream.open_stream(_RPC, requests[0], context) as stream:
+                    for request in requests[1:]:
+                        stream.send(request)
+                    while len(responses) < len(requests) and (response := await stream.receive()) is not None:
+                        self._upstream.observe(response.header)
+                        responses.append(response)
+        return responses or [await self._upstream.call(_RPC, requests[0], context)]

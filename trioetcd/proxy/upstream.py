@@ -2,33 +2,38 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, aclosing
 from http import HTTPStatus
 from random import Random
-from typing import Any, Final, cast
+from typing import Any, Final, TypeVar, cast
 
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.api.errors import ApiError, Code
+from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.services import RPCS, Rpc
 from trioetcd.client import Client, EtcdError
+from trioetcd.client.core.lease import first_response
 from trioetcd.client.core.namespace import Namespace
 from trioetcd.client.transport import BROKEN, CannotConnect, Untouched
-from trioetcd.client.transport.channel import Caller, Channel
+from trioetcd.client.transport.channel import Caller, Channel, is_refused_without_leader
 from trioetcd.client.transport.endpoints import OpenStream
 from trioetcd.client.transport.grpc_watches import OpenMessages
 from trioetcd.client.transport.link import reason_of
 from trioetcd.client.transport.methods import METHODS
+from trioetcd.delays import DoublingDelay
 from trioetcd.log import Logger
 from trioetcd.net.http11 import ClientConnection, HttpError
 from trioetcd.node.calls import CallContext
+
+T = TypeVar("T")
 
 RPC_BY_NAME: Final = {rpc.name: rpc for rpc in RPCS}
 STREAM_ERRORS: Final = (EtcdError, CannotConnect, Untouched, *BROKEN)
 
 _TIMEOUT_SECONDS: Final = 5.0
+_STALL_SECONDS: Final = (1.0, 60.0)  # the first and the longest wait for a member that may be frozen
 _TOKEN_BYTES_MAX: Final = 8192  # a JWT signed with RSA-4096 has about 1 KB
 
 
@@ -62,6 +67,14 @@ class Upstream:
             raise to_api_error(error) from error
         self.observe(response.header)
         return response
+
+    async def with_failover(self, send: Callable[[], Awaitable[T]]) -> T:
+        """Run `send`, and repeat it at the next member while none responds. For calls that no client can cancel."""
+
+        def give_up(error: EtcdError) -> None:
+            raise to_api_error(error) from error
+
+        return await first_response(self._channel, send, DoublingDelay(*_STALL_SECONDS).next_seconds, give_up)
 
     async def stream(self, rpc: Rpc, request: object, context: CallContext) -> AsyncGenerator[object, None]:
         """Forward a server-streaming call. Raises `ApiError`."""
@@ -134,5 +147,7 @@ def to_api_error(error: Exception) -> ApiError:
     """Translate an upstream failure. A member's message is kept verbatim, because clients match on it."""
     if not isinstance(error, EtcdError):
         return ApiError(Code.UNAVAILABLE, f"grpc-proxy: lost the connection to the member: {error}")
+    if is_refused_without_leader(error):  # the other members are probably down, which is the usual cause
+        return ApiError.of(ErrorKind.NO_LEADER)
     original = error.__cause__ if isinstance(error.__cause__, EtcdError) else error
     return ApiError(Code(original.code), original.message)

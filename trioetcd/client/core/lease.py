@@ -146,7 +146,7 @@ class Lease:
             self._renewal_error = error
 
         await trio.sleep_until(self._renewed_at + self.ttl_seconds / 3)
-        exists = await _first_response(self._channel, self._send_keep_alive, lambda: self.ttl_seconds / _ATTEMPTS, note)
+        exists = await first_response(self._channel, self._send_keep_alive, lambda: self.ttl_seconds / _ATTEMPTS, note)
         self._renewal_error = None
         return exists
 
@@ -162,7 +162,7 @@ async def keep_alive(channel: Caller, lease_id: int) -> m.LeaseKeepAliveResponse
     return await channel.call(m.LeaseKeepAliveRequest(ID=lease_id), m.LeaseKeepAliveResponse)
 
 
-async def _first_response(
+async def first_response(
     channel: Caller, send: Callable[[], Awaitable[T]], interval: Callable[[], float], note: Callable[[EtcdError], None]
 ) -> T:
     """Start an attempt after each interval, until one succeeds or `note` raises its error.
@@ -202,13 +202,13 @@ async def keep_existing(channel: Caller, lease_id: int, report: Callable[[m.Leas
         cause = error.message
 
     sent_at = trio.current_time()
-    renewed = await _first_response(channel, send, DoublingDelay(*_FIRST_INTERVAL_SECONDS).next_seconds, note)
+    renewed = await first_response(channel, send, DoublingDelay(*_FIRST_INTERVAL_SECONDS).next_seconds, note)
     while (ttl_seconds := renewed.TTL) > 0:
         report(renewed)
         with trio.move_on_after(ttl_seconds) as expiry:
             await trio.sleep_until(sent_at + ttl_seconds / 3)
             sent_at, cause = trio.current_time(), ""
-            renewed = await _first_response(channel, send, partial(truediv, ttl_seconds, _ATTEMPTS), note)
+            renewed = await first_response(channel, send, partial(truediv, ttl_seconds, _ATTEMPTS), note)
         if expiry.cancelled_caught:
             raise LeaseLost(f"no renewal succeeded for {ttl_seconds} s: {cause or channel.describe_endpoints()}")
 

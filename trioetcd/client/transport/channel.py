@@ -559,6 +559,12 @@ def _summary(what: str, failures: Sequence[Exception]) -> str:
     return "; ".join([what, *(str(failure) for failure in failures)])
 
 
+def is_refused_without_leader(error: EtcdError) -> bool:
+    """Return True if no endpoint served a call, and at least one of them reported that it has no leader."""
+    what, *failures = error.message.split("; ")
+    return what == _NO_ENDPOINT and ErrorKind.NO_LEADER.message in failures
+
+
 def is_refused_by_learners(error: EtcdError) -> bool:
     """Return True if a call failed because every endpoint is a learner."""
     return set(error.message.split("; ")) - {_NO_ENDPOINT} == {_LEARNER}
