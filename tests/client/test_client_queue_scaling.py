@@ -34,6 +34,7 @@ def traffic(monkeypatch):
     async def call(channel, request, *args, call=Channel.call, **options):
         await trio.sleep(random.uniform(0.001, 0.003))
         response = await call(channel, request, *args, **options)
+        counts["requests"] += 1
         counts["transactions"] += isinstance(request, m.TxnRequest)
         if isinstance(request, m.RangeRequest):
             counts["keys"] += response.count if request.sort_order else len(response.kvs)
@@ -134,3 +135,26 @@ async def test_the_attempt_counter_does_not_outlive_its_item(autojump_clock, rem
             with trio.move_on_after(1):
                 await queue.get()
         assert (await client.get("", prefix=True)).count == 0
+
+
+@pytest.mark.parametrize("nested", ["jobs/000000", "jobs/000001", "jobs/00000042"])
+async def test_a_nested_queue_with_a_numeric_name_is_not_counted_or_read_item_by_item(autojump_clock, traffic, nested):
+    async with MemoryCluster(1) as cluster:
+        queue = cluster.client.queue("jobs")
+        for _ in range(10):
+            await cluster.client.queue(nested).put("nested")
+        traffic.clear()
+        await queue.put("own")
+        requests = traffic["requests"]
+        assert await queue.qsize() == 1
+        assert requests <= 4
+
+
+async def test_an_idle_consumer_leaves_the_claims_of_a_nested_queue_alone(autojump_clock):
+    async with MemoryCluster(1) as cluster:
+        nested = cluster.client.queue("jobs/~ann")
+        await nested.put("item")
+        async with nested.work():
+            with trio.move_on_after(1):
+                await cluster.client.queue("jobs").get()
+        assert await nested.qsize() == 0

@@ -54,7 +54,8 @@ async def next_item_key(calls: Calls, name: bytes, suffix: int) -> bytes:
     while found := (await calls.call(ahead)).kvs:
         if (last := found[0].key.removeprefix(items)).isdigit() and len(last) == _ID_DIGITS:
             return item_key(name, int(last[:-3]) + 1, suffix)
-        ahead.range_end = found[0].key  # other keys share the prefix
+        folder, slash, _ = last.partition(b"/")
+        ahead.range_end = items + folder + slash  # skip another key, or all of a nested queue
     return item_key(name, revision, suffix)
 
 
@@ -88,7 +89,7 @@ class Backlog:
             for prefix, found in zip(self._claims, claims, strict=True)
             for pair in found.kvs
         }
-        counted = {name.removeprefix(COUNTER) for name in names if name.startswith(COUNTER)}
+        counted = {name[1:] for name in names if name.startswith(COUNTER) and _ITEM_ID.fullmatch(name, 1)}
         claimed = {name for name in names if not name.startswith(COUNTER)}
 
         def is_available(pair: m.KeyValue) -> bool:
@@ -119,7 +120,9 @@ class Backlog:
                 return await self._count()
 
     async def _count(self) -> int:
-        calls, (start, end) = self._calls, (self._items + one for one in _OURS)
+        """The server counts only the IDs that were issued, because a nested queue's name may begin with zeros too."""
+        calls, name = self._calls, self._items.removesuffix(b"/")
+        start, end = item_key(name, 0, 0), min(await next_item_key(calls, name, 0), self._items + _OURS[1])
         ours = await calls.get(start, range_end=end, count_only=True)
         revision = revision_of(ours)
         scan = partial(calls.scan, revision=revision)
