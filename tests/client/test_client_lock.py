@@ -277,3 +277,39 @@ async def test_locks_and_elections_ignore_unrelated_keys_under_their_prefix(auto
                 found = await client.election("l").leader()
                 assert found is not None
                 assert (found.key, found.value) == (leadership.key, b"me")
+
+
+@pytest.mark.parametrize("kind", ["lock", "read_lock"])
+async def test_writing_a_lock_key_without_its_lease_ends_the_lock(autojump_clock: MockClock, kind: str) -> None:
+    async def block(client: etcd.Client) -> None:
+        async with getattr(client, kind)("l") as lock:
+            await client.put(lock.key, "kept", lease=lock.lease)
+            await trio.sleep(1)
+            guards.append(lock.guard)
+            await client.put(lock.key, "detached")
+            await trio.sleep(1)
+
+    guards: list[m.Compare] = []
+    async with MemoryCluster(1) as cluster:
+        with pytest.raises(etcd.LeaseLost, match="without `lease=`"):
+            await block(cluster.client)
+        assert (len(guards), (await cluster.client.txn(compare=guards)).succeeded) == (1, False)
+        assert (await line(cluster), (await cluster.client.leases()).leases) == (0, [])
+
+
+@pytest.mark.parametrize("end", [m.LeaseRevokeRequest(ID=7), m.UnlockRequest(key=b"l/7")], ids=["revoke", "unlock"])
+async def test_a_waiter_behind_a_key_without_a_lease_waits_for_its_holder(
+    autojump_clock: MockClock, end: object
+) -> None:
+    async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
+        client, lock = cluster.client, cluster.client.lock("l")
+        await client.lease_grant(60, lease_id=7)
+        await client.call(m.LockRequest(name=b"l", lease=7))
+        nursery.start_soon(lock.acquire)
+        await trio.sleep(1)
+        await client.put("l/7", "detached")
+        await trio.sleep(2)
+        assert lock.state == "waiting"
+        await client.call(end)
+        await trio.sleep(2)
+        assert lock.state == "held"

@@ -34,6 +34,27 @@ with MemoryServer() as server, server.connect() as client, client.lock("name", t
         client.put("k", "an hour later")
         print(lock.lost)
 """
+TRIO_UNDER_FREEZEGUN = """
+import freezegun, trio
+from trioetcd.client import LeaseLost, connect
+from trioetcd.testing.server import MemoryServer
+
+async def main(wait, **options):
+    async with connect(server.endpoints) as client:
+        try:
+            async with client.lock("name", ttl=60):
+                with freezegun.freeze_time("2100-01-01", **options):
+                    await wait(client)
+        except LeaseLost as error:
+            print(error)
+        else:
+            print("held")
+
+with MemoryServer() as server:
+    trio.run(main, lambda client: client.put("k", "frozen"))
+    trio.run(main, lambda client: trio.sleep_forever())
+    trio.run(lambda: main(lambda client: client.put("k", "frozen"), ignore=["trio"]))
+"""
 
 
 def run(script: str) -> subprocess.CompletedProcess[str]:
@@ -58,6 +79,14 @@ def test_starting_under_eventlet_names_it_and_suggests_other_workers(before: str
 def test_freezegun_does_not_expire_a_held_lock(before: str) -> None:
     done = run(UNDER_FREEZEGUN.format(before=before))
     assert (done.returncode, done.stdout) == (0, "False\n"), done.stderr
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_a_trio_lock_that_freezegun_expires_names_a_remedy_that_works() -> None:
+    done = run(TRIO_UNDER_FREEZEGUN)
+    *errors, last = done.stdout.splitlines()
+    assert (['ignore=["trio"]' in error for error in errors], last) == ([True, True], "held"), done.stdout + done.stderr
 
 
 @pytest.mark.parametrize(

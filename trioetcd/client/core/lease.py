@@ -12,6 +12,7 @@ Revoking the lease is a task of the client. The block waits for it only briefly,
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
@@ -50,6 +51,7 @@ _EXISTS: Final = ErrorKind.LEASE_EXIST.message
 _ATTEMPTS: Final = 6  # renewal attempts per TTL while no server responds
 _FIRST_INTERVAL_SECONDS: Final = (0.5, 60.0)
 """The shortest and the longest time between attempts while the TTL is unknown."""
+_FROZEN: Final = """freezegun is active: pass ignore=["trio"] to freeze_time, or it moves the Trio client's clock"""
 
 
 class Lease:
@@ -63,6 +65,8 @@ class Lease:
         self.lost = trio.Event()
         """An event that is set if the lease is lost. The lease's block is then cancelled."""
         self._deleted_key: bytes | None = None
+        self._was_detached = False
+        self._was_frozen = False  # at the expiry, because the error may be raised outside the frozen block
         self._renewal_error: EtcdError | None = None  # since the last successful renewal
         self._channel = channel
         self._renewed_at = granted_at  # never later than the server's renewal time
@@ -80,18 +84,27 @@ class Lease:
     def is_lost(self) -> bool:
         """True if the lease may have expired. Reads the clock, so it is correct right after a process pause."""
         if self._block is not None and self._clock.current_time() >= self._expiry.deadline:
-            self._has_expired = True
+            self._expire()
         return self._has_expired or self.lost.is_set()
 
+    def _expire(self) -> None:
+        self._was_frozen |= bool(getattr(sys.modules.get("freezegun.api"), "freeze_factories", None))
+        self._has_expired = True
+
     def lost_error(self) -> LeaseLost:
+        if self._was_detached:
+            return LeaseLost(f"the key {self._deleted_key!r} was written without `lease=`, which ends its ownership")
         if self._deleted_key is not None:
             return LeaseLost(f"the key {self._deleted_key!r} was deleted, or its lease {lease_text(self.id)} ended")
         message = f"the lease {lease_text(self.id)} ended, or could not be kept alive for its {self.ttl_seconds} s"
-        return LeaseLost(message if self._renewal_error is None else f"{message}: {self._renewal_error}")
+        if self._renewal_error is not None:
+            message += f": {self._renewal_error}"
+        return LeaseLost(f"{message}; {_FROZEN}" if self._was_frozen else message)
 
-    def abandon(self, *, deleted_key: bytes | None = None) -> None:
+    def abandon(self, *, deleted_key: bytes | None = None, was_detached: bool = False) -> None:
         """Set `lost` and cancel the block. `deleted_key` names the cause if the lease itself may still exist."""
         self._deleted_key = self._deleted_key or deleted_key
+        self._was_detached |= was_detached
         self.lost.set()
         if self._block is not None:
             self._block.cancel()
@@ -136,6 +149,8 @@ class Lease:
         with self._expiry:
             while await self._renew() and not self._has_expired:
                 pass
+        if self._expiry.cancelled_caught:
+            self._expire()
         self.lost.set()
         block.cancel()
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
@@ -23,10 +23,10 @@ _WATCH_DELAY_SECONDS: Final = 0.1
 
 async def wait_deleted(
     calls: Calls, key: bytes, *, seen_at: int, or_until: Callable[[m.KeyValue], bool] | None = None
-) -> None:
+) -> m.KeyValue | None:
     """Wait until a key that existed at revision `seen_at` has been deleted, or rewritten to match `or_until`.
 
-    Outages are retried until cancellation.
+    Returns the rewritten key, or None after a deletion. Outages are retried until cancellation.
     """
 
     def matches(pair: m.KeyValue) -> bool:
@@ -38,7 +38,7 @@ async def wait_deleted(
             async with calls.watch(key, start_revision=seen_at + 1, filters=filters) as watch:
                 async for event in watch:
                     if event.is_delete or matches(event.kv):
-                        return
+                        return None if event.is_delete else event.kv
         except Compacted:
             pass
         except EtcdError as error:
@@ -46,9 +46,16 @@ async def wait_deleted(
                 raise
             await trio.sleep(_RETRY_SECONDS)
         found = await read_key(calls, key)  # this also serves a client that is at its limit of watchers
-        if not found.kvs or found.kvs[0].create_revision > seen_at or matches(found.kvs[0]):
-            return
+        if not found.kvs or found.kvs[0].create_revision > seen_at:
+            return None
+        if matches(found.kvs[0]):
+            return found.kvs[0]
         seen_at = revision_of(found)
+
+
+def is_detached(pair: m.KeyValue) -> bool:
+    """Return True for a key that was written without its lease, so that the end of the lease will not delete it."""
+    return pair.lease == 0
 
 
 async def read_key(calls: Calls, key: bytes) -> m.RangeResponse:
@@ -57,13 +64,21 @@ async def read_key(calls: Calls, key: bytes) -> m.RangeResponse:
 
 
 @asynccontextmanager
-async def abandon_if_deleted(calls: Calls, key: bytes, *, seen_at: int, lease: Lease) -> AsyncIterator[None]:
-    """Abandon `lease` if `key` is deleted during the block, because another client may then take over."""
+async def abandon_if_deleted(
+    calls: Calls, key: bytes, *, seen_at: int, lease: Lease, or_detached: bool = False
+) -> AsyncIterator[None]:
+    """Abandon `lease` if `key` is deleted during the block, because another client may then take over.
+
+    `or_detached` is for a key that excludes others only while it has a lease. Without one, it is deleted.
+    """
 
     async def follow() -> None:
         await trio.sleep(_WATCH_DELAY_SECONDS)
-        await wait_deleted(calls, key, seen_at=seen_at)
-        lease.abandon(deleted_key=key)
+        detached = await wait_deleted(calls, key, seen_at=seen_at, or_until=is_detached if or_detached else None)
+        if detached is not None:
+            with suppress(EtcdError):  # stopping the block matters more
+                await calls.delete(key)
+        lease.abandon(deleted_key=key, was_detached=detached is not None)
 
     async with background() as nursery:
         nursery.start_soon(follow)

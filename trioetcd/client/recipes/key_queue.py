@@ -14,6 +14,7 @@ import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from operator import attrgetter
 from random import Random
 from typing import Final, NamedTuple, TypeVar
@@ -27,7 +28,7 @@ from trioetcd.client.core.lease import Lease
 from trioetcd.client.core.txn import create_revision_of, get_op, put_op
 from trioetcd.client.core.values import Value
 from trioetcd.client.errors import Compacted, LeaseLost, LockTimeout
-from trioetcd.client.recipes.deletions import abandon_if_deleted, revision_of, wait_deleted
+from trioetcd.client.recipes.deletions import abandon_if_deleted, is_detached, read_key, revision_of, wait_deleted
 from trioetcd.client.transport.channel import Caller
 from trioetcd.client.transport.failures import persist
 
@@ -37,6 +38,7 @@ _HEX_DIGITS: Final = b"0123456789abcdef"
 _LEASE_ID: Final = re.compile(rb"-?(?:[1-9a-f][0-9a-f]{0,15})?")
 """Matches as much of a name as could be the start of a lease ID."""
 _PAGE_SIZES: Final = (64, 4096)  # the first and the largest
+_POLL_SECONDS: Final = 0.5
 _CREATED: Final = attrgetter("create_revision")
 
 
@@ -104,7 +106,7 @@ class KeyQueue:
         """Join the queue, and enter the block at its front. To leave the queue, revoke the lease.
 
         Raises LockTimeout if another key is still ahead at `deadline`, and LeaseLost if our key was deleted while
-        waiting. If it is deleted during the block, the lease is abandoned.
+        waiting. If it is deleted during the block, or written without the lease, the lease is abandoned.
         """
         place = await self._enter(self._key_of(lease.id), lease.id, value)
         found = await self.persist(self.candidates)
@@ -112,14 +114,26 @@ class KeyQueue:
             if trio.current_time() >= deadline:
                 raise LockTimeout(f"the lock {self.name!r} is held by another client")
             with trio.move_on_at(deadline):
-                await wait_deleted(self._calls, max(ahead, key=_CREATED).key, seen_at=revision_of(found))
+                await self._wait_gone(max(ahead, key=_CREATED), seen_at=revision_of(found))
             found = await self.persist(self.candidates)
         if not place.is_among(found):  # a reader of a read-write lock is not one of its own candidates
             found = await self.persist(lambda: self._range(m.RangeRequest(key=place.key)))
             if not place.is_among(found):
                 raise LeaseLost(f"the key {place.key!r} was deleted while waiting in the queue")
-        async with abandon_if_deleted(self._calls, place.key, seen_at=revision_of(found), lease=lease):
+        async with abandon_if_deleted(
+            self._calls, place.key, seen_at=revision_of(found), lease=lease, or_detached=True
+        ):
             yield place
+
+    async def _wait_gone(self, waiter: m.KeyValue, *, seen_at: int) -> None:
+        """Wait until a waiter has left. A detached key may stay forever, so then its former lease is polled too."""
+        if await wait_deleted(self._calls, waiter.key, seen_at=seen_at, or_until=is_detached) is None:
+            return
+        read_lease = partial(self._calls.lease_time_to_live, waiter.lease)
+        while (await read_key(self._calls, waiter.key)).kvs:
+            if (await self.persist(read_lease)).TTL < 0:
+                return
+            await trio.sleep(_POLL_SECONDS)
 
     async def write(self, place: Place, value: Value) -> None:
         """Update the value of a waiter's key. Raises LeaseLost if the key was deleted."""
