@@ -352,3 +352,10 @@ async def test_a_login_identifies_the_server_that_responds(autojump_clock, monke
     with pytest.raises(outcome):
         await replace_in_place(["http://127.0.0.1:1"], credentials=("root", "password"))
     assert re.search(text, capsys.readouterr().out)
+
+
+@pytest.mark.parametrize("url", ["10.0.1.1:2380", "http://10.0.1.1", "http://10.0.1.1:2380/", ""])
+async def test_an_invalid_url_is_refused_before_the_old_member_is_removed(autojump_clock, monkeypatch, url):
+    monkeypatch.setattr(Client, "status", AsyncMock(side_effect=error_of(Code.UNAVAILABLE, "connection refused")))
+    with pytest.raises(Refusal, match="nothing was changed"):
+        await replace_in_place(["http://127.0.0.1:1"], peer_url=url)

@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable, Sequence
 import trio
 
 from trioetcd.api import messages as m
+from trioetcd.api.go_compat.url import BadPeerUrls, normalize_peer_url
 from trioetcd.join.membership import (
     RETRY_SECONDS,
     Added,
@@ -52,6 +53,7 @@ async def replace_member(
 
     `request_start` is called when the new member can be started. It also gets the old member, if that still runs.
     """
+    _check_urls(peer_urls)
     members = await list_members(cluster)
     leaving = await _find(members, old, peer_urls, is_running)
     if leaving is None and not any(is_at(one, peer_urls) for one in members):
@@ -123,6 +125,16 @@ async def remove_if_down(
     await remove(cluster, leaving.ID, report)
     report(f"removed {leaving.ID:x} ({leaving.name}) because {reason}")
     return True
+
+
+def _check_urls(peer_urls: Sequence[str]) -> None:
+    """The cluster checks the URLs only when it adds the new member, which may be after it has removed the old one."""
+    try:
+        for url in peer_urls:
+            if not url.startswith(("unix://", "unixs://")):  # etcd accepts more of these than trioetcd does
+                normalize_peer_url(url)
+    except BadPeerUrls as error:
+        raise ChangeRefused(f"{error}; nothing was changed") from error
 
 
 async def _find(
