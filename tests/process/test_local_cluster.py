@@ -262,3 +262,11 @@ def test_a_cluster_started_in_a_checkout_runs_its_members_from_that_checkout(tmp
         process.terminate()
         process.communicate(timeout=60)
     assert '"trioetcd-version":"of the checkout"' in (tmp_path / "trioetcd-cluster/m1.log").read_text()
+
+
+def test_flags_are_checked_together_with_each_members_own_settings(tmp_path: Path) -> None:
+    with ExitStack() as reserved:
+        with pytest.raises(ConfigError, match="mutually exclusive"):
+            configure(1, tmp_path, {"discovery-srv": "example.invalid"}, reserved)
+        assert not list(tmp_path.iterdir())
+        assert len(configure(2, tmp_path, {"enable-log-rotation": "true"}, reserved)) == 2

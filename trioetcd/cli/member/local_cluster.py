@@ -93,8 +93,6 @@ def configure(size: int, folder: Path, flags: Mapping[str, str], reserved: ExitS
     if not found:
         if "," in str(folder.absolute()):
             raise ConfigError(f"{folder.absolute()} contains a comma, which separates log files: use another --folder")
-        member_config(requested)  # rejects invalid flags before anything is written
-        folder.mkdir(parents=True, exist_ok=True)
         _write_files(dict(zip(names, files, strict=True)), folder.absolute(), flags, reserved)
     return [_read_member(file) for file in files]
 
@@ -116,6 +114,8 @@ def _write_files(files: Mapping[str, Path], folder: Path, flags: Mapping[str, st
             "log-outputs": str(folder / f"{name}.log"),
             **flags,
         }
+        member_config(gather(settings, {}))  # rejects invalid flags before anything is written
+        folder.mkdir(parents=True, exist_ok=True)
         lines = [f"{flag}: {_quoted(text)}\n" for flag, text in settings.items()]
         file.write_text("".join(lines), encoding="utf-8")
 
