@@ -152,3 +152,9 @@ def test_wal_dump_prints_no_error_when_stdout_is_a_closed_pipe(members: list[Pat
     done = subprocess.run(command, stdout=writer, stderr=subprocess.PIPE, text=True, check=False)
     os.close(writer)
     assert done.stderr == ""
+
+
+def test_wal_dump_does_not_take_a_separate_wal_for_a_damaged_one(members: list[Path], tmp_path: Path) -> None:
+    (members[0] / "member" / "wal").rename(tmp_path / "wal")
+    result = run("utl", "wal", "dump", members[0])
+    assert (result.exit_code, "If this member runs with --wal-dir" in result.output) == (1, True)

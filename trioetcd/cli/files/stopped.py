@@ -176,7 +176,7 @@ def _backup_command(data_dir: Path) -> str:
 def dump_log(data_dir: Path, wal_dir: Path | None, first_index: int) -> None:
     """Print the index, term and contents of each WAL entry."""
     member = stopped_member(data_dir, wal_dir)
-    with member.held():
+    with member.held(), suggesting_salvage(member):
         log = member.read_log()
         click.echo(
             f"member {log.member_id:x}, cluster {log.cluster_id:x}, snapshot at entry {log.start.index}, term "
