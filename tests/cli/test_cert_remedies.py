@@ -220,3 +220,9 @@ def test_the_grpc_proxy_accepts_the_certificate_that_it_suggests() -> None:
     there(line)
     _reject_common_name(FILES.path / "proxy.pem")
     assert "Renewed" in there("renew proxy")
+
+
+def test_a_name_that_ends_in_pem_is_not_taken_for_another_certificate() -> None:
+    there("client other --name app.pem")
+    assert "app.pem.pem, valid" in there("renew app.pem")
+    assert "app.pem.p12" in there("browser app.pem")

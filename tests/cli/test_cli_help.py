@@ -90,3 +90,14 @@ def test_a_misspelled_command_or_option_gets_a_did_you_mean_suggestion(line: str
 )
 def test_options_may_precede_the_subcommand(line: str, error: str) -> None:
     assert error in CliRunner().invoke(main, line.split()).output
+
+
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        ("gateway start --endpoints 127.0.0.1:²", "expected HOST:PORT"),
+        ("grpc-proxy start --auto-tls --listen-cipher-suites x", "Error: --listen-cipher-suites: unexpected"),
+    ],
+)
+def test_a_proxy_names_the_flag_that_is_invalid(line: str, error: str) -> None:
+    assert error in CliRunner().invoke(main, line.split()).output

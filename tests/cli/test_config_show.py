@@ -56,3 +56,10 @@ def test_config_show_hides_secrets_and_exits_1_on_invalid_settings() -> None:
     assert "hidden" not in result.output
     assert "# discovery-password is secret  # --discovery-password" in result.stdout
     assert result.stderr == "trioetcd: --max-txn-ops=0 is too small; expected 1 or more\n"
+
+
+@pytest.mark.parametrize("text", ["a:", "null", "NULL"])
+def test_a_value_that_yaml_would_misread_is_quoted(tmp_path: Path, text: str) -> None:
+    file = tmp_path / "shown.yaml"
+    file.write_text(CliRunner().invoke(main, ["config", "show", f"--initial-cluster-token={text}"]).stdout, "utf-8")
+    assert gather({"config-file": str(file)}, {}).text("initial-cluster-token") == text

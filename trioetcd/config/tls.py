@@ -93,6 +93,7 @@ class TlsConfig:
     max_version: TlsVersion | None = None
     side: Literal["client", "peer"] = field(default="client", compare=False)
     """Selects the flag names used in error messages."""
+    cipher_suites_flag: str = field(default="--cipher-suites", compare=False)
 
     def __post_init__(self) -> None:
         Problems((*self._check(), *self._check_cipher_suites())).raise_all()
@@ -121,16 +122,16 @@ class TlsConfig:
         for name in self.cipher_suites:
             if name not in CIPHER_SUITES and name not in CIPHER_SUITES_OF_1_3:
                 yield (
-                    f"--cipher-suites: unexpected TLS cipher suite {name!r}; expected Go's names, "
+                    f"{self.cipher_suites_flag}: unexpected TLS cipher suite {name!r}; expected Go's names, "
                     "such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
                 )
         if self.cipher_suites and self.min_version == "TLS1.3":
             yield (
-                "--cipher-suites: cipher suites cannot be configured when only TLS1.3 is enabled; "
+                f"{self.cipher_suites_flag}: cipher suites cannot be configured when only TLS1.3 is enabled; "
                 "remove the flag, or set --tls-min-version=TLS1.2"
             )
         if self.cipher_suites and CIPHER_SUITES_OF_1_3.issuperset(self.cipher_suites) and self.max_version == "TLS1.2":
-            yield ("--cipher-suites has no TLS1.2 suite, which --tls-max-version requires; add one")
+            yield f"{self.cipher_suites_flag} has no TLS1.2 suite, which --tls-max-version requires; add one"
 
     @property
     def has_certificate(self) -> bool:

@@ -149,7 +149,7 @@ def export_for_browser(name: str, directory: CertificateDirectory) -> None:
     Writes NAME.pem and NAME.key to NAME.p12, and prints the random password that protects it. Repeat this after a
     renewal.
     """
-    name = _file_name(directory, name.removesuffix(".pem"))
+    name = _existing_name(directory, name)
     password, path = secrets.token_hex(12), directory.path / f"{name}.p12"
     bundle = browser_bundle(name, *directory.client(name, _now()), password)
     with output_file(path) as file:
@@ -187,7 +187,7 @@ def renew(names: Sequence[str], directory: CertificateDirectory, period: Period)
     files. Members load them without a restart.
     """
     authority, trusted = directory.authority(period.now), load(directory.ca_file)
-    files = [directory.path / f"{_file_name(directory, name.removesuffix('.pem'))}.pem" for name in names]
+    files = [directory.path / f"{_existing_name(directory, name)}.pem" for name in names]
     leaves = {file: load(file)[0] for file in files or directory.certificate_files()}
     if not leaves:
         raise click.ClickException(f"{directory.path} contains no member or client certificates")
@@ -262,6 +262,11 @@ def _file_name(directory: CertificateDirectory, name: str) -> str:
             "(when creating a certificate, --name sets it)"
         )
     return name
+
+
+def _existing_name(directory: CertificateDirectory, name: str) -> str:
+    """Accept a certificate's name, which may itself end in `.pem`, or the name of its file."""
+    return _file_name(directory, name if (directory.path / f"{name}.pem").exists() else name.removesuffix(".pem"))
 
 
 def _general_name(host: str) -> x509.GeneralName:

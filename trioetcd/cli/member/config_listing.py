@@ -19,7 +19,7 @@ from trioetcd.config.passwords import hide_in_value
 from trioetcd.config.sources import Settings, look_up
 from trioetcd.production.first_start import has_log
 
-_PLAIN: Final = re.compile(r"[A-Za-z0-9/._][A-Za-z0-9/._:=+-]*")
+_PLAIN: Final = re.compile(r"(?!(null|Null|NULL)$)[A-Za-z0-9/._][A-Za-z0-9/._:=+-]*(?<!:)")
 """Matches values that need no quotes in YAML."""
 
 

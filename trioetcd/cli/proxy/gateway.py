@@ -77,7 +77,7 @@ async def _run(options: GatewayOptions, *, log: Logger) -> None:
 def _address(text: str, option: str) -> Endpoint:
     """Parse HOST:PORT. A URL scheme is ignored, as in etcd."""
     host, colon, port = text.rpartition("://")[2].rstrip("/").rpartition(":")
-    if not colon or not port.isdigit() or int(port) > 65_535:
+    if not colon or not port.isdecimal() or int(port) > 65_535:
         raise ConfigError(f"{option}={text}: expected HOST:PORT")
     return Endpoint(host.strip("[]"), int(port))
 

@@ -222,6 +222,7 @@ def _client_tls(options: Mapping[str, Any], listen: Url, log: Logger) -> TlsConf
         is_automatic=options["auto_tls"],
         self_signed_years=options["self_signed_cert_validity"],
         cipher_suites=tuple(one.strip() for one in options["listen_cipher_suites"].split(",") if one.strip()),
+        cipher_suites_flag="--listen-cipher-suites",
         min_version=options["tls_min_version"],
         max_version=options["tls_max_version"] or None,
     )

@@ -59,7 +59,8 @@ def _set_versions_and_ciphers(context: SSL.Context, config: TlsConfig) -> None:
     try:
         context.set_cipher_list(f"{ciphers or _DEFAULT_CIPHERS}:{_SECURITY_LEVEL}".encode())
     except SSL.Error as error:
-        raise BadFile(f"--cipher-suites={','.join(config.cipher_suites)}: OpenSSL supports none of them") from error
+        names = ",".join(config.cipher_suites)
+        raise BadFile(f"{config.cipher_suites_flag}={names}: OpenSSL supports none of them") from error
 
 
 def _load_key_pair(context: SSL.Context, pair: KeyPair, read: ReadFile) -> None:
