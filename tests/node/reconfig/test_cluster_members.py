@@ -117,6 +117,28 @@ async def test_the_learner_limit_is_enforced(autojump_clock: MockClock, limit: i
         assert len((await follower.client.member_list()).members) == 3 + limit
 
 
+@pytest.mark.parametrize(("voters", "stopped", "is_promoted"), [(1, 0, False), (3, 1, False), (3, 0, True)])
+async def test_a_learner_that_is_down_is_not_promoted_if_the_quorum_would_need_it(
+    autojump_clock: MockClock, voters: int, stopped: int, is_promoted: bool
+) -> None:
+    async with MemoryCluster(voters) as cluster:
+        leader = await cluster.wait_leader()
+        learner = await cluster.add_member(is_learner=True)
+        await cluster.wait_converged()
+        request = m.MemberPromoteRequest(ID=learner.id)
+        for member in (*cluster.others(leader)[:stopped], learner):
+            await member.stop()
+        await trio.sleep(1)
+        if is_promoted:
+            await leader.client.call(request)
+        else:
+            assert await refusal_of(leader, request) == ErrorKind.LEARNER_NOT_READY.message
+        await leader.client.put("key", "value")
+        await learner.start()
+        if not is_promoted:
+            await cluster.promote_member(learner, through=leader.client)
+
+
 async def test_a_learner_that_lags_is_not_promoted(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         leader = await cluster.wait_leader()

@@ -82,6 +82,13 @@ class ReconfigCheck:
             voters = self._voters()
             _require(_started(voters) + 1, _quorum(len(voters) + 1))
 
+    def is_needed_but_down(self, member_id: int) -> bool:
+        """Return whether this is a disconnected learner without which the enlarged cluster would have no quorum."""
+        member, voters = self._machine.members.get(member_id), self._voters()
+        if not self._enabled or member is None or not member.is_learner or self.is_connected(member_id):
+            return False
+        return sum(self.is_connected(one.id) for one in voters) < _quorum(len(voters) + 1)
+
     def _voters(self) -> list[Member]:
         return [one for one in self._machine.members.members() if not one.is_learner]
 

@@ -98,7 +98,8 @@ class Promotion:
         if own is None:  # this member is a follower, or a leader that has been removed
             raise NotPrimary("this member is not the leader")
         learner = status.progress.get(member_id)
-        if learner is None or learner.match < READY_SHARE * own.match:
+        # In a quiet cluster, a learner still has most of the log long after it has stopped.
+        if learner is None or learner.match < READY_SHARE * own.match or self._check.is_needed_but_down(member_id):
             refusal = ErrorKind.MEMBER_NOT_FOUND if learner is None else ErrorKind.LEARNER_NOT_READY
             self.failures[refusal.message] += 1
             raise ApiError.of(refusal)
