@@ -1,4 +1,4 @@
-"""Fixtures of the three tables."""
+"""Fixtures of the tables."""
 
 from __future__ import annotations
 
