@@ -120,7 +120,10 @@ class Cell:
     def _accept(self, result, *, writes, persists):
         self.error = result.output
         self.expect_cause(result.output)
-        is_unknown = writes and DISTURBANCES[self._kind].is_ambiguous and self.world.relay.struck != "Authenticate"
+        struck = self.world.relay.struck
+        # A member can report `no leader` after it has proposed a promotion.
+        is_ambiguous = DISTURBANCES[self._kind].is_ambiguous or (self._kind, struck) == ("no leader", "MemberPromote")
+        is_unknown = writes and is_ambiguous and struck != "Authenticate"
         is_accepted = self._kind == "too many requests" or self.stalls or is_unknown
         is_accepted &= not (persists and self.is_under_way)
         assert is_accepted, f"it was not retried: {result.output!r}"
