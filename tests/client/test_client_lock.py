@@ -313,3 +313,19 @@ async def test_a_waiter_behind_a_key_without_a_lease_waits_for_its_holder(
         await client.call(end)
         await trio.sleep(2)
         assert lock.state == "held"
+
+
+async def test_a_waiter_is_not_held_up_by_a_later_key_with_its_predecessors_name(autojump_clock: MockClock) -> None:
+    """A session of the Go client uses the same key each time that it takes a lock."""
+    async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
+        client, lock = cluster.client, cluster.client.lock("l")
+        await client.lease_grant(60, lease_id=7)
+        await client.put("l/7", "", lease=7)
+        nursery.start_soon(lock.acquire)
+        await trio.sleep(1)
+        await client.put("l/7", "detached")
+        await trio.sleep(0.2)
+        await client.delete("l/7")
+        await client.put("l/7", "", lease=7)
+        await trio.sleep(2)
+        assert lock.state == "held"

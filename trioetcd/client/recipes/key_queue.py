@@ -130,7 +130,8 @@ class KeyQueue:
         if await wait_deleted(self._calls, waiter.key, seen_at=seen_at, or_until=is_detached) is None:
             return
         read_lease = partial(self._calls.lease_time_to_live, waiter.lease)
-        while (await read_key(self._calls, waiter.key)).kvs:
+        place = Place(waiter.key, waiter.create_revision, waiter.lease)  # its owner may join again, behind us
+        while place.is_among(await read_key(self._calls, waiter.key)):
             if (await self.persist(read_lease)).TTL < 0:
                 return
             await trio.sleep(_POLL_SECONDS)
