@@ -36,7 +36,7 @@ from trioetcd.client import Client, ProtocolError, Tls
 from trioetcd.client.errors import error_of
 from trioetcd.client.transport.channel import Channel
 from trioetcd.config import InitialMember, StartRefused, parse_url
-from trioetcd.join.membership import ChangeRefused
+from trioetcd.join.membership import ChangeRefused, add_learner
 from trioetcd.join.replace import replace_member as replace_with
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
@@ -223,6 +223,13 @@ async def test_a_run_ends_if_it_has_removed_its_only_endpoint(autojump_clock, is
                 await replace_with(SimpleNamespace(call=call), old.name, ["http://10.0.1.1:2380"], **options)
 
 
+async def test_the_addition_that_join_requests_outlasts_a_long_outage(autojump_clock):
+    waiting = m.Member(ID=2, peerURLs=["http://10.0.1.1:2380"])
+    responses = [error_of(Code.UNAVAILABLE, "connection refused")] * 100 + [m.MemberListResponse(members=[waiting])]
+    cluster = SimpleNamespace(call=AsyncMock(side_effect=responses))
+    assert (await add_learner(cluster, waiting.peerURLs, Mock())).member == waiting
+
+
 @pytest.mark.parametrize("url", ["HTTP://127.0.0.1:1", "http://localhost:1", " http://127.0.0.1:1"])
 async def test_another_spelling_of_a_running_members_peer_url_is_refused(autojump_clock, monkeypatch, url):
     monkeypatch.setattr(Client, "status", AsyncMock(return_value=status_of(1)))
@@ -354,7 +361,7 @@ async def test_a_login_identifies_the_server_that_responds(autojump_clock, monke
     assert re.search(text, capsys.readouterr().out)
 
 
-@pytest.mark.parametrize("url", ["10.0.1.1:2380", "http://10.0.1.1", "http://10.0.1.1:2380/", ""])
+@pytest.mark.parametrize("url", ["10.0.1.1:2380", "http://10.0.1.1", "http://10.0.1.1:2380/", "unix:///tmp/m:1", ""])
 async def test_an_invalid_url_is_refused_before_the_old_member_is_removed(autojump_clock, monkeypatch, url):
     monkeypatch.setattr(Client, "status", AsyncMock(side_effect=error_of(Code.UNAVAILABLE, "connection refused")))
     with pytest.raises(Refusal, match="nothing was changed"):

@@ -24,7 +24,7 @@ from trioetcd.config import urls_overlap
 T = TypeVar("T")
 
 RETRY_SECONDS: Final = 1.0
-_OUTAGE_SECONDS_MAX: Final = 60.0
+OUTAGE_SECONDS_MAX: Final = 60.0
 """Limits a removal and the addition that may follow it, because the removed member may be the only endpoint."""
 
 Report = Callable[[str], None]
@@ -87,7 +87,7 @@ async def list_members(cluster: Caller, *, linearizable: bool = True) -> tuple[m
 
 
 async def _when_ready(step: Callable[[], Awaitable[T]], report: Report, waiting: str, outage_seconds: float = inf) -> T:
-    """Repeat an idempotent step until the cluster accepts it, refuses it for good, or is out for `outage_seconds`."""
+    """Repeat an idempotent step until the cluster accepts it, refuses it for good, or is down for `outage_seconds`."""
     deadline = inf
     while True:
         try:
@@ -111,7 +111,9 @@ async def relist_members(cluster: Caller, report: Report) -> tuple[m.Member, ...
     return await _when_ready(partial(list_members, cluster), report, "waiting for the list of members")
 
 
-async def add_learner(cluster: Caller, peer_urls: Sequence[str], report: Report) -> Added:
+async def add_learner(
+    cluster: Caller, peer_urls: Sequence[str], report: Report, *, outage_seconds: float = inf
+) -> Added:
     """Add a learner with these peer URLs, unless it was already added. Retry until the cluster accepts it.
 
     Raises `AlreadyStarted` if a member with one of the URLs has already started.
@@ -134,7 +136,7 @@ async def add_learner(cluster: Caller, peer_urls: Sequence[str], report: Report)
             return await add()
         return Added(added.member, tuple(added.members), is_own=True)
 
-    return await _when_ready(add, report, "waiting for the cluster to accept a new member", _OUTAGE_SECONDS_MAX)
+    return await _when_ready(add, report, "waiting for the cluster to accept a new member", outage_seconds)
 
 
 async def promote(cluster: Caller, member_id: int, report: Report) -> None:
@@ -153,4 +155,4 @@ async def remove(cluster: Caller, member_id: int, report: Report) -> None:
     """Remove a member, retrying until that is safe for the quorum."""
     send = partial(cluster.call, m.MemberRemoveRequest(ID=member_id))
     with suppress(MemberNotFound):  # already removed
-        await _when_ready(send, report, f"member {member_id:x} cannot be removed yet", _OUTAGE_SECONDS_MAX)
+        await _when_ready(send, report, f"member {member_id:x} cannot be removed yet", OUTAGE_SECONDS_MAX)

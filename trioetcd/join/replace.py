@@ -17,8 +17,9 @@ from collections.abc import Awaitable, Callable, Sequence
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.api.go_compat.url import BadPeerUrls, normalize_peer_url
+from trioetcd.api.go_compat.url import BadPeerUrls, normalize_peer_urls
 from trioetcd.join.membership import (
+    OUTAGE_SECONDS_MAX,
     RETRY_SECONDS,
     Added,
     AlreadyStarted,
@@ -53,7 +54,6 @@ async def replace_member(
 
     `request_start` is called when the new member can be started. It also gets the old member, if that still runs.
     """
-    _check_urls(peer_urls)
     members = await list_members(cluster)
     leaving = await _find(members, old, peer_urls, is_running)
     if leaving is None and not any(is_at(one, peer_urls) for one in members):
@@ -78,12 +78,12 @@ async def replace_member(
     elif await remove_if_down(cluster, leaving, members, peer_urls, is_running=is_running, report=report):
         leaving = None
     elif leaving.isLearner:
-        await remove(cluster, leaving.ID, report)
+        await _remove_first(cluster, leaving, peer_urls, report)
         report(f"removed {leaving.ID:x} ({leaving.name}) because it is a learner")
         leaving = None
     if new is None:
         try:
-            added = await add_learner(cluster, peer_urls, report)
+            added = await add_learner(cluster, peer_urls, report, outage_seconds=OUTAGE_SECONDS_MAX)
         except AlreadyStarted as started:  # since the first list, so a concurrent run has added it
             new = started.member
         else:
@@ -122,19 +122,18 @@ async def remove_if_down(
             f"{leaving.name} is the only voter, and {reason}: it must be running until the new member has copied its "
             "data"
         )
-    await remove(cluster, leaving.ID, report)
+    await _remove_first(cluster, leaving, peer_urls, report)
     report(f"removed {leaving.ID:x} ({leaving.name}) because {reason}")
     return True
 
 
-def _check_urls(peer_urls: Sequence[str]) -> None:
-    """The cluster checks the URLs only when it adds the new member, which may be after it has removed the old one."""
+async def _remove_first(cluster: Caller, leaving: m.Member, peer_urls: Sequence[str], report: Report) -> None:
+    """Check the new URLs before the removal, because the cluster checks them only when it adds the new member."""
     try:
-        for url in peer_urls:
-            if not url.startswith(("unix://", "unixs://")):  # etcd accepts more of these than trioetcd does
-                normalize_peer_url(url)
+        normalize_peer_urls(peer_urls)
     except BadPeerUrls as error:
         raise ChangeRefused(f"{error}; nothing was changed") from error
+    await remove(cluster, leaving.ID, report)
 
 
 async def _find(
