@@ -125,7 +125,6 @@ BOUNDED_BY_OTHER_ROWS = {
     "node/background/revision_times.py": "a fixed number of samples",
     "node/consensus/reads.py": "one item for each call, until the request timeout",
     "node/reconfig/changes.py": "one item for each call",
-    "node/v2/keys.py": "one wake-up for each queued v2 event",
     "production/wal_thread.py": "one job at a time",
     "storage/mvcc/compaction.py": "the revisions of one key, which have left the index",
     "storage/mvcc/obsolete.py": "256 KiB or four large records for each snapshot that is being sent",
