@@ -142,7 +142,7 @@ async def test_unread_watches_do_not_keep_a_full_store_from_being_compacted(auto
 
 
 def test_compaction_waits_for_as_long_as_a_watcher_that_is_held_to_its_share_keeps_reading(monkeypatch):
-    monkeypatch.setattr("trioetcd.storage.mvcc.watch_hub._UNSERVED_SLICES_MAX", 3)
+    monkeypatch.setattr("trioetcd.storage.mvcc.watch_hub._UNREAD_SLICES_MAX", 3)
     world = World()
     stall(world)
     stream, compaction = world.stream(), world.machine.store.compaction
@@ -156,5 +156,25 @@ def test_compaction_waits_for_as_long_as_a_watcher_that_is_held_to_its_share_kee
         compaction.run_slice()
         compaction.run_slice()
         received += drain(stream)
+    assert not compaction.is_pending
+    assert sum(len(one.events) for one in received) == 10
+
+
+def test_compaction_waits_for_a_watcher_that_is_still_reading_more_than_its_share(monkeypatch):
+    monkeypatch.setattr("trioetcd.storage.mvcc.watch_hub._UNREAD_SLICES_MAX", 3)
+    world = World()
+    stream, compaction = world.stream(), world.machine.store.compaction
+    stream.create(watch(key=b"k"))
+    for _ in range(6):
+        world.do(put(b"k", bytes(SHARE_BYTES)))
+    stall(world)
+    for _ in range(4):
+        world.do(put(b"k", bytes(SHARE_BYTES)))
+    world.do(m.CompactionRequest(revision=world.machine.store.revision))
+    received = []
+    for _ in range(20):
+        run_to_completion(world.hub.catch_up_slices())
+        compaction.run_slice()
+        received += filter(None, [stream.take()])
     assert not compaction.is_pending
     assert sum(len(one.events) for one in received) == 10

@@ -49,8 +49,8 @@ _WATCHERS_PER_SLICE: Final = 512
 _SCANNED_PER_SLICE: Final = 4_096
 _NOTIFIED_INLINE_MAX: Final = 1_000
 """The maximum number of watchers notified in the event loop iteration that applies a change."""
-_UNSERVED_SLICES_MAX: Final = 1_000
-"""How long a compaction waits for watchers of which none reads: about two seconds. Meanwhile the quota fills up."""
+_UNREAD_SLICES_MAX: Final = 1_000
+"""How long a compaction waits for a stream that is not being read: about two seconds. Meanwhile the quota fills up."""
 _CHANGES_PER_REPLAY: Final = 1_000
 """Matches etcd's limit on revisions per response."""
 _BYTES_PER_REPLAY: Final = 10 << 20
@@ -97,7 +97,6 @@ class WatchHub(HistoryReader):
         self._unsynced = self._line.joined
         self._replaying: set[Watcher] = set()  # a client may change lanes during a replay
         self._keeping_up: dict[Watcher, None] = {}  # unsynced watchers whose clients keep up
-        self._unserved_slices = 0  # for which a compaction has waited since one of those watchers made progress
         self._pool = EventPool()
         self._replays: Counter[range] = Counter()  # in each lane, since the last time that no watcher was ready
         self._progress_requested: dict[Receiver, None] = {}
@@ -105,6 +104,7 @@ class WatchHub(HistoryReader):
         self.events_queued = 0  # total since startup, without those that a closing stream discarded
         self.events_sent = 0  # total dequeued for sending since startup
         self.unsent_bytes = 0  # queued or being sent, on all streams; changed only by `WatchStream`
+        self.waited_slices = 0  # total calls of `awaits_history`; the clock of `Receiver.read_at`
         self._listener: CatchUpListener | None = None
 
     def set_listener(self, listener: CatchUpListener) -> None:
@@ -218,17 +218,17 @@ class WatchHub(HistoryReader):
 
         The previous values of the events at `revision` are part of that history. If the queues of all these watchers
         are full, they become ordinary unsynced watchers that compaction may cancel. A queue that is full only because
-        of other streams says nothing about its own client, so such clients have until the compaction is overdue, as
-        long as one of them reads.
+        of other streams says nothing about its own client, so that client has until the compaction is overdue, as long
+        as it reads.
         """
-        self._unserved_slices += 1
-        is_overdue |= self._unserved_slices > _UNSERVED_SLICES_MAX
-        streams = (one.stream for one in self._keeping_up if one.next_revision <= revision)
-        if any(stream.has_capacity if is_overdue else stream.has_own_capacity for stream in streams):
-            if is_overdue:
+        self.waited_slices += 1
+        for stream in (one.stream for one in self._keeping_up if one.next_revision <= revision):
+            if not is_overdue and self.waited_slices - stream.read_at <= _UNREAD_SLICES_MAX:
+                if stream.has_own_capacity:
+                    return True
+            elif stream.has_capacity:
                 self.wake()  # other streams may have freed the capacity, and an unread stream would never report it
-            return True
-        self._unserved_slices = 0
+                return True
         self._keeping_up = {one: None for one in self._keeping_up if one.next_revision > revision}
         return False
 
@@ -351,8 +351,6 @@ class WatchHub(HistoryReader):
 
     def _deliver(self, watcher: Watcher, replay: _Replay, last: int) -> None:
         """Queue a watcher's events and advance it past them. `last` is the last revision that was read."""
-        if watcher.next_revision <= self._store.compact_revision and watcher in self._keeping_up:
-            self._unserved_slices = 0
         if events := replay.events.pop(watcher):
             watcher.stream.push_events(watcher, events, self._store.revision)
         if (revision := replay.oversized.get(watcher)) is not None:

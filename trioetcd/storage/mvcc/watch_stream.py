@@ -50,6 +50,7 @@ class WatchStream:
         bytes_max: int = BYTES_MAX,
     ) -> None:
         self.client = client
+        self.read_at = hub.waited_slices
         self._hub = hub
         self._wake = wake
         self._events_max = events_max
@@ -151,6 +152,7 @@ class WatchStream:
     def take(self) -> WatchDelivery | None:
         """Dequeue the next response, or return None if the queue is empty. The previous one must have been sent."""
         hub = self._hub
+        self.read_at = hub.waited_slices
         hub.unsent_bytes -= self._sending_bytes
         if not self._queue:
             self._sending_bytes = 0

@@ -32,6 +32,8 @@ class Receiver(Protocol):
 
     client: Hashable
     """Identifies the stream's client, so that clients can take turns at replays. It never changes."""
+    read_at: int
+    """The value of `WatchHub.waited_slices` when the stream was last read."""
 
     @property
     def has_capacity(self) -> bool:
