@@ -20,6 +20,7 @@ from tests.standby.rig import (
     root_client,
     save_snapshot,
     start_from,
+    wipe,
     without_identity,
 )
 from tests.standby.steps import limit_bandwidth
@@ -296,3 +297,24 @@ async def test_a_leader_that_opens_no_branch_delays_only_the_first_check_of_its_
             revision = (await pair.source_client.put("k", str(number))).header.revision
             await trio.sleep(0.3)
             assert machine_of(pair.standby).store.revision == revision
+
+
+async def test_a_standby_that_restarts_without_its_data_is_not_taken_for_promoted(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
+    async def lose_data() -> None:
+        await trio.sleep(10)
+        await wipe(pair.standby)
+
+    async with background() as nursery:
+        nursery.start_soon(lose_data)
+        with pytest.raises(NotStandby), trio.fail_after(60):
+            await pair.follow()
+
+
+async def test_the_follower_returns_after_a_promotion(autojump_clock: MockClock, pair: Pair) -> None:
+    with trio.fail_after(120):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(pair.follow)
+            await trio.sleep(10)
+            await pair.promote()

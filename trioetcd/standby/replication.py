@@ -106,7 +106,9 @@ class Follower:
                 await self._wait_for_turn()
                 await self._follow(await self._adopt_source(await self._claim()))
             except NotStandby:
-                if not (self._status.active or self._status.promoted_revision):
+                if self._status.active:  # only a new status tells a promotion from a loss of the data
+                    continue
+                if not self._status.promoted_revision:
                     raise
                 self._runtime.log.info("the standby has been promoted")
                 return
