@@ -12,6 +12,7 @@ from typing import Never
 
 import pytest
 
+from trioetcd.cli.backup.restoring import scratch_engine
 from trioetcd.storage.engine import LevelEngine, MemoryEngine, leveldb, live_files
 from trioetcd.storage.engine.live_files import CHECK_INTERVAL_BYTES, LiveFiles
 from trioetcd.storage.engine.transfer import EngineReceiver, write_engine
@@ -250,3 +251,11 @@ def test_receiving_a_snapshot_leaves_no_deleted_files_open(tmp_path: Path, monke
             assert sum(name.endswith("(deleted)") for name in held(tmp_path / "db")) <= 20
     receiver.finish()
     assert held(tmp_path / "db") == []
+
+
+def test_the_scratch_database_of_a_restore_keeps_no_deleted_files(tmp_path: Path) -> None:
+    with scratch_engine(tmp_path) as engine:
+        engine.write([(b"k", b"v" * CHECK_INTERVAL_BYTES)])
+        engine.compact()
+        (directory,) = tmp_path.glob("*/db")
+        assert [name for name in held(directory) if name.endswith("(deleted)")] == []

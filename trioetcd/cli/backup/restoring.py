@@ -51,7 +51,10 @@ def scratch_engine(parent: Path | None) -> Iterator[Engine]:
     """Provide an empty database under `parent` or TMPDIR, and delete it afterward."""
     from trioetcd.storage.engine.leveldb import LevelEngine  # noqa: PLC0415 # loads the storage engine
 
-    with scratch_directory(parent) as directory, closing(LevelEngine.open(directory / "db", create=True)) as engine:
+    with (
+        scratch_directory(parent) as directory,
+        closing(LevelEngine.open(directory / "db", create=True, holds_files=False)) as engine,
+    ):
         yield engine
 
 

@@ -89,7 +89,9 @@ _COPY_SUFFIX: Final = ".snap-reopen"
 class LevelEngine:
     """An `Engine` backed by LevelDB. `cuts` lists the torn writes that `open` truncated."""
 
-    def __init__(self, *, path: Path, database: Any, write_buffer_bytes: int, cuts: Sequence[Cut]) -> None:
+    def __init__(
+        self, *, path: Path, database: Any, write_buffer_bytes: int, cuts: Sequence[Cut], files: LiveFiles
+    ) -> None:
         self._path = path
         self._write_buffer_bytes = write_buffer_bytes
         self._main = LevelReader(path, database)  # receives all writes
@@ -99,18 +101,22 @@ class LevelEngine:
         self._turn = threading.Condition()  # held during each write
         self._is_merging = False  # guarded by `_turn`
         self._failure: EngineDamage | None = None
-        self._files = LiveFiles(path)
+        self._files = files
         self._files.hold_existing()
         self._staged = StagedValues(path)
         self.cuts = cuts
 
     @classmethod
-    def open(cls, path: Path, *, create: bool, write_buffer_bytes: int | None = None) -> LevelEngine:
+    def open(
+        cls, path: Path, *, create: bool, write_buffer_bytes: int | None = None, holds_files: bool = True
+    ) -> LevelEngine:
         """Open the database in the directory `path`, creating it if it is missing and `create` is true.
 
         Pass `create` only for a member that has no WAL yet. An interrupted creation is restarted. An existing database
         is opened, and the caller must check whether it is empty. Directory entries are durable on return. Opening
         replays LevelDB's log, which takes about 8 ms per MiB.
+
+        With `holds_files`, deleted files keep their disk space until the caller uses `release_removed`.
 
         Raises `EngineMissing` if the database was lost, or `EngineDamage` if it is corrupt.
         """
@@ -118,7 +124,8 @@ class LevelEngine:
         write_buffer_bytes = write_buffer_bytes or WRITE_BUFFER_BYTES
         database, cuts = _recover(path, create=create, write_buffer_bytes=write_buffer_bytes)
         try:
-            engine = cls(path=path, database=database, write_buffer_bytes=write_buffer_bytes, cuts=cuts)
+            files = LiveFiles(path, holds=holds_files)
+            engine = cls(path=path, database=database, write_buffer_bytes=write_buffer_bytes, cuts=cuts, files=files)
             try:
                 engine._staged.remove_unused(engine._main)  # recovery has synced the log's contents as a table
             except EngineDamage:

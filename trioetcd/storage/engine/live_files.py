@@ -43,8 +43,9 @@ class LiveFiles:
     optimization, and LevelDB reports real failures itself.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, holds: bool = True) -> None:
         self._directory = directory
+        self._holds = holds
         self._unchecked_bytes = 0
         self._changed_ns = -1  # the directory's mtime at the last listing
         self._is_settled = False  # whether it was listed twice with that mtime
@@ -89,7 +90,7 @@ class LiveFiles:
         File timestamps have a resolution of about 4 ms, so the directory is listed twice per mtime to catch changes
         within the same tick.
         """
-        if has_less_free(self._directory, FREE_BYTES_MIN):
+        if not self._holds or has_less_free(self._directory, FREE_BYTES_MIN):
             self._names, self._is_settled = [], False
             return
         changed_ns = self._directory.stat().st_mtime_ns
