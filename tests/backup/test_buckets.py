@@ -374,3 +374,10 @@ def test_periodic_snapshots_are_uploaded_encrypted_and_pruned(url: str, relay: R
         decrypt = [conda_program("age"), "--decrypt", "--identity", key, "--output", tmp_path / "a.snap"]
         subprocess.run(decrypt, input=file.read(), check=True)
     assert read_position(tmp_path / "a.snap").revision == 1
+
+
+def test_a_server_error_is_an_outage_whatever_its_body_says(url: str, relay: Relay) -> None:
+    """The body of an error names the bucket and the key, or is the page of a load balancer."""
+    relay.intercept = lambda _: error_response("503 Service Unavailable", "certificates/redirector")
+    with pytest.raises(Outage, match="503"):
+        Bucket(url).read("object", 0, 1)

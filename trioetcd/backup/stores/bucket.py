@@ -28,8 +28,13 @@ _UPLOAD_BYTES_PER_SECOND: Final = (35_000, 250_000)
 _PART_BYTES: Final = 5 << 20
 _PARTS_AT_ONCE: Final = 4
 _CHUNK_BYTES: Final = 16 << 10
-_REFUSED: Final = re.compile(r"status code: (?!408|429)4\d\d(?!.*RequestTimeout)|redirect|certificate", re.IGNORECASE)
-"""Failures that a retry cannot fix. obstore has no exception types for them."""
+_REFUSED: Final = re.compile(
+    r"status code: (?!408|429)[34]\d\d(?!.*RequestTimeout)|^(?!.*status code: ).*(redirect|certificate)", re.IGNORECASE
+)
+"""Failures that a retry cannot fix. obstore has no exception types for them.
+
+If there is a status, it decides, because the body that follows may name the bucket and the key.
+"""
 
 
 class Bucket:
