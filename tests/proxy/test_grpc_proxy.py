@@ -318,6 +318,19 @@ def test_flags_that_need_tls_are_rejected_if_no_cert_file_is_given(flag: str) ->
     assert "requires TLS; add --cert-file" in result.output
 
 
+def test_the_common_name_check_reads_a_certificate_with_a_harmless_encoding_flaw(tmp_path: Path) -> None:
+    """Go and OpenSSL accept an explicit `critical: FALSE`, which DER omits."""
+    pair = Authority(trustme.CA(), tmp_path).issue("proxy", name="root")
+    der = ssl.PEM_cert_to_DER_cert(pair.certificate.path.read_text())
+    flawed = der.replace(bytes.fromhex("551d130101ff"), bytes.fromhex("551d13010100"))
+    assert flawed != der
+    pair.certificate.path.write_text(ssl.DER_cert_to_PEM_cert(flawed))
+    (unused,) = free_ports(1)
+    flags = [f"--endpoints=127.0.0.1:{unused}", f"--cert={pair.certificate.path}", f"--key={pair.key.path}"]
+    result = CliRunner().invoke(grpc_proxy, ["start", "--listen-addr=127.0.0.1:0", *flags])
+    assert "has the common name 'root'" in result.output
+
+
 @pytest.mark.process
 @pytest.mark.slow
 def test_the_proxy_refuses_to_start_if_its_client_certificate_has_a_common_name(tmp_path: Path) -> None:

@@ -29,8 +29,10 @@ from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.frontend.grpc import Keepalive
 from trioetcd.log import Logger, make_logger, open_sink
+from trioetcd.net.tls.certificate import parse_certificate
 from trioetcd.net.tls.expiry import file_expiries
 from trioetcd.net.tls.files import read_certificates
+from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.net.tls.reloading import Reloaded
 from trioetcd.net.tls.server import TlsServer
 from trioetcd.node.background.certificates import CertificateMonitor
@@ -189,14 +191,14 @@ async def _endpoints(options: Mapping[str, Any], log: Logger) -> Sequence[str]:
 
 def _reject_common_name(certificate: Path) -> None:
     """Reject a certificate with a common name, as etcd does: every client would act as that user."""
-    from cryptography.x509 import load_pem_x509_certificate  # noqa: PLC0415 # the import takes 50 ms
-    from cryptography.x509.oid import NameOID  # noqa: PLC0415
-
     leaf, *_ = read_certificates(NamedFile("--cert", certificate), Path.read_bytes)
-    subject = load_pem_x509_certificate(leaf.encode()).subject
-    if names := subject.get_attributes_for_oid(NameOID.COMMON_NAME):
+    try:
+        name = parse_certificate(ssl.PEM_cert_to_DER_cert(leaf)).common_name
+    except (TlsFailure, ValueError) as error:
+        raise ConfigError(f"--cert {certificate} cannot be used: {error}") from error
+    if name:
         raise ConfigError(
-            f"--cert {certificate} has the common name {names[0].value!r}: with auth enabled, all clients would be "
+            f"--cert {certificate} has the common name {name!r}: with auth enabled, all clients would be "
             "that user. Use a certificate without a common name, such as that of `trioetcd cert client '' --name proxy`"
         )
 
