@@ -228,6 +228,12 @@ def test_a_yaml_merge_key_logs_a_warning_and_overrides_an_earlier_explicit_key()
     )
 
 
+def test_a_list_item_that_a_comma_splits_logs_a_warning() -> None:
+    (warning,) = read(b"peer-transport-security: {allowed-cn: ['Acme, Inc.', other]}").warnings
+    assert "allowed-cn" in warning
+    assert warning.endswith("has an item with a comma, which counts as several items; etcd would keep it in one piece")
+
+
 def test_a_missing_config_file_is_an_error(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"--config-file=.*none.yaml cannot be read: No such file"):
         gather({"config-file": str(tmp_path / "none.yaml")}, {})

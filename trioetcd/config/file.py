@@ -98,6 +98,10 @@ def _entries(node: yaml.Node, group: str, path: str, warnings: list[str]) -> Ite
 def _text(flag: Flag, node: yaml.Node, origin: str, warnings: list[str]) -> str:
     """Convert a YAML value to command-line syntax. Null becomes an empty string."""
     if isinstance(node, yaml.SequenceNode) and all(isinstance(one, yaml.ScalarNode) for one in node.value):
+        if any("," in one.value for one in node.value):
+            warnings.append(
+                f"{origin} has an item with a comma, which counts as several items; etcd would keep it in one piece"
+            )
         return ",".join(one.value for one in node.value)
     if isinstance(node, yaml.MappingNode) and flag.name == "feature-gates":
         return ",".join(f"{name}={value.value}" for name, value in merged_entries(node, "", origin, warnings).items())
