@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from types import SimpleNamespace
@@ -11,6 +12,7 @@ from unittest.mock import patch
 import trio
 
 from tests.harness.mistakes import failure_of, try_start
+from trioetcd.api import messages as m
 from trioetcd.cli.ctl import replace_member
 from trioetcd.cli.ctl.settings import Settings
 from trioetcd.join.member import run_joining
@@ -99,3 +101,20 @@ async def replace_as_advised(cluster, member, through, message):
     ((name, url),) = re.findall(r"trioetcd member replace (\S+) ([^\s`]+)", message)
     name = member.name if name in ("MEMBER", "NAME") else name
     await run_replace(cluster, through, name, url.replace("PEER-URL", peer_url(member)), member)
+
+
+def command_in(message, start):
+    (command,) = re.findall(f"`(trioetcd {start} [^`]*)`", message)
+    return shlex.split(command)
+
+
+async def rejoin_as_advised(cluster, member, through, message):
+    message = message.replace("PEER-URL", peer_url(member)).replace(" NAME ", f" {member.name} ")
+    assert "move its data directory aside" in message
+    member.wipe()
+    if all(one.name != member.name for one in (await through.client.member_list()).members):
+        add = command_in(message, "member add")
+        request = m.MemberAddRequest(peerURLs=[add[add.index("--peer-urls") + 1]], isLearner="--learner" in add)
+        await cluster._when_healthy(lambda: through.client.call(request))
+    await run_replace(cluster, through, *command_in(message, "member replace")[3:5], member)
+    await assert_is_voter(cluster, member)

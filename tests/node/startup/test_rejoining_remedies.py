@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import re
-import shlex
 from dataclasses import replace
 
 import pytest
 import trio
 
 from tests.harness.mistakes import restore_member, save_snapshot
-from tests.node.remedies import assert_is_voter, error_of, join, peer_url, run_replace, write_witness
+from tests.node.remedies import (
+    error_of,
+    join,
+    rejoin_as_advised,
+    write_witness,
+)
 from tests.node.startup.observing import Logs, write
 from trioetcd.api import messages as m
 from trioetcd.config import how_to_rejoin, how_to_replace
@@ -20,23 +24,6 @@ from trioetcd.testing.cluster import MemoryCluster
 
 def configure(member, **settings):
     member.config = replace(member.config, **settings)
-
-
-def command_in(message, start):
-    (command,) = re.findall(f"`(trioetcd {start} [^`]*)`", message)
-    return shlex.split(command)
-
-
-async def rejoin_as_advised(cluster, member, through, message):
-    message = message.replace("PEER-URL", peer_url(member)).replace(" NAME ", f" {member.name} ")
-    assert "move its data directory aside" in message
-    member.wipe()
-    if all(one.name != member.name for one in (await through.client.member_list()).members):
-        add = command_in(message, "member add")
-        request = m.MemberAddRequest(peerURLs=[add[add.index("--peer-urls") + 1]], isLearner="--learner" in add)
-        await cluster._when_healthy(lambda: through.client.call(request))
-    await run_replace(cluster, through, *command_in(message, "member replace")[3:5], member)
-    await assert_is_voter(cluster, member)
 
 
 async def stop_all(cluster):
