@@ -180,6 +180,7 @@ async def test_a_backup_starts_despite_any_damage_and_its_state_is_restorable(
                 assert restores(archive, expected, f"--generation={archive.numbers()[-1]}")[0], (name, fault)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("has_identity", "is_encrypted"), [(True, False), (False, True)], indirect=True)
 async def test_verify_names_each_unreadable_object_and_list_and_log_show_the_rest(
     autojump_clock: MockClock, archive: Backups, has_identity: bool, is_encrypted: bool

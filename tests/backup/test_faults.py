@@ -32,6 +32,7 @@ async def archive(pair: Pair) -> Backups:
     return Backups(pair)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error_seconds", [3600, -3600])
 async def test_restore_by_time_picks_the_right_revision_despite_a_brief_clock_jump(
     autojump_clock: MockClock, archive: Backups, error_seconds: int
@@ -87,6 +88,7 @@ async def test_restore_requires_the_generation_flag_after_the_source_cluster_was
     assert f"Restored revision {1 + writes} " in archive.restore("--generation=2")
 
 
+@pytest.mark.slow
 async def test_the_backup_is_not_reported_as_current_while_the_source_is_fenced(
     autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:

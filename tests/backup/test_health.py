@@ -105,6 +105,7 @@ async def test_a_backup_is_unhealthy_until_the_new_snapshot_is_saved(
         await assert_repaired(archive, 30)
 
 
+@pytest.mark.slow
 async def test_a_generation_that_dropped_changes_stays_damaged_when_its_files_return(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -129,6 +130,7 @@ async def test_a_generation_that_dropped_changes_stays_damaged_when_its_files_re
         await assert_repaired(archive)
 
 
+@pytest.mark.slow
 async def test_a_destination_that_cannot_be_checked_is_unhealthy_but_costs_no_snapshot(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -37,6 +37,7 @@ def is_current(archive: Backups) -> bool:
     return archive.restored_hash() == machine_of(archive.pair.source).store.hash_kv().hash
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("identity", "advice"),
     [

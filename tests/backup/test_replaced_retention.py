@@ -33,6 +33,7 @@ async def record(archive, *, writes):
     return folders(archive)[-1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_encrypted", "has_identity"), [(False, True), (True, True), (False, False)])
 async def test_the_generation_before_a_wipe_is_kept_and_does_not_affect_other_restores(
     autojump_clock, archive, pair, is_encrypted, has_identity
@@ -56,6 +57,7 @@ async def test_the_generation_before_a_wipe_is_kept_and_does_not_affect_other_re
         assert archive.restored_hash(*advice.split()) == before
 
 
+@pytest.mark.slow
 async def test_only_the_generation_before_the_latest_replacement_is_kept(autojump_clock, archive, pair):
     for writes in (5, 3):
         last = await record(archive, writes=writes)
@@ -92,6 +94,7 @@ async def test_a_generation_is_kept_if_damage_hides_the_replacement(autojump_clo
     archive.verify(0, "--restore")
 
 
+@pytest.mark.slow
 async def test_damage_does_not_displace_the_kept_generation(autojump_clock, archive, pair):
     last = await record(archive, writes=5)
     await replace_source(pair, None)

@@ -12,6 +12,7 @@ from bench.measure import BenchError
 from trioetcd.testing.server import MemoryServer
 
 
+@pytest.mark.slow
 def test_the_client_benchmark_reports_throughput_latency_and_cpu_use() -> None:
     with MemoryServer() as server:
         port = int(server.endpoints[0].rpartition(":")[2])

@@ -26,6 +26,7 @@ print(sum(count_faults() for _ in range(10)) / first)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("environment", "is_reused"),
     [
@@ -73,6 +74,7 @@ trio.run(main, clock=(clock := trio.testing.MockClock()))
 """
 
 
+@pytest.mark.slow
 def test_the_memory_of_long_and_short_bursts_is_returned_to_the_kernel() -> None:
     output = subprocess.check_output([sys.executable, "-c", BURSTS], env={}, text=True)
     assert [int(released) > 50 for released in output.split()] == [True, True], output

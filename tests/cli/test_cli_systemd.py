@@ -23,6 +23,7 @@ from trioetcd.log import null_logger
 UNIT = Path(__file__).parents[2] / "contrib" / "systemd" / "trioetcd.service"
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_a_member_notifies_systemd_when_ready_and_when_stopping(tmp_path: Path) -> None:
     server = lone_member("trioetcd", tmp_path)

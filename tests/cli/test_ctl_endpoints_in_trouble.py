@@ -59,6 +59,7 @@ async def test_scheduled_snapshots_of_a_learner_are_saved_unless_it_is_cut_off(a
         assert "may be cut off" in job.result.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", ["", "--every=1h"])
 async def test_a_repeated_download_does_not_silently_use_a_member_that_is_cut_off(autojump_clock, flags):
     async with open_world(3) as world:

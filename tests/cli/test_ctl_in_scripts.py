@@ -286,6 +286,7 @@ def test_snapshots_dated_in_the_future_do_not_displace_new_ones(server: MemorySe
     assert sorted(tmp_path.iterdir()) == [past[1], saved, *future]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", ["--cert=only", "--user=root"])
 def test_join_reports_wrong_connection_flags_without_a_traceback(tmp_path: Path, flags: str) -> None:
     done = bash(f"trioetcd join http://127.0.0.1:1 {flags}", tmp_path)

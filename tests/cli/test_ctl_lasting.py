@@ -80,6 +80,7 @@ def test_the_lock_command_holds_the_lock_until_a_signal_arrives_or_its_child_pro
     assert run(server, "get", "--prefix", "l/") == ""
 
 
+@pytest.mark.slow
 def test_elect_wins_an_election_and_elect_listen_prints_the_leader(server: Server) -> None:
     leader = start(server, "elect", "e", "me")
     assert lines(leader, 2)[1] == "me"
@@ -179,6 +180,7 @@ def test_import_and_export_keep_the_leading_zeros_of_a_lease_id(server: Server, 
     assert "000000000000001f" in run(server, "lease", "list").split()
 
 
+@pytest.mark.slow
 def test_import_reports_an_invalid_line_before_writing_any_key(server: Server, tmp_path: Path) -> None:
     path = tmp_path / "keys.jsonl"
     path.write_text('{"key": "wrong/1", "value": "1"}\n{"key": "wrong/2"}\n')
@@ -232,6 +234,7 @@ def test_shell_completion_offers_keys_and_values(server: Server) -> None:
     assert completed("trioetcd put complete/b ") == ["value of complete/b"]
 
 
+@pytest.mark.slow
 def test_member_list_defaults_to_table_format_only_on_a_terminal(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:

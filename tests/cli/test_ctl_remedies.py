@@ -147,6 +147,7 @@ def test_a_used_prefix_is_deleted_only_in_the_checked_cluster(monkeypatch: pytes
     assert succeeds("get 'a prefix/k' --print-value-only") == "v\n"
 
 
+@pytest.mark.slow
 def test_several_damaged_directories_are_salvaged_and_restored_as_suggested(lagging: Path) -> None:
     for name, segment in (("m1", -3), ("m2", -2)):
         flip(segments(shutil.copytree(lagging, Path(name)))[segment], 600)

@@ -193,6 +193,7 @@ async def test_a_run_ends_when_the_learner_that_it_waits_for_is_removed(autojump
             await run_replace(cluster, leader, cluster.others(leader)[0].name, "http://10.0.1.1:2380")
 
 
+@pytest.mark.slow
 async def test_a_running_learner_is_replaced_although_the_cluster_allows_only_one(autojump_clock):
     async with MemoryCluster(3) as cluster:
         leader, url = await cluster.wait_leader(), "http://10.0.1.1:2380"
@@ -203,6 +204,7 @@ async def test_a_running_learner_is_replaced_although_the_cluster_allows_only_on
         assert [one.peer_urls for one in leader.parts.machine.members.members() if one.is_learner] == [(url,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_response_lost", [False, True])
 async def test_a_run_ends_if_it_has_removed_its_only_endpoint(autojump_clock, is_response_lost):
     async def call(request):

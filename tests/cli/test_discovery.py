@@ -222,6 +222,7 @@ async def test_members_find_each_other_through_a_discovery_token(registry: Serve
         await discover(member_of(registry, "t1", 4), log=null_logger())
 
 
+@pytest.mark.slow
 @pytest.mark.process
 async def test_a_waiting_member_forgets_a_registration_that_is_deleted(registry: Server) -> None:
     members, is_waiting = "/_etcd/registry/t3/members/", trio.Event()

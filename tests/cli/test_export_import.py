@@ -23,6 +23,7 @@ from trioetcd.testing.server import MemoryServer
 LEASES = 250
 
 
+@pytest.mark.slow
 async def test_importing_or_exporting_many_leases_takes_few_round_trips(autojump_clock: MockClock):
     lines = []
     for number in range(1, LEASES + 1):

@@ -42,6 +42,7 @@ def links_in(directory):
     return [path for path in Path(directory).rglob("*") if path.is_symlink()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [2, 3])
 async def test_recovering_because_the_other_members_have_no_quorum(autojump_clock, tmp_path, size):
     async with cluster_on(tmp_path, size, Lines()) as cluster:
@@ -60,6 +61,7 @@ async def test_recovering_because_the_other_members_have_no_quorum(autojump_cloc
         await join(cluster, damaged, survivor, is_wiped=False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "remedy"), [(2, "Start them normally"), (1, "Restart the other members if you can")])
 async def test_starting_a_majority(autojump_clock, tmp_path, count, remedy):
     async with cluster_on(tmp_path, 3, Lines()) as cluster:

@@ -40,6 +40,7 @@ async def alice(cluster: MemoryCluster, password: str = "apw", *, name: str = "a
         yield client
 
 
+@pytest.mark.slow
 async def test_the_client_logs_in_again_when_its_auth_token_becomes_invalid(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster) as client:
         await client.put("a/1", "1")
@@ -100,6 +101,7 @@ async def test_a_watch_logs_in_again_when_the_jwt_has_an_old_auth_revision(
                     assert event.kv.value == b"3"
 
 
+@pytest.mark.slow
 async def test_acquiring_a_lock_requires_permission_on_the_key_prefix_of_the_lock(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster) as client:
         async with client.lock("a/lock", ttl=5) as lock:

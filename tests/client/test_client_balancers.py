@@ -66,6 +66,7 @@ async def test_a_replaced_connection_finishes_its_calls_and_then_closes(autojump
             assert (len(cluster.dials), cluster.closed) == (2, 1)
 
 
+@pytest.mark.slow
 async def test_constant_failures_replace_connections_ever_more_rarely(autojump_clock, transport):
     async with cluster_of(answer_by_key) as (client, cluster):
         while trio.current_time() < 60:

@@ -42,6 +42,7 @@ class Done(Exception):
     """Ends an example that would loop forever."""
 
 
+@pytest.mark.slow
 def test_no_example_has_lost_its_indentation():
     statement = re.compile(r"^(async |await |with client|for \w+ in client).*[:(]$", re.MULTILINE)
     assert [f"{file}-{name}" for file, name, text in docstrings() if statement.search(FENCED.sub("", text))] == []

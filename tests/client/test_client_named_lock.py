@@ -150,6 +150,7 @@ def test_a_blocking_lock_decorates_a_function(etcd):
 # -- unrelated keys
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pattern", ["%08d", "data-%d", "item/%d", "cafe/%d"])
 @pytest.mark.parametrize("kind", KINDS)
 async def test_a_lock_does_not_load_the_unrelated_keys_under_its_name(autojump_clock, monkeypatch, kind, pattern):

@@ -10,6 +10,7 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.virtual import VirtualEtcd
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("age", [1, 3, 10, 100])
 async def test_imported_items_are_delivered_before_new_ones(autojump_clock: object, age: int) -> None:
     async with MemoryCluster(1) as old:

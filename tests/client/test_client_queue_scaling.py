@@ -78,6 +78,7 @@ async def test_many_workers_need_at_most_three_transactions_per_item(autojump_cl
     assert traffic["transactions"] / len(items) - 1 <= 3  # without the producer's
 
 
+@pytest.mark.slow
 async def test_one_consumer_reads_only_the_head_of_a_backlog_and_keeps_its_order(autojump_clock, traffic):
     async with MemoryCluster(1) as cluster:
         queue = cluster.client.queue("jobs")

@@ -69,6 +69,7 @@ def old(etcd: MemoryServer, tmp_path_factory: pytest.TempPathFactory) -> Iterato
         process.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["jobs", "app/jobs"])
 @for_each_client
 async def test_workers_of_old_and_new_releases_skip_items_claimed_by_the_other_release(

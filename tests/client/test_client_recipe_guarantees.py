@@ -119,6 +119,7 @@ def test_concurrent_reads_inside_an_stm_transaction_see_the_same_revision(
 # -- queues
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["get", "work"])
 @for_each_client
 async def test_a_queue_ignores_unrelated_keys_under_its_prefix(flavor: Flavor, etcd: MemoryServer, method: str) -> None:
@@ -292,6 +293,7 @@ async def test_a_service_registration_is_restored_after_another_instance_deletes
 # -- watches
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wire", ["grpc", "json"])
 @for_each_client
 async def test_an_idle_watch_survives_a_compaction_and_a_restart(flavor: Flavor, etcd: MemoryServer, wire: str) -> None:

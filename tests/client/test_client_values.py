@@ -482,6 +482,7 @@ async def read_own_writes(client, *, passes_revision):
         await mirror.wait_synced()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("passes_revision", [False, True])
 @for_each_client
 async def test_a_synced_mirror_reflects_the_callers_writes(flavor, etcd, passes_revision):

@@ -31,6 +31,7 @@ print([entry.data for entry in ready.entries], [one.index for one in messages if
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES)
 def test_an_old_release_leader_drops_stale_term_proposals_and_advertises_no_fifo_guarantee(tmp_path, release):
     tree = extract_earlier_version(tmp_path, release)

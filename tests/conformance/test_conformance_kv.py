@@ -209,6 +209,7 @@ def test_compaction_matches_etcd(check: Callable[[Case], None], case: Case) -> N
     check(case)
 
 
+@pytest.mark.slow
 def test_a_response_with_many_keys_matches_etcd(check: Callable[[Case], None]) -> None:
     """The response is about 50 kB, and is requested with and without a limit."""
     fill = [put(f"many{number:04d}", "x" * 100, prev_kv=True) for number in range(200)]

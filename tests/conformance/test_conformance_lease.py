@@ -105,6 +105,7 @@ def test_lease_grant_matches_etcd(check: Callable[[Case], None], case: Case) -> 
     check(case)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", KEYS, ids=lambda case: case.name)
 def test_keys_attached_to_leases_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

@@ -190,6 +190,7 @@ OPERATIONS = (
 )  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", COMPARE, ids=lambda case: case.name)
 def test_txn_comparisons_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

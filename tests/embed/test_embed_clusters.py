@@ -123,6 +123,7 @@ async def test_the_remedies_for_a_directory_of_another_cluster(remedy: str, join
             assert await b.get_value("k") == b"new"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", [{"initial_cluster": peers("ab")}, {"listen_peer_urls": "unix://a:1"}], ids=str)
 async def test_a_member_of_a_cluster_restarts_with_its_peer_url(remedy: dict[str, Any]) -> None:
     shared = {"initial_cluster": peers("ab"), **FAST}

@@ -19,6 +19,7 @@ from trioetcd.hangups import HELD_SECONDS
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tcp", [False, True])
 @pytest.mark.parametrize("budget", [1, 50, flows.BUDGET])
 async def test_each_connections_writes_are_applied_in_order_however_its_input_is_split(

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.harness.work import counting
 from trioetcd.testing.simulation import simulate
 from trioetcd.testing.virtual import VirtualEtcd
 
 
+@pytest.mark.slow
 def test_each_member_builds_its_table_of_methods_once() -> None:
     async def start() -> None:
         async with VirtualEtcd().running() as etcd:

@@ -75,6 +75,7 @@ class Turns:
             self.told.append(lease)
 
 
+@pytest.mark.slow
 async def test_a_lock_is_granted_in_fifo_order_across_raft_leader_failures(autojump_clock: MockClock) -> None:
     async with MemoryCluster(5) as cluster, trio.open_nursery() as nursery:
         first = await cluster.wait_leader()
@@ -183,6 +184,7 @@ async def test_a_disconnected_waiter_leaves_the_queue(autojump_clock: MockClock,
         await turns.expect(1, 3)
 
 
+@pytest.mark.slow
 async def test_a_cancelled_lock_call_returns_in_bounded_time_without_a_quorum(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()
@@ -225,6 +227,7 @@ async def test_stopping_a_member_removes_its_waiters_from_the_lock_queue(autojum
         )
 
 
+@pytest.mark.slow
 async def test_a_lock_never_has_more_than_one_holder_while_leaders_fail(autojump_clock: MockClock) -> None:
     """Workers on all members retry after errors, while leaders are killed and isolated.
 

@@ -120,6 +120,7 @@ async def test_a_request_takes_one_round_trip_via_the_leader_and_two_via_a_follo
             await client.get("a", serializable=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("far_rank", [0, 1])
 async def test_a_stopping_leader_hands_over_to_the_nearer_follower(autojump_clock, far_rank):
     far = None

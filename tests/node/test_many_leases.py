@@ -103,6 +103,7 @@ async def test_a_large_batch_of_lease_renewals_takes_few_event_loop_iterations(a
         assert counts[1] - counts[0] < 5000 / 16
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 async def test_renewing_many_leases_clears_their_checkpoints_in_few_round_trips(autojump_clock: MockClock, route):
     options = {"lease_checkpoint_interval_seconds": 2}

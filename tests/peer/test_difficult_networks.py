@@ -59,6 +59,7 @@ class DropsUpgrades:
         return stream
 
 
+@pytest.mark.slow
 async def test_both_members_log_a_warning_when_a_proxy_drops_websocket_upgrades(autojump_clock, cluster) -> None:
     await cluster.add(1, peers=[1, 2], dialer=DropsUpgrades(cluster.network.host("m1")))
     await trio.sleep(5)  # the first failure is a refused connection

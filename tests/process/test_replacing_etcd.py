@@ -60,6 +60,7 @@ def files(directory: Path) -> dict[Path, tuple[int, int]]:
     return {path: (status.st_size, status.st_mtime_ns) for path, status in found.items()}
 
 
+@pytest.mark.slow
 @each_etcd
 def test_etcd_fails_to_start_on_a_trioetcd_data_dir_and_leaves_it_unchanged(kind: str, tmp_path: Path) -> None:
     member = lone_member("trioetcd", tmp_path)

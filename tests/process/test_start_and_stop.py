@@ -76,6 +76,7 @@ def test_sigterm_or_sigint_stops_the_member_gracefully(server: Server, number: s
     assert "Traceback" not in log
 
 
+@pytest.mark.slow
 def test_sigterm_stops_the_member_while_clients_are_connected(server: Server) -> None:
     with started(server), contextlib.closing(open_watch(server, 1)):
         assert server.process is not None
@@ -158,6 +159,7 @@ def test_startup_fails_if_the_client_port_is_in_use(server: Server) -> None:
         assert_refused(server, str(server.client_port))
 
 
+@pytest.mark.slow
 def test_startup_fails_if_the_peer_port_is_in_use(server: Server) -> None:
     with socket.create_server(("127.0.0.1", server.peer_port)):
         assert_refused(server, str(server.peer_port))
@@ -175,6 +177,7 @@ def test_startup_fails_if_the_data_directory_is_in_use(server: Server, tmp_path:
         assert healthy(server.address)
 
 
+@pytest.mark.slow
 def test_startup_fails_if_the_data_directory_cannot_be_created(server: Server) -> None:
     server.data_dir.write_text("a file is in the way")
     assert_refused(server, f"{server.data_dir} cannot be used", "File exists", "choose a --data-dir")

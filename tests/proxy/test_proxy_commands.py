@@ -56,6 +56,7 @@ def test_idle_clients_do_not_use_up_the_file_descriptors(member: Server, kind: s
             assert connection.request("GET", "/health").status == 200
 
 
+@pytest.mark.slow
 def test_zero_limits_and_an_empty_host_mean_what_they_do_in_etcd(member: Server) -> None:
     (port,) = free_ports(1)
     flags = (f"--listen-addr=:{port}", "--max-concurrent-streams=0", "--max-send-bytes=0")
@@ -64,6 +65,7 @@ def test_zero_limits_and_an_empty_host_mean_what_they_do_in_etcd(member: Server)
         assert client.get("large").kvs[0].value == bytes(1_000_000)
 
 
+@pytest.mark.slow
 def test_limits_that_stand_for_unlimited_are_accepted(member: Server) -> None:
     (port,) = free_ports(1)
     flags = (f"--listen-addr=127.0.0.1:{port}", f"--max-send-bytes={2**63 - 1}", "--self-signed-cert-validity=3650")
@@ -103,6 +105,7 @@ def test_an_endpoint_that_is_the_listen_address_is_refused(kind: str, host: str)
         assert "own address" in refusal(f"{kind} start --listen-addr={host}:{port} --endpoints=localhost:{port}")
 
 
+@pytest.mark.slow
 def test_a_client_certificate_without_its_key_is_refused() -> None:
     assert "--cert and --key must be used together" in refusal("grpc-proxy start --cert=proxy.pem")
 

@@ -116,6 +116,7 @@ async def test_one_stream_can_have_thousands_of_watches_on_one_key(autojump_cloc
         assert sorted(response.watch_id for response in await drain(stream)) == list(range(3000))
 
 
+@pytest.mark.slow
 async def test_a_slow_watch_client_catches_up_without_delaying_other_clients(autojump_clock: MockClock) -> None:
     async with (
         MemoryCluster(1) as cluster,
@@ -343,6 +344,7 @@ async def test_a_missing_leader_is_reported_while_the_other_members_are_down(
             await proxy.call(request_, requires_leader=True)
 
 
+@pytest.mark.slow
 async def test_a_watch_that_outlasted_an_outage_still_leaves_a_partitioned_member(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, proxied(cluster) as proxy, proxy.stream(create()) as stream:
         await stream.receive()

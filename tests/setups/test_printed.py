@@ -52,6 +52,7 @@ def test_row(shared: Cluster, name: str) -> None:
     assert pasted >= {command for _, command, test in PLACES if test == name}
 
 
+@pytest.mark.slow
 def test_every_printed_command_is_run_by_a_test() -> None:
     found, listed = printed_commands(), Counter(f"{file}: {command}" for file, command, _ in PLACES)
     new, gone = [*found - listed], [*listed - found]

@@ -92,6 +92,7 @@ def test_the_same_seed_produces_an_identical_run(seed):
         assert one == other
 
 
+@pytest.mark.slow
 def test_a_failing_schedule_shrinks_to_the_fault_that_causes_the_failure(monkeypatch):
     async def fail(_):
         raise AssertionError("the planted bug")

@@ -39,6 +39,7 @@ def clusters() -> Iterator[Clusters]:
         yield clusters
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mistake", "advice", "corrected"),
     [
@@ -67,6 +68,7 @@ def test_promote_warns_of_a_flag_that_belongs_to_its_other_mode(clusters: Cluste
     assert "Promoted" in output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "advice"),
     [

@@ -33,6 +33,7 @@ async def raise_alarm(pair: Pair, alarm_id: int) -> None:
     await pair.source_client.call(m.AlarmRequest(m.AlarmAction.ACTIVATE, alarm_id, m.AlarmType.CORRUPT))
 
 
+@pytest.mark.slow
 async def test_the_replicator_of_a_twin_leaves_the_fence_in_place(autojump_clock: MockClock, pair: Pair) -> None:
     async with open_sibling(pair, is_twin=True) as twin, background() as nursery:
         ids = {(await read_status(one.standby_client)).header.cluster_id for one in (pair, twin)}
@@ -159,6 +160,7 @@ async def test_the_alarm_of_a_removed_member_is_not_a_fence(
             assert await writable(pair) == ["standby"]
 
 
+@pytest.mark.slow
 async def test_an_alarm_that_no_known_member_raised_stays_a_fence(autojump_clock: MockClock, tmp_path: Path) -> None:
     async with open_pair(tmp_path, 3, standby_size=1) as opened:
         with without_identity(opened) as pair:

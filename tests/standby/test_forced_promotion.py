@@ -129,6 +129,7 @@ async def test_forced_promotion_succeeds_if_a_majority_of_source_members_are_dow
     await large_pair.standby_client.put("k", "v")
 
 
+@pytest.mark.slow
 async def test_a_member_that_has_no_quorum_for_a_login_counts_as_running(
     autojump_clock: MockClock, large_pair: Pair
 ) -> None:

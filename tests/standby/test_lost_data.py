@@ -38,6 +38,7 @@ async def test_wiped_members_refuse_to_start_as_a_new_cluster(
             await member.start()
 
 
+@pytest.mark.slow
 async def test_a_replaced_member_joins_with_its_old_start_command(
     autojump_clock: MockClock, promoted: MemoryCluster
 ) -> None:

@@ -253,6 +253,7 @@ async def test_a_failed_retry_reports_that_the_source_is_still_fenced_by_an_earl
     assert await writable(pair) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("version", "has_auth", "is_refused"),
     [

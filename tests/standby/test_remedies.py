@@ -69,6 +69,7 @@ async def test_a_corrupt_source_is_repaired_or_abandoned(
         assert (await writable(pair), await pair.standby_client.get_value("k")) == (["standby"], b"v")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "remedy", ["Upgrade the source", "pass --allow-unsafe-fence", "stop the source and use --force"]
 )

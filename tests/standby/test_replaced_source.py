@@ -79,6 +79,7 @@ async def test_a_source_that_is_wiped_just_before_the_download_does_not_erase_th
     await pair.wait_equal()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_identity", [True, False])
 async def test_a_wiped_source_that_was_compacted_at_the_standbys_revision_is_not_followed(
     autojump_clock: MockClock, pair: Pair, has_identity: bool
@@ -96,6 +97,7 @@ async def test_a_wiped_source_that_was_compacted_at_the_standbys_revision_is_not
     assert (after.header.revision, after.synced_ms) == (27, before.synced_ms)
 
 
+@pytest.mark.slow
 async def test_writes_that_precede_a_new_leaders_branch_leave_the_standby_with_proof(
     autojump_clock: MockClock, tmp_path, monkeypatch
 ) -> None:
@@ -167,6 +169,7 @@ async def test_a_source_without_identity_resyncs_the_standby_if_no_key_is_lost_o
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source_revision", [3, 40])
 async def test_the_remedies_work_if_the_source_is_not_compacted_past_the_standby(
     autojump_clock: MockClock, pair: Pair, source_revision: int

@@ -167,6 +167,7 @@ async def test_a_standby_that_is_behind_its_promoted_sibling_needs_no_confirmati
         await first.standby_client.put("later", "v")
 
 
+@pytest.mark.slow
 async def test_a_standby_that_is_ahead_of_its_promoted_sibling_needs_confirmation(
     autojump_clock: MockClock, family: Family
 ) -> None:
@@ -213,6 +214,7 @@ async def test_a_standby_resyncs_after_wrong_endpoints_are_corrected(autojump_cl
         pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_compacted", [False, True])
 async def test_a_standby_that_is_created_from_a_standbys_snapshot_follows_the_source(
     autojump_clock: MockClock, pair: Pair, is_compacted: bool

@@ -77,6 +77,7 @@ def write_with_snapshot(path: Path, compression: str | None) -> list[bytes]:
     return revived
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compression", [None, "snappy"])
 def test_deleted_keys_do_not_reappear_in_a_database_from_an_earlier_release(
     tmp_path: Path, compression: str | None
@@ -137,6 +138,7 @@ def test_no_keys_are_lost_when_writes_fall_between_the_sstables_being_compacted(
         assert sum(engine.get(key) is None for key in keys) == 0
 
 
+@pytest.mark.slow
 def test_settle_waits_for_a_merge_that_is_queued_behind_the_work_of_other_databases(tmp_path: Path) -> None:
     """All databases in a process share one background thread, where a flush overtakes a merge that has not started."""
 

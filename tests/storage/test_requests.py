@@ -59,6 +59,7 @@ raft_requests = st.builds(RaftRequest, ops, st.text(max_size=5), st.integers(0, 
 proposals = st.builds(Proposal, st.integers(0, 2**64 - 1), st.lists(raft_requests, max_size=4).map(tuple))
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(proposals)
 def test_proposals_round_trip(proposal: Proposal) -> None:

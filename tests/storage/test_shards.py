@@ -40,6 +40,7 @@ def test_adding_a_key_to_the_index_never_makes_a_large_allocation() -> None:
     assert largest_step(lambda number, key: index.add(key, revision(3, number, tombstone=True))) < STEP_BYTES_MAX
 
 
+@pytest.mark.slow
 def test_compacting_a_key_never_makes_a_large_allocation() -> None:
     index = KeyIndex()
     for number, key in enumerate(KEYS * 2):

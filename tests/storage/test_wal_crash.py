@@ -306,6 +306,7 @@ def test_erasing_a_torn_record_can_itself_be_torn_at_any_byte(offset: int, lost_
     assert not any(fs.content(path)[offset:])
 
 
+@pytest.mark.slow
 def test_every_bit_flip_is_reported_as_corruption_unless_it_is_past_the_last_record() -> None:
     fs, path, states, ends = small_log()
     last = as_read(states[-1], 0)

@@ -24,6 +24,7 @@ from trioetcd.testing.simulation import simulate
 from trioetcd.testing.virtual import VirtualEtcd
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill", "pause", "partition"])
 def test_a_killed_paused_or_partitioned_leader_is_replaced_and_can_rejoin(fault: str) -> None:
     with MemoryServer(3) as etcd:
@@ -37,6 +38,7 @@ def test_a_killed_paused_or_partitioned_leader_is_replaced_and_can_rejoin(fault:
             assert client.get_value("k") == b"v"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 def test_advancing_the_clock_expires_exactly_the_leases_that_are_due(size: int) -> None:
     """A new leader would extend the leases, and a busy machine can exceed the default election timeout."""
@@ -49,6 +51,7 @@ def test_advancing_the_clock_expires_exactly_the_leases_that_are_due(size: int) 
             assert client.get("0", range_end="9").count == left
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_follower_forwards_writes_immediately_after_the_clock_jumps(seed: int) -> None:
     async def main() -> None:

@@ -39,6 +39,7 @@ async def test_time_cannot_be_advanced_beyond_the_calendar(autojump_clock: MockC
             await etcd.advance(1e12, jump=autojump_clock.jump)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "is_direct"), [(1, True), (3, True), (1, False), (3, False)])
 async def test_a_jump_of_the_clock_expires_a_lease(autojump_clock: MockClock, size: int, is_direct: bool) -> None:
     async with VirtualEtcd(size).running() as etcd, etcd.connect() as client:

@@ -53,6 +53,7 @@ def test_a_context_logs_in_once_it_offers_http2(url: str, authority: Authority, 
         client.put("k", "v")
 
 
+@pytest.mark.slow
 def test_the_cli_logs_in_without_verifying_the_server(url: str, root: KeyPair) -> None:
     flags = [f"--cert={root.certificate.path}", f"--key={root.key.path}", "--insecure-skip-tls-verify"]
     result = CliRunner().invoke(main, ["put", "k", "v", f"--endpoints={url}", "--command-timeout=60s", *flags])

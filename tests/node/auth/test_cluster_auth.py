@@ -145,6 +145,7 @@ async def test_role_changes_and_user_deletion_apply_to_existing_tokens(autojump_
         assert await outcomes(cluster, alice) == [[BAD_TOKEN] * 4] * 3
 
 
+@pytest.mark.slow
 async def test_an_unused_token_expires(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, bcrypt_cost=4, auth_token_ttl_seconds=60) as cluster:
         member = cluster.members[0]
@@ -275,6 +276,7 @@ async def test_lease_rpcs_are_denied_if_the_user_lacks_permission_for_an_attache
             assert sorted((await ask(member, m.LeaseTimeToLiveRequest(ID=5, keys=True), root)).keys) == [b"a", b"z"]
 
 
+@pytest.mark.slow
 async def test_jwt_tokens_survive_restarts_but_not_auth_changes(autojump_clock: MockClock, tmp_path: Path) -> None:
     (tmp_path / "key").write_bytes(b"a secret that all members have, and nobody else does")
     kind = JwtTokens("HS256", tmp_path / "key", None, 30.0)

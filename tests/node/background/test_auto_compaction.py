@@ -185,6 +185,7 @@ async def test_restarts_more_frequent_than_the_retention_do_not_prevent_compacti
         assert max(written_at) - cluster.members[0].parts.machine.store.compact_revision <= 4
 
 
+@pytest.mark.slow
 async def test_daily_restarts_do_not_prevent_compaction_with_a_retention_of_a_month(autojump_clock: MockClock) -> None:
     rig = Rig(PeriodicCompaction(30 * DAY))
     for _ in range(32):

@@ -87,6 +87,7 @@ async def _isolated_follower(cluster: MemoryCluster) -> MemoryMember:
     return follower
 
 
+@pytest.mark.slow
 async def test_a_watch_on_an_isolated_member_fails_only_if_it_requires_a_leader(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         follower = await _isolated_follower(cluster)

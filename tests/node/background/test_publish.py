@@ -38,6 +38,7 @@ async def test_the_first_responses_after_startup_show_a_healthy_cluster(autojump
             assert [one.clientURLs for one in members if member.id == one.ID] == [[member.client_url]]
 
 
+@pytest.mark.slow
 async def test_a_new_member_serves_clients_only_once_it_has_a_quorum(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, start=False) as cluster:
         first, second, _ = cluster.members

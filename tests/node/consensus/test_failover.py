@@ -22,6 +22,7 @@ async def call(member, name):
     await method(m.RangeRequest(key=b"k", serializable=True), REQUIRE_LEADER)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["Watch", "Range"])
 @pytest.mark.parametrize("how", ["kill", "stop"])
 async def test_a_call_that_requires_a_leader_waits_out_a_short_election(autojump_clock, how, name):

@@ -232,6 +232,7 @@ async def test_five_members_fail_over_quickly_when_the_leader_and_a_follower_die
         assert trio.current_time() - begin < ELECTION_SECONDS
 
 
+@pytest.mark.slow
 async def test_a_learner_does_not_campaign_when_the_leader_dies(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         learner = await cluster.add_member(is_learner=True)

@@ -28,6 +28,7 @@ BLOCKING = {
 }
 
 
+@pytest.mark.slow
 async def test_all_blocking_storage_calls_run_in_threads(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -71,6 +72,7 @@ async def test_all_blocking_storage_calls_run_in_threads(
         assert calls == {(name, True) for names in (*BLOCKING.values(), ["purge"]) for name in names}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("during_large_deletion", [False, True])
 async def test_a_full_write_buffer_pauses_the_applier_while_serializable_reads_continue(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, during_large_deletion: bool

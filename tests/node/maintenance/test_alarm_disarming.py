@@ -76,6 +76,7 @@ async def test_members_that_have_never_reached_the_one_that_is_down_disarm_its_a
         assert not others[0].parts.machine.alarms.no_space
 
 
+@pytest.mark.slow
 async def test_the_alarm_of_a_running_member_stays_although_only_that_member_is_full(autojump_clock):
     async with MemoryCluster(3, quota_backend_bytes=10 * QUOTA) as cluster:
         leader = await cluster.wait_leader()
@@ -99,6 +100,7 @@ async def test_the_alarm_is_disarmed_after_a_restart_without_a_quota(autojump_cl
         assert await remaining_alarms(member) == []
 
 
+@pytest.mark.slow
 async def test_the_alarm_of_a_removed_member_stays_while_the_other_members_are_near_their_quota(autojump_clock):
     async with MemoryCluster(3, quota_backend_bytes=QUOTA) as cluster:
         first, _, leaving = cluster.members
@@ -131,6 +133,7 @@ async def test_a_manually_raised_alarm_is_not_disarmed_automatically(autojump_cl
         assert await remaining_alarms(member) == [member.id]
 
 
+@pytest.mark.slow
 async def test_the_alarm_of_a_removed_member_stays_when_auto_disarm_is_off(autojump_clock):
     async with MemoryCluster(3, quota_backend_bytes=QUOTA, quota_alarm_auto_disarm=False) as cluster:
         first, _, leaving = cluster.members

@@ -41,6 +41,7 @@ async def test_the_leader_detects_a_diverged_member_and_writes_stop(autojump_clo
         assert (await cluster.client.get("k1")).count == 1
 
 
+@pytest.mark.slow
 async def test_the_compact_hash_check_detects_a_diverged_member_after_a_compaction(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, compact_hash_check_interval_seconds=8.0) as cluster:
         revision = (await cluster.client.put("k", "value")).header.revision
@@ -172,6 +173,7 @@ async def test_a_member_skipped_by_the_corruption_check_is_logged_and_counted(
         assert await checks(cluster, "incomplete")
 
 
+@pytest.mark.slow
 async def test_corruption_is_detected_on_a_follower_that_lags_behind_steady_writes(autojump_clock, log_path):
     async with checked_cluster(3, log_path) as cluster:
         leader, follower, _ = await leader_first(cluster)
@@ -201,6 +203,7 @@ async def test_the_compact_hash_check_is_retried_until_every_member_has_responde
         assert await blamed(leader) == {follower.id}
 
 
+@pytest.mark.slow
 async def test_the_check_waits_for_a_follower_that_has_yet_to_apply_the_compaction(autojump_clock):
     async with MemoryCluster(3, compact_hash_check_interval_seconds=0.1) as cluster:
         leader, follower, _ = await leader_first(cluster)

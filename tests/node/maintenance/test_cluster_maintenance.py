@@ -141,6 +141,7 @@ async def fill(cluster: MemoryCluster) -> None:
     await cluster.wait_converged()
 
 
+@pytest.mark.slow
 async def test_a_snapshot_taken_under_writes_restores_to_a_new_cluster(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:

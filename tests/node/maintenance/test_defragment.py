@@ -45,6 +45,7 @@ async def running_defragmenter(machine: StateMachine, durations: list[float]) ->
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("slice_bytes", [500_000, defragment.SLICE_BYTES])
 async def test_defragmentation_frees_compacted_history(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, slice_bytes: int
@@ -160,6 +161,7 @@ async def test_space_left_by_an_interrupted_defragmentation_is_reclaimed_later(
         await member.stop()
 
 
+@pytest.mark.slow
 async def test_repeated_defragmentation_does_not_grow_leveldbs_metadata_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:

@@ -66,6 +66,7 @@ async def test_updates_never_fail_and_recent_history_stays(
         assert warnings[-1]["revision"] == store.compact_revision
 
 
+@pytest.mark.slow
 async def test_an_alarm_that_history_caused_clears_without_an_operator(autojump_clock: object) -> None:
     async with MemoryCluster(1, quota_backend_bytes=QUOTA) as cluster:
         with pytest.raises(EtcdError, match="database space exceeded"):
@@ -80,6 +81,7 @@ async def test_an_alarm_that_history_caused_clears_without_an_operator(autojump_
         await member.client.put("hot", VALUE)
 
 
+@pytest.mark.slow
 async def test_a_large_write_that_raises_the_alarm_early_succeeds_when_retried(autojump_clock: object) -> None:
     async with MemoryCluster(3, quota_backend_bytes=QUOTA, compact_when_full=True) as cluster:
         await write(cluster, ["hot"] * 85)
@@ -89,6 +91,7 @@ async def test_a_large_write_that_raises_the_alarm_early_succeeds_when_retried(a
         await cluster.client.put("large", bytes(200_000))
 
 
+@pytest.mark.slow
 async def test_history_is_kept_while_live_data_fills_the_quota(autojump_clock: object, tmp_path: Path) -> None:
     log = Log(tmp_path)
     async with MemoryCluster(1, quota_backend_bytes=QUOTA, compact_when_full=True, log=log.logger) as cluster:

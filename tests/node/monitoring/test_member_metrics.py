@@ -61,6 +61,7 @@ NOT_FILLED_HERE = {
 """Families that stay at zero in this run, each with the reason or the test that covers it."""
 
 
+@pytest.mark.slow
 async def test_a_mixed_workload_makes_every_metric_family_nonzero_apart_from_known_exceptions(
     autojump_clock: MockClock,
 ) -> None:

@@ -99,6 +99,7 @@ async def record(bursts: list[int], log: Log) -> None:
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_a_healthy_collector_receives_every_span_in_batches(
     autojump_clock: MockClock, batches: list[list[Span]], tmp_path: Path
 ) -> None:

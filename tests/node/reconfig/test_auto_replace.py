@@ -315,6 +315,7 @@ async def test_a_learner_is_replaced_by_a_learner(autojump_clock):
             assert [one.id for one in listed(learner) if one.is_learner] == [learner.id] != [former]
 
 
+@pytest.mark.slow
 async def test_a_member_that_the_operator_added_starts_as_usual(autojump_clock):
     async with healing_cluster() as cluster:
         added = await cluster.call_member_add(is_learner=True)

@@ -117,6 +117,7 @@ async def test_the_learner_limit_is_enforced(autojump_clock: MockClock, limit: i
         assert len((await follower.client.member_list()).members) == 3 + limit
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("voters", "stopped", "is_promoted"), [(1, 0, False), (3, 1, False), (3, 0, True)])
 async def test_a_learner_that_is_down_is_not_promoted_if_the_quorum_would_need_it(
     autojump_clock: MockClock, voters: int, stopped: int, is_promoted: bool
@@ -230,6 +231,7 @@ async def test_a_follower_that_was_down_learns_of_its_removal(autojump_clock: Mo
             await follower.wait_ended()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [2, 3])
 async def test_the_cluster_survives_removing_its_leader(autojump_clock: MockClock, size: int) -> None:
     """With two members, the survivor must learn that the removal is committed, or there is no quorum."""
@@ -428,6 +430,7 @@ async def test_a_member_that_lost_its_disk_cannot_rejoin_with_its_old_id(autojum
             await member.start()
 
 
+@pytest.mark.slow
 async def test_a_wiped_member_rejoins_with_unchanged_flags_after_being_removed_and_added_again(
     autojump_clock: MockClock,
 ) -> None:

@@ -29,6 +29,7 @@ async def found(*members):
     await start_together(*members)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_restored", "keeps_running"), [(False, False), (False, True), (True, False)])
 async def test_a_retired_machine_does_not_stop_a_cluster_that_reuses_the_others(
     autojump_clock, tmp_path, is_restored, keeps_running
@@ -56,6 +57,7 @@ async def test_a_retired_machine_does_not_stop_a_cluster_that_reuses_the_others(
         await write(fresh)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("witness_has_token", [False, True])
 async def test_a_token_that_the_whole_cluster_was_given_does_not_excuse_empty_founders(
     autojump_clock, witness_has_token
@@ -74,6 +76,7 @@ async def test_a_token_that_the_whole_cluster_was_given_does_not_excuse_empty_fo
         assert [LOST in str(failure_of(one)) for one in empty] == [witness_has_token] * 2
 
 
+@pytest.mark.slow
 async def test_empty_founders_meet_a_member_that_knows_them_by_other_urls(autojump_clock):
     async with MemoryCluster(3, start=False) as cluster:
         intact, *empty = cluster.members

@@ -86,6 +86,7 @@ async def test_a_member_that_was_restored_without_flags_stops_unless_it_has_a_wr
                 await assert_is_stopped_or_reported(cluster, member, has_written=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("has_url", "is_forced"), [(False, True), (True, False), (True, True)])
 async def test_neither_a_force_nor_its_own_url_lets_a_lone_restore_start_beside_its_cluster(
     autojump_clock, tmp_path, has_url, is_forced

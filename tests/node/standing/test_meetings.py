@@ -250,6 +250,7 @@ async def test_a_mark_of_the_previous_release_holds_until_a_force(autojump_clock
             await write(member)
 
 
+@pytest.mark.slow
 async def test_directories_that_the_previous_release_recorded_still_count(autojump_clock):
     with running_releases(releases := dict.fromkeys(("m0", "m1", "m2"), BEFORE_MEETINGS)):
         async with MemoryCluster(3) as cluster:
@@ -280,6 +281,7 @@ async def test_the_previous_release_reads_the_lineage_of_a_member_that_this_one_
             assert "was started with --force-new-cluster" in await error_of(former)
 
 
+@pytest.mark.slow
 async def test_a_replacement_that_the_previous_release_began_is_completed(autojump_clock):
     with running_releases(releases := dict.fromkeys(("m0", "m1", "m2"), BEFORE_MEETINGS)):
         async with MemoryCluster(3, auto_replace=True) as cluster:

@@ -66,6 +66,7 @@ async def test_a_force_without_a_peer_url_in_the_flags_asks_the_member_at_the_de
             assert "would create a second cluster" in str(failure_of(second))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_interrupted", [False, True])
 @pytest.mark.parametrize("registered", [CAPITALS, ADDRESS])
 async def test_a_member_replaces_itself_however_it_was_registered(autojump_clock, registered, is_interrupted):
@@ -98,6 +99,7 @@ async def test_applying_a_membership_change_still_compares_text(autojump_clock):
         assert len(added.members) == 2
 
 
+@pytest.mark.slow
 async def test_a_stale_name_does_not_let_a_member_replace_another(autojump_clock):
     """The empty member has the former address of a member that is down, whose name therefore leads to it."""
     addresses = {"node0": "10.0.0.1", "node1": "10.0.0.2"}

@@ -14,6 +14,7 @@ from trioetcd.testing.cluster import MemoryCluster
 REFUSED = "would create a second cluster"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "running", "is_refused"), [(3, 2, True), (5, 3, True), (5, 2, False)])
 async def test_a_majority_without_a_leader_prevents_a_force(autojump_clock, size, running, is_refused):
     async with MemoryCluster(size) as cluster:
@@ -79,6 +80,7 @@ async def test_a_copy_finds_its_original_through_a_slow_name_server(autojump_clo
             assert "is already running at" in await error_of(copy)
 
 
+@pytest.mark.slow
 async def test_the_first_start_of_a_founder_uses_the_flag_up(autojump_clock):
     async with MemoryCluster(1, force_new_cluster=True) as cluster:
         (founder,) = cluster.members

@@ -50,6 +50,7 @@ async def test_forcing_a_stale_follower_leaves_the_majority_serving(autojump_clo
         assert not (await stale.client.get("later")).kvs
 
 
+@pytest.mark.slow
 async def test_one_peer_cannot_stop_a_majority_by_reporting_its_removal(autojump_clock, logs):
     """This is what a member reports after an earlier release has forced it."""
     async with logs.cluster() as cluster:

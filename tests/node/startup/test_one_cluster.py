@@ -75,6 +75,7 @@ async def test_the_vote_of_an_empty_member_does_not_elect_a_lagging_one(autojump
         await assert_is_voter(cluster, empty)
 
 
+@pytest.mark.slow
 async def test_an_empty_member_that_was_stopped_does_not_found_a_cluster_with_another(autojump_clock):
     async with MemoryCluster(3) as cluster:
         intact, *empty = cluster.members
@@ -375,6 +376,7 @@ async def test_a_force_beside_a_quorum_is_refused_once(autojump_clock, remedy):
         assert await is_serving(leader) == (remedy == "force a copy for a test")
 
 
+@pytest.mark.slow
 async def test_a_copy_that_is_forced_at_a_new_address_leaves_its_former_peers_alone(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)

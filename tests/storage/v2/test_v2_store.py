@@ -179,6 +179,7 @@ def test_keys_expire_in_batches_of_1000(machine: StateMachine) -> None:
     assert machine.v2.counts["expireCount"] == 1_500
 
 
+@pytest.mark.slow
 def test_a_watcher_is_dropped_when_too_many_events_are_unread(machine: StateMachine) -> None:
     store = machine.v2
     slow = store.watch(b"/1", recursive=True, stream=True, since=0, wake=lambda: None)
