@@ -32,6 +32,7 @@ def test_every_command_has_a_row_or_makes_no_requests():
         ("join", "json", "reset after"),
         ("snapshot save", "grpc", "no leader"),
         ("standby unfence", "grpc", "502 page"),
+        ("standby rejoin", "grpc", "reset after"),
     ],
 )
 def test_each_request_is_disturbed_in_turn(name, wire, kind):

@@ -22,7 +22,7 @@ from trioetcd.standby.snapshots import Position
 from trioetcd.standby.source import SCAN_SECONDS, Caller, call
 from trioetcd.storage.changes import Changes, Diverged, encode_changes
 from trioetcd.storage.identity.history import NO_HISTORY, History, decode_history, encode_history
-from trioetcd.storage.standby import NOT_STANDBY
+from trioetcd.storage.standby import NOT_STANDBY, SUPERSEDED
 from trioetcd.storage.standby.commands import (
     Apply,
     Check,
@@ -128,8 +128,18 @@ class StandbySession:
     ) -> StandbySession:
         """Make a cluster a standby and start a session, provided that it has not changed since `seen` was read."""
         command = Demote(header_of(seen).revision, replace(initial, state=state.as_message(), error=state.message))
-        request = encode_command(command, session=seen.session)
-        return cls(cluster, await _send(cluster, request), initial)
+        try:
+            status = await _send(cluster, encode_command(command, session=seen.session))
+        except EtcdError as error:
+            if (error.code, error.message) != SUPERSEDED:
+                raise
+            # An attempt whose response was lost may have done this. Demoting again makes the session ours for certain.
+            now = await read_status(cluster)
+            expected = (True, seen.session + 1, 0, initial.source_id, state)
+            if (now.active, now.session, now.sequence, now.source_id, state_of(now)) != expected:
+                raise
+            status = await _send(cluster, encode_command(command, session=now.session))
+        return cls(cluster, status, initial)
 
     @property
     def state(self) -> State:

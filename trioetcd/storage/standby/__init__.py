@@ -7,6 +7,6 @@ state that is not hashed, and `compatibility` converts to and from the formats o
 
 from __future__ import annotations
 
-from trioetcd.storage.standby.component import BUMP_MAX, NOT_STANDBY, READ_ONLY, Standby
+from trioetcd.storage.standby.component import BUMP_MAX, NOT_STANDBY, READ_ONLY, SUPERSEDED, Standby
 
-__all__ = ["BUMP_MAX", "NOT_STANDBY", "READ_ONLY", "Standby"]
+__all__ = ["BUMP_MAX", "NOT_STANDBY", "READ_ONLY", "SUPERSEDED", "Standby"]
