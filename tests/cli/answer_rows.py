@@ -180,7 +180,13 @@ simple("downgrade validate", "3.6", "validate success", writes=True)
 write("defrag", _ONE, "Finished defragmenting")
 write("downgrade enable", "3.6", "enable success")
 write("downgrade cancel", "", "cancel success", before=["downgrade enable 3.6"])
-write("member add", "new --learner --peer-urls=http://10.0.0.9:2380", "added", after=("member list", "unstarted"))
+
+
+@row("member add")
+async def add_member(cell):
+    await trio.sleep(6)  # until a cluster of three accepts changes
+    await cell.finish("member add new --learner --peer-urls=http://10.0.0.9:2380", "added", writes=True)
+    assert "unstarted" in await cell.world.succeed("member list")
 
 
 @row("top")
