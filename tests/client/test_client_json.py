@@ -11,6 +11,8 @@ from tests.client.watch_responses import batch, created, event, revisions_of
 from trioetcd import client as etcd
 from trioetcd.api import json_codec
 from trioetcd.api import messages as m
+from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.api.json_codec import encode_stream_error
 
 
 async def test_a_non_etcd_http_response_raises_protocol_error() -> None:
@@ -274,3 +276,20 @@ async def test_stream_errors_in_the_format_of_etcd_3_6_keep_their_codes(autojump
         assert await revisions_of(watch, 1) == [2]
         with pytest.raises(etcd.PermissionDenied):
             await client.lease_keep_alive(1)
+
+
+async def test_the_error_that_ends_a_stream_needs_no_newline(autojump_clock: trio.testing.MockClock) -> None:
+    """A truncated one is only a broken connection, so the watch resumes."""
+    error = encode_stream_error(ApiError.of(ErrorKind.PERMISSION_DENIED))
+    endings = [error[:-1], error]
+
+    async def handle(call: Call) -> None:
+        await call.begin()
+        await call.tell(created(1))
+        await call.send(endings.pop(0) if endings else b"")
+        await call.end()
+
+    async with cluster_of(handle) as (client, _), client.watch("k") as watch:
+        with trio.fail_after(60), pytest.raises(etcd.PermissionDenied):
+            await revisions_of(watch, 1)
+    assert endings == []

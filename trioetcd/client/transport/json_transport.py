@@ -102,6 +102,8 @@ class JsonMessages(Messages):
                 raise ProtocolError(Code.UNKNOWN, f"a line in the stream exceeds {_LINE_BYTES_MAX} bytes")
             data = await self._exchange.receive_some()
             if not data:
+                if self._buffer.startswith(b'{"error":') and self._buffer.endswith(b"}}"):
+                    return _line(self._method, bytes(self._buffer))  # a stream's last error has no newline
                 if self._buffer:
                     raise Unavailable(Code.UNAVAILABLE, "the stream ended in the middle of a message")
                 return None
