@@ -33,6 +33,7 @@ def test_every_command_has_a_row_or_makes_no_requests():
         ("snapshot save", "grpc", "no leader"),
         ("standby unfence", "grpc", "502 page"),
         ("standby rejoin", "grpc", "reset after"),
+        ("standby promote", "grpc", "frozen"),
     ],
 )
 def test_each_request_is_disturbed_in_turn(name, wire, kind):

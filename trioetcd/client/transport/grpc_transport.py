@@ -180,7 +180,7 @@ class GrpcConnection:
         if watches is None or watches.is_over:
             watches = SharedWatches(lambda first: self._own_stream(method, first, token))
             self._watches = {key: one for key, one in self._watches.items() if not one.is_over} | {token: watches}
-            self._tasks.start_soon(watches.run)
+            self._tasks.start_soon(watches.run, lambda: self._failure)
         return watches
 
     @asynccontextmanager
@@ -387,7 +387,7 @@ class GrpcConnection:
             await trio.sleep(_SILENCE_SECONDS)
             if self._is_retired and not self._has_received:  # moving a busy watch would discard a transfer
                 for watches in self._watches.values():
-                    watches.leave(Untouched("the client has replaced this connection, because a call failed on it"))
+                    watches.leave(Untouched("no response since a call failed, so the client replaced the connection"))
             if self._has_received or not (self._http.streams or self._is_suspect):
                 silent_seconds = 0.0
                 continue

@@ -98,9 +98,12 @@ class SharedWatches:
         self._scope = trio.CancelScope()
         self.is_over = False
 
-    async def run(self) -> None:
-        """Dispatch responses until the last watch closes. If the stream fails, pass the error to every watch."""
-        error: Exception = trio.BrokenResourceError("the connection was closed")
+    async def run(self, connection_failure: Callable[[], str]) -> None:
+        """Dispatch responses until the last watch closes. If the stream fails, pass the error to every watch.
+
+        A connection that fails cancels this task, and `connection_failure` then returns the reason.
+        """
+        error: Exception | None = None
         try:
             with self._scope:
                 async with self._open_stream(self._waiting[0].request) as self._stream:
@@ -113,7 +116,7 @@ class SharedWatches:
                 self._waiting[0].end(failure)
                 error = Untouched("the server closed the stream because of another watch's request")
         finally:
-            self.leave(error)
+            self.leave(error or trio.BrokenResourceError(connection_failure()))
 
     @asynccontextmanager
     async def watch(self, request: m.WatchRequest) -> AsyncIterator[OneWatch]:
