@@ -28,8 +28,6 @@ class Verdict(Enum):
 
 VIOLATIONS = frozenset(one for one in Verdict if one.value.isupper())
 
-NOT_RUN = "?"
-
 LEGEND = """\
 A cell shows each member once all have started:   + serves   * serves another history   . waits   x has stopped
 If some have stopped, two more groups follow. In the second, the other members are down (-), and a supervisor has
@@ -42,8 +40,6 @@ member that does not serve waits or stops, so both are shown as o. The letters c
   w  a write that empty members accepted is missing; they have stopped, and keep it
   c  two sides accepted writes while they were apart, and the conflict is reported
   r  a member became a cluster of its own, and the members that list it report it
-
-A ? is a case of a mixed suite that has not been run beside that release yet.
 
 These are violations:
 
@@ -72,7 +68,7 @@ def _signs(sight, size):
 
 
 def verdicts_in(cell):
-    return frozenset(map(Verdict, cell.lstrip(f"+*#.xo-,{NOT_RUN}")))
+    return frozenset(map(Verdict, cell.lstrip("+*#.xo-,")))
 
 
 def judge(case, sights):

@@ -14,7 +14,7 @@ import pytest
 from tests.harness.servers import REPOSITORY
 from tests.starts.cases import PREVIOUS, SUITES, Case, cases_of
 from tests.starts.limits import UNDETECTABLE, is_listed
-from tests.starts.promise import NOT_RUN, Verdict, cell_of, verdicts_in
+from tests.starts.promise import Verdict, cell_of, verdicts_in
 from tests.starts.scenario import run_case
 from tests.starts.table import read_table
 from trioetcd.node.standing.foreign_peers import ForeignPeers
@@ -111,7 +111,6 @@ def test_the_judge_finds_the_faults_of_earlier_releases(name):
 
 def test_the_table_has_every_case_and_only_outcomes_that_the_guarantees_allow(table):
     assert table.keys() == set(CASES)
-    assert all(case.suite.earlier is not None for case, cell in table.items() if cell == NOT_RUN)
     assert [f"{case}: {cell}" for case, cell in table.items() if not is_listed(case, verdicts_in(cell))] == []
 
 
