@@ -47,13 +47,15 @@ def test_a_documented_program_runs(server: Server, program: str, capsys: pytest.
 
 @pytest.mark.slow
 def test_documented_programs_pass_mypy_strict(tmp_path: Path) -> None:
-    api = pytest.importorskip("mypy.api", reason="no mypy: `pip install --group lint` brings it")
+    pytest.importorskip("mypy", reason="no mypy: `pip install --group lint` brings it")
     files = []
     for param in PROGRAMS:
         files.append(tmp_path / f"{re.sub(r'[^a-zA-Z0-9]', '_', param.id)}.py")
         files[-1].write_text(param.values[0])
-    report, errors, code = api.run(["--strict", "--config-file=", "--cache-dir", str(tmp_path), *map(str, files)])
-    assert code == 0, report + errors
+    # In this process, mypy would raise the recursion limit and the collector's thresholds for all later tests.
+    command = [sys.executable, "-m", "mypy", "--strict", "--config-file=", "--cache-dir", tmp_path, *files]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=500, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
 def fenced(kind: str, *pages: str) -> list[str]:
