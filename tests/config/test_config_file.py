@@ -123,6 +123,12 @@ def test_yaml_scalars_are_converted_to_command_line_flag_values(content: bytes, 
     assert read(content).text(name) == text
 
 
+def chain_of_merges(length, merged):
+    """Return a file that merges the last of `length` anchors, each of which merges the one before it."""
+    links = "".join(f"x{n + 1}: &a{n + 1} {{<<: {merged.format(n)}}}\n" for n in range(length - 1))
+    return f"x0: &a0 {{name: deep}}\n{links}<<: *a{length - 1}\n".encode()
+
+
 @pytest.mark.parametrize(
     ("content", "reason"),
     [
@@ -137,6 +143,8 @@ def test_yaml_scalars_are_converted_to_command_line_flag_values(content: bytes, 
         (b"[" * 1200, "cannot be read as YAML"),
         (b"name: a\nmax-wals: 5\nname: b", "name appears twice in etcd.yaml, on lines 1 and 3; remove one"),
         (b"name: a\n<<: 5", "`<<` in etcd.yaml, line 2, merges a string; expected a mapping or a list of mappings"),
+        pytest.param(chain_of_merges(1100, "*a{}"), "merges more than 256 mappings", id="deep merges"),
+        pytest.param(chain_of_merges(16, "[*a{0}, *a{0}]"), "merges more than 256 mappings", id="doubling merges"),
         (b"x: &a\n  <<: *a\n<<: *a", "`<<` in etcd.yaml, line 2, merges a mapping into itself"),
         (b"name: [[5]]", "name in etcd.yaml is a list; expected TEXT"),
         (b"name: {a: b}", "name in etcd.yaml is a mapping; expected TEXT"),

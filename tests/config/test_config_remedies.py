@@ -219,6 +219,12 @@ def test_the_suggested_client_urls_lead_to_the_listeners(listen: str, advertised
         (b"name: a\nname: b", "remove one", b"name: a"),
         (b"<<: a", "expected a mapping or a list of mappings", b"<<: [{name: a}]"),
         (b"&all\nname: a\n<<: *all", "merges a mapping into itself; remove it", b"&all\nname: a"),
+        pytest.param(
+            b"<<: [&a {name: a}%b]" % (b", *a" * 256),
+            "merge one shared anchor instead",
+            b"<<: &a {name: a}",
+            id="too many merges",
+        ),
     ],
 )
 def test_a_corrected_file_is_accepted(content: bytes, advice: str, corrected: bytes) -> None:

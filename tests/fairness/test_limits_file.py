@@ -69,7 +69,7 @@ def test_a_name_is_taken_as_written(name):
         ('users: {"CORP\\UFFFFFFFF": {}}', "invalid escape or number in line 1"),
         (
             "users:\n  u0: &a0 {}\n" + "".join(f"  u{n + 1}: &a{n + 1} {{<<: *a{n}}}\n" for n in range(1100)),
-            "too deeply",
+            "merges more than 256 mappings",
         ),
         ("addresses: {[2001:db8::1]: {}}", "without brackets"),
         ("addresses: {10.0.0.5/8: {}}", "has host bits set"),

@@ -44,10 +44,7 @@ def parse_limits(content: bytes, path: Path) -> Limits:
     if len(content) > FILE_BYTES_MAX:
         raise ConfigError(f"{origin} is larger than {FILE_BYTES_MAX >> 10} KiB; use address ranges and the default")
     document = compose(content, origin)
-    try:
-        return Limits() if document is None else _Parser(origin).limits(document)
-    except RecursionError:
-        raise ConfigError(f"{origin} nests `<<` too deeply; merge each entry from one shared anchor") from None
+    return Limits() if document is None else _Parser(origin).limits(document)
 
 
 class _Parser:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import codecs
 import re
+from collections.abc import Iterator
 from contextlib import suppress
+from itertools import count
 from typing import Final
 
 import yaml
@@ -20,6 +22,8 @@ _BYTE_ORDER_MARKS: Final = {
 }
 NULL: Final = "tag:yaml.org,2002:null"
 _MERGE: Final = "tag:yaml.org,2002:merge"
+_MERGES_MAX: Final = 256
+"""Mappings that one mapping may merge, directly or not. This bounds the recursion, and work that doubles per level."""
 BOOLEAN: Final = "tag:yaml.org,2002:bool"
 _OCTAL: Final = re.compile(r"[+-]?0[oO]?[0-7]{1,99}")
 _INTEGER: Final = re.compile(r"[+-]?(0[xX][0-9a-fA-F]{1,99}|0[bB][01]{1,99}|0|[1-9][0-9]{0,99})")
@@ -101,6 +105,12 @@ def merged_entries(node: yaml.MappingNode, prefix: str, path: str, warnings: lis
 
     As in etcd, and contrary to the YAML specification, a merge overrides the keys that precede it.
     """
+    return _merged(node, prefix, path, warnings, merges=count(1))
+
+
+def _merged(
+    node: yaml.MappingNode, prefix: str, path: str, warnings: list[str], merges: Iterator[int]
+) -> dict[str, yaml.Node]:
     lines: dict[str, int] = {}
     entries: dict[str, yaml.Node] = {}
     for key_node, value in node.value:
@@ -108,7 +118,12 @@ def merged_entries(node: yaml.MappingNode, prefix: str, path: str, warnings: lis
         if key_node.tag == _MERGE:
             merged: dict[str, yaml.Node] = {}
             for source in reversed(_merge_sources(key_node, value, path)):  # earlier sources take precedence
-                merged |= merged_entries(source, prefix, path, warnings)
+                if next(merges) > _MERGES_MAX:
+                    raise ConfigError(
+                        f"{path} has a chain of `<<`, through line {line}, that merges more than {_MERGES_MAX} "
+                        "mappings; merge one shared anchor instead"
+                    )
+                merged |= _merged(source, prefix, path, warnings, merges)
             warnings += [
                 f"{key} in {path}, line {lines[key]}, has no effect: `<<` in line {line} replaces it; put `<<` first"
                 for key in merged
