@@ -5,10 +5,22 @@ from __future__ import annotations
 import pytest
 import trio
 
-from tests.harness.mistakes import clone, configure, failure_of, kill_all, start_together, try_start
+from tests.harness.mistakes import (
+    clone,
+    configure,
+    copy_disk,
+    failure_of,
+    kill_all,
+    restore_member,
+    save_snapshot,
+    set_disk,
+    start_together,
+    try_start,
+)
 from tests.node.remedies import assert_is_voter, error_of, write_witness
 from tests.node.standing.names import name_server
 from tests.node.startup.observing import follower_of, is_serving
+from trioetcd.api import messages as m
 from trioetcd.testing.cluster import MemoryCluster
 
 REFUSED = "would create a second cluster"
@@ -34,6 +46,40 @@ async def test_a_majority_without_a_leader_prevents_a_force(autojump_clock, size
             await assert_is_voter(cluster, forced)
         else:
             assert await is_serving(forced)
+
+
+async def test_the_original_of_a_copy_counts_toward_the_majority_that_prevents_its_force(autojump_clock):
+    async with MemoryCluster(3) as cluster:
+        await write_witness(cluster)
+        await trio.sleep(2)
+        original, copy, other = cluster.members
+        await copy.stop()
+        set_disk(copy, copy_disk(original))
+        cluster.network.partition(original.name, other.name)
+        configure(copy, force_new_cluster=True)
+        await try_start(copy)
+        assert "a majority of the voters is running" in str(failure_of(copy))
+        cluster.heal()
+        await cluster.wait_leader()
+
+
+@pytest.mark.slow
+async def test_a_quorum_that_is_registered_by_name_prevents_the_force_of_a_restore_by_address(autojump_clock, tmp_path):
+    """Neither side lists the other, but the force would evict the members that serve."""
+    async with MemoryCluster(3) as cluster:
+        with name_server(cluster, {f"node{number}": f"10.0.0.{number + 1}" for number in range(3)}):
+            for number, member in enumerate(cluster.members):
+                await cluster.client.call(m.MemberUpdateRequest(ID=member.id, peerURLs=[f"http://node{number}:2380"]))
+                await trio.sleep(2)
+            await write_witness(cluster)
+            member, _ = await follower_of(cluster)
+            snapshot = await save_snapshot(member, tmp_path)
+            await member.stop()
+            restore_member(member, snapshot)
+            configure(member, force_new_cluster=True)
+            await try_start(member)
+            assert REFUSED in str(failure_of(member))
+            assert [await is_serving(one) for one in cluster.others(member)] == [True, True]
 
 
 async def test_a_learner_does_not_count_toward_the_majority_that_prevents_a_force(autojump_clock):

@@ -248,24 +248,25 @@ def stops_force(own: Statement, other: Statement) -> bool:
     """Return whether forcing this member would create a rival of a side that serves.
 
     Its own cluster counts even if they have not met: the name of a member that has just moved is often still stale.
-    A restored member also asks the peers in its flags, which a copy at another address may share with its original.
+    A member that was restored alone asks the peers in its flags, which a copy may share with its original.
     """
     facts = facts_about(own, other)
-    if Fact.UNELECTED in facts and Fact.RIVALS not in facts:
+    if own.is_restored_alone and Fact.UNELECTED in facts and Fact.RIVALS not in facts:
         return False
     is_known = bool(facts & (Fact.MET | Fact.SAME_ORIGIN))
     return is_known and (Fact.PEER_QUORUM | Fact.RELATED) in facts and Fact.PEER_LOST_DIRECTORY not in facts
 
 
 def running_majority(own: Statement, peers: Sequence[Statement]) -> list[Statement]:
-    """Return the other voters that run on their recorded directories with this history, if they are a majority.
+    """Return the voters that run on their recorded directories with this history, if they are a majority.
 
-    They may be between two leaders, so they prevent a force as a quorum does. The newest member list counts.
+    They may be between two leaders, so they prevent a force as a quorum does. The newest member list counts. A
+    peer with this member's own ID is the original of a copy, and votes like any other.
     """
     kin = [one for one in peers if has_same_origin(own, one) and difference(own, one) is None]
     newest = max((*kin, own), key=lambda one: one.claim.applied)
     voters = {one.id for one in newest.members if not one.is_learner}
-    recorded = {(one, newest.lineage.directories.get(one)) for one in voters - {own.member_id}}
+    recorded = {(one, newest.lineage.directories.get(one)) for one in voters}
     running = {one.member_id: one for one in kin if (one.member_id, one.directory_id) in recorded}
     return list(running.values()) if 2 * len(running) > len(voters) else []
 
