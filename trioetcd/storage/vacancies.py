@@ -63,7 +63,6 @@ class Vacancies:
             self._open = vacancies if index == changed_at else ()
 
     def at(self, peer_urls: Iterable[str]) -> Vacancy | None:
-        """Find a vacancy in any spelling. Only requests may call this: applying an entry compares URLs as text."""
         urls = set(peer_urls)
         return next((one for one in self._open if urls_overlap(urls, one.peer_urls)), None)
 
@@ -71,9 +70,12 @@ class Vacancies:
         self._store((*self._open, vacancy), changed_at)
 
     def fill(self, peer_urls: Iterable[str], *, changed_at: int) -> None:
-        """End the vacancies at the URLs that members now have, and keep the others valid."""
+        """End the vacancies at the URLs that members now have, and keep the others valid.
+
+        Unlike the member list, vacancies may differ between releases, so any spelling of a URL counts.
+        """
         taken = set(peer_urls)
-        self._store(tuple(one for one in self._open if taken.isdisjoint(one.peer_urls)), changed_at)
+        self._store(tuple(one for one in self._open if not urls_overlap(taken, one.peer_urls)), changed_at)
 
     def cancel(self, former_id: int, *, changed_at: int) -> None:
         self._store(tuple(one for one in self._open if one.former_id != former_id), changed_at)

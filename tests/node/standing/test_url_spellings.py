@@ -31,6 +31,20 @@ async def register(cluster, url):
     return member
 
 
+async def leave_vacancy(cluster, member, registered):
+    """Send only the first change of a replacement, for a member that is down. Return the leader."""
+    await trio.sleep(8)
+    leader = await cluster.wait_leader()
+    client = ReplacementClient(
+        dialer=cluster.network.host(member.name),
+        cluster_id=(await leader.client.status()).header.cluster_id,
+        peer_urls=[registered],
+        timeouts=DEFAULT_TIMEOUTS,
+    )
+    await client.call(str(leader.config.listen_peer_urls[0]), m.MemberRemoveRequest(ID=member.id))
+    return leader
+
+
 async def test_a_force_with_capitals_in_the_url_stops_the_former_members(autojump_clock):
     async with MemoryCluster(3) as cluster:
         with name_server(cluster, ADDRESSES):
@@ -76,19 +90,25 @@ async def test_a_member_replaces_itself_however_it_was_registered(autojump_clock
             await member.kill()
             member.wipe()
             if is_interrupted:  # between the removal and the addition
-                await trio.sleep(8)
-                leader = await cluster.wait_leader()
-                client = ReplacementClient(
-                    dialer=cluster.network.host(member.name),
-                    cluster_id=(await leader.client.status()).header.cluster_id,
-                    peer_urls=[registered],
-                    timeouts=DEFAULT_TIMEOUTS,
-                )
-                await client.call(str(leader.config.listen_peer_urls[0]), m.MemberRemoveRequest(ID=member.id))
+                await leave_vacancy(cluster, member, registered)
             with trio.fail_after(60):
                 await member.start()
             await assert_is_voter(cluster, member)
             assert member.parts.machine.members.get(member.id).peer_urls == (registered,)
+
+
+@pytest.mark.slow
+async def test_a_member_that_is_added_in_another_spelling_ends_the_vacancy(autojump_clock):
+    async with MemoryCluster(3, auto_replace=True) as cluster:
+        with name_server(cluster, ADDRESSES):
+            member = await register(cluster, CAPITALS)
+            await member.kill()
+            member.wipe()
+            leader = await leave_vacancy(cluster, member, CAPITALS)
+            added = await leader.client.call(m.MemberAddRequest(peerURLs=[NAME], isLearner=True))
+            await leader.client.call(m.MemberRemoveRequest(ID=added.member.ID))
+            await start_together(member, settle_seconds=0)
+            assert "was removed from its cluster" in str(failure_of(member))
 
 
 async def test_applying_a_membership_change_still_compares_text(autojump_clock):
