@@ -7,7 +7,7 @@ import trio
 
 from tests.buffers.held import held_bytes
 from tests.buffers.rows import PIECE, ROWS
-from tests.frontend.stalled_watchers import V3_WATCHERS, over_grpc
+from tests.frontend.stalled_watchers import V3_WATCHERS, over_grpc, over_json
 from tests.storage.mvcc.watching import World, drain, put, watch
 from trioetcd.api import messages as m
 from trioetcd.slicing import run_to_completion
@@ -178,3 +178,21 @@ def test_compaction_waits_for_a_watcher_that_is_still_reading_more_than_its_shar
         received += filter(None, [stream.take()])
     assert not compaction.is_pending
     assert sum(len(one.events) for one in received) == 10
+
+
+@pytest.mark.slow
+async def test_a_slow_watch_does_not_keep_a_full_store_from_being_compacted(autojump_clock, nursery):
+    async def read_slowly():
+        while await connection.receive_some(20_000):  # noqa: ASYNC110 # a slow reader
+            await trio.sleep(0.1)
+
+    async with MemoryCluster(1, quota_backend_bytes=30_000_000, compact_when_full=True) as cluster:
+        cluster.network.buffer_bytes //= 16
+        await open_unread_watches(cluster, 8)
+        connection = await cluster.network.dial("client", cluster.members[0].client_url)
+        await over_json(connection, 0)
+        nursery.start_soon(read_slowly)
+        for _ in range(330):
+            await cluster.members[0].client.put("k", bytes(100_000))
+            await trio.sleep(0.05)
+        nursery.cancel_scope.cancel()

@@ -117,7 +117,11 @@ class AssembledComponents(Components):
         self.task_times = TaskTimes()
         self.corruption_checks = Counter()
         self.compactor = Compactor(
-            machine=self.machine, durations=durations, wall_seconds=environment.wall_seconds, log=environment.log
+            machine=self.machine,
+            durations=durations,
+            wall_seconds=environment.wall_seconds,
+            log=environment.log,
+            is_urgent=lambda: self.quota.is_compaction_urgent(),  # noqa: PLW0108 # the quota is created below
         )
         self.leaderless = LeaderlessStreams(
             leadership=self.leadership, election_timeout_seconds=config.election_timeout_ms / 1000

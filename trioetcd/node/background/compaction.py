@@ -17,12 +17,19 @@ PAUSE_SECONDS: Final = 0.002  # about one slice's duration; etcd's 10 ms would b
 
 class Compactor:
     def __init__(
-        self, *, machine: StateMachine, durations: Durations, wall_seconds: Callable[[], float], log: Logger
+        self,
+        *,
+        machine: StateMachine,
+        durations: Durations,
+        wall_seconds: Callable[[], float],
+        log: Logger,
+        is_urgent: Callable[[], bool] = lambda: False,
     ) -> None:
         self._machine = machine
         self._durations = durations
         self._wall_seconds = wall_seconds
         self._log = log
+        self._is_urgent = is_urgent
         self._started = 0.0  # of the compaction in progress
         self.last_finished_at = 0.0  # Unix time
         self._scheduled = Signal()
@@ -60,7 +67,7 @@ class Compactor:
         if not store.compaction.is_pending:
             return False
         with durations.compaction_index_pause.timing(durations.clock):
-            has_more = store.compaction.run_slice()
+            has_more = store.compaction.run_slice(is_urgent=self._is_urgent())
         if store.compaction.finished_revision > finished:
             self._report(store.compaction.finished_revision)
         return has_more

@@ -34,6 +34,7 @@ QUOTA_BYTES_SUGGESTED_MAX: Final = 8 << 30
 """A larger quota triggers a warning, as in etcd."""
 
 RETRY_SECONDS: Final = 1.0
+_URGENT_PERCENT: Final = 95
 
 
 class Quota:
@@ -92,6 +93,10 @@ class Quota:
                 quota_size_bytes=self.limit_bytes,
             )
         self.is_nearly_full = self._exceeds(self._request_growth_bytes_max)
+
+    def is_compaction_urgent(self) -> bool:
+        """Return whether so little space is left that waiting for a slow watch could stop all writes."""
+        return self.limit_bytes is not None and self._machine.used_bytes * 100 >= self.limit_bytes * _URGENT_PERCENT
 
     def _exceeds(self, growth: int) -> bool:
         return self.limit_bytes is not None and self._machine.used_bytes + growth >= self.limit_bytes

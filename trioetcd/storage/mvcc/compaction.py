@@ -130,8 +130,11 @@ class Compaction:
             self._cache.clear()
             clear_caches()
 
-    def run_slice(self, records_max: int = _SLICE_RECORDS) -> bool:
-        """Compact up to `records_max` keys and revisions, and return whether work remains. Call between batches."""
+    def run_slice(self, records_max: int = _SLICE_RECORDS, *, is_urgent: bool = False) -> bool:
+        """Compact up to `records_max` keys and revisions, and return whether work remains. Call between batches.
+
+        With `is_urgent`, the compaction does not wait for the clients of watches.
+        """
         if not self.is_pending or self.is_paused:
             return self.is_pending
         if self.finished_revision == self.kept_revision:
@@ -141,7 +144,7 @@ class Compaction:
             revision = min([self.target(), *(held for held in holds if held >= self.kept_revision)])
             if revision <= self.kept_revision:
                 return True
-            if self._reader is not None and self._reader.awaits_history(revision, is_overdue=is_overdue):
+            if self._reader is not None and self._reader.awaits_history(revision, is_overdue=is_overdue or is_urgent):
                 return True
             self._begin(revision)
         for _ in range(records_max):
