@@ -195,4 +195,7 @@ async def test_a_slow_watch_does_not_keep_a_full_store_from_being_compacted(auto
         for _ in range(330):
             await cluster.members[0].client.put("k", bytes(100_000))
             await trio.sleep(0.05)
+        status = await cluster.members[0].client.status()
+        assert not status.errors
+        assert status.dbSizeInUse < 30_000_000, "33 MB were written"
         nursery.cancel_scope.cancel()
