@@ -382,6 +382,7 @@ class Quota(TypedDict):
         (pydantic.Base64UrlBytes, b"\xff\xfe\xfd"),
         (timedelta, timedelta(days=400)),
         (Quota, {"burst": 1}),
+        (pydantic.Json[list[int]], [1]),
     ],
 )
 def test_a_constraint_does_not_change_how_a_value_is_stored(item_type, item):

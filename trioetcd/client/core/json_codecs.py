@@ -41,7 +41,7 @@ _TWO_ENCODINGS: Final = (
     "it mixes plain `bytes` with bytes that declare an encoding, which Pydantic would decode a second time; declare "
     "all of them as pydantic.Base64Bytes"
 )
-_RAW_VALIDATORS: Final = ("BeforeValidator", "PlainValidator", "WrapValidator")
+_RAW_VALIDATORS: Final = ("BeforeValidator", "Json", "PlainValidator", "WrapValidator")
 
 
 class Codec(NamedTuple):
