@@ -76,6 +76,27 @@ async def test_constant_failures_replace_connections_ever_more_rarely(autojump_c
     assert 4 < len(cluster.dials) < 10
 
 
+@pytest.mark.parametrize("transport", ["grpc"], indirect=True)
+@pytest.mark.parametrize("first", ["slow", "fails"])
+async def test_a_connection_that_responds_is_used_again_if_its_replacement_times_out(autojump_clock, transport, first):
+    """An overloaded member, or a congested link, can take longer than `dial_seconds` for a handshake."""
+
+    async def dial(endpoint):
+        await trio.sleep(3 if cluster.dials else 0)
+        return await cluster.open_stream(endpoint)
+
+    async with trio.open_nursery() as nursery:
+        cluster = FakeCluster(answer_by_key, nursery)
+        async with connect("one:2379", open_stream=dial, transport=transport) as client:
+            for _ in range(3):
+                with trio.move_on_after(1.5), suppress(Unavailable):
+                    await client.put(first)
+                await client.put("k")
+                await trio.sleep(20)
+            assert (len(cluster.dials), cluster.closed) == (1, 0)
+        nursery.cancel_scope.cancel()
+
+
 async def test_the_client_leaves_a_frozen_first_address(transport):
     async def serve(stream):
         await cluster._serve("healthy", stream)

@@ -84,35 +84,45 @@ class GrpcConnection:
         self._is_sending = False  # the writer is blocked on the socket
         self._unsent: bytes | memoryview = b""
         self._watches: dict[str | None, SharedWatches] = {}  # by auth token
-        self._is_retired = False
+        self.is_set_aside = False
+        """True while the link prefers a new connection to this one."""
         self._slot_waiters = trio.lowlevel.ParkingLot()  # calls blocked by the server's concurrent stream limit
         self._has_received = False
         self._is_suspect = False  # a call was cancelled, and the server has sent nothing since
         self._upload_bytes = 0  # of the large requests that may not have arrived yet
         self._last_upload_id = 0  # a response on this stream or a later one shows that they have
         self.is_silent = True
-        """True until the first bytes arrive from the server."""
+        """True until the first bytes arrive from the server, and again after `set_aside`."""
         self._failure = "this client was closed"  # replaced if the connection fails
 
     @property
     def usable(self) -> bool:
         """True if the connection accepts new calls."""
-        return not self._http.is_draining
+        return not (self._http.is_draining or self.is_set_aside)
 
     @property
     def is_busy(self) -> bool:
         """True while calls or streams are open."""
         return bool(self._http.streams)
 
-    def retire(self) -> None:
-        """Accept no new calls, and close once the open ones have finished. Watches leave when they fall quiet."""
-        self._http.is_draining = self._is_retired = True
+    def set_aside(self) -> None:
+        """Accept no new calls, but stay open until `retire`. Watches leave when they fall quiet."""
+        self.is_set_aside = self.is_silent = self._is_suspect = True
         self._failure = "the connection was being replaced"
+
+    def use_again(self) -> bool:
+        """Undo `set_aside` if the server has sent anything since. Return True if the connection accepts new calls."""
+        self.is_set_aside = self.is_silent or self._http.is_draining
+        return self.usable
+
+    def retire(self) -> None:
+        """After `set_aside`, close once the open calls have finished."""
+        self._http.is_draining = True
         self._admit()
         self._close_if_drained()
 
     def _close_if_drained(self) -> None:
-        if self._is_retired and not self._http.streams:
+        if self.is_set_aside and self._http.is_draining and not self._http.streams:
             self._tasks.cancel_scope.cancel()
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
@@ -385,7 +395,7 @@ class GrpcConnection:
         while True:
             self._has_received = False
             await trio.sleep(_SILENCE_SECONDS)
-            if self._is_retired and not self._has_received:  # moving a busy watch would discard a transfer
+            if self.is_set_aside and not self._has_received:  # moving a busy watch would discard a transfer
                 for watches in self._watches.values():
                     watches.leave(Untouched("no response since a call failed, so the client replaced the connection"))
             if self._has_received or not (self._http.streams or self._is_suspect):

@@ -136,7 +136,7 @@ class Link:
     def reconnect_if_failed(self) -> None:
         """If the endpoint has not responded since a failure, send further calls on new connections.
 
-        Calls in progress finish on the old ones.
+        Calls in progress finish on the old ones. See also `_settle_replacement`.
         """
         if not self.contact.needs_reconnect:
             return
@@ -151,8 +151,19 @@ class Link:
         self._may_replace_at = now + self._replace_delay.next_seconds()
         self._generation += 1
         if shared is not None:
-            shared.retire()
-            self._retired.append(shared)
+            shared.set_aside()
+
+    def _settle_replacement(self, old: GrpcConnection, dial: _Dial) -> None:
+        """Retire the old connection after a dial, unless that timed out.
+
+        A slow member or link can exceed `dial_seconds` every time, and the old connection is then the only way to it.
+        """
+        if not isinstance(dial.error, trio.TooSlowError):
+            old.retire()
+            if old not in self._retired:
+                self._retired.append(old)
+        elif old.use_again():
+            self._grpc, dial.error = old, None
 
     async def _call(self, method: Method, request: object, token: str | None, *, repeatable: bool) -> Any:
         while self._has_grpc and (taken := await self._take_grpc()) is not None:
@@ -249,6 +260,7 @@ class Link:
 
     async def _dial_grpc(self, dial: _Dial) -> None:
         connection: GrpcConnection | None = None
+        old = self._grpc
         try:
             with trio.fail_after(self._dial_seconds):
                 stream = await self._open_grpc(self.endpoint)
@@ -282,6 +294,8 @@ class Link:
         except Exception as error:  # noqa: BLE001 # re-raised in the waiting calls
             dial.error = error
         finally:
+            if old is not None and old.is_set_aside:
+                self._settle_replacement(old, dial)
             self._dial = None
             dial.done.set()
 
