@@ -130,24 +130,30 @@ async def test_forced_promotion_succeeds_if_a_majority_of_source_members_are_dow
 
 
 @pytest.mark.slow
-async def test_a_member_that_has_no_quorum_for_a_login_counts_as_running(
-    autojump_clock: MockClock, large_pair: Pair
+async def test_forced_promotion_is_refused_while_a_running_member_cannot_list_the_others(
+    autojump_clock: MockClock, tmp_path: Path
 ) -> None:
-    async def force() -> None:
-        urls, login = [one.client_url for one in large_pair.source.members], ("root", "secret")
-        async with open_client(large_pair.source.network, urls, Random(0), credentials=login, retry_seconds=0) as new:
-            await large_pair.force(source=new)
+    """Its login needs a quorum. The standby's record lacks two members, with which it can regain one."""
+    async with open_pair(tmp_path, 3, standby_size=1) as pair:
 
-    async with large_pair.following():
-        await enable_auth(large_pair.source_client)
-    first, second, _ = large_pair.source.members
-    await first.kill()
-    large_pair.source.isolate(second)
-    with pytest.raises(PromotionFailed, match="may still have a quorum"):
+        async def force() -> None:
+            urls, login = [one.client_url for one in pair.source.members], ("root", "secret")
+            async with open_client(pair.source.network, urls, Random(0), credentials=login, retry_seconds=0) as new:
+                await pair.force(source=new)
+
+        first, second, third = pair.source.members
+        for _ in range(2):
+            await pair.source.add_member()
+        await enable_auth(pair.source_client)
+        await pair.source.wait_converged()
+        await first.kill()
+        await second.kill()
+        pair.source.isolate(third)
+        with pytest.raises(PromotionFailed, match="cannot tell whether the source is down"):
+            await force()
+        await stop_all(pair.source)
         await force()
-    await second.kill()
-    await force()
-    await large_pair.standby_client.put("k", "v")
+        await pair.standby_client.put("k", "v")
 
 
 async def test_a_standby_over_its_quota_is_not_promoted(autojump_clock: MockClock, tmp_path: Path) -> None:

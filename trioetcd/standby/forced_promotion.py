@@ -37,8 +37,6 @@ _ADVICE: Final = "If you are sure that the source cannot accept writes, omit --s
 _SECOND: Final = "Promoting this one too would create a second writable cluster. If it is lost, add --ignore-fence"
 _SILENCE_SECONDS: Final = 1.0
 """Several of a replicator's heartbeats."""
-_CANNOT_LIST: Final = (ErrorKind.NOT_SUPPORTED_FOR_LEARNER, ErrorKind.NO_LEADER, ErrorKind.TIMEOUT)
-"""The responses of a running member that cannot list the others: it is a learner, or has no quorum for the login."""
 
 
 async def force_promotion(
@@ -116,8 +114,9 @@ class _Probe:
         self.error = ""
 
     @property
-    def has_responded(self) -> bool:
-        return bool(self.members) or any(kind.message in self.error for kind in _CANNOT_LIST)
+    def is_learner(self) -> bool:
+        """A learner does not list the members, but its refusal shows who is running."""
+        return ErrorKind.NOT_SUPPORTED_FOR_LEARNER.message in self.error
 
     async def run(self) -> None:
         try:
@@ -147,7 +146,7 @@ def _check_lost(probes: Sequence[_Probe], roster: Roster) -> Source | None:
     if fenced := next((probe.member for probe in probes if probe.alarms is not None), None):
         return fenced
     running = [probe for probe in probes if not probe.is_down]
-    if unclear := next((probe for probe in running if not probe.has_responded), None):
+    if unclear := next((probe for probe in running if not (probe.members or probe.is_learner)), None):
         raise PromotionFailed(f"cannot tell whether the source is down: {unclear.url}: {unclear.error}. {_ADVICE}")
     listed = [probe.members for probe in running if probe.members]
     if not (listed or roster.members):
