@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import socket
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 import pytest
@@ -17,6 +17,7 @@ from tests.net.sockets.name_server import NameServer
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import EtcdError, ProtocolError, Unavailable, connect
+from trioetcd.net.sockets.resolver import addresses_of
 from trioetcd.testing.virtual import VirtualEtcd
 
 
@@ -95,6 +96,49 @@ async def test_a_connection_that_responds_is_used_again_if_its_replacement_times
                 await trio.sleep(20)
             assert (len(cluster.dials), cluster.closed) == (1, 0)
         nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def client_that_cannot_dial_again(cause):
+    async def dial(endpoint):
+        if cluster.dials and cause == "dns":
+            await addresses_of(endpoint.host)
+        elif cluster.dials:
+            await trio.sleep_forever()
+        return await cluster.open_stream(endpoint)
+
+    NameServer({})
+    async with trio.open_nursery() as nursery:
+        cluster = FakeCluster(answer_by_key, nursery)
+        async with connect("one:2379", open_stream=dial, transport="grpc") as client:
+            yield client
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("transport", ["grpc"], indirect=True)
+@pytest.mark.parametrize("first", ["slow", "fails"])
+@pytest.mark.parametrize("cause", ["dns", "timeout"])
+async def test_calls_soon_return_to_the_old_connection_if_no_other_opens(autojump_clock, transport, first, cause):
+    """Renewals wait too, so a longer pause would cost locks."""
+    async with client_that_cannot_dial_again(cause) as client:
+        with trio.move_on_after(1.5), suppress(Unavailable):
+            await client.put(first)
+        with trio.fail_after(5):
+            await client.put("k")
+
+
+@pytest.mark.parametrize("transport", ["grpc"], indirect=True)
+async def test_a_replacement_that_was_given_up_is_not_blamed_for_a_later_error(autojump_clock, transport):
+    async def put_until_closed():
+        with pytest.raises(EtcdError, match="this client was closed"):
+            await client.put("slow")
+
+    async with trio.open_nursery() as calls, client_that_cannot_dial_again("timeout") as client:
+        with pytest.raises(Unavailable):
+            await client.put("fails")
+        await client.put("k")
+        calls.start_soon(put_until_closed)
+        await trio.sleep(1)
 
 
 async def test_the_client_leaves_a_frozen_first_address(transport):

@@ -11,6 +11,7 @@ the ping's timeout therefore includes the time that a slow link needs to carry i
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -37,7 +38,8 @@ _PREFIX_BYTES: Final = 5
 _SILENCE_SECONDS: Final = 5.0
 """The idle time before a ping, and the ping timeout.
 
-This sends at most one ping every 10 s. etcd closes connections that ping more often than every 5 s.
+This sends at most one ping every 10 s, or about every 5 s while no replacement opens.
+etcd closes connections that ping more often than every 5 s.
 """
 _SLOWEST_BYTES_PER_SECOND: Final = 4096
 _LARGE_BYTES: Final = 16_384
@@ -89,6 +91,7 @@ class GrpcConnection:
         self._slot_waiters = trio.lowlevel.ParkingLot()  # calls blocked by the server's concurrent stream limit
         self._has_received = False
         self._is_suspect = False  # a call was cancelled, and the server has sent nothing since
+        self._pinged_at = -math.inf
         self._upload_bytes = 0  # of the large requests that may not have arrived yet
         self._last_upload_id = 0  # a response on this stream or a later one shows that they have
         self.is_silent = True
@@ -108,16 +111,18 @@ class GrpcConnection:
     def set_aside(self) -> None:
         """Accept no new calls, but stay open until `retire`. Watches leave when they fall quiet."""
         self.is_set_aside = self.is_silent = self._is_suspect = True
-        self._failure = "the connection was being replaced"
 
     def use_again(self) -> bool:
         """Undo `set_aside` if the server has sent anything since. Return True if the connection accepts new calls."""
         self.is_set_aside = self.is_silent or self._http.is_draining
+        if self.is_silent and not self._http.is_draining and trio.current_time() >= self._pinged_at + _SILENCE_SECONDS:
+            self._ping()  # calls are waiting, and `_watch_silence` could take two periods to send one
         return self.usable
 
     def retire(self) -> None:
         """After `set_aside`, close once the open calls have finished."""
         self._http.is_draining = True
+        self._failure = "the connection was being replaced"
         self._admit()
         self._close_if_drained()
 
@@ -297,7 +302,7 @@ class GrpcConnection:
         if stream.reset_code is not None and not _is_page(stream):
             if stream.is_untouched:
                 return Untouched("the server refused the stream")
-            cause = self._http.goodbye or (self._failure if not self.usable else f"code {stream.reset_code}")
+            cause = self._http.goodbye or (self._failure if self._http.is_draining else f"code {stream.reset_code}")
             return trio.BrokenResourceError(f"the call was interrupted: {cause}")
         trailers = stream.trailers or {}
         head = stream.head or trailers
@@ -389,6 +394,11 @@ class GrpcConnection:
         except* trio.BrokenResourceError as group:
             self._failure = str(first_error(group))
 
+    def _ping(self) -> None:
+        self._pinged_at = trio.current_time()
+        self._http.ping(_PING)
+        self.flush()
+
     async def _watch_silence(self, scope: trio.CancelScope) -> None:
         """Ping a silent server that owes a response, and cancel `scope` if it does not respond."""
         silent_seconds = 0.0
@@ -402,8 +412,7 @@ class GrpcConnection:
                 silent_seconds = 0.0
                 continue
             if not silent_seconds:
-                self._http.ping(_PING)
-                self.flush()
+                self._ping()
             silent_seconds += _SILENCE_SECONDS
             upload_seconds = min(self._upload_bytes, self._http.stream_window) / _SLOWEST_BYTES_PER_SECOND
             if silent_seconds >= 2 * _SILENCE_SECONDS + upload_seconds:

@@ -154,11 +154,11 @@ class Link:
             shared.set_aside()
 
     def _settle_replacement(self, old: GrpcConnection, dial: _Dial) -> None:
-        """Retire the old connection after a dial, unless that timed out.
+        """Retire the old connection after a dial, unless the server neither accepted nor refused that.
 
-        A slow member or link can exceed `dial_seconds` every time, and the old connection is then the only way to it.
+        If DNS is down, or a slow member or link always exceeds `dial_seconds`, the old connection is the only way.
         """
-        if not isinstance(dial.error, trio.TooSlowError):
+        if isinstance(dial.error, ConnectionError) or not isinstance(dial.error, (trio.TooSlowError, OSError)):
             old.retire()
             if old not in self._retired:
                 self._retired.append(old)
