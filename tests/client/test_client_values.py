@@ -383,6 +383,7 @@ class Quota(TypedDict):
         (timedelta, timedelta(days=400)),
         (Quota, {"burst": 1}),
         (pydantic.Json[list[int]], [1]),
+        (Annotated[list[int], pydantic.Json], [1]),
     ],
 )
 def test_a_constraint_does_not_change_how_a_value_is_stored(item_type, item):

@@ -158,7 +158,8 @@ def _declares_encoding(kind: Any) -> bool:
 def _expects_raw_input(kind: Any) -> bool:
     """Such a type cannot check a value that is already decoded."""
     metadata = get_args(kind)[1:] if get_origin(kind) is Annotated else ()
-    return _declares_encoding(kind) or any(type(one).__name__ in _RAW_VALIDATORS for one in metadata)
+    classes = (one if isinstance(one, type) else type(one) for one in metadata)  # `Json` also works uncalled
+    return _declares_encoding(kind) or any(one.__name__ in _RAW_VALIDATORS for one in classes)
 
 
 def _field_types(kind: Any) -> list[Any]:
