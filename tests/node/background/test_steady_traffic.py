@@ -53,7 +53,13 @@ def machine(monkeypatch):
 @pytest.mark.parametrize("is_repeated", [False, True], ids=["one compaction", "a compaction after every write"])
 @pytest.mark.parametrize("watchers", [0, 9])
 async def test_a_compaction_finishes_under_steady_traffic(autojump_clock, nursery, machine, watchers, is_repeated):
-    compactor = Compactor(machine=machine, durations=Durations(), wall_seconds=trio.current_time, log=null_logger())
+    compactor = Compactor(
+        machine=machine,
+        durations=Durations(),
+        wall_seconds=trio.current_time,
+        log=null_logger(),
+        is_urgent=lambda: False,
+    )
     await nursery.start(compactor.run)
     crowd = Crowd(machine, watchers)
     for number in range(400):

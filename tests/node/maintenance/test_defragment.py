@@ -28,7 +28,9 @@ from trioetcd.storage.machine import StateMachine
 async def running_defragmenter(machine: StateMachine, durations: list[float]) -> AsyncIterator[defragment.Defragmenter]:
     clock, in_thread = trio.current_time, trio.to_thread.run_sync
     write_behind = WriteBehind(machine=machine, run_blocking=in_thread, clock=clock, observe=lambda _: None)
-    compactor = Compactor(machine=machine, durations=Durations(), wall_seconds=clock, log=null_logger())
+    compactor = Compactor(
+        machine=machine, durations=Durations(), wall_seconds=clock, log=null_logger(), is_urgent=lambda: False
+    )
     async with trio.open_nursery() as nursery:
         await nursery.start(write_behind.run)
         await nursery.start(compactor.run)

@@ -157,7 +157,9 @@ class MachineScenario(Scenario):
         machine, clock, log = self.machine, trio.current_time, null_logger()
         self.engine_lock = trio.Lock()
         self.write_behind = WriteBehind(machine=machine, run_blocking=run_blocking, clock=clock, observe=lambda _: None)
-        self.compactor = Compactor(machine=machine, durations=Durations(), wall_seconds=clock, log=log)
+        self.compactor = Compactor(
+            machine=machine, durations=Durations(), wall_seconds=clock, log=log, is_urgent=lambda: False
+        )
         shared = {
             "machine": machine,
             "write_behind": self.write_behind,

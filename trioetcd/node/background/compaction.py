@@ -23,7 +23,7 @@ class Compactor:
         durations: Durations,
         wall_seconds: Callable[[], float],
         log: Logger,
-        is_urgent: Callable[[], bool] = lambda: False,
+        is_urgent: Callable[[], bool],
     ) -> None:
         self._machine = machine
         self._durations = durations
