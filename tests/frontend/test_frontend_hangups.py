@@ -146,3 +146,34 @@ async def test_a_watch_client_that_half_closes_after_its_request_gets_the_first_
             await stream.send_all(http(b"/v3/watch", b'{"create_request": {"key": "YQ=="}}'))
             await stream.send_eof()
             assert b'"created":true' in b"".join([part async for part in stream])
+
+
+LARGE_READS = {
+    "range": http(b"/v3/kv/range", b'{"key":"AA==","range_end":"AA=="}'),
+    "v2": http(b"/v2/keys/?recursive=true", b"", method=b"GET"),
+}
+
+
+@pytest.mark.parametrize("following", [b"", http(b"/v2/keys/k?wait=true", b"", method=b"GET")], ids=["last", "wait"])
+@pytest.mark.parametrize("read", LARGE_READS)
+async def test_a_slow_client_that_half_closes_gets_all_of_a_sliced_response(autojump_clock, system, read, following):
+    """The half-close still ends a pipelined request that would wait forever."""
+    async with MemoryCluster(1, enable_v2=True) as cluster:
+        member = await cluster.wait_leader()
+        stream = await cluster.network.host("client").dial(member.client_url)
+        for index in range(20):
+            if read == "range":
+                await member.services.kv.put(m.PutRequest(key=b"%d" % index, value=bytes(100_000)), ANYONE)
+            else:
+                form = b"Content-Type: application/x-www-form-urlencoded"
+                path = b"/v2/keys/%d?noValueOnSuccess=true" % index
+                await stream.send_all(http(path, b"value=" + b"v" * 100_000, form, method=b"PUT"))
+                assert (await stream.receive_some()).startswith(b"HTTP/1.1 201 ")
+        await stream.send_all(LARGE_READS[read] + following)
+        await stream.send_eof()
+        await trio.sleep(5)
+        with trio.fail_after(5):
+            received = b"".join([part async for part in stream])
+        response, last_chunk, _ = received.partition(b"\r\n0\r\n\r\n")
+        assert last_chunk
+        assert response.count(b'"value"') == 20

@@ -115,7 +115,7 @@ class UnaryHandler:
         self, connection: ServerConnection, head: bytes, response: object, client: Client
     ) -> None:
         """Stream a large response while encoding it, keeping only one chunk in memory."""
-        await connection.start_stream_prepared(head)
+        await connection.start_finite_stream(head)
         slices = json_slices(response)
         try:
             while (chunk := await next_slice(slices)) is not None:

@@ -171,7 +171,7 @@ class KeysHandler:
                     size += len(chunk)
                 await connection.respond_prepared(head, bytes(size))  # only the length is sent
                 return
-            await connection.start_stream_prepared(head)
+            await connection.start_finite_stream(head)
             chunk = first + second
             while chunk is not None:
                 if chunk:

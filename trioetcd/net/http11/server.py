@@ -94,6 +94,7 @@ class ServerConnection:
         self._begin: Begin = _begin_nothing
         self._state: State = "ready"  # changed only through `TRANSITIONS`
         self._last = False  # close after the current request
+        self._is_finite_stream = False  # the reaper does not watch for a disconnect
         self._request: Request | None = None  # None when ready, detached or done
         self._call: PendingResponse | None = None  # present when pending
         self._responded: trio.Event | None = None  # present while the task waits for `_call`
@@ -295,6 +296,16 @@ class ServerConnection:
         """Like `start_stream`, but with headers encoded by `prepare_head`."""
         self._start_stream(head)
 
+    async def start_finite_stream(self, head: bytes) -> None:
+        """Like `start_stream_prepared`, for a response that waits for nothing but its client.
+
+        EOF no longer cancels the request, because a client that has half-closed still reads. If the client is really
+        gone, sending fails.
+        """
+        self._start_stream(head)
+        self._is_finite_stream = True
+        await self._incoming.stop_watch()
+
     async def respond_as_stream(self, head: bytes, data: bytes) -> None:
         """Send a single-chunk response in one write. The request must be complete."""
         response = self._encode_stream(head, data)
@@ -336,6 +347,7 @@ class ServerConnection:
         request = self._current_request()
         if not (request.keep_alive and request.complete):
             self._last = True
+        self._is_finite_stream = False
         self._end_request()
         await self._outgoing.end_stream()
 
@@ -384,7 +396,7 @@ class ServerConnection:
         """
         request = self._request
         is_complete = request is None or request.complete
-        if request is not None and is_complete and not self._incoming.would_notice_end:
+        if request is not None and is_complete and not (self._is_finite_stream or self._incoming.would_notice_end):
             self._incoming.watch_end(nursery, scope)
         return is_complete and self._call is None
 
