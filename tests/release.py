@@ -111,12 +111,13 @@ def run_checks(folder, names, *, source, keeps_earlier=False, program=(sys.execu
             result = {"passed": not done.returncode, "seconds": time.monotonic() - began, "source": source}
             write_atomically(path_of(name, ".json"), json.dumps(result))
     results = {name: result for name in everything if (result := result_of(name)) is not None}
+    width = max(map(len, everything)) + 2
     for name, words in everything.items():
         outcome = "SKIPPED; its log says why" if name in skipped else "not run"
         if name in results:
             outcome = f"{'passed' if results[name]['passed'] else 'FAILED'} in {results[name]['seconds']:.0f} s"
             outcome += "" if results[name]["source"] == source else " (earlier source)"
-        print(f"{name:26}{outcome:36}python -m tests {shlex.join(words)}")
+        print(f"{name:{width}}{outcome:36}python -m tests {shlex.join(words)}")
     passed = sum(result["passed"] for result in results.values())
     exceptions = f"; skipped: {', '.join(skipped)}" if skipped else ""
     print(f"{passed} of {len(everything)} checks passed on source {source}{exceptions}")

@@ -46,12 +46,19 @@ def test_a_second_run_resumes_and_does_not_repeat_a_failure(run, capsys):
     assert "FAILED" in capsys.readouterr().out.splitlines()[-3]
 
 
-def test_a_check_that_the_machine_cannot_run_is_skipped_by_name(tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr(release, "checks", lambda _: {"kubelet": ["kubelet"]})
-    program = ("env", "PATH=", sys.executable, "-m", "tests")
+@pytest.mark.parametrize("name", ["kubelet", "fuzz"])
+def test_a_check_that_the_machine_cannot_run_is_skipped_by_name(tmp_path, monkeypatch, capsys, name):
+    monkeypatch.setattr(release, "checks", lambda _: {name: [name]})
+    (tmp_path / "atheris.py").write_text("raise ImportError")
+    program = ("env", "PATH=", f"PYTHONPATH={tmp_path}", sys.executable, "-m", "tests")
     assert release.run_checks(tmp_path, [], source="a", program=program)
-    assert capsys.readouterr().out.endswith("0 of 1 checks passed on source a; skipped: kubelet\n")
-    assert (tmp_path / "kubelet.log").read_text().startswith("SKIPPED kubelet: ")
+    assert capsys.readouterr().out.endswith(f"0 of 1 checks passed on source a; skipped: {name}\n")
+    assert (tmp_path / f"{name}.log").read_text().startswith(f"SKIPPED {name}: ")
+
+
+def test_the_summary_separates_the_longest_name_from_its_outcome(tmp_path, capsys):
+    assert release.run_checks(tmp_path, [], source="a", program=("true",))
+    assert f"\n{max(release.checks(0), key=len)}  passed in " in capsys.readouterr().out
 
 
 def test_a_change_of_the_source_voids_the_results_unless_they_are_kept(run, capsys):

@@ -7,12 +7,15 @@ from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from tests.harness.tiers import SKIPPED_EXIT_CODE
+
 
 def main() -> None:
     try:
         import atheris
     except ImportError:
-        sys.exit("atheris is not installed: run `.venv/bin/pip install atheris`")
+        sys.stderr.write("SKIPPED fuzz: atheris is not installed; run `.venv/bin/pip install atheris`\n")
+        sys.exit(SKIPPED_EXIT_CODE)
     with atheris.instrument_imports(include=["trioetcd"]):
         from tests.fuzz.targets import TARGETS
 
