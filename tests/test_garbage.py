@@ -39,6 +39,13 @@ def test_full_gc_of_a_large_heap_is_deferred_until_the_heap_grows(live_objects: 
     assert (done.stdout.strip(), done.stderr) == (expected, "")
 
 
+@pytest.mark.skipif(not gc.get_threshold()[2], reason="this Python collects incrementally")
+def test_the_proxys_settings_do_not_defer_the_collection_of_old_cycles() -> None:
+    program = PROGRAM.replace("settle()", "settle_with_full_collections()")
+    done = subprocess.run([sys.executable, "-c", program, "600000"], capture_output=True, text=True, check=True)
+    assert (done.stdout.strip(), done.stderr) == ("True True", "")
+
+
 def test_free_lists_are_cleared_once_after_a_large_heap_has_become_small(monkeypatch):
     free_lists, collected = garbage.FreeLists(), []
     monkeypatch.setattr(garbage.gc, "collect", lambda: collected.append(blocks))

@@ -89,3 +89,12 @@ def settle() -> None:
         gc.callbacks.append(FullCollections())
     gc.set_threshold(*THRESHOLDS)
     gc.enable()
+
+
+def settle_with_full_collections() -> None:
+    """Like `settle`, but full collections keep Python's own schedule.
+
+    This suits the gRPC proxy. It has no leadership to lose, and its connections to failed members do leave cycles.
+    """
+    gc.freeze()
+    gc.set_threshold(*THRESHOLDS[:2])

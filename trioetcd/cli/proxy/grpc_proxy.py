@@ -28,6 +28,7 @@ from trioetcd.config import ConfigError, LogConfig, StartRefused, Url, parse_url
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.frontend.grpc import Keepalive
+from trioetcd.garbage import settle_with_full_collections
 from trioetcd.log import Logger, make_logger, open_sink
 from trioetcd.net.tls.certificate import parse_certificate
 from trioetcd.net.tls.expiry import file_expiries
@@ -139,6 +140,7 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
                 nursery.cancel_scope.cancel()
 
             await nursery.start(serve)
+            settle_with_full_collections()
             ServiceManager(os.environ, log=log).notify("READY=1")
 
 
