@@ -52,11 +52,16 @@ def values(responses: list[m.WatchResponse]) -> list[bytes]:
 
 
 class SlowLink:
-    """Delays everything that is sent on a stream."""
+    """Delays everything that is sent on a stream. With `receive_bytes`, only that much arrives per delay."""
 
-    def __init__(self, stream: trio.abc.Stream, seconds: float) -> None:
-        self._stream, self._seconds = stream, seconds
-        self.receive_some, self.aclose = stream.receive_some, stream.aclose
+    def __init__(self, stream: trio.abc.Stream, seconds: float, receive_bytes: int | None = None) -> None:
+        self._stream, self._seconds, self._receive_bytes = stream, seconds, receive_bytes
+        self.aclose = stream.aclose
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        if self._receive_bytes:
+            await trio.sleep(self._seconds)
+        return await self._stream.receive_some(self._receive_bytes or max_bytes)
 
     async def send_all(self, data: bytes) -> None:
         await trio.sleep(self._seconds)
@@ -64,10 +69,12 @@ class SlowLink:
 
 
 @asynccontextmanager
-async def upstream_of(cluster: MemoryCluster, *, namespace: bytes = b"", rtt: float = 0) -> AsyncIterator[Upstream]:
+async def upstream_of(
+    cluster: MemoryCluster, *, namespace: bytes = b"", rtt: float = 0, receive_bytes: int | None = None
+) -> AsyncIterator[Upstream]:
     async def dial(endpoint: Any) -> Any:
         stream = await cluster.network.host("proxy").dial(endpoint.url)
-        return SlowLink(stream, rtt) if rtt else stream
+        return SlowLink(stream, rtt, receive_bytes) if rtt else stream
 
     urls = [member.client_url for member in cluster.members]
     async with open_channel(urls, open_stream=dial, random=Random(1), retry_seconds=5, transport="grpc") as channel:

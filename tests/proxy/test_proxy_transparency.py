@@ -371,3 +371,26 @@ async def test_keep_alives_leave_a_frozen_member(autojump_clock: MockClock, coun
             for lease in leases[1:]:
                 stream.send(m.LeaseKeepAliveRequest(ID=lease))
             assert [(one.ID, one.TTL) for one in await drain(stream, 1.5)] == [(lease, 5) for lease in leases]
+
+
+@pytest.mark.parametrize("delay", ["slow member", "busy proxy"])
+async def test_keep_alives_are_not_repeated_to_a_member_that_responds(autojump_clock: MockClock, delay: str) -> None:
+    """Repeating them would add to the overload that delays them."""
+    link = {"rtt": 0.01, "receive_bytes": 30 if delay == "slow member" else None}
+    async with MemoryCluster(1) as cluster, proxied(cluster, **link) as proxy:
+        member, leases = await cluster.wait_leader(), range(1, 201)
+        for lease in leases:
+            await ask(member, m.LeaseGrantRequest(ID=lease, TTL=60))
+        await proxy.call(m.StatusRequest())
+        dials = cluster.network.dials
+        async with proxy.stream(m.LeaseKeepAliveRequest(ID=1)) as stream:
+            for lease in leases[1:]:
+                stream.send(m.LeaseKeepAliveRequest(ID=lease))
+            sent_at = trio.current_time()
+            if delay == "busy proxy":
+                await trio.sleep(0.005)
+                autojump_clock.jump(2)
+            assert [(await stream.receive()).ID for _ in leases] == [*leases]
+        assert trio.current_time() - sent_at >= 2
+        await trio.sleep(5)
+        assert (member.parts.lessor.status().renewed, cluster.network.dials) == (len(leases), dials)

@@ -17,12 +17,11 @@ from trioetcd.client import Client, EtcdError
 from trioetcd.client.core.lease import first_response
 from trioetcd.client.core.namespace import Namespace
 from trioetcd.client.transport import BROKEN, CannotConnect, Untouched
-from trioetcd.client.transport.channel import Caller, Channel, is_refused_without_leader
+from trioetcd.client.transport.channel import Caller, Channel, LimitedWait, is_refused_without_leader
 from trioetcd.client.transport.endpoints import OpenStream
 from trioetcd.client.transport.grpc_watches import OpenMessages
 from trioetcd.client.transport.link import reason_of
 from trioetcd.client.transport.methods import METHODS
-from trioetcd.delays import DoublingDelay
 from trioetcd.log import Logger
 from trioetcd.net.http11 import ClientConnection, HttpError
 from trioetcd.node.calls import CallContext
@@ -33,7 +32,6 @@ RPC_BY_NAME: Final = {rpc.name: rpc for rpc in RPCS}
 STREAM_ERRORS: Final = (EtcdError, CannotConnect, Untouched, *BROKEN)
 
 _TIMEOUT_SECONDS: Final = 5.0
-_STALL_SECONDS: Final = (1.0, 60.0)  # the first and the longest wait for a member that may be frozen
 _TOKEN_BYTES_MAX: Final = 8192  # a JWT signed with RSA-4096 has about 1 KB
 
 
@@ -68,13 +66,13 @@ class Upstream:
         self.observe(response.header)
         return response
 
-    async def with_failover(self, send: Callable[[], Awaitable[T]]) -> T:
-        """Run `send`, and repeat it at the next member while none responds. For calls that no client can cancel."""
+    async def with_failover(self, send: Callable[[], Awaitable[T]], wait: LimitedWait) -> T:
+        """Run `send`, and repeat it at the next member when `wait` gives up. For calls that no client can cancel."""
 
         def give_up(error: EtcdError) -> None:
             raise to_api_error(error) from error
 
-        return await first_response(self._channel, send, DoublingDelay(*_STALL_SECONDS).next_seconds, give_up)
+        return await first_response(self._channel, send, wait, give_up)
 
     async def stream(self, rpc: Rpc, request: object, context: CallContext) -> AsyncGenerator[object, None]:
         """Forward a server-streaming call. Raises `ApiError`."""

@@ -36,7 +36,7 @@ from trioetcd.client.blocks import (
     wait_cleanup,
 )
 from trioetcd.client.errors import EtcdError, LeaseLost, LeaseNotFound
-from trioetcd.client.transport.channel import Caller, ClientClosed
+from trioetcd.client.transport.channel import Caller, ClientClosed, LimitedWait
 from trioetcd.client.transport.contact import LOGGER
 from trioetcd.client.transport.failures import is_final, is_over_limit
 from trioetcd.delays import DoublingDelay
@@ -161,7 +161,8 @@ class Lease:
             self._renewal_error = error
 
         await trio.sleep_until(self._renewed_at + self.ttl_seconds / 3)
-        exists = await first_response(self._channel, self._send_keep_alive, lambda: self.ttl_seconds / _ATTEMPTS, note)
+        wait = _up_to(lambda: self.ttl_seconds / _ATTEMPTS)
+        exists = await first_response(self._channel, self._send_keep_alive, wait, note)
         self._renewal_error = None
         return exists
 
@@ -177,10 +178,18 @@ async def keep_alive(channel: Caller, lease_id: int) -> m.LeaseKeepAliveResponse
     return await channel.call(m.LeaseKeepAliveRequest(ID=lease_id), m.LeaseKeepAliveResponse)
 
 
+def _up_to(seconds: Callable[[], float]) -> LimitedWait:
+    async def wait(done: trio.Event) -> None:
+        with trio.move_on_after(seconds()):
+            await done.wait()
+
+    return wait
+
+
 async def first_response(
-    channel: Caller, send: Callable[[], Awaitable[T]], interval: Callable[[], float], note: Callable[[EtcdError], None]
+    channel: Caller, send: Callable[[], Awaitable[T]], wait: LimitedWait, note: Callable[[EtcdError], None]
 ) -> T:
-    """Start an attempt after each interval, until one succeeds or `note` raises its error.
+    """Start another attempt whenever `wait` gives up, until one succeeds or `note` raises its error.
 
     A slow member looks like a frozen one, so an attempt stays pending while the next one goes to another endpoint.
     """
@@ -199,7 +208,7 @@ async def first_response(
     async with background() as attempts:
         while not done.is_set():
             attempts.start_soon(attempt)
-            await channel.wait_or_fail_over(done, interval())
+            await channel.wait_or_fail_over(done, wait)
     return responses[0]
 
 
@@ -217,13 +226,13 @@ async def keep_existing(channel: Caller, lease_id: int, report: Callable[[m.Leas
         cause = error.message
 
     sent_at = trio.current_time()
-    renewed = await first_response(channel, send, DoublingDelay(*_FIRST_INTERVAL_SECONDS).next_seconds, note)
+    renewed = await first_response(channel, send, _up_to(DoublingDelay(*_FIRST_INTERVAL_SECONDS).next_seconds), note)
     while (ttl_seconds := renewed.TTL) > 0:
         report(renewed)
         with trio.move_on_after(ttl_seconds) as expiry:
             await trio.sleep_until(sent_at + ttl_seconds / 3)
             sent_at, cause = trio.current_time(), ""
-            renewed = await first_response(channel, send, partial(truediv, ttl_seconds, _ATTEMPTS), note)
+            renewed = await first_response(channel, send, _up_to(partial(truediv, ttl_seconds, _ATTEMPTS)), note)
         if expiry.cancelled_caught:
             raise LeaseLost(f"no renewal succeeded for {ttl_seconds} s: {cause or channel.describe_endpoints()}")
 

@@ -16,7 +16,7 @@ from trioetcd.api import messages as m
 from trioetcd.client.blocks import Tasks
 from trioetcd.client.core.keys import FROM_KEY, prefix_end
 from trioetcd.client.transport import Messages
-from trioetcd.client.transport.channel import Caller
+from trioetcd.client.transport.channel import Caller, LimitedWait
 
 T = TypeVar("T")
 
@@ -70,8 +70,8 @@ class Namespace:
     def default_deadline(self) -> AbstractContextManager[None]:
         return self._caller.default_deadline()
 
-    async def wait_or_fail_over(self, done: trio.Event, seconds: float) -> None:
-        await self._caller.wait_or_fail_over(done, seconds)
+    async def wait_or_fail_over(self, done: trio.Event, wait: LimitedWait) -> None:
+        await self._caller.wait_or_fail_over(done, wait)
 
     # -- requests
 

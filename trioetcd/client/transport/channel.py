@@ -65,6 +65,8 @@ from trioetcd.client.transport.scheme import WrongScheme
 from trioetcd.net.tls.reasons import TlsFailure
 
 T = TypeVar("T")
+LimitedWait = Callable[[trio.Event], Awaitable[None]]
+"""Waits until the event is set, or gives up and returns."""
 
 _START_SECONDS: Final = 3.0
 """How long a restarted member waits for a quorum before it serves requests that do not need one."""
@@ -152,8 +154,8 @@ class Caller(Protocol):
         """Limit a block to the `timeout` of `connect`, and raise DeadlineExceeded after it."""
         ...
 
-    async def wait_or_fail_over(self, done: trio.Event, seconds: float) -> None:
-        """Wait for a request that another task has just sent, and leave its endpoint if that takes `seconds`.
+    async def wait_or_fail_over(self, done: trio.Event, wait: LimitedWait) -> None:
+        """Wait for a request that another task has just sent, and leave its endpoint if `wait` gives up.
 
         It returns early if another request shows that the endpoint may be frozen.
         """
@@ -482,10 +484,10 @@ class Channel:
     def describe_endpoints(self) -> str:
         return "; ".join(link.contact.describe() for link in self._links.in_order())
 
-    async def wait_or_fail_over(self, done: trio.Event, seconds: float) -> None:
+    async def wait_or_fail_over(self, done: trio.Event, wait: LimitedWait) -> None:
         link, started_at = self._links.preferred, trio.current_time()
-        with trio.move_on_after(seconds) as scope, self._links.following(link, scope.cancel):
-            await done.wait()
+        with trio.CancelScope() as scope, self._links.following(link, scope.cancel):
+            await wait(done)
         if not done.is_set():
             self._links.note_stall(link, started_at)
 
