@@ -9,7 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.node.auth.auth_calls import ask, log_in, set_up
-from tests.proxy.rig import PROGRESS, PROXY_URL, create, drain, proxied, values, watchers
+from tests.proxy.rig import PROGRESS, PROXY_URL, RawClient, create, drain, proxied, values, watchers
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
 from trioetcd.net.http11 import ClientConnection, Response
@@ -394,3 +394,37 @@ async def test_keep_alives_are_not_repeated_to_a_member_that_responds(autojump_c
         assert trio.current_time() - sent_at >= 2
         await trio.sleep(5)
         assert (member.parts.lessor.status().renewed, cluster.network.dials) == (len(leases), dials)
+
+
+async def renew_after(proxy: RawClient, lease: int, seconds: float = 0) -> None:
+    await trio.sleep(seconds)
+    async with proxy.stream(m.LeaseKeepAliveRequest(ID=lease), requires_leader=True) as stream:
+        assert (await stream.receive()).TTL == 60
+
+
+async def test_keep_alives_are_not_repeated_while_they_queue_behind_those_of_other_clients(
+    autojump_clock: MockClock,
+) -> None:
+    async with MemoryCluster(1) as cluster, proxied(cluster, rtt=0.02, receive_bytes=20) as proxy:
+        member, leases = await cluster.wait_leader(), range(1, 65)
+        for lease in leases:
+            await ask(member, m.LeaseGrantRequest(ID=lease, TTL=60))
+        await proxy.call(m.StatusRequest())
+        sent_at = trio.current_time()
+        async with trio.open_nursery() as nursery:
+            for lease in leases:
+                nursery.start_soon(renew_after, proxy, lease, lease * 0.025)  # one per write, faster than responses
+        assert trio.current_time() - sent_at >= len(leases) * 0.025 + 2
+        await trio.sleep(5)
+        assert member.parts.lessor.status().renewed == len(leases)
+
+
+async def test_a_keep_alive_outlasts_a_repeat_that_cannot_connect(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as cluster, proxied(cluster) as proxy, trio.open_nursery() as nursery:
+        member = await cluster.wait_leader()
+        await proxy.call(m.LeaseGrantRequest(ID=1, TTL=60))
+        cluster.network.block_dials("proxy", member.name)
+        cluster.network.pause(member.name)
+        nursery.start_soon(renew_after, proxy, 1)
+        await trio.sleep(2)
+        cluster.network.resume(member.name)

@@ -7,7 +7,7 @@ renewal. A response therefore always proves that the lease existed, and the clie
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -16,8 +16,8 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.delays import DoublingDelay
 from trioetcd.node.calls import CallContext
+from trioetcd.proxy.stalls import Progress, RecentResponses
 from trioetcd.proxy.upstream import RPC_BY_NAME, STREAM_ERRORS, Upstream
 
 _LEASES_PER_STREAM: Final = 32
@@ -25,9 +25,6 @@ _LEASES_PER_STREAM: Final = 32
 
 Reading the responses of one stream also takes an event loop iteration each.
 """
-
-_STALL_SECONDS: Final = (1.0, 60.0)  # the first and the longest wait for a member that may be frozen
-_STALL_STEPS: Final = 4
 
 _RPC: Final = RPC_BY_NAME["LeaseKeepAlive"]
 _DENIED: Final = ApiError.of(ErrorKind.PERMISSION_DENIED)
@@ -45,35 +42,13 @@ class _Renewal:
         self.done.set()
 
 
-class _Batch:
-    """The progress of renewals that were forwarded together, and therefore queue behind each other.
-
-    Repeating them to a member that is only slow would add to its load. Later renewals do not count as progress: they
-    may have reached another member, and they never end.
-    """
-
-    def __init__(self) -> None:
-        self.responses = 0
-
-    async def wait_while_progressing(self, delay: DoublingDelay, done: trio.Event) -> None:
-        """Give up after the next delay without a response.
-
-        The delay is counted in steps, so that one long iteration of the proxy's own event loop does not use it up.
-        """
-        step_seconds, silent_steps = delay.next_seconds() / _STALL_STEPS, 0
-        while silent_steps < _STALL_STEPS and not done.is_set():
-            before = self.responses
-            with trio.move_on_after(step_seconds):
-                await done.wait()
-            silent_steps = silent_steps + 1 if self.responses == before else 0
-
-
 class KeepAlives:
     """Serves LeaseKeepAlive. Renewals run in `nursery`, so a client that disconnects does not cancel a shared one."""
 
     def __init__(self, *, upstream: Upstream, nursery: trio.Nursery) -> None:
         self._upstream = upstream
         self._nursery = nursery
+        self._recent = RecentResponses()
         self._unsent: dict[tuple[int, CallContext], _Renewal] = {}
         self._running: set[tuple[int, CallContext]] = set()
 
@@ -102,28 +77,26 @@ class KeepAlives:
             if key not in self._running:
                 self._running.add(key)
                 idle.append(key)
-        batch = _Batch()
         for start in range(0, len(idle), _LEASES_PER_STREAM):
-            self._nursery.start_soon(self._renew, idle[start : start + _LEASES_PER_STREAM], context, batch)
+            self._nursery.start_soon(self._renew, idle[start : start + _LEASES_PER_STREAM], context)
         return renewals
 
-    async def _renew(self, keys: Sequence[tuple[int, CallContext]], context: CallContext, batch: _Batch) -> None:
+    async def _renew(self, keys: Sequence[tuple[int, CallContext]], context: CallContext) -> None:
         """Send the renewals of these leases until none is waiting."""
         while pending := deque(self._unsent.pop(key) for key in keys if key in self._unsent):
             while pending:
-                send = partial(self._send, [renewal.request for renewal in pending], context, batch)
-                wait = partial(batch.wait_while_progressing, DoublingDelay(*_STALL_SECONDS))
+                progress = Progress(self._recent)
+                send = partial(self._send, [renewal.request for renewal in pending], context, progress.note_response)
                 try:
-                    for response in await self._upstream.with_failover(send, wait):
+                    for response in await self._upstream.with_failover(send, progress.wait_until_stalled):
                         pending.popleft().finish(response)
                 except ApiError as error:
                     for _ in range(1 if error == _DENIED else len(pending)):  # a denial concerns only one lease
                         pending.popleft().finish(error)
-            batch = _Batch()
         self._running.difference_update(keys)
 
     async def _send(
-        self, requests: Sequence[m.LeaseKeepAliveRequest], context: CallContext, batch: _Batch
+        self, requests: Sequence[m.LeaseKeepAliveRequest], context: CallContext, note_response: Callable[[], None]
     ) -> list[m.LeaseKeepAliveResponse]:
         """Return the responses to the leading requests, or raise the `ApiError` of the first one."""
         responses: list[m.LeaseKeepAliveResponse] = []
@@ -135,5 +108,8 @@ class KeepAlives:
                     while len(responses) < len(requests) and (response := await stream.receive()) is not None:
                         self._upstream.observe(response.header)
                         responses.append(response)
-                        batch.responses += 1
-        return responses or [await self._upstream.call(_RPC, requests[0], context)]
+                        note_response()
+        if not responses:
+            responses.append(await self._upstream.call(_RPC, requests[0], context))
+            note_response()
+        return responses

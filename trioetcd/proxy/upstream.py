@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, aclosing
 from http import HTTPStatus
+from itertools import count
 from random import Random
 from typing import Any, Final, TypeVar, cast
 
@@ -72,7 +73,18 @@ class Upstream:
         def give_up(error: EtcdError) -> None:
             raise to_api_error(error) from error
 
-        return await first_response(self._channel, send, wait, give_up)
+        numbers = count()
+
+        async def attempt() -> T:
+            is_repeat = next(numbers) > 0
+            try:
+                return await send()
+            except ApiError as error:
+                if not is_repeat or error.code != Code.UNAVAILABLE:
+                    raise
+            return await trio.sleep_forever()  # the first attempt is still pending, and may yet succeed
+
+        return await first_response(self._channel, attempt, wait, give_up)
 
     async def stream(self, rpc: Rpc, request: object, context: CallContext) -> AsyncGenerator[object, None]:
         """Forward a server-streaming call. Raises `ApiError`."""
