@@ -1,6 +1,6 @@
 """Distinguishes a frozen member from a slow one. Repeating requests to a slow member would add to its load.
 
-A member serves requests roughly in order, so a call makes progress while it gets responses, or while a call does that
+A member serves requests roughly in order. A call's progress therefore includes the responses to other calls that
 started earlier or at about the same time. Later calls and repeated ones do not count, because they may have reached
 another member.
 """
