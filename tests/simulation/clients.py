@@ -143,7 +143,7 @@ class Clients:
                 self._check_refusal(request, route, start, error)
             return None
         self.counts["proxy" if route.url == PROXY_URL else route.transport] += 1
-        self._check_latency(request, route, start, None)
+        self._check_latency(request, route, start, response)
         if isinstance(request, _TIMED) and not getattr(request, "serializable", False):
             assert not self._health.is_unpromoted(route.url), (
                 f"a learner served a request that only voters may serve: {request}"
@@ -269,11 +269,14 @@ class Clients:
                 f"a live lease was reported as gone: {request}"
             )
 
-    def _check_latency(self, request: object, route: Route, start: _Start, error: Exception | None) -> None:
+    def _check_latency(self, request: object, route: Route, start: _Start, result: object) -> None:
+        error = result if isinstance(result, Exception) else None
         extra_seconds = 0.5 * isinstance(request, m.LeaseKeepAliveRequest)  # it may wait for a revocation
         if isinstance(request, m.CompactionRequest) and request.physical:
             extra_seconds = compaction_seconds(self._world, self._model)
-        deadline = self._health.deadline(route.url, start.time, extra_seconds)
+        # An expired lease is left out of the follower's batch, and forwarded again to wait for its revocation.
+        has_ended = isinstance(result, m.LeaseKeepAliveResponse) and result.TTL == 0 and result.ID in start.leases
+        deadline = self._health.deadline(route.url, start.time, extra_seconds, forwardings=1 + has_ended)
         if (
             isinstance(error, EtcdError)
             and ErrorKind.TIMEOUT.message in error.message

@@ -76,13 +76,18 @@ class Health:
     def _is_electing(self, since: float) -> bool:
         return self._monitor.election_repeated_at > since - _ELECTION_SECONDS
 
-    def deadline(self, url: str, started: float, extra_seconds: float = 0) -> float | None:
-        """Return the time by which a request that ends now had to succeed, or None if faults excuse it."""
+    def deadline(self, url: str, started: float, extra_seconds: float = 0, *, forwardings: int = 1) -> float | None:
+        """Return the time by which a request that ends now had to succeed, or None if faults excuse it.
+
+        `forwardings` is how often a follower has to send the request to the leader, possibly over a slow link.
+        """
         if self._is_electing(started) or url in self.learner_urls:
             return None
         recent = [span for span in self._spans if span.end > started - RECOVERY_SECONDS]
         deadline = started + self._calls * self.bound_seconds + extra_seconds
-        steady = self._steady_deadline(url, started, deadline, recent)
+        has_slow_link = any(span.kind == "slow_link" for span in recent)
+        link_seconds = has_slow_link * self._calls * forwardings * 7 * SLOW_LINK_SECONDS
+        steady = self._steady_deadline(url, started, deadline + link_seconds, recent)
         return steady or self._failover_deadline(url, started, deadline + _FAILOVER_SECONDS, recent)
 
     def _is_in_quorum(self, url: str, failed: set[str]) -> bool:
@@ -111,8 +116,6 @@ class Health:
         return any(self._monitor.restarted_at[one.id] < started for one in members)
 
     def _steady_deadline(self, url: str, started: float, deadline: float, recent: list[_Span]) -> float | None:
-        if any(span.kind == "slow_link" for span in recent):
-            deadline += self._calls * 7 * SLOW_LINK_SECONDS
         end = min(deadline, trio.current_time())
         spans = [span for span in recent if span.start <= end]
         if [span.kind for span in spans] in ([], ["slow_link"]):
