@@ -19,20 +19,20 @@ import structlog
 
 from tests.harness.releases import RELEASES
 from tests.starts.cases import PREVIOUS, SUITES, Case, cases_of
-from tests.starts.limits import cases_to_compare, is_better, is_listed
+from tests.starts.limits import cases_to_compare, is_better, is_listed, is_shared_race
 from tests.starts.promise import VIOLATIONS, cell_of, verdicts_in
-from tests.starts.scenario import run_case
+from tests.starts.scenario import ORDERS, run_case
 from tests.starts.table import PATH, read_table, write_table
 
 CASE_SECONDS_MAX = 30
 """The first case of a suite also builds its past, and may import an earlier release."""
 
 
-def run(case, release=None):
+def run(case, release=None, order=None):
     signal.signal(signal.SIGVTALRM, partial(interrupt, case))
     signal.setitimer(signal.ITIMER_VIRTUAL, CASE_SECONDS_MAX)
     try:
-        return cell_of(case, run_case(case, release))
+        return cell_of(case, run_case(case, release, order=order))
     except Exception as error:
         error.add_note(f"in case {case} of {release or 'the current code'}")
         raise
@@ -77,14 +77,22 @@ def compare(pool, suites, every):
         for case, cell in zip(cases, pool.map(partial(run, release=PREVIOUS), cases, chunksize=4), strict=True):
             violations += bool(verdicts_in(cell) & VIOLATIONS)
             if is_better(verdicts_in(cell), verdicts_in(cells[case])):
-                failures += 1
-                print(f"FAILED {case}: {cells[case]}, but {cell} in {PREVIOUS}", flush=True)
+                is_race = is_shared_race(verdicts_in(cells[case]), verdicts_by_order(pool, case))
+                failures += not is_race
+                label = "Race in both releases," if is_race else "FAILED"
+                print(f"{label} {case}: {cells[case]}, but {cell} in {PREVIOUS}", flush=True)
         print(f"{suite.name}: {len(cases)} cases; violations in {PREVIOUS}: {violations}", flush=True)
     return failures
 
 
-def explain(case, release):
-    sights = run_case(case, release, log=structlog.get_logger())
+def verdicts_by_order(pool, case):
+    return [
+        [verdicts_in(cell) for cell in pool.map(partial(run, case, order=order), (PREVIOUS, None))] for order in ORDERS
+    ]
+
+
+def explain(case, release, order):
+    sights = run_case(case, release, log=structlog.get_logger(), order=order)
     print(*sights, cell_of(case, sights), sep="\n")
 
 
@@ -96,9 +104,10 @@ def main():
     parser.add_argument("--compare", action="store_true", help="fail if the previous release does better")
     parser.add_argument("--case", type=Case.parse, help="print the logs of one case, such as busy/ELI")
     parser.add_argument("--release", choices=RELEASES, help="run that case on an earlier release")
+    parser.add_argument("--order", choices=ORDERS, help="fix the order of that case's simultaneous starts")
     arguments = parser.parse_args()
     if arguments.case:
-        explain(arguments.case, arguments.release)
+        explain(arguments.case, arguments.release, arguments.order)
         return 0
     with ProcessPoolExecutor(arguments.jobs, initializer=prepare_worker) as pool:
         suites = [SUITES[name] for name in arguments.suite]

@@ -42,3 +42,11 @@ def cases_to_compare(suite, cells):
 def is_better(theirs, ours):
     """Return whether `theirs` has fewer unwanted outcomes. A split that is reported is no worse than a silent one."""
     return theirs < (ours - {Verdict.CONFLICT, Verdict.REPORTED} if Verdict.SPLIT in theirs else ours)
+
+
+def is_shared_race(ours, ordered):
+    """Return whether the start order explains `ours`. `ordered` has their verdicts and ours for each fixed order.
+
+    The previous release must have the same outcome in some order, and may not do better in any.
+    """
+    return any(theirs == ours for theirs, _ in ordered) and not any(is_better(*pair) for pair in ordered)

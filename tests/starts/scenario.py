@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 from unittest.mock import patch
 
 import trio
@@ -35,6 +36,9 @@ REPORT_SECONDS = 60
 BURSTS_MAX = 60
 REDIAL_SECONDS = 1.0
 """Ten times the real pause, because dialing stopped members would take most of the CPU time."""
+ORDERS = {"ascending": sorted, "descending": partial(sorted, reverse=True)}
+"""Fixed orders for members that otherwise start together. Each of any two members is first in one of them."""
+HEAD_START_SECONDS = 0.05
 SLOWER_POLLS = {
     ("node.consensus.ticking", "_POLL_SECONDS"): 0.5,
     ("node.background.directories", "INTERVAL_SECONDS"): 60,
@@ -48,9 +52,9 @@ SLOWER_POLLS = {
 
 
 class Scenario(Clients):
-    def __init__(self, case, cluster, nursery):
+    def __init__(self, case, cluster, nursery, order):
         super().__init__(cluster.members, KEYS)
-        self.case, self.cluster, self.nursery = case, cluster, nursery
+        self.case, self.cluster, self.nursery, self.order = case, cluster, nursery, order
         self.settle_seconds = SETTLE_SECONDS + LOOKUPS_PER_START * case.suite.lookup_seconds
 
     async def run(self, past, releases):
@@ -120,8 +124,10 @@ class Scenario(Clients):
 
     async def start(self, *places):
         self.reachable.update(places)
-        for place in places:
+        for place in ORDERS[self.order](places) if self.order else places:
             self.nursery.start_soon(try_start, self.members[place])
+            if self.order:
+                await trio.sleep(HEAD_START_SECONDS)
         await trio.sleep(self.settle_seconds)
 
     async def kill(self, *places):
@@ -142,7 +148,7 @@ def dropping_storms(inbox):
     return patch.object(inbox, "deliver", deliver_some)
 
 
-def run_case(case, release=None, log=None, earlier=PREVIOUS, seed=0):
+def run_case(case, release=None, log=None, earlier=PREVIOUS, seed=0, order=None):
     """Return what clients saw. With `release`, every member runs that release instead of the current code."""
     suite = case.suite
     releases = tuple(earlier if place == suite.earlier else release for place in range(suite.size))
@@ -151,7 +157,7 @@ def run_case(case, release=None, log=None, earlier=PREVIOUS, seed=0):
     async def run():
         cluster = MemoryCluster(suite.size, seed=1, start=False, wal_segment_bytes=SEGMENT_BYTES, log=log)
         async with cluster, trio.open_nursery() as nursery:
-            scenario = Scenario(case, cluster, nursery)
+            scenario = Scenario(case, cluster, nursery, order)
             scenario.allows_crashes = release is not None  # clients see a stopped member, which is all that is compared
             with resolving_names(cluster, suite.past, release, suite.lookup_seconds):
                 await scenario.run(past, releases)

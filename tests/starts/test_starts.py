@@ -13,9 +13,9 @@ import pytest
 
 from tests.harness.servers import REPOSITORY
 from tests.starts.cases import PREVIOUS, SUITES, Case, cases_of
-from tests.starts.limits import UNDETECTABLE, is_listed
+from tests.starts.limits import UNDETECTABLE, is_listed, is_shared_race
 from tests.starts.promise import Verdict, cell_of, verdicts_in
-from tests.starts.scenario import run_case
+from tests.starts.scenario import ORDERS, run_case
 from tests.starts.table import read_table
 from trioetcd.node.standing.foreign_peers import ForeignPeers
 
@@ -60,6 +60,25 @@ def test_a_cell_does_not_depend_on_the_order_of_tasks(table, name, seed):
     """Any new checkpoint in the server changes that order. In these cases, a former member races a forced one."""
     case = Case.parse(name)
     assert cell_of(case, run_case(case, seed=seed)) == table[case]
+
+
+@pytest.mark.slow
+def test_a_fixed_order_decides_the_race_between_an_empty_member_and_a_lone_restore():
+    case = Case.parse("no-flags-quiet/ENE")
+    verdicts = {order: verdicts_in(cell_of(case, run_case(case, order=order))) for order in ORDERS}
+    assert verdicts == {"ascending": verdicts_in("eur"), "descending": verdicts_in("e")}
+
+
+@pytest.mark.parametrize(
+    ("ordered", "is_race"),
+    [
+        ([("eu", "eu"), ("e", "e")], True),
+        ([("e", "e"), ("e", "e")], False),  # only simultaneous starts have the outcome, and only in the current code
+        ([("eu", "eu"), ("e", "eu")], False),  # the previous release does better in one order
+    ],
+)
+def test_only_a_race_of_both_releases_explains_a_worse_outcome(ordered, is_race):
+    assert is_shared_race(verdicts_in("eu"), [[*map(verdicts_in, pair)] for pair in ordered]) is is_race
 
 
 @pytest.mark.slow
