@@ -17,7 +17,9 @@ from tests.net.sockets.name_server import NameServer
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import EtcdError, ProtocolError, Unavailable, connect
+from trioetcd.client.transport import NoGrpc
 from trioetcd.net.sockets.resolver import addresses_of
+from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.testing.virtual import VirtualEtcd
 
 
@@ -128,17 +130,64 @@ async def test_calls_soon_return_to_the_old_connection_if_no_other_opens(autojum
 
 
 @pytest.mark.parametrize("transport", ["grpc"], indirect=True)
-async def test_a_replacement_that_was_given_up_is_not_blamed_for_a_later_error(autojump_clock, transport):
+@pytest.mark.parametrize("cause", ["dns", "timeout"])
+async def test_a_replacement_that_was_given_up_is_not_blamed_for_a_later_error(autojump_clock, transport, cause):
     async def put_until_closed():
         with pytest.raises(EtcdError, match="this client was closed"):
             await client.put("slow")
 
-    async with trio.open_nursery() as calls, client_that_cannot_dial_again("timeout") as client:
+    async with trio.open_nursery() as calls, client_that_cannot_dial_again(cause) as client:
         with pytest.raises(Unavailable):
             await client.put("fails")
         await client.put("k")
         calls.start_soon(put_until_closed)
         await trio.sleep(1)
+
+
+@pytest.mark.parametrize("transport", ["grpc"], indirect=True)
+@pytest.mark.parametrize("choice", ["auto", "grpc"])
+@pytest.mark.parametrize("first", ["slow", "fails"])
+@pytest.mark.parametrize("cause", ["dns", "refusal", "reset", "certificate", "alpn", "hang-up", "http/1.1"])
+async def test_no_call_fails_or_waits_because_a_replacement_is_rejected(
+    autojump_clock, transport, choice, first, cause
+):
+    """Open connections outlive a certificate, and a balancer that accepts no more. Renewals depend on them."""
+    errors = {
+        "dns": socket.gaierror(),
+        "refusal": ConnectionRefusedError(),
+        "reset": ConnectionResetError(),
+        "certificate": TlsFailure("not signed by a trusted CA"),
+        "alpn": NoGrpc("no application protocol"),
+    }
+    rejected = []
+
+    async def dial(endpoint):
+        if not cluster.dials:
+            ours = await cluster.open_stream(endpoint)
+        elif cause in errors:
+            raise errors[cause]
+        else:
+            ours, theirs = memory_stream_pair()
+            rejected.append(theirs)
+            await theirs.send_eof()  # as after the alert with which TLS 1.3 rejects a client's certificate
+        ours.protocol = "http/1.1" if rejected and cause == "http/1.1" else "h2"
+        return ours
+
+    async with trio.open_nursery() as nursery:
+        cluster = FakeCluster(answer_by_key, nursery)
+        async with connect("https://one:2379", open_stream=dial, transport=choice, retry_seconds=0) as client:
+            for _ in range(3):
+                with trio.move_on_after(1.5), suppress(Unavailable):
+                    await client.put(first)
+                with trio.fail_after(0.1):
+                    await client.put("k")
+                await trio.sleep(2)
+            assert cluster.closed == 0
+            with trio.fail_after(1):
+                for theirs in rejected:  # the client has closed each of them
+                    async for _ in theirs:
+                        pass
+        nursery.cancel_scope.cancel()
 
 
 async def test_the_client_leaves_a_frozen_first_address(transport):

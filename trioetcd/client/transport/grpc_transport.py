@@ -112,9 +112,9 @@ class GrpcConnection:
         """Accept no new calls, but stay open until `retire`. Watches leave when they fall quiet."""
         self.is_set_aside = self.is_silent = self._is_suspect = True
 
-    def use_again(self) -> bool:
-        """Undo `set_aside` if the server has sent anything since. Return True if the connection accepts new calls."""
-        self.is_set_aside = self.is_silent or self._http.is_draining
+    def use_again(self, *, must_respond: bool) -> bool:
+        """Undo `set_aside`; with `must_respond`, only if the server has sent anything since. Return `usable`."""
+        self.is_set_aside = (must_respond and self.is_silent) or self._http.is_draining
         if self.is_silent and not self._http.is_draining and trio.current_time() >= self._pinged_at + _SILENCE_SECONDS:
             self._ping()  # calls are waiting, and `_watch_silence` could take two periods to send one
         return self.usable

@@ -154,16 +154,16 @@ class Link:
             shared.set_aside()
 
     def _settle_replacement(self, old: GrpcConnection, dial: _Dial) -> None:
-        """Retire the old connection after a dial, unless the server neither accepted nor refused that.
+        """Retire the old connection if the dial opened a new one. Otherwise it may be the only way to the server.
 
-        If DNS is down, or a slow member or link always exceeds `dial_seconds`, the old connection is the only way.
+        A dial can fail for many reasons that do not affect open connections, such as an expired certificate. Only a
+        timeout suggests a frozen server, to which no write should be sent.
         """
-        if isinstance(dial.error, ConnectionError) or not isinstance(dial.error, (trio.TooSlowError, OSError)):
+        if self._grpc is not old:
             old.retire()
-            if old not in self._retired:
-                self._retired.append(old)
-        elif old.use_again():
-            self._grpc, dial.error = old, None
+            self._retired.append(old)
+        elif old.use_again(must_respond=isinstance(dial.error, trio.TooSlowError)):
+            self._has_grpc, dial.error = True, None
 
     async def _call(self, method: Method, request: object, token: str | None, *, repeatable: bool) -> Any:
         while self._has_grpc and (taken := await self._take_grpc()) is not None:
@@ -260,12 +260,13 @@ class Link:
 
     async def _dial_grpc(self, dial: _Dial) -> None:
         connection: GrpcConnection | None = None
-        old = self._grpc
+        old = self._grpc if self._grpc is not None and self._grpc.is_set_aside else None
         try:
             with trio.fail_after(self._dial_seconds):
                 stream = await self._open_grpc(self.endpoint)
                 if self.endpoint.tls and getattr(stream, "protocol", None) != "h2":
-                    await self._put_back(self._speak_json(stream))
+                    spare = self._speak_json(stream)
+                    await (self._put_back(spare) if old is None else spare.discard())  # calls return to `old`
                     raise NoGrpc("the server chose HTTP/1.1")
                 scheme = "https" if self.endpoint.tls else "http"
                 connection = GrpcConnection(
@@ -294,7 +295,7 @@ class Link:
         except Exception as error:  # noqa: BLE001 # re-raised in the waiting calls
             dial.error = error
         finally:
-            if old is not None and old.is_set_aside:
+            if old is not None:
                 self._settle_replacement(old, dial)
             self._dial = None
             dial.done.set()
