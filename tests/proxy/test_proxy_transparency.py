@@ -428,3 +428,23 @@ async def test_a_keep_alive_outlasts_a_repeat_that_cannot_connect(autojump_clock
         nursery.start_soon(renew_after, proxy, 1)
         await trio.sleep(2)
         cluster.network.resume(member.name)
+
+
+async def test_a_keep_alive_outlasts_a_repeat_that_a_learner_refuses(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as cluster:
+        member = await cluster.wait_leader()
+        await cluster.add_member(is_learner=True)
+        async with proxied(cluster) as proxy, trio.open_nursery() as nursery:
+            await proxy.call(m.LeaseGrantRequest(ID=1, TTL=60))
+            cluster.network.pause(member.name)
+            nursery.start_soon(renew_after, proxy, 1)
+            await trio.sleep(8)
+            cluster.network.resume(member.name)
+
+
+async def test_a_final_error_of_a_repeat_does_not_wait_for_the_frozen_member(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(2) as cluster, proxied(cluster) as proxy:
+        await set_up(cluster.members[0])
+        cluster.network.partition("proxy", cluster.members[0].name)
+        with trio.fail_after(1.5), pytest.raises(EtcdError, match="invalid auth token"):
+            await proxy.call(m.LeaseKeepAliveRequest(ID=1), "expired")

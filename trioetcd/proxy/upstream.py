@@ -17,9 +17,11 @@ from trioetcd.api.services import RPCS, Rpc
 from trioetcd.client import Client, EtcdError
 from trioetcd.client.core.lease import first_response
 from trioetcd.client.core.namespace import Namespace
+from trioetcd.client.errors import error_of
 from trioetcd.client.transport import BROKEN, CannotConnect, Untouched
 from trioetcd.client.transport.channel import Caller, Channel, LimitedWait, is_refused_without_leader
 from trioetcd.client.transport.endpoints import OpenStream
+from trioetcd.client.transport.failures import is_final
 from trioetcd.client.transport.grpc_watches import OpenMessages
 from trioetcd.client.transport.link import reason_of
 from trioetcd.client.transport.methods import METHODS
@@ -68,23 +70,23 @@ class Upstream:
         return response
 
     async def with_failover(self, send: Callable[[], Awaitable[T]], wait: LimitedWait) -> T:
-        """Run `send`, and repeat it at the next member when `wait` gives up. For calls that no client can cancel."""
+        """Run `send`, and repeat it at the next member when `wait` gives up. For calls that no client can cancel.
 
-        def give_up(error: EtcdError) -> None:
-            raise to_api_error(error) from error
-
+        Raises the `ApiError` of the first attempt, or that of a repeat if every other attempt would get it too.
+        """
         numbers = count()
 
         async def attempt() -> T:
-            is_repeat = next(numbers) > 0
+            is_first = next(numbers) == 0
             try:
                 return await send()
             except ApiError as error:
-                if not is_repeat or error.code != Code.UNAVAILABLE:
+                failure = error_of(error.code, error.message)
+                if is_first or is_final(failure):
                     raise
-            return await trio.sleep_forever()  # the first attempt is still pending, and may yet succeed
+                raise failure from error  # ends only this repeat: the first attempt is still pending, and may succeed
 
-        return await first_response(self._channel, attempt, wait, give_up)
+        return await first_response(self._channel, attempt, wait, note=lambda _: None)
 
     async def stream(self, rpc: Rpc, request: object, context: CallContext) -> AsyncGenerator[object, None]:
         """Forward a server-streaming call. Raises `ApiError`."""
