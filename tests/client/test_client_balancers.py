@@ -190,6 +190,81 @@ async def test_no_call_fails_or_waits_because_a_replacement_is_rejected(
         nursery.cancel_scope.cancel()
 
 
+@asynccontextmanager
+async def client_with_a_pool(choice):
+    """Yield a JSON client with four idle connections, and its cluster. `cluster.rejection` fails later dials."""
+
+    async def dial(endpoint):
+        if cluster.rejection is not None:
+            raise cluster.rejection
+        ours = await cluster.open_stream(endpoint)
+        ours.protocol = "http/1.1"
+        return ours
+
+    async with trio.open_nursery() as nursery:
+        cluster = FakeCluster(answer_by_key, nursery)
+        cluster.rejection = None
+        async with connect("https://one:2379", open_stream=dial, transport=choice, retry_seconds=0) as client:
+            async with trio.open_nursery() as calls:
+                for _ in range(4):
+                    calls.start_soon(client.put, "k")
+            yield client, cluster
+        nursery.cancel_scope.cancel()
+
+
+async def hang_up(stream):
+    await stream.send_eof()
+    async for _ in stream:
+        pass
+
+
+@pytest.mark.parametrize("transport", ["json"], indirect=True)
+@pytest.mark.parametrize("choice", ["auto", "json"])
+@pytest.mark.parametrize("first", ["slow", "fails"])
+@pytest.mark.parametrize("cause", ["dns", "refusal", "reset", "certificate", "hang-up", "timeout"])
+async def test_calls_return_to_the_pool_if_no_other_connection_opens(autojump_clock, transport, choice, first, cause):
+    async with client_with_a_pool(choice) as (client, cluster):
+        cluster.rejection = {
+            "dns": socket.gaierror(),
+            "refusal": ConnectionRefusedError(),
+            "reset": ConnectionResetError(),
+            "certificate": TlsFailure("not signed by a trusted CA"),
+        }.get(cause)
+        cluster.mute = {"one"} if cause == "timeout" else set()
+        cluster._serve = lambda _, stream: hang_up(stream)
+        for _ in range(3):
+            with trio.move_on_after(1.5), suppress(Unavailable):
+                await client.put(first)
+            with trio.fail_after(2.1 if cause == "timeout" else 0.1):
+                await client.put("k")
+            with trio.fail_after(0.1):
+                await client.put("k")
+            await trio.sleep(5)
+
+
+@pytest.mark.parametrize("transport", ["json"], indirect=True)
+async def test_the_pool_is_closed_once_a_new_connection_responds(autojump_clock, transport):
+    async with client_with_a_pool("json") as (client, cluster):
+        with pytest.raises(Unavailable):
+            await client.put("fails")
+        async with trio.open_nursery() as calls:
+            await client.put("k")
+            calls.start_soon(client.put, "k")
+            calls.start_soon(client.put, "k")
+        assert (len(cluster.dials), cluster.closed) == (6, 4)
+
+
+@pytest.mark.parametrize("transport", ["json"], indirect=True)
+async def test_no_write_is_sent_on_the_pool_of_a_frozen_server(autojump_clock, transport):
+    async with client_with_a_pool("json") as (client, cluster):
+        cluster.silent.add("one")
+        with trio.move_on_after(1.5):
+            await client.put("k")
+        for seconds in (8.5, 6.5, 6.5):  # each call dials three times, and the pool is probed only once
+            with trio.fail_after(seconds), pytest.raises(Unavailable, match="accepts connections but does not respond"):
+                await client.put("k")
+
+
 async def test_the_client_leaves_a_frozen_first_address(transport):
     async def serve(stream):
         await cluster._serve("healthy", stream)

@@ -97,6 +97,7 @@ class Link:
         self._silence = SilenceWatch(self._is_alive, tasks)
         self._retired: list[GrpcConnection] = []
         self._generation = 0
+        self._must_replace_pool = False
         self._replace_delay = DoublingDelay(*_REPLACE_SECONDS)
         self._may_replace_at = -math.inf
         self.reconnected_at = -math.inf
@@ -136,7 +137,7 @@ class Link:
     def reconnect_if_failed(self) -> None:
         """If the endpoint has not responded since a failure, send further calls on new connections.
 
-        Calls in progress finish on the old ones. See also `_settle_replacement`.
+        Calls in progress finish on the old ones. See also `_settle_replacement` and `_replace_pool`.
         """
         if not self.contact.needs_reconnect:
             return
@@ -149,7 +150,7 @@ class Link:
         if now > self._may_replace_at + _REPLACE_SECONDS[1]:
             self._replace_delay.reset()
         self._may_replace_at = now + self._replace_delay.next_seconds()
-        self._generation += 1
+        self._must_replace_pool = bool(self._kept)
         if shared is not None:
             shared.set_aside()
 
@@ -183,8 +184,7 @@ class Link:
             return await self._call_json(method, request, token, repeatable=repeatable)
 
     async def _call_json(self, method: Method, request: object, token: str | None, *, repeatable: bool) -> Any:
-        kept = await self._take_kept()
-        connection = kept or await self._dial_json(must_greet=not repeatable)
+        connection, was_kept = await self._take_json(must_greet=not repeatable)
         try:
             with self._silence.wait():
                 return await connection.call(method, request, token)
@@ -194,7 +194,7 @@ class Link:
             if self.endpoint.tls and not self._has_responded:
                 error.add_note(_MAYBE_REJECTED)
             self._has_responded = False
-            if kept is None or not repeatable:
+            if not (was_kept and repeatable):
                 raise
         finally:
             await self._put_back(connection)
@@ -231,7 +231,7 @@ class Link:
         if self._has_grpc and (taken := await self._take_grpc()) is not None:
             return taken[0]
         self._raise_if_closed()
-        return await self._take_kept() or await self._dial_json()
+        return (await self._take_json())[0]
 
     async def aclose(self) -> None:
         """Close the pooled JSON connections. gRPC connections close when their tasks are cancelled."""
@@ -311,6 +311,33 @@ class Link:
             self._has_grpc = self._transport != "json"
 
     # -- JSON
+
+    async def _take_json(self, *, must_greet: bool = False) -> tuple[JsonConnection, bool]:
+        """Return a connection, and whether it is reused."""
+        if self._must_replace_pool:
+            self._must_replace_pool = False  # other calls keep using the pool, in case no new connection opens
+            return await self._replace_pool()
+        kept = await self._take_kept()
+        return kept or await self._dial_json(must_greet=must_greet), kept is not None
+
+    async def _replace_pool(self) -> tuple[JsonConnection, bool]:
+        """Retire the pool if a new connection responds. Otherwise return to it, as `_settle_replacement` does."""
+        try:
+            connection = await self._dial_json(must_greet=True)
+        except CannotConnect as error:
+            kept = await self._take_kept()
+            if kept is not None and isinstance(error.__cause__, trio.TooSlowError):
+                try:
+                    kept = await self._greet(kept)
+                except Unresponsive:
+                    self._generation += 1  # the server is frozen, so no write may be sent on the others either
+                    raise
+            if kept is None:
+                raise
+            self._has_grpc = False
+            return kept, True
+        connection.generation = self._generation = self._generation + 1
+        return connection, False
 
     async def _take_kept(self) -> JsonConnection | None:
         """Return a reusable connection from the pool, closing any stale ones."""
