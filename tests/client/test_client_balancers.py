@@ -247,11 +247,8 @@ async def test_the_pool_is_closed_once_a_new_connection_responds(autojump_clock,
     async with client_with_a_pool("json") as (client, cluster):
         with pytest.raises(Unavailable):
             await client.put("fails")
-        async with trio.open_nursery() as calls:
-            await client.put("k")
-            calls.start_soon(client.put, "k")
-            calls.start_soon(client.put, "k")
-        assert (len(cluster.dials), cluster.closed) == (6, 4)
+        await client.put("k")
+        assert (len(cluster.dials), cluster.closed) == (5, 4)  # idle connections count against a member's limit
 
 
 @pytest.mark.parametrize("transport", ["json"], indirect=True)

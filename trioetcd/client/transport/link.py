@@ -330,14 +330,22 @@ class Link:
                 try:
                     kept = await self._greet(kept)
                 except Unresponsive:
-                    self._generation += 1  # the server is frozen, so no write may be sent on the others either
+                    await self._retire_pool()  # the server is frozen, so no write may be sent on the others either
                     raise
             if kept is None:
                 raise
             self._has_grpc = False
             return kept, True
-        connection.generation = self._generation = self._generation + 1
+        await self._retire_pool()
+        connection.generation = self._generation
         return connection, False
+
+    async def _retire_pool(self) -> None:
+        """Close the idle connections now, because they count against a member's limit, and the others after use."""
+        self._generation += 1
+        idle, self._kept = self._kept, []
+        for connection in idle:
+            await connection.discard()
 
     async def _take_kept(self) -> JsonConnection | None:
         """Return a reusable connection from the pool, closing any stale ones."""
