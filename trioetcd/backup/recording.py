@@ -25,7 +25,7 @@ from trioetcd.backup.clock import SteadyClock
 from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
 from trioetcd.delays import DoublingDelay
-from trioetcd.standby.lineage import fetch_history
+from trioetcd.standby.history_reader import fetch_history
 from trioetcd.standby.replicator import Replicator
 from trioetcd.standby.snapshots import Position
 from trioetcd.standby.source import SCAN_SECONDS, Runtime, Source, is_permanent

@@ -8,7 +8,7 @@
     any other              refused    waits               refused
 
 [1] The default never applies to a login. Any login may be root's, because its name is only claimed.
-[2] See `releases.py`.
+[2] See `unlocking.py`.
 
 The rate delays calls instead of refusing them, because etcd's Go client treats a refusal as final: it would lose its
 watches and keep its locks. `waiting_calls.py` has the queue.
@@ -33,7 +33,7 @@ from trioetcd.fairness.limits import Allowance
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.calls import CallContext, WouldBlock
 from trioetcd.node.charges import Charges, Refused, seconds_left
-from trioetcd.node.releases import Releases
+from trioetcd.node.unlocking import Releases
 from trioetcd.node.waiting_calls import Call, QueueFull, Ticket, WaitingCalls
 from trioetcd.storage.growth import count_operations
 from trioetcd.storage.mvcc.txn import is_read_only

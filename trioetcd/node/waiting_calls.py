@@ -5,7 +5,7 @@ they do behind a proxy, wait separately. That is why this is not a `FairQueue`, 
 
     state        meaning                                             ends
     QUEUED       waits for a turn                                    at its turn, or is refused at its deadline
-    FOLLOWING    a release (`releases.py`), which needs no turn      when its connection's earlier writes have left
+    FOLLOWING    a release (`unlocking.py`), which needs no turn     when its connection's earlier writes have left
     STARTING     may start, and holds back later writes              when its caller has started it, and calls `leave`
 
 Trio runs tasks in any order, so waking two writes in order would not start them in order. Hence the last state.

@@ -13,7 +13,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.client import Client
 from trioetcd.standby.ancestry import describe_divergence, different_keys, lacks_keys
-from trioetcd.standby.lineage import fetch_history, read_history
+from trioetcd.standby.history_reader import fetch_history, read_history
 from trioetcd.standby.replicator import Replicator
 from trioetcd.standby.session import StandbySession, header_of
 from trioetcd.standby.snapshots import Position
