@@ -43,6 +43,8 @@ def s3_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
         ("0.6.0", "encrypted-s3"),
         ("0.7.0", "directory"),
         ("0.7.0", "encrypted-s3"),
+        ("0.8.0", "directory"),
+        ("0.8.0", "encrypted-s3"),
     ],
 )
 def test_a_backup_of_an_earlier_release_lists_verifies_restores_and_continues(

@@ -84,7 +84,8 @@ def rejected() -> None:
 
 @pytest.fixture(scope="module")
 def programs():
-    pages = [f"{RELEASES[release]}:docs/{page}.md" for release in ("0.6.0", "0.7.0") for page in ("CLIENT", "RECIPES")]
+    releases = ("0.6.0", "0.7.0", "0.8.0")
+    pages = [f"{RELEASES[release]}:docs/{page}.md" for release in releases for page in ("CLIENT", "RECIPES")]
     shown = subprocess.run(["git", "-C", REPOSITORY, "show", *pages], capture_output=True, text=True, check=False)
     if shown.returncode:
         raise Unavailable("the earlier releases are not in the git history of this checkout")

@@ -1,4 +1,4 @@
-"""Marks and revision samples that 0.7.0 has stored, and limits files that it has read, keep their meaning."""
+"""The marks, revision samples and limits files of earlier releases keep their meaning."""
 
 from __future__ import annotations
 
@@ -16,9 +16,8 @@ from trioetcd.client import Compacted
 from trioetcd.config.auto_compaction import PeriodicCompaction
 from trioetcd.testing.cluster import MemoryCluster
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("release", ["0.7.0", "0.8.0"])]
 
-RELEASE = "0.7.0"
 NAMES = ("m0", "m1", "m2")
 REASONS = {
     "evicted": "--force-new-cluster, which removed this member",
@@ -34,7 +33,7 @@ async def kill_all(cluster):
         await member.kill()
 
 
-async def cause_mark(cluster, mistake, folder):
+async def cause_mark(cluster, release, mistake, folder):
     """Return the marked member, and the members that serve without it."""
     await write_witness(cluster)
     member, leader = await follower_of(cluster)
@@ -57,7 +56,7 @@ async def cause_mark(cluster, mistake, folder):
             configure(leader, force_new_cluster=True)
         else:
             configure(leader, initial_cluster=tuple(o for o in leader.config.initial_cluster if o.name == leader.name))
-            restore_member(leader, snapshot, release=RELEASE)
+            restore_member(leader, snapshot, release=release)
         await leader.start()
         await write(leader)
         await error_of(member)
@@ -70,10 +69,12 @@ async def cause_mark(cluster, mistake, folder):
     ("mistake", "remedy"),
     [(one, "rejoin") for one in REASONS] + [(one, "force") for one in REASONS if one != "lost directory"],
 )
-async def test_a_mark_stops_the_upgraded_member_until_its_remedy_is_followed(autojump_clock, tmp_path, mistake, remedy):
-    with running_releases(releases := dict.fromkeys(NAMES, RELEASE)):
+async def test_a_mark_stops_the_upgraded_member_until_its_remedy_is_followed(
+    autojump_clock, tmp_path, release, mistake, remedy
+):
+    with running_releases(releases := dict.fromkeys(NAMES, release)):
         async with MemoryCluster(3) as cluster:
-            member, serving = await cause_mark(cluster, mistake, tmp_path)
+            member, serving = await cause_mark(cluster, release, mistake, tmp_path)
             await kill_all(cluster)
             releases.clear()
             message = await error_of(member)  # no peer runs, so only the mark can stop it
@@ -88,8 +89,9 @@ async def test_a_mark_stops_the_upgraded_member_until_its_remedy_is_followed(aut
                 await rejoin_as_advised(cluster, member, serving[0], message)
 
 
-@pytest.mark.parametrize(("before", "after"), [(RELEASE, None), (None, RELEASE)], ids=["upgrade", "rollback"])
-async def test_revision_samples_keep_their_age(autojump_clock, before, after):
+@pytest.mark.parametrize("direction", ["upgrade", "rollback"])
+async def test_revision_samples_keep_their_age(autojump_clock, release, direction):
+    before, after = (release, None) if direction == "upgrade" else (None, release)
     with running_releases(releases := {"m0": before}):
         async with MemoryCluster(1, auto_compaction=PeriodicCompaction(100.0)) as cluster:
             (member,) = cluster.members
@@ -137,14 +139,14 @@ addresses:
     ],
     ids=["plain", "windows", "utf-16", "json"],
 )
-async def test_a_limits_file_sets_the_same_limits(autojump_clock, tmp_path, content):
+async def test_a_limits_file_sets_the_same_limits(autojump_clock, tmp_path, release, content):
     (file := tmp_path / "limits.yaml").write_bytes(content)
     found = []
     with running_releases(releases := {}):
         async with MemoryCluster(1, start=False, client_limits_file=file) as cluster:
             (member,) = cluster.members
-            for release in (RELEASE, None):
-                releases["m0"] = release
+            for running in (release, None):
+                releases["m0"] = running
                 await member.start()
                 found.append(astuple(member.parts.clients._limits))
                 assert not member.parts.clients.limits_error

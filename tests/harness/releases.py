@@ -19,6 +19,7 @@ RELEASES = {
     "0.5.0": "4e6c728632cd1d49b03f7a061e6785d6b8d56398",
     "0.6.0": "69dd1655118af309d22299e73e0e26a7874f588d",
     "0.7.0": "5e780f0a3f8c2e15a0ae1fe6c848deb323541dfc",
+    "0.8.0": "e3de2733752e1be547001340ac6020a20fea5215",
 }
 
 _MAIN = "import runpy, sys; sys.path.insert(0, {tree!r}); runpy.run_module('trioetcd', run_name='__main__')"
