@@ -1,6 +1,6 @@
 """The rows of the growth table: one or more operations for each RPC, and the state that their cost may follow.
 
-GUARANTEES.md lists the same exceptions for users.
+LIMITS.md lists the same exceptions for users.
 """
 
 from __future__ import annotations
