@@ -112,7 +112,8 @@ def _page_text() -> str:
 
 
 def test_the_example_of_a_limits_file_is_valid() -> None:
-    (example,) = re.findall(r"^### The limits file\n\n```yaml\n(.*?)^```", _page_text(), re.MULTILINE | re.DOTALL)
+    page = (REPOSITORY / "docs/CONFIGURATION.md").read_text()
+    (example,) = re.findall(r"^### The limits file\n\n```yaml\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     limits = parse_limits(example.encode(), Path("limits.yaml"))
     assert (limits.of_address("2001:db8::7").blocked, limits.of_address("10.0.8.1").connections) == (True, 10)
 
