@@ -19,6 +19,7 @@ PUBLISHED = (
     "docs/site.css",
     "examples/*.md",
     "examples/*.py",
+    "tests/DESIGN.md",
     "trioetcd/**/*.md",
 )
 LABELED_EXAMPLE = re.compile(r"^\*\*(asyncio|Blocking|Trio)\*\*\n\n(```.*?^```$)", re.MULTILINE | re.DOTALL)

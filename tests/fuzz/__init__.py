@@ -1,1 +1,1 @@
-"""Fuzzing of the parsers for network and disk input. See docs/TESTING.md."""
+"""Fuzzing of the parsers for network and disk input. See tests/DESIGN.md."""

@@ -1,4 +1,4 @@
-"""The supported setups, and a real cluster in any of them. docs/TESTING.md lists the same setups."""
+"""The supported setups, and a real cluster in any of them. tests/DESIGN.md lists the same setups."""
 
 from __future__ import annotations
 

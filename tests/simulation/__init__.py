@@ -1,1 +1,1 @@
-"""Deterministic simulation of whole clusters. See docs/TESTING.md."""
+"""Deterministic simulation of whole clusters. See tests/DESIGN.md."""
