@@ -13,15 +13,18 @@ from tests.harness.mistakes import (
     configure,
     failure_of,
     kill_all,
+    listing,
     read_snapshot,
+    restore_member,
     restore_pairs,
     save_snapshot,
     start_together,
     try_start,
 )
 from tests.node.remedies import assert_is_voter, error_of, replace_as_advised, write_witness
-from tests.node.standing.twins import foreign_peers, is_marked
+from tests.node.standing.twins import add, foreign_peers, is_marked
 from tests.node.startup.observing import follower_of, is_serving, write
+from trioetcd.config import MemberConfig
 from trioetcd.config.member import DEFAULT_PEER_URL
 from trioetcd.testing.cluster import MemoryCluster
 
@@ -86,23 +89,78 @@ async def test_a_member_that_was_restored_without_flags_stops_unless_it_has_a_wr
                 await assert_is_stopped_or_reported(cluster, member, has_written=True)
 
 
+async def refuse_lone_restore(cluster, folder, *, has_url=True, is_forced=False):
+    member, _ = await follower_of(cluster)
+    peer_urls = member.config.initial_advertise_peer_urls if has_url else (DEFAULT_PEER_URL,)
+    await restore_without_flags(cluster, member, folder, peer_urls)
+    configure(member, force_new_cluster=is_forced)
+    assert "has a quorum" in await error_of(member)
+    return member
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize(("has_url", "is_forced"), [(False, True), (True, False), (True, True)])
-async def test_neither_a_force_nor_its_own_url_lets_a_lone_restore_start_beside_its_cluster(
-    autojump_clock, tmp_path, has_url, is_forced
+@pytest.mark.parametrize(
+    ("has_url", "is_forced", "release"),
+    [(False, True, None), (True, False, None), (True, True, None), (True, False, "0.8.0")],
+)
+async def test_a_refused_lone_restore_does_not_take_over_while_another_member_restarts(
+    autojump_clock, tmp_path, has_url, is_forced, release
 ):
-    """It would be a rival, so one write would stop an idle majority."""
+    """It is a quorum by itself, and the member that returns would yield to it."""
+    with running_releases(releases := {}):
+        async with MemoryCluster(3) as cluster:
+            member = await refuse_lone_restore(cluster, tmp_path, has_url=has_url, is_forced=is_forced)
+            others = cluster.others(member)
+            for other in others:
+                await other.stop()
+                await start_together(member, settle_seconds=3)  # as its supervisor does
+                releases[other.name] = release
+                await start_together(other, settle_seconds=5)
+                assert [await is_serving(one) for one in (*others, member)] == [True, True, False]
+            assert RESTORED_ALONE in str(failure_of(member))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("remedy", ["force", "repeated force", "restore", "restore all"])
+async def test_a_refused_lone_restore_starts_once_it_is_forced_or_repeated(autojump_clock, tmp_path, remedy):
     async with MemoryCluster(3) as cluster:
-        member, _ = await follower_of(cluster)
-        peer_urls = member.config.initial_advertise_peer_urls if has_url else (DEFAULT_PEER_URL,)
-        await restore_without_flags(cluster, member, tmp_path, peer_urls)
-        configure(member, force_new_cluster=is_forced)
-        await try_start(member)
-        assert "has a quorum" in str(failure_of(member))
-        assert not is_marked(member)
+        member = await refuse_lone_restore(cluster, tmp_path, is_forced=remedy == "repeated force")
+        others = cluster.others(member)
+        snapshot = await save_snapshot(others[0], tmp_path)
         await kill_all(cluster)
-        await member.start()
-        assert await is_serving(member)
+        assert "repeat the restore" in await error_of(member)
+        if remedy == "restore all":
+            for one in cluster.members:
+                restore_member(one, snapshot)
+            await start_together(*cluster.members)
+        else:
+            if remedy == "restore":
+                restore_pairs(member, read_snapshot(snapshot), replace(member.config, initial_cluster=listing(member)))
+            elif remedy == "repeated force":
+                member.filesystem.unlink(member.config.layout.force_note)
+            configure(member, force_new_cluster=remedy != "restore")
+            await member.start()
+            for other in others:
+                await trio.sleep(6)
+                other.wipe()
+                await add(cluster, other, member)
+        await assert_is_voter(cluster, member)
+        assert [await is_serving(one) for one in cluster.members] == [True] * 3
+
+
+@pytest.mark.slow
+async def test_members_that_were_all_restored_without_flags_stay_one_cluster_after_a_restart(autojump_clock, tmp_path):
+    async with MemoryCluster(3) as cluster:
+        first, *others = cluster.members
+        pairs = read_snapshot(await save_snapshot(first, tmp_path))
+        await kill_all(cluster)
+        for member in cluster.members:
+            restore_pairs(member, pairs, MemberConfig(data_dir=member.config.data_dir))
+            await start_together(member, settle_seconds=3)
+        await first.stop()
+        await start_together(*others, settle_seconds=3)
+        await start_together(first, settle_seconds=3)
+        assert [await is_serving(one) for one in cluster.members] == [True, False, False]
 
 
 @pytest.mark.parametrize("is_forced", [False, True])

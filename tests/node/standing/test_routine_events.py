@@ -31,7 +31,7 @@ from trioetcd.testing.simulation import simulate
 
 EVENTS = ("restart", "power_failure", "stale_name", "change_release", "lag", "add", "remove", "move", "replace")
 STEPS = 25
-PREVIOUS = "0.7.0"
+PREVIOUS = "0.8.0"
 HOSTS = [f"10.0.0.{number}" for number in range(1, 7)]
 
 

@@ -49,7 +49,7 @@ class Fact(Flag):
     LISTS_AS_FOUNDER = auto()
     """They are unrelated, and this member lists a founder that never ran at the peer's address."""
     RESTORED_ALONE = auto()
-    """This member was restored as a cluster of one with other URLs, and the peer lists the URL in its flags."""
+    """This member was restored as a cluster of one, and the peer lists the URL of that restore or of its flags."""
     EVICTED = auto()
     """A force on the peer's side removed this member."""
     PEER_EVICTED = auto()
@@ -80,7 +80,7 @@ def facts_about(own: Statement, other: Statement) -> Fact:
         Fact.REPLAYED: own.is_replayed,
         Fact.UNELECTED: _is_unelected(own),
         Fact.LISTS_AS_FOUNDER: _lists_as_founder(own, other),
-        Fact.RESTORED_ALONE: other.member_at(own.unregistered_urls) is not None,
+        Fact.RESTORED_ALONE: own.is_restored_alone and (_lists(other, own) or _lists_flagged(other, own)),
         Fact.EVICTED: _is_evicted(own, other),
         Fact.PEER_EVICTED: _is_evicted(other, own),
         Fact.LEFT_BEHIND: _is_left_behind(own, other),
@@ -168,6 +168,10 @@ def _are_related(one: Statement, other: Statement) -> bool:
 
 def _lists(member: Statement, other: Statement) -> bool:
     return member.member_at(other.peer_urls) is not None
+
+
+def _lists_flagged(member: Statement, other: Statement) -> bool:
+    return member.member_at(other.unregistered_urls) is not None
 
 
 def _lists_as_founder(member: Statement, other: Statement) -> bool:

@@ -63,8 +63,9 @@ _OCCUPIED: Final = (
 _EVICTED: Final = "{other.label} was started with --force-new-cluster, which removed this member, and it serves clients"
 _RESTORED_ALONE: Final = (
     "this member was restored as a cluster of its own, but {other.label} has a quorum and lists this member's peer "
-    "URL. To restore the whole cluster, stop all members, and repeat the restore on each with its --name, "
-    "--initial-cluster and --initial-advertise-peer-urls"
+    "URL. This directory is now marked, so stopping the other members does not let it start. To go back to the "
+    "snapshot, stop all members, move their data directories aside, and repeat the restore on each with its --name, "
+    "its --initial-advertise-peer-urls and an --initial-cluster that lists them all"
 )
 _SERVES: Final = "{other.label} has a quorum and another history: {difference}"
 _BEHIND: Final = "{other.label} has writes that this member lacks, and this one has none of its own: {difference}"
@@ -86,16 +87,16 @@ RULES: Final = (
         when=Fact.PEER_LOST_DIRECTORY,
     ),
     Rule("same-side", "The two have one history.", Verdict.CONTINUE, when=Fact.SAME_SIDE),
-    # To the peer, these two are neighbors. It never yields to such a member, not even to one with a write.
-    # Unlike a partial restore, this member is a quorum by itself, so only a mark keeps it from serving later.
+    # Unlike a partial restore, this member is a quorum by itself. Without a mark, it would start as soon as the
+    # peer's side lost its quorum for a moment, and the members that then restarted would yield to it.
     Rule(
         "start-of-lone-restore",
-        "This member was restored without its flags, and starts with them beside its serving cluster.",
+        "This member was restored as a cluster of one, and starts beside a serving cluster that lists it.",
         Verdict.MARK,
         when=Fact.RESTORED_ALONE | Fact.RELATED | Fact.PEER_QUORUM | Fact.STARTING | Fact.UNELECTED,
-        unless=Fact.RIVALS,
         reason=_RESTORED_ALONE,
     ),
+    # To the peer, this member is a neighbor. It never yields to such a member, not even to one with a write.
     Rule(
         "lone-restore",
         "This member was restored without its flags, and serves beside its cluster without a write of its own.",
