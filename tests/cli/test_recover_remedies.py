@@ -34,7 +34,7 @@ from trioetcd.storage.schema import POSITION
 
 
 def run_shell_commands(advice):
-    for command in re.findall(r"^  ((?:cp|rm|ln) .*)$", advice, re.MULTILINE):
+    for command in re.findall(r"^  ((?:cp|rm|mv) .*)$", advice, re.MULTILINE):
         subprocess.run(command, shell=True, check=True)
 
 
@@ -76,7 +76,7 @@ async def test_starting_a_majority(autojump_clock, tmp_path, count, remedy):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("state", ["working directory", "earlier copy", "separate WAL", "member", "member/db"])
+@pytest.mark.parametrize("state", ["working directory", "earlier copy", "member", "member/db", "member/wal"])
 async def test_the_backup_is_a_complete_data_directory(autojump_clock, tmp_path, monkeypatch, state):
     async with cluster_on(tmp_path / "a folder", 2, Lines()) as cluster:
         await write_witness(cluster)
@@ -88,11 +88,8 @@ async def test_the_backup_is_a_complete_data_directory(autojump_clock, tmp_path,
             directory = "."
         elif state == "earlier copy":
             directory.with_name(f"{directory.name}.copy").mkdir()
-        elif state.startswith("member"):  # moved to another disk, and linked
+        else:  # moved to another disk, and linked
             (directory / state).symlink_to((directory / state).rename(tmp_path / "another disk"))
-        else:
-            member.config = replace(member.config, wal_dir=member.config.wal_directory.rename(tmp_path / "wal"))
-            run_shell_commands(run("recover", directory).replace("WAL-DIR", str(member.config.wal_dir)))
         advice = run("recover", directory)
         run_shell_commands(advice)
         (copy,) = (shlex.split(line)[-1] for line in advice.splitlines() if line.startswith("  cp "))
@@ -100,6 +97,50 @@ async def test_the_backup_is_a_complete_data_directory(autojump_clock, tmp_path,
         await member.stop()
         assert links_in(copy) == []
         assert "1 of 2 voters survive" in run("recover", copy)
+
+
+async def stop_with_separate_wals(cluster, folder):
+    await write_witness(cluster)
+    for member in cluster.members:
+        await member.stop()
+        wal_dir = member.config.wal_directory.rename(folder / f"WAL of {member.name}")
+        member.config = replace(member.config, wal_dir=wal_dir)
+    return [one.config for one in cluster.members]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("inside", ["nothing", "link", "unused directory"])
+async def test_the_backup_includes_a_separate_wal(autojump_clock, tmp_path, inside):
+    async with cluster_on(tmp_path, 2, Lines()) as cluster:
+        config, _ = await stop_with_separate_wals(cluster, tmp_path)
+        assert "pass --wal-dir once for each data directory" in run("recover", config.data_dir)
+        if inside == "link":
+            (config.data_dir / "member/wal").symlink_to(config.wal_dir)
+        elif inside == "unused directory":
+            (config.data_dir / "member/wal").mkdir()
+        advice = run("recover", config.data_dir, "--wal-dir", config.wal_dir)
+        assert f"--force-new-cluster --wal-dir {shlex.quote(str(config.wal_dir))} ..." in advice
+        run_shell_commands(advice)
+        await (await start_forced(cluster, advice)).stop()
+        assert links_in(copy := f"{config.data_dir}.copy") == []
+        assert "1 of 2 voters survive" in run("recover", copy)
+
+
+@pytest.mark.slow
+async def test_wal_directories_are_paired_with_data_directories_in_order(autojump_clock, tmp_path):
+    def recover(*wal_dirs):
+        return run("recover", first.data_dir, second.data_dir, *(f"--wal-dir={one}" for one in wal_dirs))
+
+    async with cluster_on(tmp_path, 2, Lines()) as cluster:
+        first, second = await stop_with_separate_wals(cluster, tmp_path)
+        assert "Start them normally" in recover(first.wal_dir, second.wal_dir)
+        assert "in the same order" in recover(second.wal_dir, first.wal_dir)
+        assert "in the same order" in recover(first.wal_dir, first.wal_dir)
+        assert "typo: no such directory" in recover(first.wal_dir, tmp_path / "typo")
+        inside = second.wal_dir.rename(second.data_dir / "member/wal")
+        assert "pass DIRECTORY/member/wal" in recover(first.wal_dir)
+        assert "Start them normally" in recover(first.wal_dir, inside)
+        assert f"Check that {tmp_path} is the WAL of {second.data_dir}" in recover(first.wal_dir, tmp_path)
 
 
 async def test_forcing_a_member_through_its_configuration_file(autojump_clock, tmp_path):

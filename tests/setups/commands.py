@@ -489,6 +489,7 @@ def files(cell: Cell) -> None:
     assert "app/files" in cell.run("utl wal dump", member.data_dir, *member.wal_flags)
     cell.run("utl export", member.data_dir, "exported.snap", *member.wal_flags)
     assert cell.value_in("exported.snap", "app/files") == b"on disk"
+    assert "The voters of the cluster: m" in cell.run("recover", member.data_dir, *member.wal_flags)
     _link_wal(cell, member)
     assert cell.json("utl hashkv", member.data_dir)["hash"] == expected
     cell.run("utl defrag --data-dir", member.data_dir)
@@ -501,9 +502,9 @@ def files(cell: Cell) -> None:
 
 
 def _link_wal(cell: Cell, member: Member) -> None:
-    """`recover` has no --wal-dir, and prints a command that links the directory instead."""
+    """An export of several directories takes no --wal-dir, and prints a command that links the directory instead."""
     if member.wal_dir:
-        refusal = cell.start("recover", member.data_dir).wait()
+        refusal = cell.start("utl export", member.data_dir, member.data_dir, "several.snap").wait()
         (link,) = re.findall(r"ln -s WAL-DIR (\S+)", refusal.stderr)
         Path(link).symlink_to(member.wal_dir)
 

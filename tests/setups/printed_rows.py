@@ -237,11 +237,10 @@ def link_wal(terminal: Terminal, member: Member, start: Callable[[], Process]) -
 
 def recover(terminal: Terminal, member: Member, start: Callable[[], Process]) -> None:
     """Follow the advice of `recover`, which `start` runs."""
-    link_wal(terminal, member, start)
     (advice := start()).succeed()
     terminal.shell("\n".join(re.findall(r"^  ((?:cp|rm) .*)", advice.stdout, re.MULTILINE)))
     terminal.start("check", f"{member.data_dir}.copy").succeed()
-    others = shlex.join(one for one in member.all_flags if not one.startswith("--data-dir"))
+    others = shlex.join(one for one in member.all_flags if not one.startswith(("--data-dir", "--wal-dir")))
     member.process = terminal.start(*terminal.words(find(advice, "trioetcd serve"), {"...": others}))
     member.process.expect(READY)
     with terminal.cluster.client_of(member) as client:
@@ -260,7 +259,7 @@ def lost_quorum(terminal: Terminal) -> None:
     cluster.wait_caught_up(former)
     for member in (former, survivor):
         member.process.stop(signal.SIGKILL)
-    recover(terminal, survivor, lambda: terminal.start("recover", survivor.data_dir))
+    recover(terminal, survivor, lambda: terminal.start("recover", survivor.data_dir, *survivor.wal_flags))
     refusal = failed_start(cluster, former)
 
     survivor.process.stop()

@@ -47,7 +47,7 @@ SECTIONS: Final[dict[str, dict[str, CommandSpec]]] = {
         "gateway": CommandSpec(f"{_PROXY}.gateway_command", "gateway", "Forward TCP connections to the members."),
         "config": CommandSpec(f"{_MEMBER}.config_command", "config", "Inspect a member's configuration."),
         "cert": CommandSpec("trioetcd.cli.cert.commands", "cert", "Create, list and renew TLS certificates."),
-        "recover": CommandSpec(f"{_FILES}.stopped", "recover", "Explain how to recover from quorum loss."),
+        "recover": CommandSpec(f"{_FILES}.recover", "recover", "Explain how to recover from quorum loss."),
         "utl": CommandSpec(f"{_FILES}.utl", "utl", "Work offline with snapshots and data directories."),
     },
     "Keys": {

@@ -44,6 +44,11 @@ class Layout(NamedTuple):
         return self.member / "wal" if self.wal_dir is None else self.wal_dir
 
     @property
+    def wal_flag(self) -> tuple[str, ...]:
+        """The arguments that a command needs to find the WAL."""
+        return () if self.wal == Layout(self.data_dir).wal else ("--wal-dir", str(self.wal))
+
+    @property
     def directory_id(self) -> Path:
         return self.member / "id"
 

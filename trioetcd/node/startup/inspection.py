@@ -26,6 +26,7 @@ from trioetcd.storage.engine.folder import received_path
 from trioetcd.storage.engine.leveldb_files import CURRENT
 from trioetcd.storage.filesystem import FileSystem, is_media_error
 from trioetcd.storage.machine import Committed, StateMachine
+from trioetcd.storage.members import Member
 from trioetcd.storage.requests import decode_proposal
 from trioetcd.storage.snapshots import SnapshotFiles
 from trioetcd.storage.wal import WalContents, WalDamage, WalSnapshot, read_markers
@@ -64,17 +65,26 @@ class StoppedLog(NamedTuple):
 class Survivor(NamedTuple):
     """A stopped member from which its cluster could be recovered. `mark` is why it may not simply be started."""
 
-    data_dir: Path
+    layout: Layout
     log: StoppedLog
     own: Statement
     revision: int
     mark: str | None
     committed: tuple[int, int]
     """The index and term of the last entry that this member knows to be committed."""
+    committed_members: tuple[Member, ...]
+    """The members as of that entry. `own.members` are those at the end of the log."""
+
+    @property
+    def data_dir(self) -> Path:
+        return self.layout.data_dir
 
     @property
     def last(self) -> tuple[int, int]:
         return self.log.last_index, self.log.last_term
+
+    def entry_in(self, members: Iterable[Member]) -> Member | None:
+        return next((one for one in members if one.id == self.log.member_id), None)
 
     def has_entry(self, index: int, term: int) -> bool:
         """Members of one history agree on their committed entries, so only later ones need comparing."""
@@ -114,7 +124,8 @@ class StoppedMember:
 
     def __init__(self, *, data_dir: Path, wal_dir: Path | None, filesystem: FileSystem, log: Logger) -> None:
         self.data_dir = data_dir
-        self._wal_dir = Layout(data_dir, wal_dir).wal
+        self._layout = Layout(data_dir, wal_dir)
+        self._wal_dir = self._layout.wal
         self._filesystem = filesystem
         self._log = log
 
@@ -154,7 +165,7 @@ class StoppedMember:
             end, revision = read_log_end(log.contents, machine), machine.store.revision
         own = end.statement(member_id=log.member_id, cluster_id=log.cluster_id, directory_id=directory_id)
         mark = read_mark(self._filesystem, self.data_dir, log.last_index)
-        return Survivor(self.data_dir, log, own, revision, mark, committed=(end.commit, end.term))
+        return Survivor(self._layout, log, own, revision, mark, (end.commit, end.term), end.committed_members)
 
     @contextmanager
     def open_state(self, log: StoppedLog | None = None) -> Iterator[StateMachine]:
@@ -240,7 +251,7 @@ class StoppedMember:
 
     def how_to_salvage(self) -> str:
         """Return the advice for a damaged WAL."""
-        separate = [] if self._wal_dir == Layout(self.data_dir).wal else ["--wal-dir", str(self._wal_dir)]
+        separate = self._layout.wal_flag
         command = shlex.join(["trioetcd", "utl", "export", "--salvage", *separate, str(self.data_dir), "salvaged.snap"])
         return f"If no other member and no backup has this data, save what is still consistent: `{command}`"
 

@@ -34,6 +34,7 @@ class LogEnd(NamedTuple):
     commit: int
     identity_index: int
     """The last committed entry that changes the membership or the recorded directories, or 0."""
+    committed_members: tuple[Member, ...]
 
     def statement(self, *, member_id: int, cluster_id: int, directory_id: int) -> Statement:
         own = next((one for one in self.members if one.id == member_id), None)
@@ -67,6 +68,7 @@ def read_log_end(contents: WalContents, machine: StateMachine, *, is_exact: bool
     membership = Membership(engine=engine, writes=PendingWrites(engine))  # neither is ever flushed
     lineage = LineageStore(engine=engine, writes=PendingWrites(engine))
     commit, commit_term, identity_index = machine.applied.index, machine.applied.term, 0
+    committed_members = None
     for entry in contents.entries:
         term, index, kind, data = entry
         if index <= machine.applied.index:
@@ -75,6 +77,8 @@ def read_log_end(contents: WalContents, machine: StateMachine, *, is_exact: bool
         if is_committed := index <= contents.hard_state.commit:
             commit, commit_term = index, term
         if kind in _CHANGES:
+            if not is_committed and committed_members is None:
+                committed_members = membership.members()
             change = decode_conf_change(data)
             if membership.check(change) is None:
                 membership.apply(change, index=index)
@@ -90,4 +94,6 @@ def read_log_end(contents: WalContents, machine: StateMachine, *, is_exact: bool
                     lineage.apply(announced, term=term, index=index, revision=0)
         if is_committed and (kind in _CHANGES or lineage.record.directories is not directories):
             identity_index = index
-    return LogEnd(membership.members(), membership.removed(), lineage.record, commit_term, commit, identity_index)
+    members = membership.members()
+    committed_members = members if committed_members is None else committed_members
+    return LogEnd(members, membership.removed(), lineage.record, commit_term, commit, identity_index, committed_members)

@@ -52,10 +52,11 @@ def clear_mark(filesystem: FileSystem, data_dir: Path) -> None:
 
 def explain_stop(config: MemberConfig, reason: str, *, is_listed: bool) -> str:
     """Add the remedies to the reason for which a member may not serve."""
+    recover = shlex.join(["trioetcd", "recover", str(config.data_dir), *config.layout.wal_flag])
     return (
         f"{reason}. This member keeps its data, but does not serve it. To rejoin, "
         f"{how_to_rejoin(config.name, chosen_peer_urls(config), is_listed=is_listed)}. To keep this data instead, "
-        f"stop the other members and run `{shlex.join(['trioetcd', 'recover', str(config.data_dir)])}`"
+        f"stop the other members and run `{recover}`"
     )
 
 
