@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import codecs
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import count
 from typing import Final
@@ -44,6 +44,21 @@ def compose(content: bytes, origin: str) -> yaml.Node | None:
     except (yaml.YAMLError, RecursionError) as error:
         raise ConfigError(f"{origin} cannot be read as YAML: {_syntax_error(error)}") from None
     return None if document is None or document.tag == NULL or document.value == [] else document
+
+
+def replace_scalars(content: bytes, origin: str, replace: Callable[[str], str | None]) -> bytes:
+    """Return a valid document as UTF-8, with the YAML that `replace` returns for a scalar. The rest keeps its form."""
+    text = _decoded(content, origin)
+    try:
+        tokens = [*yaml.scan(text, yaml.SafeLoader)]
+    except yaml.scanner.ScannerError:
+        tokens = [*yaml.scan(_with_spaces_as_separators(text), yaml.SafeLoader)]
+    for token in reversed(tokens):
+        if isinstance(token, yaml.ScalarToken) and (new := replace(token.value)) is not None:
+            start = token.start_mark.index
+            end = start + len(text[start : token.end_mark.index].rstrip())  # a block scalar includes its line break
+            text = text[:start] + new + text[end:]
+    return text.encode()
 
 
 def _root_of(text: str) -> yaml.Node | None:

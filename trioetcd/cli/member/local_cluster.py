@@ -4,13 +4,11 @@ FOLDER/m1.yaml      the configuration, also usable with `trioetcd serve --config
 FOLDER/m1.log       the log
 FOLDER/m1/          the data directory
 
-The configuration has absolute paths, so that it works from any directory. They are corrected when a copied or moved
-folder is run.
+`cluster_folder.py` corrects the paths in the configuration when a copied or moved folder is run.
 """
 
 from __future__ import annotations
 
-import json
 import shlex
 import signal
 import socket
@@ -27,7 +25,7 @@ import trio
 
 import trioetcd
 from trioetcd.cli.ctl.pages import UNREADABLE, fetch_page
-from trioetcd.cli.output_file import output_file
+from trioetcd.cli.member.cluster_folder import quoted, refuse_comma, settle
 from trioetcd.cli.process.signals import STOP_SIGNALS
 from trioetcd.config import ConfigError
 from trioetcd.config.build import member_config
@@ -57,6 +55,7 @@ class _Member(NamedTuple):
     name: str
     file: Path
     client_url: str
+    log: str
 
 
 def run_cluster(size: int, folder: Path, flags: Mapping[str, str]) -> int:
@@ -77,6 +76,9 @@ def configure(size: int, folder: Path, flags: Mapping[str, str], reserved: ExitS
     names = [f"m{number}" for number in range(1, size + 1)]
     files = [folder / f"{name}.yaml" for name in names]
     found = sorted(folder.glob("m[1-9].yaml"))
+    for number, file in enumerate(found, start=1):
+        if file != (expected := folder / f"m{number}.yaml"):
+            raise ConfigError(f"{expected} is missing: put it back, or use another --folder")
     if found and found != files:
         command = f"trioetcd cluster {len(found)} --folder {shlex.quote(str(folder))}"
         raise ConfigError(f"{folder} has a {len(found)}-member cluster: run `{command}`, or use another --folder")
@@ -88,12 +90,10 @@ def configure(size: int, folder: Path, flags: Mapping[str, str], reserved: ExitS
                 f"the cluster in {folder} was not created with --{changed[0]}={requested.given()[changed[0]]}: "
                 f"edit {file} and the other members' files, or use another --folder"
             )
-    for file in found:
-        _relocate(file)
     if not found:
-        if "," in str(folder.absolute()):
-            raise ConfigError(f"{folder.absolute()} contains a comma, which separates log files: use another --folder")
+        refuse_comma(folder.absolute())
         _write_files(dict(zip(names, files, strict=True)), folder.absolute(), flags, reserved)
+    settle(folder, files)
     return [_read_member(file) for file in files]
 
 
@@ -116,31 +116,13 @@ def _write_files(files: Mapping[str, Path], folder: Path, flags: Mapping[str, st
         }
         member_config(gather(settings, {}))  # rejects invalid flags before anything is written
         folder.mkdir(parents=True, exist_ok=True)
-        lines = [f"{flag}: {_quoted(text)}\n" for flag, text in settings.items()]
+        lines = [f"{flag}: {quoted(text)}\n" for flag, text in settings.items()]
         file.write_text("".join(lines), encoding="utf-8")
-
-
-def _relocate(file: Path) -> None:
-    """Replace the paths that `_write_files` wrote for another folder. A path that the user has edited stays."""
-    stored, name = gather({"config-file": str(file)}, {}), file.stem
-    former, folder = Path(stored.text("data-dir")).parent, file.parent.absolute()
-    is_copied = (former / file.name).exists()
-    is_moved = stored.text("log-outputs") == str(former / f"{name}.log") and not (former / name).exists()
-    if (is_copied or is_moved) and former.is_absolute() and former.resolve() != folder.resolve():
-        text = file.read_text(encoding="utf-8")
-        for path in (name, f"{name}.log"):
-            text = text.replace(_quoted(str(former / path)), _quoted(str(folder / path)))
-        with output_file(file, keep_mode=True) as output:
-            output.write(text.encode())
-
-
-def _quoted(text: str) -> str:
-    return json.dumps(text, ensure_ascii=False)
 
 
 def _read_member(file: Path) -> _Member:
     config = member_config(gather({"config-file": str(file)}, {}))
-    return _Member(config.name, file, str(config.listen_client_urls[0]))
+    return _Member(config.name, file, str(config.listen_client_urls[0]), ",".join(config.log.outputs))
 
 
 def _free_ports(count: int, reserved: ExitStack) -> Sequence[tuple[int, int]]:
@@ -266,7 +248,7 @@ async def _report_ready(members: Sequence[_Member], processes: Mapping[str, trio
     click.echo(f"{'member':<8}{'pid':<9}{'clients':<28}log")
     for member in members:
         pid = processes[member.name].pid
-        click.echo(f"{member.name:<8}{pid:<9}{member.client_url:<28}{member.file.with_suffix('.log')}")
+        click.echo(f"{member.name:<8}{pid:<9}{member.client_url:<28}{member.log}")
     if startup.cancelled_caught:
         click.echo(f"some members are not ready after {START_SECONDS:g} s; check their logs")
     click.echo(
