@@ -15,6 +15,7 @@ import pytest
 from tests.__main__ import RUNNERS
 from tests.harness.import_contract import violations
 from tests.harness.servers import REPOSITORY
+from tests.harness.work import Counts
 
 SAMPLE = """
 import pytest
@@ -103,3 +104,21 @@ def test_the_smoke_list_names_existing_tests() -> None:
         path, _, name = line.partition("::")
         assert (REPOSITORY / path).exists(), line
         assert not name or f"def {name.partition('[')[0]}(" in (REPOSITORY / path).read_text(), line
+
+
+def test_bytecodes_are_counted_from_a_functions_first_call():
+    def add():
+        total = 0
+        for number in range(100):
+            total += number
+
+    def count():
+        counts, former = Counts(), sys.gettrace()
+        sys._getframe().f_trace_opcodes = True
+        sys.settrace(counts.trace)
+        add()
+        sys.settrace(former)
+        ((bytecodes, _),) = counts.by_function().values()
+        return bytecodes
+
+    assert count() == count() > 500

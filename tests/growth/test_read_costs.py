@@ -61,6 +61,7 @@ def test_a_transaction_may_test_whether_a_large_prefix_is_empty(monkeypatch) -> 
     monkeypatch.setattr(checks, "KEYS_READ_MAX", 50)
     is_empty = m.Compare(target=m.CompareTarget.CREATE, key=b"k", range_end=b"l", create_revision=0)
     request, totals = m.TxnRequest([is_empty], [PUT]), []
+    do(filled(1), request)  # The first use of a message generates its codec, which would hide any growth.
     for count in (100, 1000):
         machine = filled(count)
         with counting() as work:

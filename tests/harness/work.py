@@ -35,6 +35,7 @@ class Counts:
         code = frame.f_code
         _, counts, step = self._functions.get(id(code)) or self._add(code)
         counts[1] += 1
+        frame.f_trace = step  # Python 3.13 ignores the next line for a frame that has no tracer yet
         frame.f_trace_lines, frame.f_trace_opcodes = False, True
         return step
 
