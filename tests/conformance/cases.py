@@ -64,6 +64,8 @@ class Call:
     hide: tuple[str, ...] = ()
     unordered: tuple[str, ...] = ()
     save: Mapping[str, str] = field(default_factory=dict)
+    times_out: bool = False
+    """The call waits until its deadline. In etcd, the handler's own error (500) then races with the timeout (504)."""
 
     def run(self, session: Session) -> list[str]:
         if issubclass(session.transport, GrpcStream):

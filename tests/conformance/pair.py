@@ -77,6 +77,8 @@ class Pair:
                     assert expected[-1] != "nothing", (
                         f"{case.name}, step {number}: expected a stream message, but neither server sent one"
                     )
+                if isinstance(step, Call) and step.times_out and (expected[0][:3], got[0][:3]) == ("500", "504"):
+                    continue
                 if expected != got:
                     self.parted = self._states_differ()
                     return Difference(case.name, number, step, expected, got)

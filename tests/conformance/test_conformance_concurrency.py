@@ -97,7 +97,7 @@ LOCKS_THAT_WAIT = (
     case("the holder's lease is revoked", grant(11), lock("w2", 11), *waiting("b", lock("w2", 2), "w2/2"), revoke(11), Answered("b")),
     case("a waiter's lease is revoked", grant(12), lock("w3", 1), *waiting("b", lock("w3", 12), "w3/c"), *waiting("c", lock("w3", 3), "w3/3"), revoke(12), silent("b"), silent("c"), unlock("w3/1"), Answered("b"), Answered("c")),
     case("a waiter disconnects", lock("w4", 1), *waiting("b", lock("w4", 2), "w4/2"), *waiting("c", lock("w4", 3), "w4/3"), HangUp("b"), vanishes("w4/2"), silent("c"), unlock("w4/1"), Answered("c")),
-    case("a waiter times out", lock("w5", 1), lock("w5", 2, headers={"Grpc-Timeout": "300m"}), vanishes("w5/2"), lock("w5", 1), unlock("w5/1")),
+    case("a waiter times out", lock("w5", 1), lock("w5", 2, headers={"Grpc-Timeout": "300m"}, times_out=True), vanishes("w5/2"), lock("w5", 1), unlock("w5/1")),
     case("two waiters share a lease", lock("w6", 1), *waiting("b", lock("w6", 2), "w6/2"), *waiting("c", lock("w6", 2), "w6/2"), unlock("w6/1"), Answered("b"), Answered("c")),
     case("a key without a lease blocks the lock", put("w7/x"), *waiting("b", lock("w7", 2), "w7/2"), put("w7/x", "again"), silent("b"), delete("w7/x"), Answered("b")),
     case("a waiter's key is unlocked", lock("w8", 1), *waiting("b", lock("w8", 2), "w8/2"), unlock("w8/2"), silent("b"), unlock("w8/1"), Answered("b")),
