@@ -1,5 +1,5 @@
 """Every undocumented part of a library that trioetcd uses. pyproject.toml has an upper bound for each library,
-except pyOpenSSL and cryptography.
+except pyOpenSSL and cryptography, and except Trio, whose private names are optional.
 
 If one of these tests fails after an upgrade, adapt the module that it names before raising the bound.
 """
@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import ast
 import re
+import sys
 import tomllib
 from pathlib import Path
+from types import SimpleNamespace
 
 import click
 import hpack
@@ -19,6 +21,7 @@ from cryptography.hazmat.bindings.openssl.binding import Binding
 from OpenSSL import SSL
 
 import trioetcd
+from trioetcd.node.diagnostics import task_tree
 from trioetcd.testing.simulation import simulate
 
 SOURCE = Path(trioetcd.__file__).parent
@@ -57,6 +60,31 @@ def test_trio_scheduling_order_is_reproducible_from_a_seed() -> None:
     )
 
 
+@pytest.mark.parametrize(("counter", "expected"), [("_schedule_points", 12), ("_renamed_by_trio", 0)])
+async def test_the_task_tree_only_loses_its_waiting_times_without_the_counter(
+    autojump_clock, nursery, monkeypatch, counter, expected
+) -> None:
+    monkeypatch.setattr(task_tree, "_STEP_COUNTER", counter)
+    nursery.start_soon(trio.sleep_forever, name="sleeper")
+    await trio.testing.wait_all_tasks_blocked()
+    await nursery.start((times := task_tree.TaskTimes()).run)
+    await trio.sleep(12)
+    assert [line.waits_seconds for line in task_tree.task_lines(times) if line.name == "sleeper"] == [expected]
+
+
+@pytest.mark.parametrize(
+    "module", [None, SimpleNamespace(_r=None), SimpleNamespace(_ALLOW_DETERMINISTIC_SCHEDULING=False)]
+)
+def test_a_simulation_runs_with_a_warning_if_the_scheduler_cannot_be_seeded(monkeypatch, module) -> None:
+    async def sleep() -> float:
+        await trio.sleep(60)
+        return trio.current_time()
+
+    monkeypatch.setitem(sys.modules, "trio._core._run", module)
+    with pytest.warns(RuntimeWarning, match="cannot seed the scheduler of Trio"):
+        assert simulate(sleep) == 60
+
+
 def test_hpack_exposes_its_integer_codec() -> None:
     """Used by `net/http2/blocks.py` and `net/http2/headers.py`. The example is from RFC 7541, C.1.2."""
     assert hpack.hpack.encode_integer(1337, 5) == b"\x1f\x9a\x0a"
@@ -85,10 +113,11 @@ def test_pyopenssl_connections_expose_their_openssl_objects() -> None:
     assert lib.BIO_write(connection._into_ssl, b"\x16", 1) == 1
 
 
-def test_no_upper_bound_keeps_security_fixes_of_openssl_out() -> None:
-    """They come with `cryptography`, and a new version of that needs a new pyOpenSSL."""
+@pytest.mark.parametrize("library", ["cryptography", "pyOpenSSL", "trio"])
+def test_no_upper_bound_keeps_applications_from_upgrading(library) -> None:
+    """OpenSSL's fixes come with `cryptography`, which needs a new pyOpenSSL. Applications choose their Trio."""
     dependencies = tomllib.loads((SOURCE.parent / "pyproject.toml").read_text())["project"]["dependencies"]
-    assert ["<" in one for one in dependencies if one.startswith(("cryptography", "pyOpenSSL"))] == [False, False]
+    assert ["<" in one for one in dependencies if one.startswith(f"{library}>")] == [False]
 
 
 def test_cryptography_binds_the_openssl_functions_that_we_call() -> None:
@@ -116,4 +145,4 @@ def test_only_allowlisted_modules_import_library_internals() -> None:
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.ImportFrom) and internal.match(node.module or "")
     }
-    assert importers == {"net/http2/blocks.py", "net/http2/headers.py", "net/tls/openssl.py", "testing/simulation.py"}
+    assert importers == {"net/http2/blocks.py", "net/http2/headers.py", "net/tls/openssl.py"}

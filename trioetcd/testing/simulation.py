@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import sys
+import warnings
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Final, TypeVar
 
 import trio
 import trio.testing
-from trio._core import _run
 
 __all__ = ["simulate"]
 
 T = TypeVar("T")
 
-_SCHEDULER: Final = vars(_run)
+_RANDOM: Final = "_r"
+_IS_DETERMINISTIC: Final = "_ALLOW_DETERMINISTIC_SCHEDULING"
 """Trio has no public API for seeding its scheduler. Its Hypothesis integration uses the same two variables."""
 
 
@@ -29,12 +31,25 @@ def simulate(function: Callable[..., Awaitable[T]], *args: object, seed: int = 0
 
 @contextmanager
 def seeded_scheduler(seed: int) -> Iterator[None]:
-    """Make the order in which Trio runs ready tasks a function of `seed`, for the duration of the block."""
-    random_state, deterministic = _SCHEDULER["_r"].getstate(), _SCHEDULER["_ALLOW_DETERMINISTIC_SCHEDULING"]
-    _SCHEDULER["_r"].seed(seed)
-    _SCHEDULER["_ALLOW_DETERMINISTIC_SCHEDULING"] = True
+    """Make the order in which Trio runs ready tasks a function of `seed`, for the duration of the block.
+
+    If this version of Trio cannot be seeded, the order stays random, and a `RuntimeWarning` says so.
+    """
+    scheduler = getattr(sys.modules.get("trio._core._run"), "__dict__", {})
+    if not {_RANDOM, _IS_DETERMINISTIC} <= scheduler.keys():
+        warnings.warn(
+            f"trioetcd cannot seed the scheduler of Trio {trio.__version__}, so runs with the same seed may differ. "
+            "For reproducible runs, install the version of Trio in trioetcd's constraints.txt.",
+            RuntimeWarning,
+            stacklevel=3,
+        )
+        yield
+        return
+    random_state, was_deterministic = scheduler[_RANDOM].getstate(), scheduler[_IS_DETERMINISTIC]
+    scheduler[_RANDOM].seed(seed)
+    scheduler[_IS_DETERMINISTIC] = True
     try:
         yield
     finally:
-        _SCHEDULER["_r"].setstate(random_state)
-        _SCHEDULER["_ALLOW_DETERMINISTIC_SCHEDULING"] = deterministic
+        scheduler[_RANDOM].setstate(random_state)
+        scheduler[_IS_DETERMINISTIC] = was_deterministic

@@ -22,7 +22,7 @@ TASKS_PER_SLICE: Final = 500
 _LINES_PER_SLICE: Final = 200  # a few milliseconds
 _TASKS_PER_SECOND: Final = 1000
 """Maximum average scan rate. With many tasks, scans become less frequent to limit CPU use."""
-
+_STEP_COUNTER: Final = "_schedule_points"
 
 _BASIC: Final = ("trioetcd.parking", "trioetcd.net.sockets.")
 """Low-level wait modules. Their callers are shown instead, which is more informative."""
@@ -42,13 +42,13 @@ class TaskTimes:
     """Estimates how long each task has been blocked, to within one scan interval."""
 
     def __init__(self) -> None:
-        self._seen: dict[trio.lowlevel.Task, tuple[int, float]] = {}
+        self._seen: dict[trio.lowlevel.Task, tuple[int | None, float]] = {}
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Scan all tasks periodically until cancelled."""
         task_status.started()
         while True:
-            seen: dict[trio.lowlevel.Task, tuple[int, float]] = {}
+            seen: dict[trio.lowlevel.Task, tuple[int | None, float]] = {}
             unseen, now = [_root()], trio.current_time()
             while unseen:
                 task = unseen.pop()
@@ -68,8 +68,8 @@ class TaskTimes:
 
     def waits_seconds(self, task: trio.lowlevel.Task) -> float:
         """Return a lower bound on how long `task` has been blocked."""
-        steps, since = self._seen.get(task, (-1, 0.0))
-        return trio.current_time() - since if steps == _steps(task) else 0.0
+        steps, since = self._seen.get(task, (None, 0.0))
+        return trio.current_time() - since if steps is not None and steps == _steps(task) else 0.0
 
 
 NO_TIMES: Final = TaskTimes()
@@ -121,9 +121,12 @@ def _root() -> trio.lowlevel.Task:
     return root
 
 
-def _steps(task: trio.lowlevel.Task) -> int:
-    """Return how often a task has been scheduled, using the private counter behind Trio's `assert_checkpoints`."""
-    return task._schedule_points  # noqa: SLF001 # see above
+def _steps(task: trio.lowlevel.Task) -> int | None:
+    """Return how often a task has been scheduled, using the private counter behind Trio's `assert_checkpoints`.
+
+    Returns None if this version of Trio lacks the counter. The tree then shows no waiting times.
+    """
+    return getattr(task, _STEP_COUNTER, None)
 
 
 def _wait_location(task: trio.lowlevel.Task) -> tuple[str, str]:
