@@ -56,6 +56,13 @@ def _make_hypothesis_repeatable() -> None:
     settings.load_profile("repeatable")
 
 
+def _start_hypothesis() -> None:
+    """The first run creates a random generator, and warns unless it finds its owner, which `gc.freeze` would hide."""
+    from hypothesis import given, strategies
+
+    given(strategies.none())(lambda _: None)()
+
+
 @pytest.fixture(autouse=True)
 def _seed_scheduler(request: pytest.FixtureRequest) -> Iterator[None]:
     """Trio runs ready tasks in random order. Fix that order, so that a test on virtual time always does the same."""
@@ -74,6 +81,8 @@ def _reset_umask() -> Iterator[None]:
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
     """Keep the garbage collector from repeatedly scanning the test modules and items, which live until exit."""
+    if find_spec("hypothesis"):
+        _start_hypothesis()
     gc.disable()
     try:
         return (yield)
@@ -179,10 +188,11 @@ def _fail_unexpected_skip(report):
 def pytest_report_teststatus(report: pytest.TestReport) -> tuple[str, str, str] | None:
     """Count deferred tests separately, so that they do not hide tests skipped for other reasons."""
     if report.skipped and isinstance(report.longrepr, tuple) and report.longrepr[2].endswith(DEFERRED):
-        return "deferred", "d", "DEFERRED"
+        return "deferred", "", "DEFERRED"
     return None
 
 
 def pytest_terminal_summary(config: pytest.Config, terminalreporter: pytest.TerminalReporter) -> None:
-    if config.option.quick and not hasattr(config, "workerinput"):  # An xdist worker sees only its own share.
+    is_worker = hasattr(config, "workerinput")  # An xdist worker sees only its own share.
+    if config.option.quick and not is_worker and hasattr(config, "cache"):
         config.cache.set(_PASSED_KEY, [report.nodeid for report in terminalreporter.stats.get("passed", [])])

@@ -63,7 +63,8 @@ def test_signature_and_help_list_the_fields_of_a_protobuf_message_class_before_f
         lease: int = int64(2)
 
     assert [*inspect.signature(Unused).parameters] == ["key", "lease"]
-    assert "key: 'bytes' = b''" in pydoc.render_doc(Unused)
+    shown = pydoc.render_doc(Unused).replace("'bytes'", "bytes")  # Python 3.14 shows annotations without quotes
+    assert "key: bytes = b''" in shown
 
 
 async def test_memory_listener_put_still_accepts_stream_as_a_keyword_argument() -> None:
