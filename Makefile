@@ -8,7 +8,9 @@ HAS_WHEEL := not sysconfig.get_config_var("Py_GIL_DISABLED") and ((3, 12) <= sys
 PYTHON ?= $(shell for python in $(PYTHONS); do \
 	$$python -c 'import ensurepip, sys, sysconfig; sys.exit(not ($(HAS_WHEEL)))' 2>/dev/null && echo $$python && exit; \
 	done; echo python3)
-BIN := .venv/bin
+# To keep several versions of Python side by side: make test PYTHON=python3.14 VENV=.venv/3.14
+VENV := .venv
+BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --quiet --disable-pip-version-check
 # Many tests wait for subprocesses, so three workers suit two cores.
 # tests/conftest.py orders the files. Without cached bytecode, every worker would rewrite every module's assertions.
@@ -25,45 +27,45 @@ PYTEST := PYTHONHASHSEED=0 PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q -
 help: ## List the targets.
 	@grep -E '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
 
-serve: can-serve .venv/ready ## Run one member on 127.0.0.1:2379, with its data in default.trioetcd.
+serve: can-serve $(VENV)/ready ## Run one member on 127.0.0.1:2379, with its data in default.trioetcd.
 	$(BIN)/trioetcd serve
 
-smoke: .venv/ready-to-develop ## Run the core tests of every layer, in about a minute.
+smoke: $(VENV)/ready-to-develop ## Run the core tests of every layer, in about a minute.
 	$(PYTEST) --quick @tests/smoke.txt
 
-test: .venv/ready-to-develop ## Run the quick tests, which need only Python.
+test: $(VENV)/ready-to-develop ## Run the quick tests, which need only Python.
 	$(PYTEST) --quick
 
-test-all: .venv/ready-to-develop ## Also run the slow tests and those that need Go, Node, Kubernetes or a browser.
+test-all: $(VENV)/ready-to-develop ## Also run the slow tests and those that need Go, Node, Kubernetes or a browser.
 	$(BIN)/python -m tests.harness.programs
 	$(PYTEST)
 
-lint: .venv/ready .venv/group-lint ## Check formatting, lint rules, types and import contracts.
+lint: $(VENV)/ready $(VENV)/group-lint ## Check formatting, lint rules, types and import contracts.
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports --no-cache
 
-format: .venv/group-format ## Format the code and apply automatic lint fixes.
+format: $(VENV)/group-format ## Format the code and apply automatic lint fixes.
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
 check: lint test ## Run lint and test. Do this before each commit.
 
-simulate: .venv/ready-to-develop ## Simulate clusters under random faults for a minute. See docs/TESTING.md.
+simulate: $(VENV)/ready-to-develop ## Simulate clusters under random faults for a minute. See docs/TESTING.md.
 	$(BIN)/python -m tests simulation $(ARGS)
 
-mutants: .venv/ready-to-develop ## Check that the simulator finds each planted bug.
+mutants: $(VENV)/ready-to-develop ## Check that the simulator finds each planted bug.
 	$(BIN)/python -m tests mutants $(ARGS)
 
-bench: .venv/ready-to-develop .venv/group-bench ## Compare trioetcd with etcd on realistic workloads. Requires Go.
+bench: $(VENV)/ready-to-develop $(VENV)/group-bench ## Compare trioetcd with etcd on realistic workloads. Requires Go.
 	$(BIN)/python -m bench workloads
 
-docs: .venv/group-docs ## Build the documentation in site/ and check its links.
+docs: $(VENV)/group-docs ## Build the documentation in site/ and check its links.
 	$(BIN)/mkdocs build
 
 clean: ## Remove .venv. Data directories are kept.
-	rm -rf .venv
+	rm -rf $(VENV)
 
 # Fails before anything is installed. A binding that was built by hand counts too.
 can-serve:
@@ -72,24 +74,24 @@ can-serve:
 		{ echo "$$python cannot run a member: the LevelDB binding needs Python 3.12 to 3.14, or 3.11 on Linux x86-64."; \
 		echo "Install one of those, and run: make clean serve PYTHON=/path/to/python3.14"; exit 1; }
 
-.venv/created:
+$(VENV)/created:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
 		{ echo "Python 3.11 or newer is required, but $(PYTHON) is older. Try: make PYTHON=/path/to/python3.12 $(MAKECMDGOALS)"; exit 1; }
-	test -x $(BIN)/python || $(PYTHON) -m venv .venv
+	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	touch $@
 
 # Runtime dependencies.
-.venv/ready: pyproject.toml constraints.txt | .venv/created
+$(VENV)/ready: pyproject.toml constraints.txt | $(VENV)/created
 	$(PIP) install --constraint constraints.txt --editable .
 	$(BIN)/python -m compileall -q trioetcd  # Saves 0.25 s per start when PYTHONDONTWRITEBYTECODE is set
 	touch $@
 
 # One dependency group of pyproject.toml. Groups require pip 25.1.
-.venv/group-%: pyproject.toml constraints.txt | .venv/created
+$(VENV)/group-%: pyproject.toml constraints.txt | $(VENV)/created
 	$(PIP) install "pip>=25.1"
 	$(PIP) install --constraint constraints.txt --group $*
 	touch $@
 
 # Some tests run the linters.
-.venv/ready-to-develop: .venv/ready .venv/group-test .venv/group-lint
+$(VENV)/ready-to-develop: $(VENV)/ready $(VENV)/group-test $(VENV)/group-lint
 	touch $@

@@ -21,6 +21,7 @@ RUNNERS = {
     "backup-mistakes": ("tests.backup.mistakes", "an operator's mistakes with backups"),
     "answers": ("tests.client.answers", "each request of each client operation, disturbed in every way"),
     "command-answers": ("tests.cli.answers", "the same for each command"),
+    "python": ("tests.pythons", "`make test` on another version of Python"),
     "long-tests": ("tests.long_tests", "the slow tests that CI leaves out"),
     "raft": ("tests.raft.simulate", "the Raft core on its own"),
     "engine": ("tests.storage.model", "the storage stack on real LevelDB"),

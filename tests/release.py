@@ -21,6 +21,7 @@ from pathlib import Path
 from tests.fuzz.targets import TARGETS
 from tests.harness.servers import REPOSITORY
 from tests.harness.tiers import SKIPPED_EXIT_CODE
+from tests.pythons import VERSIONS
 from tests.standby.sequences import STARTS
 from tests.starts.cases import SUITES
 from tests.starts.limits import cases_to_compare
@@ -42,6 +43,7 @@ def checks(seed):
     cells = read_table()
     compared = [name for name, suite in SUITES.items() if cases_to_compare(suite, cells)]
     found = {
+        **{f"python {version}": ("python", version) for version in VERSIONS},
         "stale-names": ("stale-names",),
         **{f"answers {wire}": ("answers", "--wire", wire) for wire in ("grpc", "json")},
         **{f"command-answers {wire}": ("command-answers", "--wire", wire) for wire in ("grpc", "json")},

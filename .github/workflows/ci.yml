@@ -21,8 +21,26 @@ jobs:
           fetch-depth: 0 # the compatibility tests extract earlier releases from the history
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: apt-get update && apt-get install --yes python3-venv
-      - uses: mamba-org/setup-micromamba@v2 # for kube-apiserver, SeaweedFS and age
+      - uses: mamba-org/setup-micromamba@v2 # for Python 3.14, kube-apiserver, SeaweedFS and age
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: bash .ci/run
+
+  test:
+    runs-on: ubuntu-latest
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.12", "3.13", "3.14"]
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - run: make test PYTHON=python${{ matrix.python }}
+        env:
+          CI: "" # as on a user's machine, a test that needs root is skipped

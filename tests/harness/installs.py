@@ -50,9 +50,22 @@ def conda_program(name: str) -> str:
     require_full_run()
     if path := shutil.which(name):
         return path
-    package = CONDA_PACKAGES[name]
+    return str(_conda_package(CONDA_PACKAGES[name]) / name)
+
+
+def python(version: str) -> str:
+    """Return the path of a Python such as "3.14": the one on PATH, or else conda-forge's."""
+    require_full_run()
+    # A version manager's shim is on PATH even if it cannot run that version, and Debian's Python may lack venv.
+    path = shutil.which(f"python{version}")
+    if path and not subprocess.run([path, "-c", "import ensurepip"], capture_output=True, check=False).returncode:
+        return path
+    return str(_conda_package(f"python={version}") / "python")
+
+
+def _conda_package(package: str) -> Path:
     command = [require("micromamba"), "create", "--quiet", "--yes", "--prefix=./env", "-c", "conda-forge", package]
-    return str(installed(package.replace("=", "-"), command) / "env/bin" / name)
+    return installed(package.replace("=", "-"), command) / "env/bin"
 
 
 def promtool() -> str:
@@ -89,6 +102,6 @@ def installed(name: str, command: list[str], *, seconds_max: float = INSTALL_SEC
     with (cache_folder() / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # Another process may be installing the same package.
         if not done.exists():
-            subprocess.run(command, cwd=folder, check=True, timeout=seconds_max)
+            subprocess.run(command, cwd=folder, check=True, timeout=seconds_max, stdout=2)  # stdout is for results
             done.touch()
     return folder

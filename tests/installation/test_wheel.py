@@ -13,9 +13,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness import installs
 from tests.harness.object_storage import BUCKET, client_environment, explicit_client, new_key, s3_server
 from tests.harness.servers import lone_member, running
-from tests.harness.tiers import require, require_full_run
+from tests.harness.tiers import require
 from tests.installation.environments import NEWEST_PYTHON, PINNED, ROOT, install, run, uv
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
@@ -116,21 +117,14 @@ def test_the_suggested_commands_install_the_backup_extra(wheel: Path, tmp_path: 
         assert bytes(explicit_client(port, seconds_max=60).get("saved").bytes()).startswith(b"age-encryption.org")
 
 
-def find_python(version: str, folder: Path) -> str | Path:
-    if found := shutil.which(f"python{version}"):
-        return found
-    run(require("micromamba"), "create", "-qy", "-p", folder / "python", "-c", "conda-forge", f"python={version}")
-    return folder / "python/bin/python"
-
-
 def test_the_server_works_with_the_newest_dependencies(wheel: Path, tmp_path: Path) -> None:
-    python = install(tmp_path, wheel, python=find_python(NEWEST_WITH_LEVELDB, tmp_path))
+    python = install(tmp_path, wheel, python=installs.python(NEWEST_WITH_LEVELDB))
     run(python, SMOKE, "client", "server", cwd=tmp_path)
 
 
 def test_the_model_based_storage_test_passes_with_the_plyvel_next_package(wheel: Path, tmp_path: Path) -> None:
     require("cc")
-    python = install(tmp_path, wheel, *PINNED, python=find_python(NEWEST_WITH_LEVELDB, tmp_path))
+    python = install(tmp_path, wheel, *PINNED, python=installs.python(NEWEST_WITH_LEVELDB))
     assert "passed on LevelDB 1.23" in run(python, "-m", "tests.storage.model", "--seed=100", "--count=8", cwd=ROOT)
 
 
@@ -138,8 +132,7 @@ def test_the_client_installs_and_runs_on_the_newest_python_without_a_compiler(
     wheel: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """PyYAML has no wheel for this version, but falls back to pure Python."""
-    require_full_run()
-    base = find_python(NEWEST_PYTHON, tmp_path)
+    base = installs.python(NEWEST_PYTHON)
     for compiler in ("CC", "CXX", "RUSTC"):
         monkeypatch.setenv(compiler, "false")
     python = install(tmp_path, wheel, *PINNED, "--no-cache", "pytest", python=base)
