@@ -99,6 +99,31 @@ async def test_a_key_that_outlives_its_lease_during_the_export_is_not_omitted(au
     ]
 
 
+def test_an_export_at_an_earlier_revision_keeps_a_key_whose_lease_has_ended(tmp_path: Path):
+    with MemoryServer() as server:
+
+        def run(*words: object) -> Result:
+            return CliRunner().invoke(main, [*map(str, words), f"--endpoints={server.endpoints[0]}"])
+
+        leases = [{"lease": f"{one:016x}", "ttl": 60} for one in (1, 2)]
+        keys = [{"key": key, "value": "old", "lease": f"{one:016x}"} for key, one in (("a", 1), ("b", 1), ("c", 2))]
+        assert run_import(server, *leases, *keys).exit_code == 0  # revision 2
+        for words in (("put", "b", "new"), ("put", "d", "new"), ("del", "c"), ("lease", "revoke", 1)):
+            assert run(*words).exit_code == 0
+        exported = run("export", "--rev=2").stdout
+        assert [*map(read_line, exported.splitlines())] == [
+            KeyLine(b"a", b"old", 0),
+            KeyLine(b"b", b"old", 0),
+            LeaseLine(2, 60),
+            KeyLine(b"c", b"old", 2),
+        ]
+
+        (file := tmp_path / "keys.jsonl").write_text(exported)
+        run("compaction", 3)
+        assert "has been compacted" in run("export", file, "--rev=2").stderr
+        assert file.read_text() == exported
+
+
 def test_commands_accept_a_negative_lease_id_as_they_print_it():
     with MemoryServer() as server:
 

@@ -84,6 +84,7 @@ COMMANDS = {
     ),
     "put": Command("put p v", "OK", {"--lease=HEX": (OK, _NO_LEASE, _NO_LEASE, NO)}),
     "watch": Command("watch k", "", {"--rev": (WAITS, COMPACTED, WAITS, NO)}),
+    "export": Command("export --prefix=k", '"value": "new"', {"--rev": (OK, NO, FUTURE, NO)}),
     "compaction": Command("compaction --", "compacted revision", {"TEXT": (OK, COMPACTED, FUTURE, NO)}),
     "lease grant": Command("lease grant --", r"TTL\(15s\)", {"TTL": (OK, OK, Refused("too large lease TTL"), NO)}),
     "lease revoke": Command("lease revoke --", "", {"TEXT=HEX": (_NO_LEASE, _NO_LEASE, _NO_LEASE, NO)}),

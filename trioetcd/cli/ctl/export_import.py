@@ -6,6 +6,7 @@ import os
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 from typing import IO, Final
 
@@ -52,17 +53,19 @@ class _Count:
 @command("export")
 @click.argument("file", type=FileArgument(dir_okay=False, allow_dash=True), default="-")
 @click.option("--prefix", default="", help="Export only keys with this prefix.")
+@click.option("--rev", type=click.IntRange(0, 2**63 - 1), default=0, help="Export the keys as of this revision.")
 @printing
-async def export(call: Invocation, file: Path, prefix: str) -> None:
+async def export(call: Invocation, file: Path, prefix: str, rev: int) -> None:
     """Write all keys with their values and leases to FILE, or standard output, as JSON lines.
 
     All keys are read at one revision. If a key's lease ends during the export, the key is read again, and omitted if
-    it is gone. An existing FILE is replaced only when the export is complete.
+    it is gone. With --rev, a key whose lease has ended is exported without that lease instead. An existing FILE is
+    replaced only when the export is complete.
     """
     count, is_stdout = _Count("exported"), str(file) == "-"
     try:
         with nullcontext(sys.stdout.buffer) if is_stdout else output_file(file, keep_mode=True, streams=True) as output:
-            await _export(call.client, os.fsencode(prefix), output.write, count)
+            await _export(call.client, os.fsencode(prefix), output.write, count, rev)
             output.flush()
     except OSError as error:
         if is_stdout and isinstance(error, BrokenPipeError):  # `| head` is not an error
@@ -71,7 +74,9 @@ async def export(call: Invocation, file: Path, prefix: str) -> None:
     count.end()
 
 
-async def _export(client: Client, prefix: bytes, write: Callable[[bytes], object], count: _Count) -> None:
+async def _export(
+    client: Client, prefix: bytes, write: Callable[[bytes], object], count: _Count, revision: int = 0
+) -> None:
     written = {0}  # lease IDs
     pairs: list[m.KeyValue] = []
 
@@ -79,17 +84,18 @@ async def _export(client: Client, prefix: bytes, write: Callable[[bytes], object
         ttls = await _granted_ttls(client, {pair.lease for pair in pairs} - written)
         moved: list[m.KeyValue] = []
         for pair in pairs:
-            if pair.lease not in written:
-                if pair.lease not in ttls:  # the lease has ended, which deletes the key unless it has left that lease
-                    moved += [now for now in (await client.get(pair.key)).kvs if now.lease != pair.lease]
-                    continue
+            if pair.lease in ttls and pair.lease not in written:
                 written.add(pair.lease)
                 write(f"{lease_line(pair.lease, ttls[pair.lease])}\n".encode())
-            write(f"{key_line(pair)}\n".encode())
+            has_ended = pair.lease not in written
+            if has_ended and not revision:  # that deletes the key, unless it has left the lease
+                moved += [now for now in (await client.get(pair.key)).kvs if now.lease != pair.lease]
+                continue
+            write(f"{key_line(replace(pair, lease=0) if has_ended else pair)}\n".encode())
             count.add(1)
         pairs[:] = moved
 
-    async for pair in client.scan(prefix, prefix=True):
+    async for pair in client.scan(prefix, prefix=True, revision=revision):
         pairs.append(pair)
         if len(pairs) >= _OPS_MAX:
             await flush()
