@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from dataclasses import replace
+from pathlib import Path
 
 from click.testing import CliRunner
 
@@ -13,6 +15,14 @@ from trioetcd.cli import main
 
 def run(*args):
     return CliRunner().invoke(main, [*map(str, args)]).output
+
+
+def remove_mark_as_documented(member):
+    page = (Path(__file__).parents[2] / "docs/TROUBLESHOOTING.md").read_text()
+    (command,) = re.findall(r"### Removing a wrong mark\n.*?```sh\n(.*?)```", page, re.DOTALL)
+    program, path = shlex.split(command.replace("$DATA_DIR", str(member.config.data_dir)))
+    assert program == "rm"
+    Path(path).unlink()
 
 
 async def start_forced(cluster, advice):

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import re
-import shlex
 import shutil
-from pathlib import Path
 
 import pytest
 import trio
 
-from tests.cli.recovering import run, start_forced
+from tests.cli.recovering import remove_mark_as_documented, run, start_forced
 from tests.harness.mistakes import try_start
 from tests.node.maintenance.real_disks import Lines, cluster_on
 from tests.node.remedies import assert_is_voter, error_of, write_witness
@@ -140,14 +138,6 @@ async def test_a_majority_that_lacks_the_writes_of_a_marked_member_is_not_called
         advice = recover(*cluster.members)
         assert "nothing is lost" not in advice
         assert await count_of(await start_forced(cluster, advice), "between") == 10
-
-
-def remove_mark_as_documented(member):
-    page = (Path(__file__).parents[2] / "docs/TROUBLESHOOTING.md").read_text()
-    (command,) = re.findall(r"### Removing a wrong mark\n.*?```sh\n(.*?)```", page, re.DOTALL)
-    program, path = shlex.split(command.replace("$DATA_DIR", str(member.config.data_dir)))
-    assert program == "rm"
-    Path(path).unlink()
 
 
 async def test_members_serve_again_once_wrong_marks_are_removed(autojump_clock, tmp_path):

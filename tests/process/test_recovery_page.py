@@ -28,9 +28,10 @@ BLOCKS = {
     "One member is down": 1,
     LOST_DISK: 2,
     NO_QUORUM: 5,
-    "Two clusters accept writes": 3,
+    "Two clusters accept writes": 4,
     "The members' data differs": 2,
     DELETED: 6,
+    "The root password is lost": 3,
     ALL_LOST: 3,
 }
 """How many command blocks the tests below run from each section."""
@@ -178,9 +179,12 @@ def test_a_conflict_is_resolved_without_losing_the_dropped_sides_keys(page: Page
     start(page, "m1")
     page.wait_for(lambda: "history conflict" in page.run(first_check(page)), "the conflict")
 
-    save, compare, merge = page.blocks("Two clusters accept writes")
-    page.run(save)
+    save_dropped, save_kept, compare, merge = page.blocks("Two clusters accept writes")
+    page.run(save_dropped)
     page.kill("m1")
+    page.run(save_kept)
+    stop(page, "m2")
+    start(page, "m2")
     replace(page, "m1")
     page.run(compare)
     assert len((page.folder / "missing.jsonl").read_text().splitlines()) == 1
@@ -225,6 +229,23 @@ def test_deleted_keys_are_put_back_from_the_history_and_from_a_snapshot(page: Pa
     page.wait_serving(serve)
     page.run(copy)
     assert_recovered(page, {"app/a": "1", "app/b": "2", "other": "3"})
+
+
+def test_a_lost_root_password_is_replaced(page: Page) -> None:
+    create, serve, change = page.blocks("The root password is lost")
+    page.run("trioetcd user add root:forgotten; trioetcd auth enable")
+    page.environment["ETCDCTL_USER"] = "root:misremembered"
+    page.run(create)
+    stop(page, "m1")
+    page.start(serve)
+    flags = change[change.index("--endpoints") :].strip()
+    page.wait_for(lambda: page.run(f"ETCDCTL_USER= trioetcd get app/a {flags} || true") != "", "m1 to serve")
+    assert "Password updated" in page.run(f"{{ {change} }} <<< $'changed\\nchanged'")
+    stop(page, "m1")
+    start(page, "m1")
+    page.environment["ETCDCTL_USER"] = "root:changed"
+    assert_recovered(page, {"app/a": "1"})
+    assert "authentication failed" in page.run("! ETCDCTL_USER=root:forgotten trioetcd get app/a 2>&1")
 
 
 def restore_all(page: Page) -> None:
