@@ -10,7 +10,9 @@
 [1] Such as `PositiveInt`, outside of any record. A dataclass does not check its own fields either.
 [2] Pydantic takes a class that msgspec does not know, such as `Path`.
 
-A stored value does not say how its bytes are encoded, so no type may ever move between text and base64.
+A stored value does not say how its bytes are encoded, so no type may ever move between text and base64. That is
+why a Pydantic type behind `NewType` or a `type` statement selects Pydantic only if the rest of the type means the same
+to both libraries. Otherwise msgspec remains the encoder, and Pydantic checks the result.
 
 Pydantic is imported only for [2]. An application that has one of its types has already imported it.
 """
@@ -21,7 +23,7 @@ import dataclasses
 import inspect
 import logging
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import lru_cache, partial
 from importlib import import_module
@@ -29,7 +31,9 @@ from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin, get_
 
 import msgspec
 
-UNUSABLE_TYPE: Final = (TypeError, NameError, AttributeError, SyntaxError)
+from trioetcd.client.core.type_aliases import target_of
+
+UNUSABLE_TYPE: Final = (TypeError, NameError, AttributeError, SyntaxError, RecursionError)
 """Raised for a type that has no decoder, or whose annotations cannot be evaluated."""
 
 _MIXED_BYTES: Final = (
@@ -50,19 +54,65 @@ class Codec(NamedTuple):
 
 
 def is_record(kind: object) -> bool:
-    return any(hasattr(kind, name) for name in ("__dataclass_fields__", "__struct_fields__", "__pydantic_validator__"))
+    return hasattr(kind, "__dataclass_fields__") or hasattr(kind, "__struct_fields__") or _is_validated(kind)
 
 
 @lru_cache(maxsize=256)
 def codec_of(kind: Any) -> Codec:
     """Raises one of `UNUSABLE_TYPE`."""
-    parts = _parts(kind, []) if "pydantic" in sys.modules else []
-    validated = [part for part in parts if hasattr(part, "__pydantic_validator__")]
-    if not validated and not _is_unknown(msgspec.inspect.type_info(kind)):
+    parts = reachable(kind, inner_types) if "pydantic" in sys.modules else []
+    if not any(map(_is_validated, parts)):
+        if _is_unknown(msgspec.inspect.type_info(kind)):
+            return _pydantic_codec(kind, reachable(kind, _direct_types))
         is_checked = parts and _has_constraint(kind) and not any(map(_expects_raw_input, parts))
         return _checked_codec(kind) if is_checked else _msgspec_codec(kind)
+    direct = reachable(kind, _direct_types)
+    if any(map(_is_validated, direct)):
+        return _pydantic_codec(kind, direct)
+    try:
+        info = msgspec.inspect.type_info(kind)
+    except (TypeError, RecursionError):  # for example, a union of models, or a recursive alias
+        return _pydantic_codec(kind, parts)
+    return _pydantic_codec(kind, direct) if _is_unknown(info) else _aliased_codec(kind)
+
+
+def _aliased_codec(kind: Any) -> Codec:
+    """Return the codec for a type whose Pydantic types are all behind aliases."""
+    parts = reachable(kind, lambda part: [] if is_model(part) else inner_types(part))
+    if not any(map(_depends_on_library, parts)):
+        with suppress(TypeError):  # for example, Pydantic does not know a `Struct`
+            return _pydantic_codec(kind, [])
+    codec = _msgspec_codec(kind)
+
+    def decode(data: bytes) -> Any:
+        value = codec.decode(data)
+        _check_dataclasses(value)
+        return value
+
+    has_dataclass = any(_is_validated(part) and not is_model(part) for part in parts)
+    return codec._replace(decode=decode) if has_dataclass else codec  # `_decode_unknown` validates models
+
+
+def _check_dataclasses(value: Any) -> None:
+    """Validate the Pydantic dataclasses in a value, which msgspec has decoded as plain ones."""
+    kind: Any = type(value)
+    items: Iterable[Any] = ()
+    if dataclasses.is_dataclass(value) and _is_validated(kind):
+        fields = _adapter(kind).dump_python(value, round_trip=True, warnings=False)
+        _validate(partial(_adapter(kind).validate_python, strict=False), fields)
+    elif dataclasses.is_dataclass(value):
+        items = (getattr(value, one.name, None) for one in dataclasses.fields(value))
+    elif isinstance(value, msgspec.Struct):
+        items = msgspec.structs.astuple(value)
+    elif isinstance(value, dict | list | tuple | set | frozenset):
+        items = value.values() if isinstance(value, dict) else value
+    for item in items:
+        _check_dataclasses(item)
+
+
+def _pydantic_codec(kind: Any, parts: list[Any]) -> Codec:
     adapter = _adapter(kind)
-    parts = parts or _parts(kind, [])  # Pydantic may have been imported only now
+    validated = [*filter(_is_validated, parts)]
     if bytes in parts and all(map(dataclasses.is_dataclass, validated)):
         if any(_declares_encoding(part) and get_args(part)[0] is bytes for part in parts):
             raise TypeError(_TWO_ENCODINGS)
@@ -71,14 +121,17 @@ def codec_of(kind: Any) -> Codec:
         return unvalidated._replace(
             decode=lambda data: _validate(adapter.validate_python, as_data(unvalidated.decode(data)))
         )
-    if any(_holds_bytes(part) for part in parts if part is kind or _has_fields(part) if not _is_model(part)):
+    if any(_holds_bytes(part) for part in parts if part is kind or field_types(part) if not is_model(part)):
         logging.getLogger("trioetcd.client").warning(_MIXED_BYTES, kind)
     return Codec(partial(adapter.dump_json, round_trip=True, warnings=False), partial(_validate, adapter.validate_json))
 
 
 def _msgspec_codec(kind: Any) -> Codec:
-    encoder = msgspec.json.Encoder(enc_hook=_encode_unknown)
-    return Codec(encoder.encode, msgspec.json.Decoder(kind, dec_hook=_decode_unknown).decode)
+    return Codec(encode_any, msgspec.json.Decoder(kind, dec_hook=_decode_unknown).decode)
+
+
+def encode_any(value: object) -> bytes:
+    return msgspec.json.encode(value, enc_hook=_encode_unknown)
 
 
 def _checked_codec(kind: Any) -> Codec:
@@ -98,11 +151,13 @@ def _checked_codec(kind: Any) -> Codec:
 
 
 def _encode_unknown(value: object) -> object:
-    return _adapter(type(value)).dump_python(value, mode="json")  # type: ignore[arg-type] # classes are hashable
+    return _adapter(type(value)).dump_python(value, mode="json", round_trip=True)  # type: ignore[arg-type] # hashable
 
 
 def _decode_unknown(kind: Any, data: object) -> object:
-    """Plain JSON may already be an instance, as a list is an `Iterable`."""
+    """Plain JSON may already be an instance, as a list is an `Iterable`. A strict model accepts only JSON text."""
+    if is_model(kind):
+        return _validate(_adapter(kind).validate_json, msgspec.json.encode(data))
     return data if isinstance(data, get_origin(kind) or kind) else _validate(_adapter(kind).validate_python, data)
 
 
@@ -134,13 +189,29 @@ def _validation_options() -> dict[str, bool]:
     return {"by_name": True} if "by_name" in parameters else {}
 
 
-def _parts(kind: Any, found: list[Any]) -> list[Any]:
-    """Add a type to `found`, with its arguments and the types of its fields."""
-    if kind not in found:
-        found.append(kind)
-        for part in (*_arguments(kind), *_field_types(kind)):
-            _parts(part, found)
+def reachable(kind: Any, inner: Callable[[Any], list[Any]]) -> list[Any]:
+    """Return a type and all types that `inner` finds in it, at any depth."""
+    found = [kind]
+    for part in found:
+        found.extend(one for one in inner(part) if one not in found)
     return found
+
+
+def inner_types(kind: Any) -> list[Any]:
+    """Return a type's arguments, the types of its fields, and the target of an alias."""
+    return [*_direct_types(kind), *_targets(kind)]
+
+
+def _direct_types(kind: Any) -> list[Any]:
+    return [*_arguments(kind), *field_types(kind)]
+
+
+def _targets(kind: Any) -> list[Any]:
+    """A generic alias keeps its type variables, because substituting them in a recursive one might never end."""
+    with suppress(*UNUSABLE_TYPE):  # the decoder will report it
+        if (target := target_of(get_origin(kind) or kind)) is not None:
+            return [target]
+    return []
 
 
 def _arguments(kind: Any) -> tuple[Any, ...]:
@@ -157,24 +228,33 @@ def _declares_encoding(kind: Any) -> bool:
 
 def _expects_raw_input(kind: Any) -> bool:
     """Such a type cannot check a value that is already decoded."""
+    return _declares_encoding(kind) or any(one.__name__ in _RAW_VALIDATORS for one in _metadata_classes(kind))
+
+
+def _depends_on_library(kind: Any) -> bool:
+    """Return True if msgspec and Pydantic store or read a type differently."""
+    is_marked = any(one is msgspec.Meta or one.__name__ == "Json" for one in _metadata_classes(kind))
+    return is_marked or _declares_encoding(kind) or (get_origin(kind) or kind) in (bytes, bytearray, Iterable)
+
+
+def _metadata_classes(kind: Any) -> list[type]:
     metadata = get_args(kind)[1:] if get_origin(kind) is Annotated else ()
-    classes = (one if isinstance(one, type) else type(one) for one in metadata)  # `Json` also works uncalled
-    return _declares_encoding(kind) or any(one.__name__ in _RAW_VALIDATORS for one in classes)
+    return [one if isinstance(one, type) else type(one) for one in metadata]  # `Json` also works uncalled
 
 
-def _field_types(kind: Any) -> list[Any]:
+def field_types(kind: Any) -> list[Any]:
     with suppress(*UNUSABLE_TYPE):  # not a class, or one whose annotations the decoder will report
         if get_origin(kind) is not Annotated:
             return [*get_type_hints(get_origin(kind) or kind, include_extras=True).values()]
     return []
 
 
-def _has_fields(kind: Any) -> bool:
-    return bool(_field_types(kind))
+def _is_validated(kind: Any) -> bool:
+    return hasattr(kind, "__pydantic_validator__")
 
 
-def _is_model(kind: Any) -> bool:
-    return hasattr(kind, "__pydantic_validator__") and not dataclasses.is_dataclass(kind)
+def is_model(kind: Any) -> bool:
+    return _is_validated(kind) and not dataclasses.is_dataclass(kind)
 
 
 def _holds_bytes(kind: Any) -> bool:
@@ -183,13 +263,14 @@ def _holds_bytes(kind: Any) -> bool:
     def mentions(hint: Any) -> bool:
         return hint is bytes or any(map(mentions, _arguments(hint)))
 
-    return any(map(mentions, (kind, *_field_types(kind))))
+    return any(map(mentions, (kind, *field_types(kind))))
 
 
 def _has_constraint(kind: Any) -> bool:
-    metadata = get_args(kind)[1:] if get_origin(kind) is Annotated else ()
-    is_known = any(type(one).__module__.startswith(("pydantic", "annotated_types")) for one in metadata)
-    return is_known or any(map(_has_constraint, _arguments(kind)))
+    parts = reachable(kind, lambda part: [*_arguments(part), *_targets(part)])
+    return any(
+        one.__module__.startswith(("pydantic", "annotated_types")) for part in parts for one in _metadata_classes(part)
+    )
 
 
 def _is_unknown(info: object) -> bool:

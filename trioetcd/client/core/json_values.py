@@ -6,18 +6,19 @@ No list of such cases would be complete, so each value is decoded again and comp
 
 from __future__ import annotations
 
-import dataclasses
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
-from datetime import datetime
-from functools import lru_cache
-from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
+import math
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
 
 import msgspec
 
-from trioetcd.client.core.json_codecs import UNUSABLE_TYPE, Codec, codec_of, is_record
+from trioetcd.client.core.json_codecs import UNUSABLE_TYPE, Codec, codec_of, encode_any, is_record
+from trioetcd.client.core.json_differences import Comparison, Difference
+from trioetcd.client.core.type_aliases import without_aliases
 
 _UNTYPED: Final = Codec(msgspec.json.encode, msgspec.json.decode)
+_AS_DATA: Final = Comparison(Any)
+_AS_JSON: Final = Comparison(Any, tuples_are_lists=True)
 
 
 def encode(value: object, kind: Any) -> bytes:
@@ -28,12 +29,13 @@ def encode(value: object, kind: Any) -> bytes:
                 "expected bytes or str for a value, or a dataclass, a msgspec.Struct, a Pydantic model, a dict, a list "
                 f"or a number, not {value!r:.60}"
             )
-        return _checked(_plain(value), _UNTYPED)
+        return _checked(_plain(value), _UNTYPED, _AS_DATA)
     try:
-        codec = codec_of(kind or getattr(value, "__orig_class__", type(value)))
+        kind = without_aliases(kind) if kind else getattr(value, "__orig_class__", type(value))
+        codec = codec_of(kind)
     except UNUSABLE_TYPE:  # no `value_type` can read this record, but other programs can
-        return _checked(msgspec.to_builtins(value, str_keys=True), _UNTYPED, tuples_are_lists=True)
-    return _checked(value, codec)
+        return _checked(msgspec.to_builtins(value, str_keys=True), _UNTYPED, _AS_JSON)
+    return _checked(value, codec, Comparison(kind))
 
 
 def _plain(value: object) -> object:
@@ -45,7 +47,7 @@ def _plain(value: object) -> object:
     return msgspec.json.decode(encode(value, None)) if is_record(type(value)) else value
 
 
-def _checked(value: object, codec: Codec, *, tuples_are_lists: bool = False) -> bytes:
+def _checked(value: object, codec: Codec, comparison: Comparison) -> bytes:
     refusal = "this value cannot be stored, because it would not read back equal"
     try:
         data = codec.encode(value)
@@ -55,58 +57,36 @@ def _checked(value: object, codec: Codec, *, tuples_are_lists: bool = False) -> 
         read = codec.decode(data)
     except Exception as error:  # validators may raise anything
         raise ValueError(f"{refusal}: {error}") from error
-    for path, before, after in _differences(value, read, "$", (list, tuple) if tuples_are_lists else (list,)):
+    if comparison.is_surely_equal(value, read):
+        return data
+    for path, before, after, _ in _losses(value, data, read, codec, comparison):
         old, new = type(before).__name__, type(after).__name__
         raise ValueError(f"{refusal}: the {old} at `{path}` would become {'another ' * (old == new)}{new}")
     return data
 
 
-def _differences(before: Any, after: Any, path: str, lists: tuple[type, ...]) -> Iterator[tuple[str, Any, Any]]:
-    """Records are also compared by their fields, because a class need not define `==`."""
-    if before == after:
-        return
-    if isinstance(before, datetime) and isinstance(after, datetime) and before.isoformat() == after.isoformat():
-        return  # while daylight saving time begins or ends, `==` is false across time zones
-    parts: tuple[Any, Any] | None = None
-    loose: Mapping[str, bool] = {}
-    if type(before) is type(after) and is_record(type(before)):
-        kind: Any = type(before)
-        parts, loose = (_fields(before), _fields(after)), _loose_fields(kind)
-    elif isinstance(before, Mapping) and isinstance(after, Mapping):
-        parts = before, after
-    elif (isinstance(before, lists) and isinstance(after, list)) or (
-        isinstance(before, tuple) and type(before) is type(after)
-    ):
-        parts = dict(enumerate(before)), dict(enumerate(after))  # type: ignore[arg-type] # both are sequences
-    if parts is None or parts[0].keys() != parts[1].keys():
-        yield path, before, after
-    else:
-        for key, item in parts[0].items():
-            old, new = item, parts[1][key]
-            if loose.get(key):  # the reader supplies the type, so only the JSON can be compared
-                old, new = (msgspec.to_builtins(one, str_keys=True) for one in (old, new))
-            yield from _differences(old, new, f"{path}.{key}", (list, tuple) if key in loose else lists)
+def _losses(value: object, data: bytes, read: object, codec: Codec, comparison: Comparison) -> Iterator[Difference]:
+    """Yield the differences, except where the class itself replaces a field that `==` ignores.
+
+    A field was replaced if it differs from one read to the next, or if its new value would be stored differently. The
+    encoder is at fault if two different values have the same JSON.
+    """
+    ignored = []
+    for difference in comparison.differences(value, read):
+        if difference.is_ignored:
+            ignored.append(difference)
+        else:
+            yield difference
+    if ignored:
+        fresh = {one.path for one in comparison.differences(read, codec.decode(data))}
+        is_stable = codec.encode(read) == data
+        yield from (one for one in ignored if one.path not in fresh and (is_stable or _is_lost(one.before, one.after)))
 
 
-@lru_cache(maxsize=256)
-def _loose_fields(kind: Any) -> dict[str, bool]:
-    """Return the fields whose types contain a `Sequence` (False) or a type variable (True). They may hold tuples."""
-    loose = {}
-    with suppress(NameError):  # a Pydantic model may resolve names that this cannot
-        for name, hint in get_type_hints(kind).items():
-            is_generic = isinstance(hint, TypeVar) or bool(get_args(hint) and getattr(hint, "__parameters__", ()))
-            if is_generic or _has_sequence(hint):
-                loose[name] = is_generic and not hasattr(kind, "__pydantic_validator__")
-    return loose
-
-
-def _has_sequence(hint: object) -> bool:
-    return (get_origin(hint) or hint) is Sequence or any(map(_has_sequence, get_args(hint)))
-
-
-def _fields(record: Any) -> dict[str, Any]:
-    if dataclasses.is_dataclass(record):
-        return {one.name: getattr(record, one.name, None) for one in dataclasses.fields(record) if one.compare}
-    if isinstance(record, msgspec.Struct):
-        return msgspec.structs.asdict(record)
-    return {**vars(record), **(record.model_extra or {})}
+def _is_lost(before: object, after: object) -> bool:
+    if isinstance(before, float) and not math.isfinite(before):
+        return True  # even if `__post_init__` replaces the None with a default
+    try:
+        return encode_any(before) == encode_any(after)
+    except (TypeError, ValueError):  # only a serializer of the record can encode them
+        return False

@@ -11,6 +11,7 @@ from types import UnionType
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Generic, Protocol, cast, get_args, get_origin
 
 from trioetcd.api import messages as m
+from trioetcd.client.core.type_aliases import without_aliases
 from trioetcd.client.errors import InvalidValue
 
 if TYPE_CHECKING:
@@ -97,14 +98,11 @@ def _is_raw(kind: object) -> bool:
     return isinstance(kind, type) and issubclass(kind, str | bytes | bytearray)
 
 
-def _without_new_types(kind: Any) -> Any:
-    while hasattr(kind, "__supertype__"):
-        kind = kind.__supertype__
-    return kind
-
-
 def _decoder(value_type: object) -> Callable[[bytes], Any]:
-    kind = _without_new_types(value_type)
+    try:
+        kind = value_type if isinstance(value_type, type) else without_aliases(value_type)
+    except NameError as error:
+        raise TypeError(f"{_name_of(value_type)} cannot be a value_type: {error}") from error
     origin = get_origin(kind) or kind
     is_class = isinstance(origin, type) or origin is Annotated
     if not is_class or origin is UnionType:  # in a union, text could be JSON or not
@@ -122,7 +120,7 @@ def _decoder_of_class(kind: Any) -> Callable[[bytes], Any]:
         codec = json_codecs.codec_of(kind)
     except json_codecs.UNUSABLE_TYPE as error:
         raise TypeError(f"{_name_of(kind)} cannot be a value_type: {error}") from error
-    if get_origin(kind) is Annotated and _is_raw(inner := _without_new_types(get_args(kind)[0])):
+    if get_origin(kind) is Annotated and _is_raw(inner := without_aliases(get_args(kind)[0])):
         read = _decoder_of_class(inner)
         return lambda data: codec.decode(codec.encode(read(data)))  # not stored as JSON, but the codec has the checks
     return codec.decode
