@@ -198,3 +198,23 @@ async def test_a_member_rejoining_after_a_partition_does_not_disrupt_the_cluster
         assert cluster.leader() is leader
         assert leader.parts.leadership.term == term
         await cluster.wait_converged()
+
+
+async def test_a_transaction_with_only_comparisons_is_a_linearizable_read(autojump_clock: MockClock) -> None:
+    is_old = m.Compare(target=m.CompareTarget.VALUE, key=b"key", value=b"old")
+    local_read = m.RequestOp(request_range=m.RangeRequest(key=b"key", serializable=True))
+    async with MemoryCluster(3) as cluster:
+        leader = await cluster.wait_leader()
+        await put(leader, b"key", b"old")
+        await cluster.wait_converged()
+        isolated = cluster.others(leader)[0]
+        applied = leader.parts.machine.applied.index
+        assert (await isolated.client.call(m.TxnRequest(compare=[is_old]))).succeeded
+        assert leader.parts.machine.applied.index == applied
+        cut_both_ways(cluster, cluster.members.index(isolated), others_than(cluster, isolated))
+        await put(leader, b"key", b"new")
+        with pytest.raises(ApiError, match="timed out"):
+            await ask(isolated, m.TxnRequest(compare=[is_old]))
+        for local in (m.TxnRequest(), m.TxnRequest(compare=[is_old], success=[local_read])):
+            assert (await ask(isolated, local)).succeeded
+        assert not (await leader.client.call(m.TxnRequest(compare=[is_old]))).succeeded

@@ -157,9 +157,12 @@ def is_read_only(request: m.TxnRequest) -> bool:
 
 
 def is_serializable(request: m.TxnRequest) -> bool:
-    """Return whether a read-only transaction may be served from local state."""
-    ranges = (op.request_range for op in (*request.success, *request.failure))
-    return all(one is not None and one.serializable for one in ranges)
+    """Return whether a read-only transaction may be served from local state.
+
+    Only its ranges can ask for that, so comparisons without any range are linearizable. etcd evaluates them locally.
+    """
+    ranges = [op.request_range for op in (*request.success, *request.failure)]
+    return all(one is not None and one.serializable for one in ranges) if ranges else not request.compare
 
 
 def all_hold(compares: Iterable[m.Compare], kv: m.KeyValue) -> bool:
