@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import re
 
@@ -10,6 +11,9 @@ import trio
 
 from tests.backup.backups import Backups
 from tests.backup.mistakes import hidden_identity, replace_source
+from trioetcd.backup.recording import Schedule
+from trioetcd.backup.retention import Now, delete_expired
+from trioetcd.log import null_logger
 
 SCHEDULE = {"snapshot_seconds": 1, "retention_seconds": 1.8}
 
@@ -152,3 +156,96 @@ async def test_a_copy_that_deletes_nothing_still_shows_the_generations_before_th
     assert "generation-000001: revisions" in archive.verify(0)
     archive.store.delete("generation-000001/snapshot.db")  # as after an interrupted deletion
     assert "generation-000001: expired" in archive.verify(0)
+
+
+async def record_a_replacement(archive, pair):
+    """Record several generations of each source, and expire nothing. Return the first source's last one."""
+    async with archive.recording(snapshot_seconds=1):
+        await archive.write(15)
+    last, before = folders(archive)[-1], archive.restored_hash()
+    await replace_source(pair, None)
+    async with archive.recording(snapshot_seconds=1):
+        await archive.write(3)
+        await trio.sleep(4)
+    return last, before
+
+
+def expire(archive):
+    """Run retention once, when all generations are older than its period."""
+    now, schedule = Now(archive.pair.runtime.now_ms() + 60_000, 60_000), Schedule(**SCHEDULE)
+    delete_expired(archive.store, schedule=schedule, now=now, running=None, log=null_logger())
+
+
+def limit_files(archive, count):
+    def refuse(method, _name):
+        if method in ("create", "put") and len(archive.store.objects) >= count:
+            raise OSError(errno.ENOSPC, "No space left on device")
+
+    archive.store.before = refuse
+
+
+def check_kept(archive, number, restored_hash):
+    assert [name for name in archive.store.list() if name.startswith("kept")] == [f"kept-{number:06}"]
+    assert (folders(archive)[0], len(folders(archive))) == (number, 2)
+    assert archive.restored_hash(f"--generation={number}") == restored_hash
+    archive.verify(0, "--restore")
+
+
+@pytest.mark.slow(unless={"name": "/snapshot.db"})
+@pytest.mark.parametrize("name", ["/snapshot.db", "/manifest.json", ""])
+async def test_a_refused_read_postpones_the_choice_of_the_kept_generation(autojump_clock, archive, pair, name):
+    last, before = await record_a_replacement(archive, pair)
+    newest = folders(archive)[-1]
+    archive.store.forbidden.add(f"generation-{last:06}{name}")
+    for _ in range(2):
+        with pytest.raises(OSError, match="403 Forbidden"):
+            expire(archive)
+        assert folders(archive) == [*range(1, last + 2), newest]
+    archive.store.forbidden.clear()
+    expire(archive)
+    check_kept(archive, last, before)
+
+
+async def test_a_refused_read_of_a_damaged_generation_does_not_cost_the_intact_one(autojump_clock, archive, pair):
+    last, _ = await record_a_replacement(archive, pair)
+    before, name = archive.restored_hash(f"--generation={last - 1}"), f"generation-{last:06}/snapshot.db"
+    archive.store.objects[name] = b"damaged"
+    archive.store.forbidden.add(name)
+    with pytest.raises(OSError, match="403 Forbidden"):
+        expire(archive)
+    archive.store.forbidden.clear()
+    expire(archive)
+    check_kept(archive, last - 1, before)
+
+
+async def test_a_destination_that_accepts_no_new_file_expires_generations(autojump_clock, archive):
+    async with archive.recording(snapshot_seconds=1):
+        await archive.write(25)
+    newest = folders(archive)[-1]
+    limit_files(archive, 0)
+    expire(archive)
+    assert folders(archive) == [newest] != [1]
+    archive.verify(0, "--restore")
+
+
+async def test_a_full_destination_makes_room_for_the_mark_of_the_kept_generation(autojump_clock, archive, pair):
+    last, before = await record_a_replacement(archive, pair)
+    limit_files(archive, len(archive.store.objects))
+    expire(archive)
+    check_kept(archive, last, before)
+
+
+@pytest.mark.slow(unless={"has_identity": False})
+@pytest.mark.parametrize("has_identity", [True, False])
+async def test_a_replacement_stays_evident_until_its_mark_is_accepted(autojump_clock, archive, pair, has_identity):
+    with hidden_identity(is_hidden=not has_identity):
+        last, before = await record_a_replacement(archive, pair)
+    newest = folders(archive)[-1]
+    limit_files(archive, 0)
+    for _ in range(2):
+        with pytest.raises(OSError, match="No space left"):
+            expire(archive)
+        assert folders(archive) == [last, last + 1, newest]
+    limit_files(archive, 1000)
+    expire(archive)
+    check_kept(archive, last, before)

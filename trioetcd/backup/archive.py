@@ -63,6 +63,10 @@ class MissingFile(BackupError):
     """A file was lost, or deleted with its generation."""
 
 
+class Unreadable(BackupError):
+    """The store refused or failed to read a file, which may be intact."""
+
+
 class WrongKey(BackupError):
     """The private key is missing, or belongs to another recipient."""
 
@@ -77,7 +81,7 @@ def reading(location: str) -> Iterator[None]:
     except OSError as error:
         if isinstance(error, Outage) or error.errno not in _UNREADABLE_ERRNOS:
             raise
-        raise BackupError(f"{location} cannot be read ({error.strerror})") from error
+        raise Unreadable(f"{location} cannot be read ({error.strerror})") from error
 
 
 class Manifest(msgspec.Struct, omit_defaults=True):

@@ -6,6 +6,7 @@ pause looks the same as a jump of the clock, so it delays expiry too.
 
 A wipe may go unnoticed for longer than the retention period, so the last generation before the latest replacement of
 the source stays. Its mark hides it from restores that do not name it, which would otherwise be ambiguous forever.
+Until that generation is known and marked, the evidence of the replacement stays too.
 """
 
 from __future__ import annotations
@@ -13,8 +14,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from trioetcd.backup.archive import BackupError, generation_name
-from trioetcd.backup.continuity import Link, breaks
+from trioetcd.backup.archive import BackupError, Unreadable, generation_name
+from trioetcd.backup.continuity import Break, Link, breaks
 from trioetcd.backup.generation import Archive, Generation
 from trioetcd.backup.recording import Schedule
 from trioetcd.backup.stores import Store
@@ -36,7 +37,8 @@ class Now(NamedTuple):
 def delete_expired(store: Store, *, schedule: Schedule, now: Now, running: int | None, log: Logger) -> None:
     """Delete the generations before the newest intact one that is as old as the retention period and took over.
 
-    Raises `PermissionError` at the end if the store protects some of them.
+    Raises `PermissionError` at the end if the store protects some of them, and `OSError` if some stay because the
+    generation to keep could not be read or marked.
     """
     archive = Archive(store)
     numbers, marks = archive.numbers(), archive.expiry_marks()
@@ -56,51 +58,98 @@ def delete_expired(store: Store, *, schedule: Schedule, now: Now, running: int |
             old.append(found)
     old = [generation for generation in old if generation.number > numbers[0]]
     if old and old[-1].number - 1 not in marks:
-        store.create(f"expiring-{old[-1].number - 1:06}", b"")
+        try:
+            store.create(f"expiring-{old[-1].number - 1:06}", b"")
+        except OSError as error:  # a full destination can make room only by deleting
+            log.warning("failed to announce that generations expire; deleting them when due", error=str(error))
     for generation in reversed(old):
-        if ages_ms[generation.number] < retention_ms or not _is_intact(generation, log):
+        if ages_ms[generation.number] < retention_ms or _problem_of(generation, log) is not None:
             continue
         survey = Survey.of(archive, (one for one in opened.items() if one[0] <= generation.number))
-        kept = _keep_before_replacement(archive, survey, log)
-        _delete(store, [one for one in archive.stored_numbers() if one < generation.number and one != kept], log)
+        _delete_unless_kept(archive, survey, [one for one in archive.stored_numbers() if one < generation.number], log)
         for mark in marks:
             if mark < numbers[0]:
                 store.delete(f"expiring-{mark:06}")
         return
 
 
-def _is_intact(generation: Generation, log: Logger) -> bool:
+def _problem_of(generation: Generation, log: Logger) -> BackupError | None:
     try:
         generation.check_snapshot()
     except BackupError as error:
         log.error("a generation is damaged", error=str(error))
-        return False
-    return True
+        return error
+    return None
 
 
-def _keep_before_replacement(archive: Archive, survey: Survey, log: Logger) -> int:
-    """Mark the last intact generation before a replacement in `survey`, if any. Return the kept number, or 0."""
+def _delete_unless_kept(archive: Archive, survey: Survey, expired: list[int], log: Logger) -> None:
     store, former = archive.store, archive.kept_number()
     try:
-        doubts = [one for one in breaks(survey) if one.link.needs_choice]
-    except BackupError as error:
-        log.error("a generation is damaged", error=str(error))
-        return former
-    replacements = [one for one in doubts if one.link is not Link.HIDDEN]
-    if not replacements and not archive.is_kept(former):  # damage may hide one, but must not displace a known one
-        replacements = doubts
-    if not replacements:
-        return former
-    earlier = [one for one in reversed(survey.complete) if one.number < replacements[-1].later.number]
-    earlier.sort(key=lambda one: one is not replacements[-1].earlier)  # of two backups, that one got furthest
-    if (kept := next((one for one in earlier if _is_intact(one, log)), None)) is None:
-        return former
-    store.create(f"kept-{kept.number:06}", b"")
+        kept = _last_before_replacement(archive, survey, log)
+    except Unreadable as error:
+        _delete(store, _between_ends(survey, first=survey.complete[-1].manifest.history), log)
+        raise OSError(f"cannot tell yet which generation to keep, in case the source was replaced: {error}") from error
+    if kept is None:
+        _delete(store, [one for one in expired if one != former], log)
+        return
+    mark = f"kept-{kept.number:06}"
+    try:
+        store.create(mark, b"")
+    except OSError:  # a full destination can make room only by deleting
+        _delete(store, [*(one for one in expired if one < kept.number), *_between_ends(survey, first=kept.number)], log)
+        store.create(mark, b"")
+        expired = [one for one in archive.stored_numbers() if one <= expired[-1]]
     log.warning("keeping the last generation from before the source was replaced", path=store.locate(kept.name))
     if former:
         with suppress(PermissionError):  # only the highest mark counts
             store.delete(f"kept-{former:06}")
-    return kept.number
+    _delete(store, [one for one in expired if one != kept.number], log)
+
+
+def _last_before_replacement(archive: Archive, survey: Survey, log: Logger) -> Generation | None:
+    """Return the last intact generation before the latest replacement in `survey`, if any.
+
+    Raises `Unreadable` if the result depends on a file that may be intact. Either guess could delete the only copy.
+    """
+    try:
+        doubts = [one for one in breaks(survey) if one.link.needs_choice]
+    except Unreadable:
+        raise
+    except BackupError as error:
+        log.error("a generation is damaged", error=str(error))
+        return None
+    replacements = [one for one in doubts if one.link is not Link.HIDDEN]
+    # Damage may hide a replacement, but must not displace a known one.
+    if not replacements and not archive.is_kept(archive.kept_number()):
+        replacements = doubts
+    kept = _last_intact_before(replacements[-1], survey, log) if replacements else None
+    after = 0 if kept is None else kept.number
+    for doubt in (one for one in doubts if one.later.number > after):
+        for problem in (doubt.problem, *(one.problem for one in survey.between(after, doubt.later.number).damaged)):
+            if isinstance(problem, Unreadable):
+                raise problem
+    return kept
+
+
+def _last_intact_before(replacement: Break, survey: Survey, log: Logger) -> Generation | None:
+    earlier = [one for one in reversed(survey.complete) if one.number < replacement.later.number]
+    earlier.sort(key=lambda one: one is not replacement.earlier)  # of two backups, that one got furthest
+    for generation in earlier:
+        if (problem := _problem_of(generation, log)) is None:
+            return generation
+        if isinstance(problem, Unreadable):
+            raise problem
+    return None
+
+
+def _between_ends(survey: Survey, *, first: int) -> list[int]:
+    """List the generations after `first` that neither start nor end a history, and so are no evidence of a break."""
+    later = [one for one in survey.complete if one.number >= first]
+    return [
+        one.number
+        for before, one, after in zip(later, later[1:], later[2:], strict=False)
+        if before.manifest.history == one.manifest.history == after.manifest.history
+    ]
 
 
 def _ages_ms(dates_ms: dict[int, int], now: Now, *, interval_ms: float) -> dict[int, float]:
