@@ -53,10 +53,31 @@ def test_pem_formatting_variants_are_loaded(pair: KeyPair, saved: object) -> Non
     load(pair)
 
 
-def test_a_certificate_whose_first_line_is_commented_out_is_skipped(pair: KeyPair, authority: Authority) -> None:
+@pytest.mark.parametrize("prefix", ["#", "//", "// ", ";", "  ; ", "REM ", "-- ", "-", "<!-- "])
+@pytest.mark.parametrize("lines", [1, 1000], ids=["first line", "all lines"])
+def test_a_certificate_that_is_commented_out_is_skipped(
+    pair: KeyPair, authority: Authority, prefix: str, lines: int
+) -> None:
     kept = authority.file.path.read_text()
-    content = f"#{pair.certificate.path.read_text()}{kept}".encode()
-    assert read_certificates(authority.file, lambda _: content) == [kept]
+    retired = re.sub(r"(?m)^(?=.)", prefix, pair.certificate.path.read_text(), count=lines)
+    for content in (retired + kept, kept + retired):
+        assert read_certificates(authority.file, lambda _, text=content: text.encode()) == [kept]
+
+
+@pytest.mark.parametrize("end", ["", "#{}", "// {}", ";{}", "-----END CERTIFICATE\n", "-----END PRIVATE KEY-----\n"])
+def test_a_certificate_without_its_end_line_is_refused(pair: KeyPair, authority: Authority, end: str) -> None:
+    intact, line = authority.file.path.read_text(), "-----END CERTIFICATE-----\n"
+    partial = pair.certificate.path.read_text().replace(line, end.format(line))
+    for content in (partial + intact, intact + partial, partial, f"{partial}#{intact}", f"{partial};{intact}"):
+        with pytest.raises(BadFile, match="PEM block CERTIFICATE without its END line"):
+            read_certificates(authority.file, lambda _, text=content: text.encode())
+
+
+@pytest.mark.parametrize("joint", ["", " ", "\ufeff", "\n\ufeff", "\n\n  "])
+def test_concatenated_files_keep_all_their_certificates(pair: KeyPair, authority: Authority, joint: str) -> None:
+    both = [authority.file.path.read_text(), pair.certificate.path.read_text()]
+    content = (both[0].rstrip() + joint + both[1]).encode()
+    assert read_certificates(authority.file, lambda _: content) == both
 
 
 def test_key_and_certificates_can_share_a_file_in_any_order(pair: KeyPair, authority: Authority) -> None:

@@ -1,8 +1,8 @@
 """Reads certificates, keys and CRLs from PEM files.
 
 A byte order mark, UTF-16 (which PowerShell redirection writes), any line ends, text between blocks, and a key and
-certificates in one file are all accepted. Errors name the file, its content and, where possible, the command that
-converts it.
+certificates in one file are all accepted. As in etcd, text before a BEGIN marker on its line comments the block out.
+Errors name the file, its content and, where possible, the command that converts it.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import codecs
 import re
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -19,13 +19,16 @@ from trioetcd.config.tls import NamedFile
 
 ReadFile = Callable[[Path], bytes]
 
-_BLOCK: Final = re.compile(r"-----BEGIN ([^\r\n-]+)-----(.*?)-----END \1-----", re.DOTALL)
+_BEGIN: Final = re.compile(r"^(?:[\0-\t\v- \xa0\ufeff]|\xef\xbb\xbf)*(-----BEGIN ([^\n-]+)-----)", re.MULTILINE)
+"""Only invisible characters may precede the marker, such as the byte order mark of a file that was appended."""
+_BEFORE_END: Final = re.compile(r"(?!\s*/+\s*$)[\sA-Za-z0-9+/=]*")
+"""What may precede an END marker on its line: base64, unless that consists of the slashes of a comment."""
 _CERTIFICATE: Final = "CERTIFICATE"
 _KEY: Final = "PRIVATE KEY"
 _PUBLIC_KEY: Final = "PUBLIC KEY"
 _LINE_END: Final = re.compile(r"\r+\n?")
-_SKIPPED_LINE: Final = re.compile(r"^[ \t]*(#.*)?\n", re.MULTILINE)
-"""Matches comments and blank lines. As in etcd, a CA whose BEGIN line is commented out must not be trusted."""
+_SKIPPED_LINE: Final = re.compile(r"^[ \t]*(#(?!.*-----BEGIN ).*)?\n", re.MULTILINE)
+"""Matches comments and blank lines, which may be within a block. A commented BEGIN line stays, as a boundary."""
 _BEGIN_CRL: Final = "-----BEGIN X509 CRL-----"
 _DER_SEQUENCE: Final = 0x30
 
@@ -122,15 +125,26 @@ def _blocks(file: NamedFile, read: ReadFile, *, kind: str, converter: str) -> li
             f"{file} is binary (DER); expected {expected} in PEM: {converter} -in {_quoted(file)} -out NEW.pem"
         )
     text = _text(file, content)
-    blocks = [(match[1], match[0]) for match in _BLOCK.finditer(_SKIPPED_LINE.sub("", text))]
+    blocks = list(_split(file, _SKIPPED_LINE.sub("", text)))
     if not blocks:
         what = "is empty" if not text.strip() else "contains no PEM block"
+        what += " that begins at the start of a line" if "-----BEGIN " in text else ""
         raise BadFile(f"{file} {what}; expected {expected}, between lines such as -----BEGIN {kind}-----")
-    for label, block in blocks:
-        if not block.isascii():  # corruption, or a missing END line followed by other text
-            invalid = next(character for character in block if not character.isascii())
-            raise BadFile(f"{file} contains {invalid!r} within a PEM block {label}; expected base64 up to its END line")
     return blocks
+
+
+def _split(file: NamedFile, text: str) -> Iterator[tuple[str, str]]:
+    """A block must end before the next one begins. Otherwise OpenSSL would use the first, and drop the second."""
+    while begin := _BEGIN.search(text):
+        label, text = begin[2], text[begin.end() :]
+        body, end, _ = text.partition("-----BEGIN ")[0].partition(f"-----END {label}-----")
+        if not body.isascii():  # corruption, or a missing END line followed by other text
+            invalid = next(character for character in body if not character.isascii())
+            raise BadFile(f"{file} contains {invalid!r} within a PEM block {label}; expected base64 up to its END line")
+        if not end or "-----END " in body or not _BEFORE_END.fullmatch(body.rpartition("\n")[2]):
+            raise BadFile(f"{file} contains a PEM block {label} without its END line; expected -----END {label}-----")
+        yield label, begin[1] + body + end
+        text = text[len(body) + len(end) :]
 
 
 def _is_der(content: bytes) -> bool:
