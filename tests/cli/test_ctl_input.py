@@ -11,7 +11,7 @@ from tests.cli.virtual_commands import open_world
 from trioetcd.api import messages as m
 
 
-@pytest.mark.parametrize("line", ["user add new", "user passwd root"])
+@pytest.mark.parametrize("line", ["user add new", "user passwd root", "user passwd root --interactive=false"])
 async def test_an_empty_answer_to_the_password_prompt_is_refused(autojump_clock, line):
     """It usually comes from an unset variable."""
     async with open_world() as world:

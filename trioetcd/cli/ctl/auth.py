@@ -137,6 +137,8 @@ async def list_users(call: Invocation) -> None:
 async def passwd(call: Invocation, name: str, *, interactive: bool) -> None:
     """Change the password of the user NAME. A user that was added with --no-password cannot be given one."""
     password = _prompt_password(call, name, interactive=interactive)
+    if not password:  # the RPC would store an empty hash, which no password matches
+        raise bad_arguments("empty password")
     changed = await call.client.call(m.AuthUserChangePasswordRequest(name=name, password=password))
     call.lift_timeout()
     await _require_password_user(call, name, password)
