@@ -190,3 +190,21 @@ def test_free_space_is_what_an_unprivileged_user_can_allocate(tmp_path, monkeypa
         status = os.statvfs_result((4096, 512, blocks, 10, 7, 0, 0, 0, 0, 255))
         monkeypatch.setattr(os, "statvfs", lambda _path, status=status: status)
         assert OsFileSystem().free_bytes(tmp_path) == expected
+
+
+def test_a_parent_that_another_process_creates_at_the_same_time_is_used(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    create = os.mkdir
+
+    def create_second(path: Path, mode: int) -> None:
+        create(path, mode)
+        create(path, mode)
+
+    monkeypatch.setattr(os, "mkdir", create_second)
+    OsFileSystem().make_directory(tmp_path / "shared" / "m1")
+    assert (tmp_path / "shared" / "m1").is_dir()
+    monkeypatch.undo()
+    (tmp_path / "file").touch()
+    with pytest.raises(FileExistsError):
+        OsFileSystem().make_directory(tmp_path / "file")

@@ -310,7 +310,7 @@ class OsFileSystem:
             return
         if path.parent != path:
             self.make_directory(path.parent)
-        path.mkdir(mode=DIRECTORY_MODE)
+        path.mkdir(mode=DIRECTORY_MODE, exist_ok=True)  # members that share a parent may create it at the same time
         self.sync_directory(path.parent)
 
     def create(self, path: Path, /) -> OsFile:
