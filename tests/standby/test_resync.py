@@ -239,3 +239,22 @@ async def test_rejoin_with_swapped_endpoints_does_not_demote_the_writable_cluste
         await (pair if is_promoted else pair.reversed()).rejoin(may_discard=True)
     assert await writable(pair) == ["standby" if is_promoted else "source"]
     await (pair.reversed() if is_promoted else pair).rejoin()
+
+
+@pytest.mark.slow(unless={"size": 1, "is_behind": False})
+@pytest.mark.parametrize(("size", "is_behind"), [(1, False), (1, True), (3, False)])
+async def test_rejoin_on_a_slow_disk_recognizes_its_own_repeated_requests(
+    autojump_clock: MockClock, tmp_path: Path, size: int, is_behind: bool
+) -> None:
+    async with open_pair(tmp_path, size, standby_size=1) as pair:
+        async with pair.following():
+            await trio.sleep(1)
+        await pair.promote()
+        back = pair.reversed()
+        if is_behind:
+            await write_and_compact(back.source_client)
+        for member in back.standby.members:
+            member.disk_seconds = 2.5
+        with trio.fail_after(150):
+            assert (await back.rejoin()).has_resynced == is_behind
+        assert (await read_status(back.standby_client)).active

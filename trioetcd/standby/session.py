@@ -42,6 +42,7 @@ from trioetcd.storage.standby.states import Event, State
 
 _RETRY_SECONDS: Final = 15.0
 _FIRST_TIMEOUT_SECONDS: Final = 2.0
+_DEMOTIONS_MAX: Final = 4
 _BYTES_PER_SECOND_MIN: Final = 8 << 10
 """Timeouts allow for sending a request at this speed. The client detects a dead connection sooner by itself."""
 
@@ -128,18 +129,22 @@ class StandbySession:
     ) -> StandbySession:
         """Make a cluster a standby and start a session, provided that it has not changed since `seen` was read."""
         command = Demote(header_of(seen).revision, replace(initial, state=state.as_message(), error=state.message))
-        try:
-            status = await _send(cluster, encode_command(command, session=seen.session))
-        except EtcdError as error:
-            if (error.code, error.message) != SUPERSEDED:
-                raise
-            # An attempt whose response was lost may have done this. Demoting again makes the session ours for certain.
-            now = await read_status(cluster)
-            expected = (True, seen.session + 1, 0, initial.source_id, state)
-            if (now.active, now.session, now.sequence, now.source_id, state_of(now)) != expected:
-                raise
-            status = await _send(cluster, encode_command(command, session=now.session))
-        return cls(cluster, status, initial)
+        session, seconds = seen.session, _FIRST_TIMEOUT_SECONDS
+        while True:
+            try:
+                status = await _send(cluster, encode_command(command, session=session), first_seconds=seconds)
+            except EtcdError as error:
+                if (error.code, error.message) != SUPERSEDED or session == seen.session + _DEMOTIONS_MAX - 1:
+                    raise
+                # An attempt whose response was lost or late may have done this. Demoting again makes the session ours
+                # for certain, but only if that request is not resent too, so it gets the longest timeout.
+                now = await read_status(cluster)
+                session, seconds = session + 1, _RETRY_SECONDS
+                expected = (True, session, 0, initial.source_id, state)
+                if (now.active, now.session, now.sequence, now.source_id, state_of(now)) != expected:
+                    raise
+            else:
+                return cls(cluster, status, initial)
 
     @property
     def state(self) -> State:
@@ -229,8 +234,9 @@ class StandbySession:
             while self._unconfirmed:
                 session, sequence = self.status.session, self.status.sequence + 1
                 request = encode_command(self._unconfirmed[0], session=session, sequence=sequence)
-                # Members apply nothing else while they install a snapshot.
-                seconds = SCAN_SECONDS if self.status.is_installing else _RETRY_SECONDS
+                # Members apply nothing else while they install a snapshot, not even an INSTALL that was resent.
+                may_install = self.status.is_installing or isinstance(self._unconfirmed[0], Install)
+                seconds = SCAN_SECONDS if may_install else _RETRY_SECONDS
                 self.status = await _send(self.standby, request, seconds)
                 self._unconfirmed.popleft()
 

@@ -29,7 +29,9 @@ from trioetcd.storage.standby.states import Event
 from trioetcd.storage.standby.votes import Tally
 
 _POLL_SECONDS: Final = 0.02
-_REVOTE_SECONDS: Final = 2.0
+_REVOTE_SECONDS_MIN: Final = 2.0
+_REVOTE_SECONDS_MAX: Final = 30.0
+"""Votes are counted only between WAL writes, so repeating them faster than a slow disk syncs would never end."""
 _PATIENCE_SECONDS: Final = 5.0
 """A member that has built its engine waits this long for the others, plus the time that its own build took."""
 _RETRY_SECONDS_MIN: Final = 5.0
@@ -137,8 +139,9 @@ class StagedInstall:
             nursery.cancel_scope.cancel()
 
     async def _propose(self, tally: Tally, vote: Vote, failure: str) -> None:
+        delay = DoublingDelay(_REVOTE_SECONDS_MIN, _REVOTE_SECONDS_MAX)
         while tally.votes.get(self._member_id) != vote:
-            with trio.move_on_after(_REVOTE_SECONDS):
+            with trio.move_on_after(delay.next_seconds()):
                 with suppress(ApiError):  # the log shows whether the vote arrived
                     await self._proposals.submit(tally.request(self._member_id, vote, failure), bounded=False)
                 await trio.sleep_forever()
