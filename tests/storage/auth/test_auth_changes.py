@@ -200,3 +200,14 @@ def test_the_state_machine_ignores_the_plaintext_field_of_a_password_change(mach
     enable(machine, u=[])
     do(machine, m.AuthUserChangePasswordRequest(name="u", password="secret"), "root")
     assert machine.auth.password_hash("u") == b""
+
+
+def test_the_order_of_grants_with_one_key_is_that_of_earlier_releases(machine: StateMachine) -> None:
+    """The first of them can be replaced, so a stable sort would leave this role with other permissions."""
+    do(machine, m.AuthRoleAddRequest(name="r"))
+    for key, end in ((b"b", b"c"), (b"b", b"d"), (b"c", b""), (b"d", b""), (b"e", b""), (b"f", b""), (b"a", b"")):
+        do(machine, grant("r", READWRITE, key, end))
+    for end in (b"c", b"d"):
+        do(machine, grant("r", READ, b"b", end))
+    listed = [(one.permType, one.range_end) for one in machine.auth.role_get("r").perm if one.key == b"b"]
+    assert listed == [(READ, b"d"), (READWRITE, b"c"), (READ, b"c")]

@@ -1,4 +1,8 @@
-"""Reproduces the order in which etcd returns items with equal sort keys.
+"""Reproduces the order in which etcd sorts items with equal keys: ties in a range, and a role's grants.
+
+The order of grants is replicated state. Apply sorts them (`auth/changes.py`), and the first one with a key decides
+whether a later grant replaces it. Any change to the order, or to `FOLLOWED_MAX`, would therefore give a user different
+permissions on old and new members, and after a replay of the log.
 
 etcd uses Go's `sort.Sort`, which is not stable, so the order of ties depends on the algorithm. etcd 3.4 and 3.5.1 were
 built with the algorithm that Go used through 1.18 (after J. L. Bentley and M. D. McIlroy, "Engineering a Sort
