@@ -177,6 +177,12 @@ ON_PURPOSE: dict[str, str] = {
         "A learner remains a learner when its peer URLs are updated, as in later etcd 3.5 releases. etcd 3.5.1 then "
         "lists it as a voter."
     ),
+    "an update to a peer URL without a scheme": (
+        "The update is rejected, because no member could dial that URL. etcd stores any text."
+    ),
+    "a grant that would leave wider access": (
+        "The grant is rejected. etcd adds it beside the wider one, which stays in effect."
+    ),
     "text instead of a message": (
         "A JSON string in place of a message is rejected at its closing quote. etcd waits for the next byte."
     ),
@@ -198,6 +204,10 @@ OVER_GRPC: dict[str, str] = {
 
 BESIDE_NEWEST: dict[str, str] = {
     **{name: ON_PURPOSE[name] for name in ("a waiting candidate's lease is revoked", "a waiter's key is recreated")},
+    **{
+        name: ON_PURPOSE[name]
+        for name in ("an update to a peer URL without a scheme", "a grant that would leave wider access")
+    },
     "a token in other headers": OVER_GRPC["a token in other headers"],
     **dict.fromkeys(
         ("8 keys", "14 keys", "45 keys"),

@@ -105,14 +105,17 @@ MOVED = (
             for urls in (
                 ["http://q:9", "http://a:3"],
                 ["http://a:3", "http://a:3"],
-                [],
-                ["bad"],
                 ["HTTP://Q:1/x"],
                 [ITSELF],
             )
             for step in (members("update", ID="$SELF", peerURLs=urls), SETTLE)
         ),
         members("list", linearizable=True),
+    ),
+    case(
+        "an update to a peer URL without a scheme",
+        SELF,
+        *(step for urls in (["bad"], [ITSELF]) for step in (members("update", ID="$SELF", peerURLs=urls), SETTLE)),
     ),
     case(
         "a peer URL that another member uses",

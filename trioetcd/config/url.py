@@ -119,6 +119,17 @@ def hiding_password(text: str, prefix: str = "") -> Iterator[None]:
         raise ConfigError(f"{prefix}URL {shown!r} must not contain a user name; expected http://HOST:PORT") from None
 
 
+def is_peer_url(url: str) -> bool:
+    """Return whether `url` can be dialed and its host is usable in a Host header."""
+    try:
+        parts = urlsplit(url)
+        if parts.scheme in {"unix", "unixs"}:
+            return bool(parts.netloc or parts.path) and url.isascii()
+        return parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port is not None and url.isascii()
+    except ValueError:  # a non-numeric port or an unclosed bracket
+        return False
+
+
 def join_urls(urls: tuple[Url, ...]) -> str:
     """Format URLs as a comma-separated list."""
     return ",".join(map(str, urls))

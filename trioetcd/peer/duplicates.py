@@ -13,6 +13,7 @@ from typing import Final
 import trio
 
 from trioetcd.config import MemberConfig, StartRefused
+from trioetcd.config.url import is_peer_url
 from trioetcd.delays import DoublingDelay
 from trioetcd.log import Logger
 from trioetcd.net.sockets import step_timeout
@@ -21,7 +22,7 @@ from trioetcd.node.standing.statement import Statement
 from trioetcd.node.startup.own_record import check_name, check_peer_urls
 from trioetcd.peer.errors import NETWORK_ERRORS
 from trioetcd.peer.fetching import StatementFetcher
-from trioetcd.peer.headers import PeerIdentity, is_peer_url
+from trioetcd.peer.headers import PeerIdentity
 from trioetcd.peer.requests import get
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import Member

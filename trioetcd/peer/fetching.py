@@ -13,6 +13,7 @@ from typing import Final
 import trio
 
 from trioetcd.config import MemberConfig
+from trioetcd.config.url import is_peer_url
 from trioetcd.config.version import MIN_CLUSTER_VERSION, SERVER_VERSION
 from trioetcd.log import Logger
 from trioetcd.net.sockets import step_timeout
@@ -20,7 +21,7 @@ from trioetcd.node.environment import Dialer, Environment
 from trioetcd.node.standing.statement import Statement
 from trioetcd.peer.compatibility import piece_together
 from trioetcd.peer.errors import NETWORK_ERRORS, describe
-from trioetcd.peer.headers import BadHeader, PeerIdentity, is_peer_url
+from trioetcd.peer.headers import BadHeader, PeerIdentity
 from trioetcd.peer.members import BadMembers
 from trioetcd.peer.requests import get
 from trioetcd.peer.statements import STATEMENT_PATH, BadStatement, decode
@@ -74,7 +75,7 @@ class StatementFetcher:
         return await self._attempt(url, self._log.debug)
 
     async def _attempt(self, url: str, log: Callable[..., object]) -> Statement | None:
-        if not is_peer_url(url):  # a member update may contain any URL
+        if not is_peer_url(url):  # an earlier release may have registered any URL
             return None
         try:
             with step_timeout(self._step_seconds, "connecting"):

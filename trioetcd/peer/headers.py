@@ -19,6 +19,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
+from trioetcd.config.url import is_peer_url
 from trioetcd.storage.identity.claims import Claim, ClaimHeader
 
 Version = tuple[int, int]
@@ -129,17 +130,6 @@ def _read_urls(value: bytes) -> tuple[str, ...]:
     """Return the valid URLs. The header is only a hint, so invalid URLs are skipped."""
     urls = [url.strip() for url in value.decode("latin-1").split(",")[:PEER_URLS_MAX]]
     return tuple(url for url in urls if is_peer_url(url))
-
-
-def is_peer_url(url: str) -> bool:
-    """Return whether `url` can be dialed and its host is usable in a Host header."""
-    try:
-        parts = urlsplit(url)
-        if parts.scheme in {"unix", "unixs"}:
-            return bool(parts.netloc or parts.path) and url.isascii()
-        return parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port is not None and url.isascii()
-    except ValueError:  # a non-numeric port or an unclosed bracket
-        return False
 
 
 def host_header(url: str) -> str:

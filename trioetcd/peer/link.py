@@ -9,6 +9,7 @@ from typing import Final
 
 import trio
 
+from trioetcd.config.url import is_peer_url
 from trioetcd.log import Logger, Throttle
 from trioetcd.net.http11 import ClientConnection, HeaderList, Headers, Response
 from trioetcd.net.sockets import step_timeout
@@ -20,7 +21,6 @@ from trioetcd.peer.headers import (
     BadHeader,
     PeerIdentity,
     host_header,
-    is_peer_url,
     read_claim,
     read_newest_request,
     write_claim,
@@ -110,7 +110,7 @@ class Link:
         if not self._urls:
             raise PeerFailure("the member has no peer URLs")
         url = self._urls[0]
-        if not is_peer_url(url):  # a member update may contain any URL
+        if not is_peer_url(url):  # an earlier release may have registered any URL
             self.put_last(url)
             raise PeerFailure(f"{url!r} cannot be dialed: expected http://HOST:PORT")
         try:

@@ -25,6 +25,7 @@ import trio
 from msgspec.structs import replace
 
 from trioetcd.config import MemberConfig, urls_overlap
+from trioetcd.config.url import is_peer_url
 from trioetcd.log import Throttle
 from trioetcd.net.http11 import Request
 from trioetcd.net.sockets import step_timeout
@@ -37,7 +38,6 @@ from trioetcd.node.startup.preflight import listening
 from trioetcd.peer.compatibility import meet_earlier_release
 from trioetcd.peer.errors import describe
 from trioetcd.peer.fetching import FETCH_ERRORS, StatementFetcher, make_statement_fetcher
-from trioetcd.peer.headers import is_peer_url
 from trioetcd.peer.requests import find_at, send
 from trioetcd.peer.server import Exchange, PeerRoute, PeerServer, Reply, text_reply
 from trioetcd.peer.statements import STATEMENT_BYTES_MAX, BadStatement, decode, statement_reply
@@ -85,7 +85,7 @@ class Meetings:
         return await self._fetcher.fetch(url)
 
     async def _visit(self, visit: Visit) -> Statement | None:
-        if not is_peer_url(url := visit.dialed_url):  # a member update may contain any URL
+        if not is_peer_url(url := visit.dialed_url):  # an earlier release may have registered any URL
             return None
         seconds = self._timeouts.dial_seconds + self._timeouts.election_seconds  # for the call back and a ReadIndex
         try:

@@ -9,12 +9,13 @@ from typing import Final
 
 import trio
 
+from trioetcd.config.url import is_peer_url
 from trioetcd.net.http11 import ClientConnection, HeaderList, Response
 from trioetcd.net.sockets import begin_step, step_timeout
 from trioetcd.node.environment import Dialer
 from trioetcd.node.protocols import ForwardFailed
 from trioetcd.peer.errors import NETWORK_ERRORS, PeerFailure
-from trioetcd.peer.headers import PEER_URLS_MAX, host_header, is_peer_url
+from trioetcd.peer.headers import PEER_URLS_MAX, host_header
 from trioetcd.peer.transport import Transport
 
 _CLOSE: Final = (b"Connection", b"close")

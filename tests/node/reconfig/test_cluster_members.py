@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -275,9 +276,25 @@ async def test_a_member_keeps_working_after_its_peer_url_changes(autojump_clock:
         await mover.client.put("key", "value")
         await cluster.wait_converged()
         assert cluster.leader() is leader
-        bad = m.MemberUpdateRequest(ID=mover.id, peerURLs=["http://[", "h\u00e9", "ftp://h:1", "http://h:99999"])
-        assert (await leader.client.call(bad)).members is not None
+        with patch("trioetcd.node.service.cluster.is_peer_url", return_value=True):  # as earlier releases propose
+            bad = m.MemberUpdateRequest(ID=mover.id, peerURLs=["http://[", "h\u00e9", "ftp://h:1", "http://h:99999"])
+            assert (await leader.client.call(bad)).members is not None
         await leader.client.put("key", "it goes on")
+
+
+async def test_an_update_is_refused_unless_its_peer_urls_can_be_dialed(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as cluster:
+        leader = await cluster.wait_leader()
+        await leader.client.put("key", "value")
+        applied = leader.parts.machine.applied.index
+        undialable = ("10.0.0.9:2380", "db:2380", "//db:2380", "", "ftp://db:1", "http://db", "http://[", "unix://")
+        for urls in ([], ["http://db:2380", "db:2380"], *([url] for url in undialable)):
+            with pytest.raises(EtcdError, match=r"member URLs are invalid: .*expected http://HOST:PORT"):
+                await leader.client.call(m.MemberUpdateRequest(ID=leader.id, peerURLs=urls))
+        assert leader.parts.machine.applied.index == applied
+        urls = ["HTTP://Db:02380/", "unix:///run/etcd/peer", "unix://a:1", "https://[fe80::1%eth0]:2380"]
+        (updated,) = (await leader.client.call(m.MemberUpdateRequest(ID=leader.id, peerURLs=urls))).members
+        assert updated.peerURLs == urls
 
 
 async def test_concurrent_changes_are_all_applied(autojump_clock: MockClock) -> None:

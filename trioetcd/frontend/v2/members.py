@@ -113,6 +113,8 @@ class MembersHandler:
         except ApiError as error:
             if error == ApiError.of(ErrorKind.MEMBER_NOT_FOUND):
                 raise
+            if error.message.startswith(ErrorKind.MEMBER_BAD_URLS.message):
+                raise _Refused(400, error.message) from error
             conflict = _CONFLICTS.get(error.message)
             raise _Refused(409, conflict) if conflict else _Refused(500, "Internal Server Error") from error
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from base64 import b64encode
 from collections.abc import Callable
-from typing import Any, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 from trioetcd.api import messages as m
-from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.log import Logger
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.auth.passwords import Passwords
@@ -29,6 +29,10 @@ from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import RaftRequest
 
 T = TypeVar("T")
+_WIDER_ACCESS_REMAINS: Final = (
+    "etcdserver: the role has another permission on this range, which this grant would not replace; "
+    "remove it with `role revoke-permission`, and then grant the access that the role should have"
+)
 
 
 class AuthService:
@@ -175,11 +179,17 @@ class AuthService:
     ) -> m.AuthRoleGrantPermissionResponse:
         """Grant a role access to a key range. Empty ranges are rejected, as in etcd 3.5.8 and later.
 
-        The range is validated before proposing, because apply must behave the same as on older members.
+        A grant that would fail to narrow the access to its range is rejected too. Both are checked before proposing,
+        because apply must behave the same as on older members.
         """
         self._authenticator.check(context, request)
-        if request.perm is not None and not holds_keys(request.perm.key, request.perm.range_end):
-            raise ApiError.of(ErrorKind.INVALID_AUTH_MGMT)
+        if request.perm is not None:
+            if not holds_keys(request.perm.key, request.perm.range_end):
+                raise ApiError.of(ErrorKind.INVALID_AUTH_MGMT)
+            await self._reads.wait_linearizable()
+            self._authenticator.check(context, request)
+            if self._machine.auth.leaves_wider_access(request.name, request.perm):
+                raise ApiError(Code.FAILED_PRECONDITION, _WIDER_ACCESS_REMAINS)
         return await self._change(request, context, m.AuthRoleGrantPermissionResponse)
 
     async def role_revoke_permission(

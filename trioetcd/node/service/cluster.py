@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from itertools import count
+from typing import Final
 
 from trioetcd.api import messages as m
+from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.config.passwords import hide_in_urls
+from trioetcd.config.url import is_peer_url
 from trioetcd.node.calls import CallContext, peer_urls_of
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
@@ -20,6 +24,8 @@ from trioetcd.storage.internal_ops import LearnerLimitSet
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import Member, compute_member_id
 from trioetcd.storage.requests import RaftRequest
+
+_EXPECTED_URL: Final = "expected http://HOST:PORT, https://HOST:PORT or unix://PATH"
 
 
 class ClusterService:
@@ -95,10 +101,23 @@ class ClusterService:
         return m.MemberRemoveResponse(header=self._headers.at(0), members=_messages(members))
 
     async def member_update(self, request: m.MemberUpdateRequest, _: CallContext) -> m.MemberUpdateResponse:
-        """Replace a member's peer URLs. The URLs are not validated or normalized."""
+        """Replace a member's peer URLs, without normalizing them.
+
+        Apply accepts any URL, because etcd and earlier releases propose them unchecked.
+        """
         moved = Member(request.ID, peer_urls=tuple(request.peerURLs))
-        members = await self._reconfiguration.change(ConfChangeType.UPDATE_NODE, moved)
+        members = await self._reconfiguration.change(
+            ConfChangeType.UPDATE_NODE, moved, admit=lambda: self._check_urls(moved)
+        )
         return m.MemberUpdateResponse(header=self._headers.at(0), members=_messages(members))
+
+    def _check_urls(self, moved: Member) -> None:
+        if self._machine.members.get(moved.id) is None:  # as in etcd, apply reports that first
+            return
+        for url in moved.peer_urls or [""]:
+            if not is_peer_url(url):
+                code, message = ErrorKind.MEMBER_BAD_URLS.value
+                raise ApiError(code, f"{message}: {hide_in_urls(url)!r:.200} cannot be dialed; {_EXPECTED_URL}")
 
     async def member_promote(self, request: m.MemberPromoteRequest, _: CallContext) -> m.MemberPromoteResponse:
         """Promote a learner to voter, provided that it has at least 90% of the leader's log."""

@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.go_compat import base64 as go_base64
+from trioetcd.storage.auth.key_ranges import READS, WRITES
 from trioetcd.storage.auth.records import ROOT_ROLE, ROOT_USER, Grant, Role, User
 from trioetcd.storage.auth.state import AuthState
 from trioetcd.storage.mvcc.go_sort import go_sorted
@@ -199,6 +200,12 @@ def _with_grant(grants: tuple[Grant, ...], grant: Grant) -> tuple[Grant, ...]:
     if grants[first : first + 1] and grants[first][1:] == grant[1:]:
         return (*grants[:first], grant, *grants[first + 1 :])
     return tuple(go_sorted([*grants, grant], key=_key, descending=False))
+
+
+def leaves_wider_access(grants: tuple[Grant, ...], grant: Grant) -> bool:
+    """Return whether a duplicate would permit more on the range of `grant` after that is applied."""
+    kinds = {one.kind for one in _with_grant(grants, grant) if one[1:] == grant[1:]}
+    return any(kinds & access and grant.kind not in access for access in (READS, WRITES))
 
 
 def _key(grant: Grant) -> bytes:

@@ -16,8 +16,8 @@ from trioetcd.storage.auth.records import Grant
 from trioetcd.storage.containers import SortedKeys
 from trioetcd.storage.mvcc.index import FROM_KEY
 
-_READS: Final = frozenset((int(m.PermissionType.READ), int(m.PermissionType.READWRITE)))
-_WRITES: Final = frozenset((int(m.PermissionType.WRITE), int(m.PermissionType.READWRITE)))
+READS: Final = frozenset((int(m.PermissionType.READ), int(m.PermissionType.READWRITE)))
+WRITES: Final = frozenset((int(m.PermissionType.WRITE), int(m.PermissionType.READWRITE)))
 
 _Interval = tuple[bytes, bytes | None]  # [start, end); an end of None is unbounded
 
@@ -76,8 +76,8 @@ def permitted_by(grants: Iterable[Grant]) -> Permitted:
     """Return the union of `grants`, ignoring any with an unknown type, an empty key or an empty range."""
     grants = [grant for grant in grants if holds_keys(grant.key, grant.range_end)]
     return Permitted(
-        readable=KeyRanges(_interval(grant) for grant in grants if grant.kind in _READS),
-        writable=KeyRanges(_interval(grant) for grant in grants if grant.kind in _WRITES),
+        readable=KeyRanges(_interval(grant) for grant in grants if grant.kind in READS),
+        writable=KeyRanges(_interval(grant) for grant in grants if grant.kind in WRITES),
     )
 
 

@@ -12,8 +12,8 @@ from typing import Any
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage.auth.access import NOBODY, Access, AuthInfo
-from trioetcd.storage.auth.changes import CHANGES, NO_PASSWORD_USER, TokenStore
-from trioetcd.storage.auth.records import ROOT_ROLE, Role, User
+from trioetcd.storage.auth.changes import CHANGES, NO_PASSWORD_USER, TokenStore, leaves_wider_access
+from trioetcd.storage.auth.records import ROOT_ROLE, Grant, Role, User
 from trioetcd.storage.auth.state import AuthState
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import TokenGranted
@@ -135,6 +135,12 @@ class AuthStore(Component):
         if name == ROOT_ROLE:
             return m.AuthRoleGetResponse(perm=[m.Permission(m.PermissionType.READWRITE, b"", b"\0")])
         return m.AuthRoleGetResponse(perm=[m.Permission(*grant) for grant in role.grants])
+
+    def leaves_wider_access(self, name: str, permission: m.Permission) -> bool:
+        """Return whether the role would keep more than `permission` on the same range, if that were granted."""
+        role = self._state.roles.get(name)
+        grant = Grant(permission.permType, permission.key, permission.range_end)
+        return role is not None and leaves_wider_access(role.grants, grant)
 
     def role_list(self) -> m.AuthRoleListResponse:
         """Return the sorted role names. The root role is included only if it was explicitly added."""
