@@ -1,4 +1,4 @@
-"""An etcd-compatible cluster member and its client, as Trio programs."""
+"""An etcd-compatible key-value store in Python, with a CLI and clients for asyncio, Trio and blocking code."""
 
 __all__ = ["__version__"]
 
