@@ -262,3 +262,20 @@ def test_ctrl_c_just_before_the_command_starts_is_not_lost(server: MemoryServer)
         [*line, "sh", "-c", "sleep 5; touch finished"], check=False, start_new_session=True, timeout=SECONDS_MAX
     )
     assert (done.returncode, Path("finished").exists()) == (5, False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("script", "code"),
+    [
+        ("trap 'trap \"\" TERM; kill 0' EXIT; sleep 100 & exit 7", 7),
+        ("trap exit INT TERM; trap 'kill 0' EXIT; sleep 100 & true", 0),
+        ("trap 'kill 0' EXIT; sleep 100 & true", 143),  # the shell kills itself too, as it does without a lock
+    ],
+)
+def test_a_script_that_ends_its_jobs_with_kill_0_keeps_its_exit_code(
+    server: MemoryServer, script: str, code: int
+) -> None:
+    line = [sys.executable, "-c", PROGRAM.format(""), f"--endpoints={server.endpoints[0]}", "lock", Path.cwd().name]
+    done = subprocess.run([*line, "sh", "-c", script], check=False, start_new_session=True, timeout=SECONDS_MAX)
+    assert (done.returncode, holders(server)) == (code, [])

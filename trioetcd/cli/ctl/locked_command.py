@@ -32,7 +32,7 @@ _KILL: Final[int] = getattr(signal, "SIGKILL", signal.SIGTERM)  # Windows has no
 
 
 async def run_locked(command: Sequence[str], environment: Mapping[str, str]) -> int | None:
-    """Return the command's exit code, or None if a signal has stopped it. Cancellation means that the lock is lost."""
+    """Return the command's exit code, or None if it was interrupted. Cancellation means that the lock is lost."""
     hangups = [one for one in signal.Signals if one.name in ("SIGHUP", "SIGQUIT")]
     handled = [one for one in hangups if signal.getsignal(one) != signal.SIG_IGN]  # for nohup
     async with _open_witness() as witness, adopting_orphans() as unrelated:
@@ -79,7 +79,11 @@ class _Run:
                 self._may_kill = True
                 _notify(f"keeping the lock until processes {_ids(left)} exit; another signal kills them")
                 await self._wait(inf)
-        return None if self._is_interrupted or shared or code is None else 128 - code
+        if shared == signal.SIGTERM:  # the script itself may have sent it, with `kill 0`
+            code = self._tree.child.poll()
+        elif self._is_interrupted or shared:
+            return None
+        return code if code is None or code >= 0 else 128 - code
 
     async def abort(self) -> None:
         if not self._is_stopping:
