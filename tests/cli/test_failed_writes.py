@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 from collections.abc import AsyncIterator, Iterator
@@ -141,3 +142,18 @@ def test_output_to_a_symlink_or_fifo_reaches_the_link_target_or_fifo_reader(
         for name in ("link", "pipe"):
             assert run(*command, endpoint, tmp_path / name).exit_code == 0
         assert len(pipe.read()) == (tmp_path / "target").stat().st_size > 0
+
+
+@pytest.mark.parametrize(("command", "failure"), [(("snapshot", "save"), 5), (("export",), 1)])
+@pytest.mark.parametrize("number", [errno.EACCES, errno.EINVAL, errno.ENOTSUP, errno.EIO])
+def test_a_file_is_saved_in_a_folder_that_cannot_be_synced_unless_the_disk_fails(
+    endpoint: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: tuple[str, ...], failure: int, number: int
+) -> None:
+    """A folder that cannot be listed cannot be opened for a sync either."""
+
+    def refuse(*_: object) -> None:
+        raise OSError(number, os.strerror(number))
+
+    monkeypatch.setattr(OsFileSystem, "sync_directory", refuse)
+    result = run(endpoint, *command, tmp_path / "saved")
+    assert (result.exit_code, tree(tmp_path)) == (failure if number == errno.EIO else 0, ["saved"]), result.output

@@ -14,6 +14,7 @@ from typing import Final
 
 from trioetcd.cli.process.cleanup import removed_if_killed
 from trioetcd.storage.filesystem import OsFile, OsFileSystem
+from trioetcd.storage.syscalls import UNSUPPORTED_ERRNOS
 
 _CREATE: Final = os.O_RDWR | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0)
 
@@ -67,7 +68,16 @@ def output_file(path: Path, *, keep_mode: bool = False, streams: bool = False) -
             with suppress(OSError):  # flushing has already failed, and that error is the one to report
                 file.close()
             temporary.unlink(missing_ok=True)
-    OsFileSystem().sync_directory(path.parent)
+    _sync_name(path)
+
+
+def _sync_name(path: Path) -> None:
+    """The file is complete, so a folder that may not be read, or that has no such operation, is not a failure."""
+    try:
+        OsFileSystem().sync_directory(path.parent)
+    except OSError as error:
+        if not isinstance(error, PermissionError) and error.errno not in UNSUPPORTED_ERRNOS:
+            raise
 
 
 def _copy_access(source: Path, target: Path) -> None:
