@@ -78,6 +78,7 @@ simple("get", "k", "^k\nv\n$", before=_KEY)
 simple("ls", "", "k", before=_KEY)
 simple("du", "", "1 +all", before=_KEY)
 write("put", "k v", "OK", after=("get k", "k\nv"))
+write("put --ttl", "600 k v", "OK", after=("export", '"ttl": 600}\n{"key": "k"'))
 write("del", "k", "^1\n", before=_KEY, after=("get k", "^$"))
 write("txn", "", "SUCCESS", stdin='version("k") = "0"\n\nput k v\n\n\n', after=("get k", "k\nv"))
 write("compaction", "2", "compacted revision 2", before=_KEY)
@@ -135,7 +136,18 @@ def holding(name, words, *, renewal_seconds):
 
 
 holding("lock", "l --ttl=21", renewal_seconds=7)
+holding("lock --wait", "0 l --ttl=21", renewal_seconds=7)
 holding("elect", "l value", renewal_seconds=20)
+
+
+@row("lock --wait, held")
+async def give_up(cell):
+    async with cell.root.lock("l", ttl=600) as held:
+        try:
+            await cell.finish("lock l --wait=1s --ttl=21", "held by another client", code=75)
+        finally:
+            await trio.sleep(26 if cell.stalls else 0)  # as in `holding`
+            assert [pair.key for pair in await cell.keys("l/")] == [held.key]
 
 
 @row("elect --listen")

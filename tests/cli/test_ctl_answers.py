@@ -20,6 +20,8 @@ def test_every_command_has_a_row_or_makes_no_requests():
     ("name", "wire", "kind"),
     [
         ("put", "grpc", "reset after"),
+        ("put --ttl", "grpc", "reset after"),
+        ("lock --wait, held", "grpc", "reset after"),
         ("get", "json", "cut off"),
         ("watch", "json", "503 page"),
         ("lock", "grpc", "expired token"),

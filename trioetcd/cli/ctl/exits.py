@@ -12,6 +12,8 @@ class Exit(IntEnum):
     BAD_FEATURE = 4
     INTERRUPTED = 5
     IO = 6
+    LOCK_HELD = 75
+    """EX_TEMPFAIL in sysexits.h. etcdctl lacks it, and a locked command is unlikely to exit with it."""
     BAD_ARGUMENTS = 128
     """A usage error in etcdctl or etcdutl. The server exits with 2 instead."""
 

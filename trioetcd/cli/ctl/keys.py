@@ -3,24 +3,30 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import Any, Final
 
 import click
 import trio
 
 from trioetcd.api import messages as m
+from trioetcd.api.errors import Code
 from trioetcd.api.go_compat.text import quote, signed_lease_id
 from trioetcd.cli.ctl.arguments import OneOf, command
 from trioetcd.cli.ctl.command import Invocation, connected
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.key_completion import complete_key, complete_value
 from trioetcd.cli.ctl.stdin import blocking_input
-from trioetcd.client import FROM_KEY, prefix_end
+from trioetcd.client import FROM_KEY, EtcdError, prefix_end
+from trioetcd.client.transport.failures import Meaning, is_final, meaning_of
 
 _EITHER: Final = "`--prefix` and `--from-key` cannot be set at the same time, choose one"
 _ORDERS: Final = OneOf("bad sort order {}", ("", "ASCEND", "DESCEND"), ignores_case=True)
 _TARGETS: Final = OneOf("bad sort target {}", ("", "CREATE", "KEY", "MODIFY", "VALUE", "VERSION"), ignores_case=True)
 _WARNING_SECONDS: Final = 2.0
+_REVOKE_SECONDS: Final = 2.0
+_REFUSALS: Final = (Code.INVALID_ARGUMENT, Code.PERMISSION_DENIED, Code.UNAUTHENTICATED)
+"""Codes that prove that a put had no effect. etcd reports `database space exceeded` even after it has applied one."""
 _PUT_NEEDS: Final = "put command needs 1 argument and input from stdin or 2 arguments"
 CONSISTENCIES: Final = OneOf('unknown consistency flag "{}"', ("l", "s"))
 _ONE_ARGUMENT: Final = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set"
@@ -118,7 +124,7 @@ def put_request(key: str, value: str | None, options: dict[str, Any], *, reads_i
     return m.PutRequest(
         key=os.fsencode(key),
         value=data,
-        lease=lease_id(options["lease"]),
+        lease=0 if options["lease"] is None else lease_id(options["lease"]),
         prev_kv=options["prev_kv"],
         ignore_value=options["ignore_value"],
         ignore_lease=options["ignore_lease"],
@@ -128,19 +134,37 @@ def put_request(key: str, value: str | None, options: dict[str, Any], *, reads_i
 @command(needs=_PUT_NEEDS, ignores_more=True)
 @click.argument("key", shell_complete=complete_key)
 @click.argument("value", required=False, shell_complete=complete_value)
-@click.option("--lease", default="0", help="The lease to attach the key to (hexadecimal).")
+@click.option("--lease", help="The lease to attach the key to (hexadecimal).")
+@click.option("--ttl", type=click.IntRange(min=1), metavar="SECONDS", help="Delete the key after this time.")
 @click.option("--prev-kv", is_flag=True, help="Print the previous key-value pair.")
 @click.option("--ignore-value", is_flag=True, help="Keep the key's current value.")
 @click.option("--ignore-lease", is_flag=True, help="Keep the key's current lease.")
 @connected
-async def put(call: Invocation, key: str, value: str | None, **options: Any) -> None:
+async def put(call: Invocation, key: str, value: str | None, ttl: int | None, **options: Any) -> None:
     """Set KEY to VALUE.
 
     If VALUE is omitted, it is read from standard input. Put `--` before a value that starts with a dash.
+
+    With --ttl, the key is attached to a new lease. A later put without --ttl or --ignore-lease makes it permanent.
     """
+    if ttl is not None and (options["lease"] is not None or options["ignore_lease"]):
+        raise bad_arguments("--ttl grants a new lease, so it cannot be used with --lease or --ignore-lease")
     with call.outside_timeout():  # the user may be typing the value
         request = put_request(key, value, options)
-    call.display.show(await call.client.call(request))
+    call.display.show(await (call.client.call(request) if ttl is None else _put_with_ttl(call, request, ttl)))
+
+
+async def _put_with_ttl(call: Invocation, request: m.PutRequest, ttl_seconds: int) -> m.PutResponse:
+    """Revoking the lease of a put that was applied would delete the key, so in doubt the lease is left to expire."""
+    request.lease = (await call.client.lease_grant(ttl_seconds)).ID
+    try:
+        return await call.client.call(request)
+    except EtcdError as error:
+        if meaning_of(error) is Meaning.NOT_APPLIED or (is_final(error) and error.code in _REFUSALS):
+            call.lift_timeout()  # the put's error is the one to report
+            with trio.move_on_after(_REVOKE_SECONDS), suppress(EtcdError):  # the empty lease then expires
+                await call.client.lease_revoke(request.lease)
+        raise
 
 
 def delete_request(key: str, range_end: str | None, options: dict[str, Any]) -> m.DeleteRangeRequest:

@@ -15,7 +15,8 @@ from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, printing
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.locked_command import run_locked
-from trioetcd.client import LeaseLost
+from trioetcd.cli.ctl.settings import Duration
+from trioetcd.client import LeaseLost, LockTimeout
 from trioetcd.client.blocks import background
 
 _SESSION_TTL_SECONDS = 60
@@ -39,21 +40,27 @@ async def _until_signal(hold: Callable[[], Awaitable[None]]) -> None:
 @click.option(
     "--ttl", type=int, default=10, show_default=True, help="Seconds until the lock expires if this process dies."
 )
+@click.option(
+    "--wait", type=Duration(), help="Give up after this time, such as 30s, or 0 not to wait. The default is no limit."
+)
 @click.argument("name")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @printing
-async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int) -> None:
+async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int, wait: float | None) -> None:
     """Hold the lock NAME until interrupted, or while COMMAND runs.
 
     COMMAND runs with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment, and its exit code is passed through. A signal
     is passed on to all its processes, and the lock is kept until they have exited. Put flags before COMMAND.
+
+    If the lock is still held after --wait, COMMAND does not run, and the exit code is 75.
     """
     call.lift_timeout()
+    named = call.client.lock(os.fsencode(name), ttl=ttl if ttl > 0 else _SESSION_TTL_SECONDS, timeout=wait)
     exit_code: int | None = None
 
     async def hold() -> None:
         nonlocal exit_code
-        async with call.client.lock(os.fsencode(name), ttl=ttl if ttl > 0 else _SESSION_TTL_SECONDS) as held:
+        async with named as held:
             if command:
                 key = os.fsdecode(held.key)
                 environment = os.environ | {"ETCD_LOCK_KEY": key, "ETCD_LOCK_REV": str(held.revision)}
@@ -67,6 +74,8 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int) 
         await _until_signal(hold)
     except LeaseLost:
         raise Refusal("session expired") from None
+    except LockTimeout:
+        raise Refusal(f"the lock {name} is held by another client (--wait {wait:g}s)", Exit.LOCK_HELD) from None
     if exit_code is None:
         raise Refusal("interrupted", Exit.INTERRUPTED)
     sys.exit(exit_code)

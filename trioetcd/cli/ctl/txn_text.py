@@ -116,7 +116,9 @@ def parse_request(line: str) -> m.RequestOp:
             case "get":
                 return m.RequestOp(request_range=keys.range_request(**_parsed(keys.get, words)))
             case "put":
-                return m.RequestOp(request_put=keys.put_request(**_parsed(keys.put, words), reads_input=False))
+                if (given := _parsed(keys.put, words))["options"]["ttl"] is not None:
+                    raise _invalid("a transaction cannot grant a lease for --ttl; use --lease")
+                return m.RequestOp(request_put=keys.put_request(**given, reads_input=False))
             case "del":
                 return m.RequestOp(request_delete_range=keys.delete_request(**_parsed(keys.delete, words)))
     except Unreadable as error:
