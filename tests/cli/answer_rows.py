@@ -148,6 +148,7 @@ async def give_up(cell):
         finally:
             await trio.sleep(26 if cell.stalls else 0)  # as in `holding`
             assert [pair.key for pair in await cell.keys("l/")] == [held.key]
+            await trio.sleep(26)  # a grant that arrives after its revocation leaves an empty lease until its TTL ends
 
 
 @row("elect --listen")

@@ -82,7 +82,11 @@ COMMANDS = {
             "--max-recv-bytes": _IGNORED,
         },
     ),
-    "put": Command("put p v", "OK", {"--lease=HEX": (OK, _NO_LEASE, _NO_LEASE, NO)}),
+    "put": Command(
+        "put p v",
+        "OK",
+        {"--lease=HEX": (OK, _NO_LEASE, _NO_LEASE, NO), "--ttl": (NO, NO, Refused("too large lease TTL"), NO)},
+    ),
     "watch": Command("watch k", "", {"--rev": (WAITS, COMPACTED, WAITS, NO)}),
     "export": Command("export --prefix=k", '"value": "new"', {"--rev": (OK, NO, FUTURE, NO)}),
     "compaction": Command("compaction --", "compacted revision", {"TEXT": (OK, COMPACTED, FUTURE, NO)}),
@@ -90,7 +94,7 @@ COMMANDS = {
     "lease revoke": Command("lease revoke --", "", {"TEXT=HEX": (_NO_LEASE, _NO_LEASE, _NO_LEASE, NO)}),
     "lease keep-alive": Command("lease keep-alive --once --", "", {"TEXT=HEX": (_NO_LEASE, _NO_LEASE, _NO_LEASE, NO)}),
     "lease timetolive": Command("lease timetolive --", "already expired", {"TEXT=HEX": (OK, OK, OK, NO)}),
-    "lock": Command("lock {new}", r"new-\d+/", {"--ttl": (OK, OK, Refused("too large lease TTL"), NO)}),
+    "lock": Command("lock {new}", r"new-\d+/", {"--ttl": (OK, OK, Refused("too large lease TTL"), NO), "--wait": _ANY}),
     "make-mirror": Command(
         "make-mirror {endpoint} --prefix=k --dest-prefix={new}/",
         "",
