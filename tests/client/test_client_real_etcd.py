@@ -236,3 +236,26 @@ async def test_grpc_works_over_tls(kind: str, tmp_path: Path) -> None:
         async with connected as client, client.watch("k") as watch:
             await client.put("k", "v" * 300_000)
             assert (await anext(watch)).value == b"v" * 300_000
+
+
+@pytest.mark.parametrize("kind", ["etcd", "newest-etcd", "trioetcd"])
+async def test_a_denied_watch_does_not_silence_the_first_watch_of_its_stream(kind: str, tmp_path: Path) -> None:
+    """etcd 3.5.1 gives its refusal the ID 0, which the first watch has too."""
+    server = lone_member(kind, tmp_path, extra=["--bcrypt-cost=4"])
+    with running(server):
+        async with etcd.connect(server.client_url, credentials=("alice", "pw"), transport="grpc") as client:
+            permission = m.Permission(permType=m.PermissionType.READWRITE, key=b"allowed")
+            for name in ("root", "alice"):
+                await client.call(m.AuthUserAddRequest(name=name, password="pw"))
+                await client.call(m.AuthRoleAddRequest(name=name))
+                await client.call(m.AuthUserGrantRoleRequest(user=name, role=name))
+            await client.call(m.AuthRoleGrantPermissionRequest(name="alice", perm=permission))
+            await client.call(m.AuthEnableRequest())
+            await client.put("allowed", "1")
+            async with client.watch("allowed") as first, client.watch("allowed") as second:
+                with pytest.raises(etcd.PermissionDenied):
+                    async with client.watch("denied"):
+                        pytest.fail("the watch was created")
+                await client.put("allowed", "2")
+                with trio.fail_after(10):
+                    assert [(await anext(one)).value for one in (first, second)] == [b"2", b"2"]

@@ -26,7 +26,7 @@ HELD_BYTES_MAX: Final = 1 << 20
 
 
 class FellBehind(Exception):
-    """The watch was cancelled because its buffer overflowed. Recreate it from its next revision."""
+    """The watch was cancelled because its buffer overflowed, or the server would omit events. Recreate it."""
 
 
 class OpenMessages(Messages, Protocol):
@@ -150,6 +150,10 @@ class SharedWatches:
             watch.id = response.watch_id
             if not response.canceled:
                 self._created[response.watch_id] = watch
+            elif (silenced := self._created.get(response.watch_id)) is not None:
+                # etcd 3.5.1 refuses with the ID 0, and from then on holds back the events of the watch that has it.
+                self._cancel(silenced)
+                silenced.end(FellBehind())
             watch.put(response, size)
             if watch.is_abandoned:
                 self._cancel(watch)
@@ -176,5 +180,6 @@ class SharedWatches:
             self._scope.cancel()
 
     def _cancel(self, watch: OneWatch) -> None:
-        if watch.id is not None and self._created.pop(watch.id, None) is not None and self._stream is not None:
+        if watch.id is not None and self._created.get(watch.id) is watch and self._stream is not None:
+            del self._created[watch.id]
             self._stream.send(m.WatchRequest(cancel_request=m.WatchCancelRequest(watch_id=watch.id)))
