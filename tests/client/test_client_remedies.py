@@ -108,3 +108,27 @@ def test_the_fixtures_take_the_suggested_arguments() -> None:
     with MemoryServer(size=1, port=port, tls=True, max_txn_ops=1) as server:
         put(f"https://127.0.0.1:{port}", tls=server.tls)
         assert "leader" in str(server.logs())
+
+
+BLOCKS = {
+    "watch": lambda client: client.watch("k"),
+    "lease": lambda client: client.lease(10),
+    "mirror": lambda client: client.mirror("k"),
+    "snapshot": lambda client: client.snapshot(),
+    "register": lambda client: client.register("r", "v"),
+    "campaign": lambda client: client.election("e").campaign(),
+    "observe": lambda client: client.election("e").observe(),
+}
+USES = [iter, next, len, dict, lambda one: one.id, lambda one: one["k"], lambda one: "k" in one]
+
+
+@pytest.mark.parametrize("method", BLOCKS)
+def test_a_block_that_is_used_without_with_says_what_to_write(plain: MemoryServer, method: str) -> None:
+    with plain.connect() as client:
+        block = BLOCKS[method](client)
+        for use in (*USES, lambda one: client.put("k", lease=one)) if method == "lease" else USES:
+            with pytest.raises((TypeError, AttributeError), match=rf"write `with \w+\.{method}\(\.\.\.\) as \w+:`"):
+                use(block)
+        assert (bool(block), hasattr(block, "id")) == (True, False)
+        with block as value:
+            assert value is not None
