@@ -37,7 +37,7 @@ CLASSES: Final = {
     },
     "Lock": set(),
     "Leadership": set(),
-    "Mirror": {"apply", "closed_copy", "replace", "replicate"},
+    "Mirror": {"apply", "closed_copy", "replace", "replicate", "stop_replicating"},
     "NamedLock": {"attempt", "copy", "describe"},
     "Observation": {"aclose", "next_nowait", "wait_ready"},
     "Queue": {"decode", "put_back", "take"},

@@ -383,8 +383,7 @@ class MirrorBase(MirrorFacade[Runner, V]):
 
     def __init__(self, runner: Runner, inner: Handle[core.Mirror[V]]) -> None:
         super().__init__(runner, inner)
-        schedule = _scheduler()
-        self._replica = inner.value.replicate(lambda update: schedule(partial(self._apply, update)))
+        self._replicas: dict[asyncio.AbstractEventLoop, Contents[V]] = {}
 
     def changes(self) -> Items[int]:
         """Yield the current revision, and again after each change. The iteration ends when the mirror's block exits."""
@@ -404,4 +403,19 @@ class MirrorBase(MirrorFacade[Runner, V]):
 
     def _contents(self) -> Contents[V]:
         super()._contents()
-        return self._replica
+        return self._replica()
+
+    def _replica(self) -> Contents[V]:
+        """Return the copy that the running loop updates. The loop that opened the mirror may be idle."""
+        mirror = self._handle.value
+        try:
+            loop = asyncio.get_running_loop()
+        except RuntimeError:  # a thread has no awaits between which the contents could stay the same
+            return mirror
+        if (replica := self._replicas.get(loop)) is None:
+            for other in [*self._replicas]:
+                if other.is_closed() and (unused := self._replicas.pop(other, None)) is not None:
+                    mirror.stop_replicating(unused)
+            schedule = _scheduler()
+            replica = self._replicas[loop] = mirror.replicate(lambda update: schedule(partial(self._apply, update)))
+        return replica

@@ -31,6 +31,7 @@ from typing import Any, Final, Generic, TypeVar
 import trio
 
 from trioetcd.client.blocks import ENCLOSING_LEASES, HAS_OWN_DEADLINE, Actor, EnclosingLease
+from trioetcd.client.thread_lookups import ThreadPerLookup
 from trioetcd.client.transport import tracing
 
 T = TypeVar("T")
@@ -470,6 +471,7 @@ def _run_loop(ready: Result[_Loop], stopped: Result[None], clock: trio.abc.Clock
 
 
 async def _serve(ready: Result[_Loop], stopped: Result[None]) -> None:
+    trio.socket.set_custom_hostname_resolver(ThreadPerLookup())
     async with trio.open_nursery() as clients:
         try:
             async with trio.open_nursery() as calls:
