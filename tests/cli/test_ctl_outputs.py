@@ -257,3 +257,37 @@ def test_invalid_command_lines_exit_as_in_etcdctl() -> None:
         if (theirs.returncode, theirs.stdout) != (ours.exit_code, ours.stdout_bytes) or "Error: " not in ours.stderr:
             differences.append(f"{line}\n  {theirs}\n  {ours.exit_code} {ours.output}")
     assert not differences, "\n".join(differences)
+
+
+EMPTY_OR_FAILING = """
+lease list
+lease timetolive 1f --keys
+lease keep-alive 1f
+lease grant 99999999999
+get none --prefix
+get a --rev 1
+del none --prev-kv
+put k v --ignore-lease
+watch a --rev 1
+watch a --rev -1
+watch b a
+alarm list
+user list
+user get none --detail
+role list
+role get root
+member update 1f --peer-urls=http://127.0.0.1:1
+endpoint hashkv --rev 1
+lock l --ttl 99999999999
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["newest-etcd", "trioetcd"])
+def test_empty_and_failing_results_are_the_json_of_etcdctl(kind: str, tmp_path: Path) -> None:
+    require("go")
+    with running(server := lone_member(kind, tmp_path)):
+        for line in ("put a 1", "put a 2", "compaction 3"):
+            assert trioetcd(server, tuple(line.split())).code == 0
+        lines = [("--write-out=json", *line.split()) for line in EMPTY_OR_FAILING.strip().split("\n")]
+        assert {line: trioetcd(server, line) for line in lines} == {line: etcdctl(server, line) for line in lines}

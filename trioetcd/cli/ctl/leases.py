@@ -74,4 +74,5 @@ async def keep_alive(call: Invocation, text: str, *, once: bool) -> None:
             await keep_existing(call.client._channel, number, call.display.show)  # noqa: SLF001 # not in the public API
         except LeaseLost as error:
             click.echo(f"Warning: {escape_text(error.message)}", err=True)
-    click.echo(f"lease {lease_text(number)} expired or revoked.")
+    if call.display.write_out != "json":
+        click.echo(f"lease {lease_text(number)} expired or revoked.")

@@ -19,7 +19,7 @@ from trioetcd.cli.ctl.key_completion import complete_key
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.stdin import read_line
 from trioetcd.cli.ctl.txn_text import split
-from trioetcd.client import EtcdError, prefix_end
+from trioetcd.client import Compacted, EtcdError, RolledBack, prefix_end
 
 _KEY_VARIABLE: Final = "ETCDCTL_WATCH_KEY"
 _END_VARIABLE: Final = "ETCDCTL_WATCH_RANGE_END"
@@ -99,6 +99,7 @@ async def _print_events(
 ) -> None:
     """Return when the server cancels the watch."""
     key, range_end = keys
+    events = None
     try:
         async with call.client.watch(
             key,
@@ -116,6 +117,11 @@ async def _print_events(
                     await _run(command, event, _revision(response))
     except EtcdError as error:
         click.echo(f"watch was canceled ({escape_text(error.message)})", err=True)
+        if call.display.write_out == "json":
+            last = m.WatchResponse(canceled=True)  # etcdctl has a header only for a compaction, and never a reason
+            if events is not None and isinstance(error, Compacted) and not isinstance(error, RolledBack):
+                last.header, last.compact_revision = events.header, error.revision
+            call.display.show(last)
 
 
 async def _run(command: Sequence[str], event: m.Event, revision: int) -> None:

@@ -36,7 +36,7 @@ def as_go(message: object, *, is_hex: bool = False) -> Any:
     if (names := _LEASE_NAMES.get(type(message))) is not None:
         return _header(message) | {shown: _plain(getattr(message, name)) for name, shown in names.items()}
     if isinstance(message, m.LeaseLeasesResponse):
-        return _header(message) | {"leases": [{"id": lease.ID} for lease in message.leases] or None}
+        return _header(message) | {"leases": [{"id": lease.ID} for lease in message.leases]}
     if isinstance(message, m.WatchResponse):
         return _watch(message)
     shown = {
