@@ -8,13 +8,14 @@ import click
 import trio
 
 from trioetcd.api import messages as m
+from trioetcd.api.errors import ErrorKind
 from trioetcd.cli.ctl.command import Invocation, connected, open_client
 from trioetcd.cli.ctl.exits import Refusal, bad_arguments
 from trioetcd.cli.ctl.keys import key_range
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import CtlGroup, prompt_password
 from trioetcd.cli.ctl.stdin import read_line
-from trioetcd.client import EtcdError
+from trioetcd.client import FROM_KEY, EtcdError
 
 _NO_ROOT_ROLE = "etcdserver: root user does not have root role"
 _CERTIFICATE_ONLY = "password was given for no password user"
@@ -120,7 +121,14 @@ async def get_user(call: Invocation, name: str, *, detail: bool) -> None:
     click.echo(f"User: {name}")
     for one in found.roles:
         click.echo()
-        call.display.show(await call.client.call(m.AuthRoleGetRequest(role=one)), role=one)
+        try:
+            permissions = await call.client.call(m.AuthRoleGetRequest(role=one))
+        except EtcdError as error:
+            if (one, error.message) != ("root", ErrorKind.ROLE_NOT_FOUND.message):  # it works without being added
+                raise
+            everything = m.Permission(m.PermissionType.READWRITE, b"", FROM_KEY)
+            permissions = m.AuthRoleGetResponse(header=found.header, perm=[everything])
+        call.display.show(permissions, role=one)
 
 
 @user.command("list", needs="user list command requires no arguments")
