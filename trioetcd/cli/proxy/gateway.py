@@ -22,7 +22,7 @@ from trioetcd.log import Logger, make_logger, open_sink
 from trioetcd.net.sockets import connect
 from trioetcd.node.background.file_descriptors import raise_descriptor_limit
 from trioetcd.production.tcp import TcpNetwork
-from trioetcd.proxy.gateway import Endpoint, Gateway
+from trioetcd.proxy.gateway import Dial, Endpoint, Gateway
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,8 +53,9 @@ def run_gateway(options: GatewayOptions) -> int:
 async def _run(options: GatewayOptions, *, log: Logger) -> None:
     listen = _address(options.listen_addr, "--listen-addr")
     listen = listen._replace(host=listen.host or "0.0.0.0")  # noqa: S104 # what an empty host means in Go
+    dial: Dial = connect
     if options.discovery_srv:
-        endpoints = await _discovered(options, log=log)
+        endpoints, dial = await _discovered(options, log=log)
     else:
         endpoints = [_address(one, "--endpoints") for one in listed_endpoints(options.endpoints)]
     if not endpoints:
@@ -62,7 +63,7 @@ async def _run(options: GatewayOptions, *, log: Logger) -> None:
     refuse_own_address([(one.host, one.port) for one in endpoints], (listen.host, listen.port), name="gateway")
     gateway = Gateway(
         endpoints=endpoints,
-        dial=connect,
+        dial=dial,
         retry_seconds=options.retry_delay,
         random=random.Random(),  # noqa: S311 # only for load balancing
         log=log,
@@ -82,15 +83,17 @@ def _address(text: str, option: str) -> Endpoint:
     return Endpoint(host.strip("[]"), int(port))
 
 
-async def _discovered(options: GatewayOptions, *, log: Logger) -> Sequence[Endpoint]:
-    from trioetcd.cli.discovery.endpoints import discover_endpoints  # noqa: PLC0415 # rarely needed
+async def _discovered(options: GatewayOptions, *, log: Logger) -> tuple[Sequence[Endpoint], Dial]:
+    from trioetcd.cli.discovery.endpoints import Verifier, discover_endpoints  # noqa: PLC0415 # rarely needed
 
-    ca_file = options.trusted_ca_file
+    authorities = NamedFile("--trusted-ca-file", Path(options.trusted_ca_file)) if options.trusted_ca_file else None
     records = await discover_endpoints(
         SrvDiscovery(options.discovery_srv, options.discovery_srv_name),
-        authorities=NamedFile("--trusted-ca-file", Path(ca_file)) if ca_file else None,
+        authorities=authorities,
         is_insecure=options.insecure_discovery,
         log=log,
         ca_flag="--trusted-ca-file",
+        verifies_later=True,
     )
-    return [Endpoint(one.url.host, one.url.port, one.priority, one.weight) for one in records]
+    endpoints = [Endpoint(one.url.host, one.url.port, one.priority, one.weight) for one in records]
+    return endpoints, connect if options.insecure_discovery else Verifier(authorities, log).dial

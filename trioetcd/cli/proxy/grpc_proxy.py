@@ -186,6 +186,7 @@ async def _endpoints(options: Mapping[str, Any], log: Logger) -> Sequence[str]:
         SrvDiscovery(options["discovery_srv"], options["discovery_srv_name"]),
         authorities=NamedFile("--cacert", Path(options["cacert"])) if options["cacert"] else None,
         is_insecure=options["insecure_discovery"],
+        verifies_later=not options["insecure_skip_tls_verify"],
         log=log,
     )
     return [str(one.url) for one in records]
