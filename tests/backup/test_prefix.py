@@ -8,6 +8,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+import trio
 from click.testing import CliRunner
 from trio.testing import MockClock
 
@@ -165,3 +166,26 @@ async def test_keys_are_restored_into_a_cluster_with_lower_limits(autojump_clock
         assert written == {b"p/%d" % number: number != 7 for number in range(40)}
         values = [one.value for one in (await client.get("p/", prefix=True)).kvs]
         assert sorted(values) == [b"changed after the plan", *[b"v" * 100] * 39]
+
+
+@pytest.mark.parametrize("is_expiring", [False, True])
+async def test_short_leases_outlast_their_batch_on_a_slow_link(
+    autojump_clock: MockClock, pair: Pair, monkeypatch: pytest.MonkeyPatch, is_expiring: bool
+) -> None:
+    """With `is_expiring`, a lease still exists when it is granted, and ends before the write."""
+    client = pair.source_client
+    leases = [(await client.lease_grant(5)).ID for _ in range(100)]
+    await client.txn(success=[put_op(f"p/{lease}", "v", lease=lease) for lease in leases])
+    saved, expected = SavedKeys(machine_of(pair.source), b"p/", BytesIO()), await contents(pair)
+    await trio.sleep(10)
+    expiring = leases[:1] if is_expiring else []
+
+    async def grant(ttl: int, *, lease_id: int, original=client.lease_grant) -> None:
+        await trio.sleep(0.08)
+        await original(ttl, lease_id=lease_id)
+        if lease_id in expiring:
+            await client.lease_revoke(expiring.pop())
+
+    monkeypatch.setattr(client, "lease_grant", grant)
+    await restore_prefix(pair, saved, overwrites=False)
+    assert await contents(pair) == expected

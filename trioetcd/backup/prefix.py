@@ -20,8 +20,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from trioetcd.api import messages as m
-from trioetcd.api.errors import ErrorKind
-from trioetcd.client import Client, EtcdError, InvalidArgument, mod_revision_of, prefix_end, put_op, txn_op
+from trioetcd.client import Client, InvalidArgument, LeaseNotFound, mod_revision_of, prefix_end, put_op, txn_op
+from trioetcd.client.batches import grant_missing
 from trioetcd.storage.machine import StateMachine
 
 _PAGE_KEYS: Final = 100
@@ -121,27 +121,33 @@ async def _side_by_side(client: Client, saved: SavedKeys) -> AsyncGenerator[tupl
 async def write_keys(client: Client, saved: SavedKeys, plan: Plan, report: Callable[[bytes, bool], None]) -> None:
     """Carry out a plan. `report` gets each key, and False if it was skipped because it has changed since."""
     for batch in _batches(one for one in saved if one.key in plan.writes):
-        for lease_id, ttl_seconds in {one.lease: one.ttl_seconds for one in batch if one.lease}.items():
-            try:
-                await client.lease_grant(ttl_seconds, lease_id=lease_id)
-            except EtcdError as error:
-                if error.message != ErrorKind.LEASE_EXIST.message:
-                    raise
+        await grant_missing(client, _ttls(batch))
         await _write_batch(client, batch, plan, report)
+
+
+def _ttls(batch: list[SavedKey]) -> dict[int, int]:
+    return {one.lease: one.ttl_seconds for one in batch if one.lease}
 
 
 async def _write_batch(
     client: Client, batch: list[SavedKey], plan: Plan, report: Callable[[bytes, bool], None]
 ) -> None:
+    async def send(request: m.TxnRequest) -> m.TxnResponse:
+        try:
+            return await client.call(request)
+        except LeaseNotFound:  # a lease that still existed has expired since
+            await grant_missing(client, _ttls(batch))
+            return await client.call(request)
+
     guarded = [
         m.TxnRequest([mod_revision_of(key) == plan.writes[key]], [put_op(key, value, lease=lease)])
         for key, value, lease, _ in batch
     ]
     if len(batch) == 1:  # nesting it would count as another operation
-        report(batch[0].key, (await client.call(guarded[0])).succeeded)
+        report(batch[0].key, (await send(guarded[0])).succeeded)
         return
     try:
-        response = await client.txn(success=[*map(txn_op, guarded)])
+        response = await send(m.TxnRequest(success=[*map(txn_op, guarded)]))
     except InvalidArgument:  # the cluster may have a lower limit on size or operations
         for half in (batch[: len(batch) // 2], batch[len(batch) // 2 :]):
             await _write_batch(client, half, plan, report)

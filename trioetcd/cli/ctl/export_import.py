@@ -14,9 +14,7 @@ import click
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.api.errors import ErrorKind
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.ctl.batches import call_for_each, write_in_parts
 from trioetcd.cli.ctl.command import Invocation, printing, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.json_lines import KeyLine, LeaseLine, LineError, key_line, lease_line, read_line
@@ -26,7 +24,8 @@ from trioetcd.cli.file_argument import FileArgument
 from trioetcd.cli.input_file import InputFile
 from trioetcd.cli.output_file import output_file
 from trioetcd.cli.process.interrupts import raise_if_interrupted
-from trioetcd.client import Client, EtcdError, LeaseNotFound, put_op
+from trioetcd.client import Client, LeaseNotFound, put_op
+from trioetcd.client.batches import call_for_each, grant_missing, write_in_parts
 
 _OPS_MAX: Final = 100
 _BATCH_BYTES_MAX: Final = 500_000
@@ -184,14 +183,7 @@ def _numbered(text: IO[str]) -> Iterator[LeaseLine | KeyLine]:
 
 
 async def _grant_all(client: Client, leases: Iterable[LeaseLine]) -> None:
-    async def grant(line: LeaseLine) -> None:
-        try:
-            await client.lease_grant(line.ttl, lease_id=line.id)
-        except EtcdError as error:
-            if error.message != ErrorKind.LEASE_EXIST.message:
-                raise
-
-    await call_for_each(grant, leases)
+    await grant_missing(client, {line.id: line.ttl for line in leases})
 
 
 async def _put_all(client: Client, lines: Iterable[KeyLine]) -> None:

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TypeVar
 
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.client import EtcdError, InvalidArgument
+from trioetcd.api.errors import ErrorKind
+from trioetcd.client.client import Client
+from trioetcd.client.errors import EtcdError, InvalidArgument
 from trioetcd.client.transport.failures import is_over_limit
+from trioetcd.error_groups import first_error
 
 T = TypeVar("T")
 
@@ -28,6 +31,19 @@ async def write_in_parts(
         await write_in_parts(write, ops[middle:])
 
 
+async def grant_missing(client: Client, ttls: Mapping[int, int]) -> None:
+    """Grant the leases with these IDs, unless they exist. One at a time, the first could expire before the last."""
+
+    async def grant(lease_id: int) -> None:
+        try:
+            await client.lease_grant(ttls[lease_id], lease_id=lease_id)
+        except EtcdError as error:
+            if error.message != ErrorKind.LEASE_EXIST.message:
+                raise
+
+    await call_for_each(grant, ttls)
+
+
 async def call_for_each(call: Callable[[T], Awaitable[None]], items: Iterable[T]) -> None:
     """Make the calls concurrently, and then repeat one at a time those that a rate limit has refused."""
     refused: list[T] = []
@@ -40,8 +56,11 @@ async def call_for_each(call: Callable[[T], Awaitable[None]], items: Iterable[T]
                 raise
             refused.append(item)
 
-    async with trio.open_nursery() as nursery:
-        for item in items:
-            nursery.start_soon(attempt, item)
+    try:
+        async with trio.open_nursery() as nursery:
+            for item in items:
+                nursery.start_soon(attempt, item)
+    except BaseExceptionGroup as group:
+        raise first_error(group) from None
     for item in refused:
         await call(item)
