@@ -33,7 +33,10 @@ def _either(queue: KeyQueue | None, line: KeyQueue | None) -> KeyQueue:
 
 
 class Leadership(Ownership):
-    """The leadership of an election. Fence writes with `guard` or `revision`."""
+    """The leadership of an election. Fence writes with `guard` or `revision`.
+
+    Like a lock, it also has `key`, `lease` and the boolean `lost`.
+    """
 
     def __init__(
         self, *, queue: KeyQueue | None = None, place: Place, lease: Lease, line: KeyQueue | None = None
