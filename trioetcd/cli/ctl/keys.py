@@ -158,13 +158,14 @@ async def _put_with_ttl(call: Invocation, request: m.PutRequest, ttl_seconds: in
     """Revoking the lease of a put that was applied would delete the key, so in doubt the lease is left to expire."""
     request.lease = (await call.client.lease_grant(ttl_seconds)).ID
     try:
-        return await call.client.call(request)
+        response: m.PutResponse = await call.client.call(request)
     except EtcdError as error:
         if meaning_of(error) is Meaning.NOT_APPLIED or (is_final(error) and error.code in _REFUSALS):
             call.lift_timeout()  # the put's error is the one to report
             with trio.move_on_after(_REVOKE_SECONDS), suppress(EtcdError):  # the empty lease then expires
                 await call.client.lease_revoke(request.lease)
         raise
+    return response
 
 
 def delete_request(key: str, range_end: str | None, options: dict[str, Any]) -> m.DeleteRangeRequest:
