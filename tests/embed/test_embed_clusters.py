@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from tests.client.flavors import FLAVORS
 from tests.embed.flavors import EMBED
 from trioetcd.api import messages as m
+from trioetcd.client import EtcdError
 from trioetcd.embed import ConfigError, StartRefused, embed
 
 FAST = {"heartbeat_interval": 20, "election_timeout": 200, "strict_reconfig_check": False}
@@ -184,3 +187,29 @@ async def test_joining_with_credentials() -> None:
                 pass
         async with embed("a", name="a", credentials=("root", "secret"), **JOINING, **FAST) as a:
             assert await a.get_value("k") == b"v"
+
+
+@pytest.mark.slow
+async def test_a_call_that_waits_for_the_first_quorum_leaks_no_descriptors(mock_clock: MockClock) -> None:
+    def count_descriptors() -> int:
+        return len([*Path("/dev/fd").iterdir()])
+
+    shared = {"initial_cluster": peers("ab"), "heartbeat_interval": 500, "election_timeout": 5000}
+    mock_clock.rate = 20
+
+    async def keep_calling() -> None:
+        while True:
+            with suppress(EtcdError):
+                await a.put("k", "v")
+                return
+
+    async with embed("a", name="a", wait_ready=False, **shared) as a, trio.open_nursery() as nursery:
+        nursery.start_soon(keep_calling)
+        await trio.sleep(5)
+        before = count_descriptors()
+        await trio.sleep(45)
+        assert count_descriptors() <= before + 4  # a connection to the member or its peer may be in progress
+        mock_clock.rate = 5
+        async with embed("b", name="b", **shared):
+            await a.put("k", "v")
+            nursery.cancel_scope.cancel()

@@ -7,7 +7,6 @@ handlers, umask, resource limits, garbage collector settings and environment var
 from __future__ import annotations
 
 import logging
-import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import ExitStack, asynccontextmanager, closing
 from dataclasses import replace
@@ -134,25 +133,26 @@ class _InProcessListener(trio.abc.Listener[trio.abc.Stream]):
     """Accepts socket pairs, which other processes cannot connect to."""
 
     def __init__(self) -> None:
-        self._send, self._receive = trio.open_memory_channel[trio.SocketStream](math.inf)
-        self._is_closed = False
+        self._send, self._receive = trio.open_memory_channel[trio.SocketStream](0)
 
-    def connect(self) -> trio.abc.Stream:
-        if self._is_closed:
-            raise ConnectionRefusedError("the embedded member has stopped")
+    async def connect(self) -> trio.abc.Stream:
+        """Wait until the member accepts. A backlog would keep the sockets of every attempt before its first quorum."""
         client, server = map(trio.SocketStream, trio.socket.socketpair())
-        self._send.send_nowait(server)
+        with ExitStack() as undo:
+            undo.callback(client.socket.close)
+            undo.callback(server.socket.close)
+            try:
+                await self._send.send(server)
+            except trio.BrokenResourceError:
+                raise ConnectionRefusedError("the embedded member has stopped") from None
+            undo.pop_all()
         return LeanSocketStream.take_over(client)
 
     async def accept(self) -> trio.SocketStream:
         return await self._receive.receive()
 
     async def aclose(self) -> None:
-        self._is_closed = True
-        for _ in range(self._receive.statistics().current_buffer_used):
-            self._receive.receive_nowait().socket.close()
-        self._receive.close()
-        await trio.lowlevel.checkpoint()
+        await self._receive.aclose()
 
 
 class _ClientNetwork:
@@ -171,8 +171,7 @@ class _ClientNetwork:
         return [*listeners, self._listener]
 
     async def dial(self, _: Endpoint) -> trio.abc.Stream:
-        await trio.lowlevel.checkpoint()
-        return self._listener.connect()
+        return await self._listener.connect()
 
 
 class _NoNetwork:
