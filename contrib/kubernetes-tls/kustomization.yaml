@@ -15,6 +15,8 @@ patches:
               - name: trioetcd
                 env:
                   - {name: SCHEME, value: https}
+                  # Delete the next line once member.pem also names each POD.trioetcd-members.NAMESPACE.svc.
+                  - {name: CLIENT_DOMAIN, value: trioetcd-members}
                   - {name: ETCD_CERT_FILE, value: /etc/trioetcd/member.pem}
                   - {name: ETCD_KEY_FILE, value: /etc/trioetcd/member.key}
                   - {name: ETCD_TRUSTED_CA_FILE, value: /etc/trioetcd/ca.pem}

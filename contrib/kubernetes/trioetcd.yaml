@@ -104,7 +104,7 @@ spec:
             - --name=$(POD_NAME)
             - --data-dir=/var/lib/trioetcd/data
             - --listen-client-urls=$(SCHEME)://0.0.0.0:2379
-            - --advertise-client-urls=$(SCHEME)://$(POD_NAME).trioetcd-members:2379
+            - --advertise-client-urls=$(SCHEME)://$(POD_NAME).$(CLIENT_DOMAIN):2379
             - --listen-peer-urls=$(SCHEME)://0.0.0.0:2380
             - --initial-advertise-peer-urls=$(SCHEME)://$(POD_NAME).trioetcd-members:2380
             - --listen-metrics-urls=http://0.0.0.0:2381  # serves probes before the cluster has quorum
@@ -117,6 +117,8 @@ spec:
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - {name: SCHEME, value: http}  # the overlay in ../kubernetes-tls changes it
+            - name: CLIENT_DOMAIN  # also resolves in other namespaces
+              value: trioetcd-members.$(POD_NAMESPACE).svc
             - name: MEMBERS  # one for each replica
               value: trioetcd-0=$(SCHEME)://trioetcd-0.trioetcd-members:2380,trioetcd-1=$(SCHEME)://trioetcd-1.trioetcd-members:2380,trioetcd-2=$(SCHEME)://trioetcd-2.trioetcd-members:2380
             # `members.sh force` annotates one Pod. A value here would force every Pod that is recreated.

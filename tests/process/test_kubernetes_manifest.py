@@ -73,6 +73,7 @@ def test_the_tls_overlay_secures_clients_and_peers() -> None:
     assert settings.text("peer-cert-allowed-cn") == MEMBER_NAME
     assert settings.text("trusted-ca-file") == settings.text("peer-trusted-ca-file") == "/etc/trioetcd/ca.pem"
     assert "NetworkPolicy" in resources
+    assert settings.text("advertise-client-urls") == "https://trioetcd-0.trioetcd-members:2379"  # as in certificates
 
 
 class Pod:
@@ -165,6 +166,7 @@ def pods(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[Pod]]:
 def test_pods_form_a_cluster_and_rejoin_with_new_addresses_and_volumes(pods: list[Pod]) -> None:
     first, second, third = pods
     assert Path(f"/proc/{first.process.pid}").stat().st_uid == 65532
+    assert first.execute("trioetcd", "endpoint", "health", "--cluster", "--command-timeout=1m").count(".svc:2379") == 3
     third.delete()
     first.execute("trioetcd", "put", "key", "value", f"--endpoints={second.host}:2379", "--command-timeout=1m")
     third.start("10.244.0.22")
@@ -181,3 +183,11 @@ def test_pods_form_a_cluster_and_rejoin_with_new_addresses_and_volumes(pods: lis
 @pytest.mark.parametrize("pods", [[PodNetwork.DEAD_NAME_SERVER, PodNetwork.NAME_SERVER]], indirect=True)
 def test_pods_form_a_cluster_while_the_first_dns_server_is_down(pods: list[Pod]) -> None:
     assert pods[0].execute("trioetcd", "put", "key", "value", "--command-timeout=1m") == "OK\n"
+
+
+def test_only_the_client_urls_name_the_namespace() -> None:
+    """Clients in other namespaces resolve them. The peer URLs are registered, and so must stay as they are."""
+    arguments, _ = start_of(CONTAINER, "trioetcd-0")
+    assert [one for one in arguments if ".svc" in one] == [
+        "--advertise-client-urls=http://trioetcd-0.trioetcd-members.default.svc:2379"
+    ]
