@@ -21,6 +21,10 @@ _DEFAULT_CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20:ECDHE+AES:!AESCCM"
 """The TLS 1.2 suites. Like Go's defaults, all have forward secrecy."""
 _SECURITY_LEVEL: Final = "@SECLEVEL=2"
 """Rejects RSA keys below 2048 bits, and SHA-1 and MD5 signatures."""
+_NO_EXECUTABLE_MEMORY: Final = (
+    "TLS needs memory that is both writable and executable, which this process is denied; "
+    "in a systemd unit, set MemoryDenyWriteExecute=no"
+)
 
 
 def server_context(config: TlsConfig, *, protocols: Sequence[str], read: ReadFile) -> Context:
@@ -47,6 +51,10 @@ def _context(
         return Context(context, trust, protocols)
     except (crypto.Error, TlsFailure) as error:
         raise BadFile(f"{file or 'the system CA store'} cannot be used: {error}") from error
+    except MemoryError as error:
+        if "write+execute" not in str(error):  # cffi's text, when it cannot create a callback
+            raise
+        raise BadFile(_NO_EXECUTABLE_MEMORY) from error
 
 
 def _set_versions_and_ciphers(context: SSL.Context, config: TlsConfig) -> None:
