@@ -136,3 +136,12 @@ def pod_network() -> Iterator[PodNetwork]:
     require_namespaces()
     with _new_network_namespace(), ExitStack() as stack:
         yield PodNetwork(stack)
+
+
+@contextmanager
+def link_local_network(address: str) -> Iterator[None]:
+    """Run the block in a namespace whose only interface, `lo`, also has this IPv6 address."""
+    require_namespaces()
+    with _new_network_namespace():
+        _ip(f"address replace {address}/128 dev lo nodad")
+        yield

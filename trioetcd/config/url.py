@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -13,6 +12,7 @@ from urllib.parse import urlsplit
 
 from trioetcd.config.errors import ConfigError
 from trioetcd.config.passwords import hide_in_urls
+from trioetcd.host_names import address_of, canonical, to_dial, with_port
 
 SCHEMES: Final = frozenset({"http", "https", "unix", "unixs"})
 SCHEMES_OF_PATHS: Final = frozenset({"unix", "unixs"})
@@ -22,6 +22,8 @@ _SHORT_PATH: Final = re.compile(r"^(unixs?:)/(?!/)")  # unix:/FILE, which etcd's
 
 class Url(NamedTuple):
     """A member URL. `host` has no IPv6 brackets, and `str()` formats the URL as etcd does.
+
+    `host` keeps its escapes. `trioetcd.host_names` converts it for sockets, headers and certificates.
 
     For a Unix socket, `host` is the path and `port` is 0.
     """
@@ -36,9 +38,7 @@ class Url(NamedTuple):
     @property
     def address(self) -> str:
         """`host:port` with brackets around an IPv6 address, or the path of a Unix socket."""
-        if self.is_path:
-            return self.host
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return self.host if self.is_path else with_port(self.host, self.port)
 
     @property
     def is_path(self) -> bool:
@@ -58,19 +58,19 @@ class Url(NamedTuple):
     @property
     def is_unspecified(self) -> bool:
         """True for a wildcard address (0.0.0.0 or ::), which other hosts cannot connect to."""
-        address = _ip_address(self.host)
+        address = address_of(self.host)
         return address is not None and address.is_unspecified
 
     @property
     def is_loopback(self) -> bool:
         """True for a loopback address or a Unix socket."""
-        address = _ip_address(_canonical_host(self.host))
+        address = address_of(_canonical_host(self.host))
         return self.is_path or (address is not None and address.is_loopback)
 
     @property
     def is_bindable(self) -> bool:
         """True for a path, an IP address or `localhost`. Like etcd, listeners reject other DNS names."""
-        return self.is_path or self.host == "localhost" or _ip_address(self.host) is not None
+        return self.is_path or self.host == "localhost" or address_of(self.host) is not None
 
     @property
     def comparable(self) -> tuple[str, str, int]:
@@ -123,9 +123,10 @@ def is_peer_url(url: str) -> bool:
     """Return whether `url` can be dialed and its host is usable in a Host header."""
     try:
         parts = urlsplit(url)
-        if parts.scheme in {"unix", "unixs"}:
+        if parts.scheme in SCHEMES_OF_PATHS:
             return bool(parts.netloc or parts.path) and url.isascii()
-        return parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port is not None and url.isascii()
+        host = to_dial(parts.hostname or "")
+        return parts.scheme in {"http", "https"} and bool(host) and host.isascii() and parts.port is not None
     except ValueError:  # a non-numeric port or an unclosed bracket
         return False
 
@@ -205,14 +206,5 @@ def _host_and_port(text: str, rest: str) -> tuple[str, int]:
 
 
 def _canonical_host(host: str) -> str:
-    if host == "localhost":
-        return "127.0.0.1"
-    address = _ip_address(host)
-    return host.lower().removesuffix(".") if address is None else str(address)
-
-
-def _ip_address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    try:
-        return ipaddress.ip_address(host)
-    except ValueError:
-        return None
+    host = canonical(host)
+    return "127.0.0.1" if host == "localhost" else host

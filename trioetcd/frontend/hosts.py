@@ -12,6 +12,7 @@ from typing import Final, Protocol
 from trioetcd.frontend.handlers import Handler, InlineHandler
 from trioetcd.frontend.response_headers import TEXT, Cors
 from trioetcd.frontend.routes import Fixed
+from trioetcd.host_names import to_dial, without_zone
 from trioetcd.net.http11 import Request
 
 _UNRECOGNIZED: Final = """
@@ -45,7 +46,8 @@ class HostGuard:
 
     def __init__(self, table: Table, *, hosts: Collection[str]) -> None:
         self._table = table
-        self._hosts = frozenset(hosts)
+        # As in etcd, the header must match exactly. Many clients send a host as they dial it, whatever they were given.
+        self._hosts = frozenset((*hosts, *(without_zone(to_dial(host)) for host in hosts)))
 
     def find(self, request: Request) -> Handler:
         host = _host_of(request)

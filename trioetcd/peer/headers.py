@@ -20,6 +20,7 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from trioetcd.config.url import is_peer_url
+from trioetcd.host_names import to_dial, with_port
 from trioetcd.storage.identity.claims import Claim, ClaimHeader
 
 Version = tuple[int, int]
@@ -128,10 +129,12 @@ def read_version(value: bytes | str, what: str) -> Version:
 
 def _read_urls(value: bytes) -> tuple[str, ...]:
     """Return the valid URLs. The header is only a hint, so invalid URLs are skipped."""
-    urls = [url.strip() for url in value.decode("latin-1").split(",")[:PEER_URLS_MAX]]
+    urls = [url.strip() for url in value.decode(errors="replace").split(",")[:PEER_URLS_MAX]]
     return tuple(url for url in urls if is_peer_url(url))
 
 
 def host_header(url: str) -> str:
     """Return the Host header for a peer URL. A Unix socket with an absolute path uses `localhost`."""
-    return urlsplit(url).netloc or "localhost"
+    parts = urlsplit(url)
+    host = parts.netloc.rpartition("@")[2] or "localhost"
+    return host if host.isascii() else with_port(to_dial(parts.hostname or ""), parts.port or 0)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from trioetcd.host_names import to_dial, to_verify
 from trioetcd.net.sockets.resolver import addresses_of
 
 
 async def resolve(host: str) -> frozenset[str]:
-    """Return a host's IPv4 and IPv6 addresses. Raises `OSError` if resolution fails."""
-    return frozenset(address.partition("%")[0] for address in await addresses_of(host))
+    """Return the IP addresses of a URL's host, without zones. Raises `OSError` if resolution fails."""
+    return frozenset(to_verify(address) for address in await addresses_of(to_dial(host)))

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 import trio
 
 from trioetcd.config import SCHEMES_OF_PATHS, SCHEMES_OF_TLS, Url, parse_url
+from trioetcd.host_names import to_dial
 from trioetcd.net.sockets import LeanSocketStream, connect
 from trioetcd.net.tls.client import TlsClient
 from trioetcd.net.tls.listener import TlsListener
@@ -18,7 +19,6 @@ from trioetcd.production.unix_socket import UnixListener
 
 Listener = trio.abc.Listener[trio.SocketStream]
 
-_LOOPBACK: Final = "127.0.0.1"
 _BACKLOG: Final = 65_535
 """The kernel caps this at its configured maximum."""
 
@@ -66,18 +66,18 @@ class TcpNetwork:
 async def _listen(url: Url, *, shares_ports: bool) -> Sequence[Listener]:
     if url.is_path:
         return [UnixListener(url.host, backlog=_BACKLOG)]
-    if url.is_unspecified and socket.has_dualstack_ipv6():
+    if (url.is_unspecified or not url.host) and socket.has_dualstack_ipv6():
         # Trio would open one socket per address family, which gives two different ports for port 0.
         return [_listen_at(("::", url.port), socket.AF_INET6, shares_ports=shares_ports, dualstack_ipv6=True)]
-    host = _LOOPBACK if url.host == "localhost" else url.host
-    if shares_ports:
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        return [_listen_at((host, url.port), family, shares_ports=True)]
+    host = url.comparable[1] if url.is_bindable else to_dial(url.host) or None
+    if shares_ports:  # only a full socket address has a zone
+        (family, *_, address), *_ = await trio.socket.getaddrinfo(host, url.port, type=socket.SOCK_STREAM)
+        return [_listen_at(address, family, shares_ports=True)]
     return await trio.open_tcp_listeners(url.port, host=host)
 
 
 def _listen_at(
-    address: tuple[str, int], family: socket.AddressFamily, *, shares_ports: bool, dualstack_ipv6: bool = False
+    address: tuple[Any, ...], family: socket.AddressFamily, *, shares_ports: bool, dualstack_ipv6: bool = False
 ) -> trio.SocketListener:
     sock = socket.create_server(
         address, family=family, backlog=_BACKLOG, reuse_port=shares_ports, dualstack_ipv6=dualstack_ipv6
@@ -112,7 +112,7 @@ class TcpDialer:
             host = "localhost"
             stream = await trio.open_unix_socket(parse_url(url).host)
         elif parts.hostname:
-            host = parts.hostname
+            host = to_dial(parts.hostname)
             stream = await connect(host, parts.port or (443 if is_secure else 80))
         else:
             raise OSError(f"{url!r} has no host to dial")

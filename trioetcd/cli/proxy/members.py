@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
 
-from trioetcd.config import ConfigError
-
-_LOOPBACK: Final = ("localhost", "127.0.0.1")
-_ANY_HOST: Final = ("0.0.0.0", "::")  # noqa: S104 # only compared
+from trioetcd.config import ConfigError, Url
 
 
 def listed_endpoints(text: str) -> list[str]:
@@ -21,9 +17,11 @@ def listed_endpoints(text: str) -> list[str]:
 
 def refuse_own_address(endpoints: Iterable[tuple[str, int]], listen: tuple[str, int], *, name: str) -> None:
     """Raise `ConfigError` if the process would forward to itself, over and over. Addresses are hosts and ports."""
-    own_host, own_port = listen
-    for host, port in endpoints:
-        is_local = host in _LOOPBACK and own_host in {*_LOOPBACK, *_ANY_HOST}
-        if port == own_port and (host == own_host or is_local):
-            address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-            raise ConfigError(f"the endpoint {address} is the {name}'s own address; pass the members in --endpoints")
+    own = Url("http", *listen)
+    is_everywhere = own.is_unspecified or not own.host
+    for url in (Url("http", *endpoint) for endpoint in endpoints):
+        is_local = url.is_loopback or url.is_unspecified
+        if url.port == own.port and (url.place == own.place or (is_everywhere and is_local)):
+            raise ConfigError(
+                f"the endpoint {url.address} is the {name}'s own address; pass the members in --endpoints"
+            )

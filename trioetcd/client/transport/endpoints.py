@@ -14,6 +14,7 @@ import trio
 
 from trioetcd.client.transport.addresses import Addresses
 from trioetcd.client.transport.tls import Tls
+from trioetcd.host_names import to_dial, with_port, without_zone
 from trioetcd.net.sockets import LeanSocketStream, take_socket
 
 if TYPE_CHECKING:
@@ -32,10 +33,7 @@ class Endpoint(NamedTuple):
     @property
     def authority(self) -> str:
         """The value of the Host header."""
-        if self.is_path:
-            return "localhost"
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{host}:{self.port}"
+        return "localhost" if self.is_path else with_port(without_zone(self.host), self.port)
 
     @property
     def is_path(self) -> bool:
@@ -118,7 +116,7 @@ def parse_endpoint(text: str, *, scheme: str = "http") -> Endpoint:
         raise ValueError(f"{text!r} is not an endpoint: {error}; {expected}") from error
     if parts.scheme not in ("http", "https") or not host or not port or parts.path not in ("", "/"):
         raise ValueError(f"{text!r} is not an endpoint: {expected}")
-    return Endpoint(url.rstrip("/"), host, port, parts.scheme == "https")
+    return Endpoint(url.rstrip("/"), to_dial(host), port, parts.scheme == "https")
 
 
 def parse_endpoints(texts: Sequence[str], *, scheme: str = "http") -> tuple[Endpoint, ...]:

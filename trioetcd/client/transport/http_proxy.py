@@ -15,11 +15,13 @@ from __future__ import annotations
 import re
 from base64 import b64encode
 from collections.abc import Awaitable, Callable
-from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from ipaddress import IPv4Address, IPv6Address, ip_network
 from typing import Final
 from urllib.parse import unquote_to_bytes, urlsplit
 
 import trio
+
+from trioetcd.host_names import address_of, canonical, to_dial, with_port, without_zone
 
 _PORT: Final = 443
 _HEAD_BYTES_MAX: Final = 16_384
@@ -32,8 +34,8 @@ class HttpProxy:
         self._exceptions = [entry.strip().lower() for entry in no_proxy.split(",") if entry.strip()]
 
     def applies_to(self, host: str, port: int) -> bool:
-        address = _address_of(host)
-        if host == "localhost" or (address is not None and address.is_loopback):
+        address = address_of(host)
+        if canonical(host) == "localhost" or (address is not None and address.is_loopback):
             return False
         return not any(_matches(entry, address or host, port) for entry in self._exceptions)
 
@@ -42,7 +44,7 @@ class HttpProxy:
     ) -> trio.SocketStream:
         """Raises a plain OSError, because `ConnectionRefusedError` would prove that the member is down."""
         proxy_host, proxy_port, login = self._parse()
-        target = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        target = with_port(without_zone(host), port)
         try:
             stream = await connect(proxy_host, proxy_port)
             try:
@@ -69,9 +71,9 @@ class HttpProxy:
         if not parts.hostname or parts.scheme not in (("http",) if parts.username else ("http", "https")):
             raise OSError(expected)
         if not parts.username:
-            return parts.hostname, port, ""
+            return to_dial(parts.hostname), port, ""
         credentials = b64encode(unquote_to_bytes(f"{parts.username}:{parts.password or ''}")).decode()
-        return parts.hostname, port, f"Proxy-Authorization: Basic {credentials}\r\n"
+        return to_dial(parts.hostname), port, f"Proxy-Authorization: Basic {credentials}\r\n"
 
 
 async def _expect_tunnel(stream: trio.SocketStream) -> None:
@@ -86,14 +88,6 @@ async def _expect_tunnel(stream: trio.SocketStream) -> None:
         raise OSError(f"it responded with {status[:200]!r}")
 
 
-def _address_of(host: str) -> IPv4Address | IPv6Address | None:
-    try:
-        address = ip_address(host)
-    except ValueError:
-        return None
-    return (address.ipv4_mapped if isinstance(address, IPv6Address) else None) or address
-
-
 def _matches(entry: str, host: IPv4Address | IPv6Address | str, port: int) -> bool:
     if entry == "*":
         return True
@@ -103,6 +97,7 @@ def _matches(entry: str, host: IPv4Address | IPv6Address | str, port: int) -> bo
         entry = found[1] or found[2] or ""
     if isinstance(host, str):
         domain = entry[1:] if entry.startswith("*.") else entry
+        domain = ".".join(map(to_dial, domain.split(".")))  # IDNA rejects a leading dot
         return bool(domain) and (host == domain or host.endswith(f".{domain.removeprefix('.')}"))
     try:
         return host in ip_network(entry, strict=False)

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import ipaddress
 import re
 from typing import Final
 
 from trioetcd.config.tls import TlsConfig
+from trioetcd.host_names import address_of
 from trioetcd.net.tls.certificate import Certificate, IpAddress
 
 _HOST_NAME: Final = re.compile(r"\w[\w-]*(\.\w[\w-]*)*", re.ASCII)
@@ -43,9 +43,4 @@ def allowlist_violation(certificate: Certificate | None, config: TlsConfig) -> s
 
 def parse_address(host: str) -> IpAddress | None:
     """Return the address, with IPv4-mapped addresses converted to IPv4, or None if `host` is a name."""
-    try:
-        address = ipaddress.ip_address(host.removeprefix("[").removesuffix("]").partition("%")[0])
-    except ValueError:
-        return None
-    mapped = address.ipv4_mapped if isinstance(address, ipaddress.IPv6Address) else None
-    return mapped or address
+    return address_of(host.removeprefix("[").removesuffix("]").partition("%")[0])

@@ -14,6 +14,7 @@ from typing import Any, Final
 from cryptography.hazmat.bindings.openssl.binding import Binding
 from OpenSSL import SSL, crypto
 
+from trioetcd.host_names import to_dial
 from trioetcd.net.tls.names import parse_address
 from trioetcd.net.tls.reasons import TlsFailure, explain
 from trioetcd.net.tls.session import ENCRYPT_BYTES_MAX, RECORD_BYTES_MAX, TlsSession
@@ -71,7 +72,7 @@ class Context:
         connection.set_connect_state()
         if parse_address(host) is None:  # SNI permits neither addresses nor a trailing dot (RFC 6066, section 3)
             try:
-                host = host.encode("idna").decode()
+                host = to_dial(host).encode("idna").decode()  # the codec checks the lengths of its labels
             except UnicodeError as error:
                 raise TlsFailure(f"{host!r} is not a valid host name: {error}") from error
             connection.set_tlsext_host_name(host.removesuffix(".").encode())

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 from typing import NamedTuple
@@ -12,6 +11,8 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from trioetcd.host_names import address_of, to_verify
 
 
 class SelfSigned(NamedTuple):
@@ -54,7 +55,5 @@ def is_valid_at(certificate: bytes, now: datetime) -> bool:
 
 
 def _general_name(host: str) -> x509.GeneralName:
-    try:
-        return x509.IPAddress(ipaddress.ip_address(host))
-    except ValueError:
-        return x509.DNSName(host)
+    host = to_verify(host)
+    return x509.DNSName(host) if (address := address_of(host)) is None else x509.IPAddress(address)
