@@ -18,6 +18,7 @@ from tests.harness.namespaces import link_local_network
 from tests.net.tls.authority import Authority
 from trioetcd.api import messages as m
 from trioetcd.api.go_compat.url import BadPeerUrls, normalize_peer_url
+from trioetcd.cli.proxy.gateway import parse_member
 from trioetcd.cli.proxy.members import refuse_own_address
 from trioetcd.client import Tls
 from trioetcd.client.transport.endpoints import network, parse_endpoint
@@ -28,6 +29,7 @@ from trioetcd.config.url import is_peer_url, url_keys
 from trioetcd.embed import embed
 from trioetcd.log import null_logger
 from trioetcd.net.http11 import ClientConnection
+from trioetcd.net.sockets import connect
 from trioetcd.net.tls.client import TlsClient
 from trioetcd.net.tls.self_signed import make_self_signed
 from trioetcd.peer.headers import host_header, read_headers
@@ -277,3 +279,16 @@ def test_members_form_a_cluster_and_admit_another(spelling, tmp_path: Path):
 
     peers = {name: f"http://{spelling}:{port}" for port, name in enumerate("abc", 2380)}
     run(test, LINK_LOCAL)
+
+
+@pytest.mark.parametrize("spelling", [*SPELLINGS, ""])
+def test_a_gateway_dials_a_member(spelling):
+    host = SPELLINGS.get(spelling, LOCALHOST)
+
+    async def test():
+        (listener,) = await trio.open_tcp_listeners(0, host=host.address)
+        async with listener:
+            member = parse_member(f"{spelling}:{listener.socket.getsockname()[1]}")
+            await (await connect(member.host, member.port)).aclose()
+
+    run(test, host)

@@ -18,6 +18,7 @@ from trioetcd.cli.proxy.members import listed_endpoints, refuse_own_address
 from trioetcd.config import ConfigError, LogConfig, StartRefused, Url
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import NamedFile
+from trioetcd.host_names import to_dial
 from trioetcd.log import Logger, make_logger, open_sink
 from trioetcd.net.sockets import connect
 from trioetcd.node.background.file_descriptors import raise_descriptor_limit
@@ -52,12 +53,11 @@ def run_gateway(options: GatewayOptions) -> int:
 
 async def _run(options: GatewayOptions, *, log: Logger) -> None:
     listen = _address(options.listen_addr, "--listen-addr")
-    listen = listen._replace(host=listen.host or "0.0.0.0")  # noqa: S104 # what an empty host means in Go
     dial: Dial = connect
     if options.discovery_srv:
         endpoints, dial = await _discovered(options, log=log)
     else:
-        endpoints = [_address(one, "--endpoints") for one in listed_endpoints(options.endpoints)]
+        endpoints = [parse_member(one) for one in listed_endpoints(options.endpoints)]
     if not endpoints:
         raise ConfigError("--endpoints is empty; expected HOST:PORT,...")
     refuse_own_address([(one.host, one.port) for one in endpoints], (listen.host, listen.port), name="gateway")
@@ -73,6 +73,12 @@ async def _run(options: GatewayOptions, *, log: Logger) -> None:
         await nursery.start(partial(stop_on_signals, nursery.cancel_scope.cancel, log=log))
         await nursery.start(gateway.run, listeners)
         ServiceManager(os.environ, log=log).notify("READY=1")
+
+
+def parse_member(text: str) -> Endpoint:
+    """Parse an item of `--endpoints`. As in Go, an empty host is this machine."""
+    endpoint = _address(text, "--endpoints")
+    return endpoint._replace(host=to_dial(endpoint.host) or "localhost")
 
 
 def _address(text: str, option: str) -> Endpoint:
