@@ -134,10 +134,10 @@ async def _write_batch(
 ) -> None:
     async def send(request: m.TxnRequest) -> m.TxnResponse:
         try:
-            return await client.txn(request.compare, request.success)
+            return await client.txn(compare=request.compare, success=request.success)
         except LeaseNotFound:  # a lease that still existed has expired since
             await grant_missing(client, _ttls(batch))
-            return await client.txn(request.compare, request.success)
+            return await client.txn(compare=request.compare, success=request.success)
 
     guarded = [
         m.TxnRequest([mod_revision_of(key) == plan.writes[key]], [put_op(key, value, lease=lease)])
