@@ -110,10 +110,11 @@ def test_a_fatal_disk_error_suggests_a_remedy(
     failure: Exception, advice: str, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert serve_member({"name": "m1", "log-level": "error"}, {}, run=FakeMember(after=failure)) == 1
-    event, told = capfd.readouterr().err.splitlines()
+    event, cause, *steps = capfd.readouterr().err.splitlines()
     assert json.loads(event)["msg"] == "the member exited with an error"
-    assert told == f"trioetcd: {json.loads(event)['reason']}"
-    assert advice in told
+    assert json.loads(event)["reason"].startswith(cause.removeprefix("trioetcd: "))
+    assert advice in json.loads(event)["reason"]
+    assert advice.strip("`") in "\n".join(steps).lower()
 
 
 @pytest.mark.parametrize(

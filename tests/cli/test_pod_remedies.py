@@ -59,8 +59,8 @@ def test_an_extra_replica_is_not_told_to_take_the_name_of_a_member(tmp_path: Pat
     done = subprocess.run(command, env=POD, cwd=REPOSITORY, capture_output=True, text=True, check=False)
     assert done.returncode == 1
     assert "set --name" not in done.stderr
-    assert ADD in done.stderr
-    assert "`contrib/kubernetes/members.sh --namespace prod remove trioetcd-3`" in done.stderr
+    assert ADD.strip("`") in map(str.strip, done.stderr.splitlines())
+    assert done.stderr.endswith("\n    contrib/kubernetes/members.sh --namespace prod remove trioetcd-3\n")
 
 
 def test_an_offline_command_says_how_to_stop_the_first_process_of_a_container() -> None:

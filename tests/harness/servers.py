@@ -184,6 +184,11 @@ class Server:
         """Return the exit code, or None if the process has not exited."""
         return None if self.process is None else self.process.poll()
 
+    def exit_message(self) -> str:
+        """Return the cause and the steps that trioetcd printed at its last exit."""
+        _, start, message = f"\n{self.log_tail()}".rpartition("\ntrioetcd: ")
+        return message if start else ""
+
     def log_tail(self, lines: int = 25) -> str:
         if not self.log_path.exists():
             return "(no log)"

@@ -61,10 +61,10 @@ class StatefulSet:
     def _remedy(self, pod: str, verb: str) -> str:
         """Wait until the Pod's member has refused to start, and return the command that it suggests."""
         reason = self._node.wait(
-            f"kubectl logs {pod} --container trioetcd --tail 5 | grep '^trioetcd: .*runs in a Pod'"
+            f"kubectl logs {pod} --container trioetcd --tail 5 | grep -A 4 '^trioetcd: .*runs in a Pod'"
         )
-        assert "`trioetcd " not in reason, reason
-        return re.search(rf"`({MEMBERS} [^`]* {verb} {pod})`", reason)[1]
+        assert not re.search(r"(`|^ +)trioetcd ", reason, re.MULTILINE), reason
+        return re.search(rf"^ +({MEMBERS} .* {verb} {pod})\s*$", reason, re.MULTILINE)[1]
 
     def upgrade(self) -> None:
         """Apply the current manifest to the previous release's, and replace the Pods."""

@@ -53,16 +53,15 @@ def wait_equal_hashes(servers):
 
 
 def restart_exited(servers):
-    """A member that has exited must have named the full disk in one line, and must start once there is space."""
+    """A member that has exited must have named the full disk once, and must start once there is space."""
     for server in servers:
         if server.exit_code() is not None:
             assert server.exit_code() == 1
-            previous, last = server.log_tail(2).splitlines()
-            assert last.startswith("trioetcd: ")
-            assert not previous.startswith("trioetcd: ")
-            assert "No space left on device" in last
-            assert "free some space" in last
-            assert "aside" not in last
+            cause, *steps = (message := server.exit_message()).splitlines()
+            assert not server.log_tail(len(steps) + 2).startswith("trioetcd: ")
+            assert "No space left on device" in cause
+            assert "free some space" in message.lower()
+            assert "aside" not in message
             server.spawn()
 
 
@@ -181,6 +180,6 @@ def test_members_survive_full_disks_and_agree_afterwards(tmp_path):
         leader = until(lambda: wait_leader(servers), "a leader")
         shutil.rmtree(disks[servers.index(leader)] / "data/member/wal")
         assert leader.process.wait(120) == 1
-        assert "if it was moved or unmounted, put it back" in leader.log_tail(1)
+        assert "If it was moved or unmounted, put it back" in leader.exit_message()
     for log_path in tmp_path.glob("*.log"):
         assert "Traceback" not in log_path.read_text(), log_path

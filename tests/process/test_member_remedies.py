@@ -51,7 +51,7 @@ def test_a_read_only_file_system(tmp_path, remedy):
                 put(member, "before", "1")
         remount("ro")
         assert member.run_until_exit() == 1
-        assert remedy in member.log_tail(1)
+        assert remedy in member.exit_message().lower()
         remount("rw") if has_data else add_flags(member, f"--data-dir={tmp_path / 'writable'}")
         with running(member):
             put(member, "after", "1")

@@ -73,10 +73,10 @@ def stop(page: Page, *names: str) -> None:
 
 
 def refusal(page: Page, name: str) -> str:
-    """Start a member that must refuse, and return the last line of its log."""
+    """Start a member that must refuse, and return the message that ends its log."""
     page.start(usual_command(page, name))
     assert page.members[name].wait(60) == 1
-    return (page.folder / f"{name}.log").read_text().splitlines()[-1]
+    return (page.folder / f"{name}.log").read_text().rpartition("\ntrioetcd: ")[2]
 
 
 def at(page: Page, name: str, command: str) -> str:

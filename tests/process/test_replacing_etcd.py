@@ -78,7 +78,7 @@ def test_a_wal_truncated_by_etcd_is_recovered_by_the_command_that_the_startup_er
         put(member, "a", "1")
     (member.data_dir / "proxy").rmdir()  # as version 0.2.0 left the directory
     failed_start(switched(member, "newest-etcd"))
-    (command,) = re.findall(r"^trioetcd: .*`(mv .*\.wal\.broken.*)`", failed_start(member), re.MULTILINE)
+    (command,) = re.findall(r"^    (mv .*\.wal\.broken.*)", failed_start(member), re.MULTILINE)
     assert command in run("check", member.data_dir).output
     assert "belongs to trioetcd" in run("utl", "import", member.data_dir, "--data-dir", tmp_path / "new").output
     subprocess.run(command, shell=True, check=True)

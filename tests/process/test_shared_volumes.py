@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import stat
 import subprocess
 from pathlib import Path
@@ -55,8 +56,9 @@ def test_startup_fails_and_suggests_chown_while_data_files_are_owned_by_root(mem
     for fixed in ([], [data, data / "member"], [*directories, *others], wal):
         own(*fixed)
         assert member.run_until_exit() == 1
-        assert f"run `chown -R {UID}:{GID}`" in member.log_tail(1)
-        assert "replace" not in member.log_tail(1)
-    subprocess.run([*member.log_tail(1).split("`")[1].split(), data], check=True)
+        assert f"chown -R {UID}:{GID}" in member.exit_message()
+        assert "replace" not in member.exit_message()
+    (command,) = re.findall(r"chown -R [\d:]+", member.exit_message())
+    subprocess.run([*command.split(), data], check=True)
     with running(member):
         assert set(everything(member)[1]) == {"before"}

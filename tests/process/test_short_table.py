@@ -57,7 +57,7 @@ def test_a_truncated_sstable_is_reported_at_exit_and_at_the_next_start(server: S
         assert f"its table {table} has 4096 bytes, expected" in told["reason"]
         assert "trioetcd member replace" in told["reason"]
         assert server.run_until_exit() == 1
-        assert table in server.log_tail(1)
+        assert table in server.exit_message()
     finally:
         server.stop()
 

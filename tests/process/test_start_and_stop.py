@@ -29,11 +29,18 @@ def start_and_wait_for_exit(server: Server) -> tuple[int, list[str]]:
     return code, [line for line in lines if not line.startswith("{")]
 
 
+def assert_one_message(lines: list[str]) -> None:
+    """Check that the output is one cause and its steps, without a traceback."""
+    cause, *steps = lines
+    assert cause.startswith("trioetcd: "), "\n".join(lines)
+    assert all(step.startswith("  ") for step in steps), "\n".join(lines)
+
+
 def assert_refused(server: Server, *words: str) -> None:
-    """Check that the member exits with status 1 and a one-line reason."""
+    """Check that the member exits with status 1 and one message, whose first line has these words."""
     code, lines = start_and_wait_for_exit(server)
     assert code == 1, lines
-    assert len(lines) == 1, "\n".join(lines)
+    assert_one_message(lines)
     for word in words:
         assert word in lines[0], f"expected {word!r} in the startup error, got: {lines[0]}"
 
@@ -249,7 +256,7 @@ def test_a_member_with_a_missing_database_file_recovers_all_data_or_refuses_to_s
 
 
 def check_not_as_if_empty(server: Server) -> None:
-    """The member either refuses to start with a one-line error, or recovers all data from the WAL."""
+    """The member either refuses to start with one message, or recovers all data from the WAL."""
     server.log_path.unlink(missing_ok=True)
     server.spawn()
     try:
@@ -259,7 +266,7 @@ def check_not_as_if_empty(server: Server) -> None:
             return
         lines = [line for line in server.log_path.read_text().splitlines() if not line.startswith("{")]
         assert server.exit_code() == 1, lines
-        assert len(lines) == 1, "\n".join(lines)
+        assert_one_message(lines)
     finally:
         server.stop()
 

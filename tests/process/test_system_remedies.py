@@ -96,7 +96,9 @@ def test_raising_the_kernels_limit_on_open_files(guest):
     try:
         guest.run(f"python <<'END'{WRITE_WITHOUT_FILES}END", fails=True)
         guest.run(f"while kill -0 {pid}; do sleep 1; done")
-        (command,) = re.findall(r"raise the limit on open files \((sysctl .*?)\)", last_line(guest))
+        (command,) = re.findall(
+            r"(?i)raise the limit on open files \((sysctl .*?)\)", guest.run("tail -n 2 /run/member.log")
+        )
         assert "Traceback" not in guest.run("cat /run/member.log")
         guest.run(f"{command}=100000; systemctl start trioetcd; {GET}; {PUT}")
     finally:

@@ -6,7 +6,11 @@ import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
-_WITHOUT_QUORUM = "if they have no quorum, stop them and run `trioetcd recover` on their data directories instead"
+from trioetcd.config.advice import advise
+
+_WITHOUT_QUORUM = advise(
+    "if they have no quorum, stop them and run `trioetcd recover` on their data directories instead"
+)
 
 
 class ConfigError(Exception):
@@ -22,7 +26,11 @@ class StartRefused(Exception):
 
 def how_to_replace(member: str, peer_urls: Iterable[str] = ("PEER-URL",)) -> str:
     """Return instructions for replacing a member whose data is lost or corrupt, without deleting anything."""
-    return f"if other members have the data: {_replacing(member, peer_urls)} ({_WITHOUT_QUORUM})"
+    return advise(
+        "if other members have the data: {steps}[ (]{otherwise}[)]",
+        steps=_replacing(member, peer_urls),
+        otherwise=_WITHOUT_QUORUM,
+    )
 
 
 def how_to_rejoin(member: str, peer_urls: Sequence[str] = (), *, is_listed: bool = True) -> str:
@@ -33,19 +41,26 @@ def how_to_rejoin(member: str, peer_urls: Sequence[str] = (), *, is_listed: bool
     peer_urls = peer_urls or ("PEER-URL",)
     add = shlex.join(["trioetcd", "member", "add", member, "--learner", "--peer-urls", ",".join(peer_urls)])
     if not is_listed:
-        first = f"run `{add} --endpoints OTHER-MEMBER-URL` unless the others list it again, then "
-        return f"{_replacing(member, peer_urls, first)} ({_WITHOUT_QUORUM})"
-    return (
-        f"{_replacing(member, peer_urls)} (if the others no longer list it, as after a force, first run "
-        f"`{add} --endpoints OTHER-MEMBER-URL`; {_WITHOUT_QUORUM})"
+        first = advise("run `{add} --endpoints OTHER-MEMBER-URL` unless the others list it again[, then ]", add=add)
+        return advise(
+            "{steps}[ (]{otherwise}[)]", steps=_replacing(member, peer_urls, first), otherwise=_WITHOUT_QUORUM
+        )
+    return advise(
+        "{steps}[ (]if the others no longer list it, as after a force, first run `{add} --endpoints OTHER-MEMBER-URL`"
+        "[; ]{otherwise}[)]",
+        steps=_replacing(member, peer_urls),
+        add=add,
+        otherwise=_WITHOUT_QUORUM,
     )
 
 
 def _replacing(member: str, peer_urls: Iterable[str], first: str = "") -> str:
     command = shlex.join(["trioetcd", "member", "replace", member, ",".join(peer_urls)])
-    return (
-        f"move its data directory aside (and its --wal-dir, if any), {first}run `{command} --endpoints "
-        "OTHER-MEMBER-URL`, and follow its instructions"
+    return advise(
+        "move its data directory aside (and its --wal-dir, if any)[, ]{first}run `{command} --endpoints "
+        "OTHER-MEMBER-URL`, and follow its instructions",
+        first=first,
+        command=command,
     )
 
 

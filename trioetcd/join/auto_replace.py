@@ -33,6 +33,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.client.errors import EtcdError, MemberNotFound, error_of
 from trioetcd.config import MemberConfig, StartRefused, how_to_replace, urls_overlap
+from trioetcd.config.advice import advise
 from trioetcd.join.membership import (
     RETRY_SECONDS,
     Added,
@@ -104,12 +105,21 @@ async def _replace(config: MemberConfig, peers: _Peers, former: Member | None, l
         added = await add_learner(peers, urls, report)
     except MemberNotFound as error:
         raise StartRefused(
-            f"{config.name} was removed from its cluster or never added, because no member has {','.join(urls)}: to "
-            f"add it, {how_to_join(config)}"
+            advise(
+                "{config.name} was removed from its cluster or never added, because no member has {urls}[: ]to add it, "
+                "{join}",
+                config=config,
+                urls=",".join(urls),
+                join=how_to_join(config),
+            )
         ) from error
     except (ChangeRefused, EtcdError) as error:
         raise StartRefused(
-            f"{config.name} has no data in {config.data_dir}, and cannot be replaced: {error}"
+            advise(
+                "{config.name} has no data in {config.data_dir}, and cannot be replaced: {error}",
+                config=config,
+                error=error,
+            )
         ) from error
     log.warning("this member was replaced; rejoining the cluster", member_id=f"{added.member.ID:x}")
     return added
@@ -191,8 +201,10 @@ class _Peers:
                     return response
             if unsupported == len(self._urls):
                 raise ChangeRefused(
-                    "no other member runs with --auto-replace. Restart one with that flag; or, "
-                    f"{how_to_replace(self._config.name, self.own_urls)}"
+                    advise(
+                        "no other member runs with --auto-replace[. ]Restart one with that flag[; ]or, {replace}",
+                        replace=how_to_replace(self._config.name, self.own_urls),
+                    )
                 )
             await self._check_unmet(unmet)
             await trio.sleep(RETRY_SECONDS)
@@ -202,8 +214,12 @@ class _Peers:
         for peer in peers:
             if peer.meeting is not Meeting.NONE and peer.has_quorum:
                 raise ChangeRefused(
-                    f"{peer.label} is in cluster {peer.cluster_id:x}, but the first peer to respond was in "
-                    f"{self._cluster_id:x}. Check that the members' names resolve correctly, and start this one again"
+                    advise(
+                        "{peer.label} is in cluster {peer.cluster_id:x}, but the first peer to respond was in "
+                        "{first:x}[. ]Check that the members' names resolve correctly[, and ]start this one again",
+                        peer=peer,
+                        first=self._cluster_id,
+                    )
                 )
         if peers and self._former is not None:  # their calls may be reaching the former member
             await self.require_down(self._former.id)
@@ -218,8 +234,13 @@ class _Peers:
         while witnesses := await self._find_witnesses():
             if trio.current_time() > deadline:
                 raise ChangeRefused(
-                    f"member {former_id:x} is still running, according to {witnesses[0]}. To add a member, run "
-                    "`trioetcd join` with another name and peer URL; to discard that member's data, stop it first"
+                    advise(
+                        "member {former_id:x} is still running, according to {witness}[. ]To add a member, run "
+                        "`trioetcd join` with another name and peer URL[; ]to discard that member's data, stop it "
+                        "first",
+                        former_id=former_id,
+                        witness=witnesses[0],
+                    )
                 )
             await trio.sleep(RETRY_SECONDS)
         return False

@@ -16,6 +16,7 @@ from trioetcd.client import Client, EtcdError, Tls, connect
 from trioetcd.client.transport.endpoints import split_endpoints
 from trioetcd.client.transport.failures import is_final
 from trioetcd.config import InitialMember, MemberConfig, StartRefused, Url, parse_url
+from trioetcd.config.advice import message_of
 from trioetcd.join.membership import (
     RETRY_SECONDS,
     Added,
@@ -105,7 +106,7 @@ async def _add_unless_stopped(cluster: Cluster, config: MemberConfig, stop: trio
             async with cluster.connect() as client:
                 added = await _add(client, config, log)
         except ChangeRefused as refusal:
-            raise StartRefused(str(refusal)) from refusal
+            raise StartRefused(message_of(refusal)) from refusal
         except (EtcdError, ValueError) as error:
             is_denied = str(error) in (ErrorKind.USER_EMPTY.message, ErrorKind.PERMISSION_DENIED.message)
             hint = f"; {cluster.login_hint}" if is_denied else ""

@@ -20,6 +20,7 @@ from trioetcd.api.errors import ErrorKind
 from trioetcd.client import EtcdError, MemberNotFound
 from trioetcd.client.transport.failures import is_final
 from trioetcd.config import urls_overlap
+from trioetcd.config.advice import advise
 
 T = TypeVar("T")
 
@@ -57,8 +58,13 @@ class AlreadyStarted(ChangeRefused):
     def __init__(self, member: m.Member, peer_urls: Sequence[str]) -> None:
         command = shlex.join(["trioetcd", "member", "replace", f"{member.ID:x}", ",".join(peer_urls)])
         super().__init__(
-            f"member {member.ID:x} ({member.name}) already uses the peer URL {member.peerURLs[0]}; choose a different "
-            f"URL or, if {member.name} has lost its data, run `{command} --endpoints OTHER-MEMBER-URL`"
+            advise(
+                "member {member.ID:x} ({member.name}) already uses the peer URL {url}[; ]choose a different URL[ ]or, "
+                "if {member.name} has lost its data, run `{command} --endpoints OTHER-MEMBER-URL`",
+                member=member,
+                url=member.peerURLs[0],
+                command=command,
+            )
         )
         self.member = member
 

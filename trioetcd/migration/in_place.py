@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Final
 
 from trioetcd.config import MemberConfig, StartRefused
+from trioetcd.config.advice import advise
 from trioetcd.config.layout import MEMBER, Layout
 from trioetcd.log import Logger
 from trioetcd.migration.importing import Progress, import_source
@@ -104,9 +105,14 @@ def _identity(source: Source, config: MemberConfig) -> Identity:
     if len(members) > 1 and not never_had_leader(source) and not config.force_new_cluster:
         wal = ", with each --wal-dir as member/wal" if config.wal_dir else ""
         raise StartRefused(
-            f"it belongs to a cluster of {len(members)} members and may lack recent writes. trioetcd cannot join "
-            f"etcd members. Stop every etcd member and copy their data directories to each host{wal}. On each host, "
-            f"run `trioetcd utl import DIR1 DIR2 ...` with {_IMPORT_FLAGS} (see docs/MIGRATION.md)"
+            advise(
+                "it belongs to a cluster of {count} members and may lack recent writes. trioetcd cannot join etcd "
+                "members[. ]Stop every etcd member[ and ]copy their data directories to each host{wal}[. ]On each "
+                "host, run `trioetcd utl import DIR1 DIR2 ...` with {flags} (see docs/MIGRATION.md)",
+                count=len(members),
+                wal=wal,
+                flags=_IMPORT_FLAGS,
+            )
         )
     return Identity(own_id, source.log.cluster_id, members)
 

@@ -16,7 +16,7 @@ from trioetcd.storage.filesystem import DiskFailure, FilesLost
 from trioetcd.storage.wal.record import WalDamage
 
 STORAGE_FAILURES: Final = (DiskFailure, EngineDamage, FilesLost, WalDamage)
-"""Each of these has a one-line message that names the file, the cause and the remedy."""
+"""Each of these has a message that names the file, the cause and the remedy."""
 
 _FATAL: Final = (*STORAGE_FAILURES, RaftInvariantError)
 

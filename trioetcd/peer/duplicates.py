@@ -13,6 +13,7 @@ from typing import Final
 import trio
 
 from trioetcd.config import MemberConfig, StartRefused
+from trioetcd.config.advice import advise
 from trioetcd.config.url import is_peer_url
 from trioetcd.delays import DoublingDelay
 from trioetcd.log import Logger
@@ -92,9 +93,14 @@ class OwnAddress:
                 return True
             if (other := await self._fetcher.fetch(url)) is not None and self._is_original(other, last_index):
                 raise StartRefused(
-                    f"member {self._local.member_id:x} is already running at {url}, so {self._config.data_dir} is a "
-                    "copy of its data directory, or was created with its flags. To add a member, run `trioetcd join` "
-                    "with a new --data-dir (and --wal-dir, if any); to move this one, stop it there first"
+                    advise(
+                        "member {member_id:x} is already running at {url}, so {path} is a copy of its data directory, "
+                        "or was created with its flags[. ]To add a member, run `trioetcd join` with a new --data-dir "
+                        "(and --wal-dir, if any)[; ]to move this one, stop it there first",
+                        member_id=self._local.member_id,
+                        url=url,
+                        path=self._config.data_dir,
+                    )
                 )
         return False
 

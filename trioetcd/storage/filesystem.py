@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
 from trioetcd.config import how_to_replace
+from trioetcd.config.advice import advise
 from trioetcd.storage import syscalls
 from trioetcd.storage.open_files import find_writer
 
@@ -53,10 +54,10 @@ def how_to_free_space(path: Path) -> str:
     folder, is_inodes = shlex.quote(str(path.parent)), False
     with suppress(OSError):  # the original error matters more
         is_inodes = lacks_inodes(next((one for one in path.parents if one.exists()), path))
-    remedy = f"free some space on its disk (`df -h {folder}` shows it)"
+    remedy = "free some space on its disk (`df -h {folder}` shows it)"
     if is_inodes:
-        remedy = f"delete some files from its disk, which has run out of inodes (`df -i {folder}` shows them)"
-    return f"{remedy}, without touching the member's own files, then start the member again"
+        remedy = "delete some files from its disk, which has run out of inodes (`df -i {folder}` shows them)"
+    return advise(remedy + ", without touching the member's own files[, then ]start the member again", folder=folder)
 
 
 def lacks_inodes(path: Path) -> bool:
@@ -68,7 +69,10 @@ def lacks_inodes(path: Path) -> bool:
 def how_to_grant_access() -> str:
     """Return the advice shown to an operator when a data file belongs to another user."""
     owner = "USER" if sys.platform == "win32" else f"{os.geteuid()}:{os.getegid()}"
-    return f"if the files were written by another user, such as root, run `chown -R {owner}` on the data directory"
+    return advise(
+        "if the files were written by another user, such as root, run `chown -R {owner}` on the data directory",
+        owner=owner,
+    )
 
 
 def how_to_fix(number: int | None, path: Path) -> str | None:
@@ -77,18 +81,21 @@ def how_to_fix(number: int | None, path: Path) -> str | None:
         return how_to_free_space(path)
     if number in NO_DESCRIPTOR_ERRNOS:
         limit = "ulimit -n as root, or LimitNOFILE for systemd" if number == errno.EMFILE else "sysctl fs.file-max"
-        return f"raise the limit on open files ({limit}), then start the member again"
+        return advise("raise the limit on open files ({limit})[, then ]start the member again", limit=limit)
     if number == errno.EROFS:
-        return "check the kernel log for disk errors, mount the file system read-write, then start the member again"
+        return advise(
+            "check the kernel log for disk errors[, ]mount the file system read-write[, then ]start the member again"
+        )
     if number in (errno.EACCES, errno.EPERM):
         return how_to_grant_access()
     return None
 
 
 def _how_to_put_back() -> str:
-    return (
-        "if it was moved or unmounted, put it back before you start the member again; if it is lost, restore a backup "
-        f"or, {how_to_replace('MEMBER')}"
+    return advise(
+        "if it was moved or unmounted, put it back before you start the member again[; ]if it is lost, restore a backup"
+        "[ ]or, {replace}",
+        replace=how_to_replace("MEMBER"),
     )
 
 
@@ -108,10 +115,18 @@ class DiskFailure(Exception):
     """
 
     def __init__(self, path: Path, action: str, cause: OSError) -> None:
-        hint = how_to_fix(cause.errno, path) or "check the disk, then start the member again"
+        hint = how_to_fix(cause.errno, path) or advise("check the disk[, then ]start the member again")
         if cause.errno in _MISSING_ERRNOS:
             hint = _how_to_put_back()
-        super().__init__(f"{action} {path} failed: {cause.strerror or cause}; writes have stopped; {hint}")
+        super().__init__(
+            advise(
+                "{action} {path} failed: {cause}; writes have stopped[; ]{hint}",
+                action=action,
+                path=path,
+                cause=cause.strerror or cause,
+                hint=hint,
+            )
+        )
         self.path = path
         self.action = action
         self.cause = cause
@@ -122,7 +137,11 @@ class FilesLost(Exception):
 
     def __init__(self, path: Path, *, is_replaced: bool) -> None:
         what = "was replaced or unmounted" if is_replaced else "was deleted, moved or unmounted"
-        super().__init__(f"{path} {what} while the member was running; {_how_to_put_back()}")
+        super().__init__(
+            advise(
+                "{path} {what} while the member was running[; ]{hint}", path=path, what=what, hint=_how_to_put_back()
+            )
+        )
         self.path = path
 
 

@@ -103,7 +103,7 @@ async def test_member_replace(autojump_clock, tmp_path, state):
             message = await error_of(member)
         if state == "rolled back":  # `serve` adds this remedy
             assert "missing acknowledged entries" in message
-            message = serve._expected_failure(failure_of(member), member.config, None)
+            (message,) = serve._expected_failure(failure_of(member), member.config, None)
         assert "move its data directory aside" in message
         member.wipe()
         await replace_as_advised(cluster, member, leader, message)

@@ -19,6 +19,7 @@ from trioetcd.cli.client_tls import client_tls
 from trioetcd.client import Client, EtcdError, EventType, Tls, connect
 from trioetcd.client.transport.endpoints import split_endpoints
 from trioetcd.config import ConfigError, InitialMember, MemberConfig, StartRefused, parse_initial_cluster
+from trioetcd.config.advice import advise
 from trioetcd.config.discovery import KeyDiscovery
 from trioetcd.delays import DoublingDelay
 from trioetcd.log import Logger
@@ -128,8 +129,14 @@ def _members(keys: Keys, size: int, discovery: KeyDiscovery) -> tuple[InitialMem
         raise StartRefused(f"--discovery-token={discovery.token}: invalid member registration: {error}") from error
     if len(members) != size:
         raise StartRefused(
-            f"--discovery-token={discovery.token}: {size} members registered under {len(members)} names ({text}); give "
-            "each member a unique --name, and use a new token"
+            advise(
+                "--discovery-token={token}: {size} members registered under {count} names ({text})[; ]give each member "
+                "a unique --name[, and ]use a new token",
+                token=discovery.token,
+                size=size,
+                count=len(members),
+                text=text,
+            )
         )
     return members
 

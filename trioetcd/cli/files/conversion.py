@@ -7,6 +7,7 @@ import click
 from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.etcd_files import with_progress_bar
 from trioetcd.config import MemberConfig, StartRefused
+from trioetcd.config.advice import advise
 from trioetcd.log import Logger
 from trioetcd.migration.in_place import convert
 from trioetcd.storage.filesystem import FileSystem
@@ -18,4 +19,6 @@ def convert_in_place(config: MemberConfig, filesystem: FileSystem, log: Logger) 
         with explained():
             convert(config, filesystem, log, progress=with_progress_bar)
     except click.ClickException as error:
-        raise StartRefused(f"cannot convert the etcd data directory {config.data_dir}: {error.message}") from error
+        raise StartRefused(
+            advise("cannot convert the etcd data directory {path}: {cause}", path=config.data_dir, cause=error.message)
+        ) from error

@@ -9,6 +9,7 @@ from typing import Final
 import click
 
 from trioetcd.config import ConfigError, StartRefused
+from trioetcd.config.advice import message_of
 from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.engine.closed_copy import CopyFailed
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
@@ -51,4 +52,4 @@ def explained() -> Iterator[None]:
     except OSError as error:
         raise click.ClickException(f"{error.filename}: {error.strerror}" if error.filename else str(error)) from error
     except _EXPECTED as error:
-        raise click.ClickException(str(error)) from error
+        raise click.ClickException(message_of(error)) from error

@@ -11,6 +11,8 @@ import shlex
 from collections.abc import Mapping
 from typing import Final
 
+from trioetcd.config.advice import advise
+
 _POD_NAME: Final = re.compile(r"trioetcd-\d+")
 _UNLISTED: Final = "set --name to"
 _NEEDS_A_HOST: Final = re.compile(
@@ -31,14 +33,13 @@ def adapt_to_pod(message: str, name: str, environment: Mapping[str, str]) -> str
     ends = [end.start() for end in _CLAUSE_END.finditer(message, 0, step.start() + 1)]
     namespace = ["--namespace", environment["POD_NAMESPACE"]] if "POD_NAMESPACE" in environment else []
 
-    def command(verb: str) -> str:
-        return f"`{shlex.join(['contrib/kubernetes/members.sh', *namespace, verb, name])}`"
-
+    add, remove = (shlex.join(["contrib/kubernetes/members.sh", *namespace, verb, name]) for verb in ("add", "remove"))
     if step[0] == _UNLISTED:
-        remedy = f"To make it a member, run {command('add')}. To scale back instead, run {command('remove')}"
+        remedy = "To make it a member, run `{add}`[. ]To scale back instead, run `{remove}`"
     else:
         remedy = (
-            f"If the other members have a quorum, run {command('add')}, which sets any data aside and copies theirs. "
+            "If the other members have a quorum, run `{add}`, which sets any data aside and copies theirs[. ]"
             'If they have none, or to keep this data instead, follow "Lost quorum" in docs/CONTAINERS.md'
         )
-    return f"{message[: ends[-1]] if ends else message}. This member runs in a Pod. {remedy}"
+    cause = message[: ends[-1]] if ends else str(message)
+    return advise("{cause}. This member runs in a Pod[. ]" + remedy, cause=cause, add=add, remove=remove)

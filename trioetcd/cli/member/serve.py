@@ -8,6 +8,7 @@ import sys
 from collections.abc import Awaitable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -16,6 +17,7 @@ import trio
 
 from trioetcd import __version__
 from trioetcd.cli.commands import product_name
+from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.member.pod_remedies import adapt_to_pod
 from trioetcd.cli.process import UMASK
 from trioetcd.cli.process.allocator import release_free_memory, tune_allocator
@@ -25,6 +27,7 @@ from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
 from trioetcd.cli.process.title import set_title
 from trioetcd.config import ConfigError, MemberConfig, StartRefused, how_to_replace
+from trioetcd.config.advice import advise, as_lines, message_of
 from trioetcd.config.build import member_config
 from trioetcd.config.sources import Settings, look_up
 from trioetcd.config.version import SERVER_VERSION
@@ -92,7 +95,7 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
         _convert_etcd_directory(config, log)
         failures = [*map(adapted, _run_until_stopped(config, log, sink.files, run, progress))]
     except StartRefused as error:
-        failures = [adapted(str(error))]
+        failures = [adapted(message_of(error))]
     finally:
         if failures and (progress.up.is_set() or not sink.is_terminal):  # a terminal would show the reason twice
             log.critical("the member exited with an error", reason="; ".join(failures))
@@ -134,10 +137,10 @@ def _run_until_stopped(
         trio.run(_run_with_signals, config, log, files, run, progress, clock=PlainClock())
     except BaseException as error:
         reasons = [_expected_failure(leaf, config, progress) for leaf in leaves(error)]
-        if not reasons or None in reasons:
+        if not reasons or not all(reasons):
             log.critical("the member failed", exc_info=error)
             raise
-        return [*filter(None, dict.fromkeys(reasons))]
+        return [*dict.fromkeys(chain(*reasons))]
     log.info("stopped", name=config.name)
     return []
 
@@ -214,18 +217,21 @@ class _Progress:
         return render(as_json=False, times=member.parts.task_times if isinstance(member, MemberView) else NO_TIMES)
 
 
-def _expected_failure(error: BaseException, config: MemberConfig, progress: _Progress) -> str | None:
-    """Return the message for an expected failure, or None if the error needs a traceback."""
+def _expected_failure(error: BaseException, config: MemberConfig, progress: _Progress) -> list[str]:
+    """Return a message for each problem in an expected failure, or none if the error needs a traceback."""
     from trioetcd.node.errors import STORAGE_FAILURES  # noqa: PLC0415 # only failures need it
     from trioetcd.raft import LogLost  # noqa: PLC0415 # as above
 
     if isinstance(error, LogLost):
-        return f"{error}; {how_to_replace(config.name, map(str, config.initial_advertise_peer_urls))}"
-    if isinstance(error, (ConfigError, StartRefused, *STORAGE_FAILURES)):
-        return str(error)
+        remedy = how_to_replace(config.name, map(str, config.initial_advertise_peer_urls))
+        return [advise("{error}[; ]{remedy}", error=error, remedy=remedy)]
+    if isinstance(error, ConfigError):
+        return [*map(message_of, error.args)]
+    if isinstance(error, (StartRefused, *STORAGE_FAILURES)):
+        return [message_of(error)]
     if isinstance(error, OSError) and error.errno in _START_ERRNOS and not progress.up.is_set():
-        return f"cannot start: {error.strerror or error}"
-    return None
+        return [f"cannot start: {error.strerror or error}"]
+    return []
 
 
 def _require_unix() -> None:
@@ -256,8 +262,8 @@ def _log_start(log: Logger, config: MemberConfig, settings: Settings) -> None:
 
 
 def _refuse(*reasons: str) -> int:
-    for line in "\n".join(reasons).splitlines():
-        click.echo(f"trioetcd: {line}", err=True)
+    for reason in reasons:
+        click.echo("trioetcd: " + "\n".join(map(escape_line, as_lines(reason))), err=True)
     return 1
 
 

@@ -18,6 +18,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.config import StartRefused, how_to_replace
+from trioetcd.config.advice import advise
 from trioetcd.log import Logger
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
@@ -120,9 +121,15 @@ async def refuse_corrupt_start(*, machine: StateMachine, member_id: int, source:
     )
     if different:
         raise StartRefused(
-            f"member {member_id:x} found data inconsistency with peers: its keys at revision {own.revision} differ "
-            f"from those of {', '.join(different)}; identify the corrupt member, stop it and start the others; then, "
-            f"{how_to_replace('MEMBER')}"
+            advise(
+                "member {member_id:x} found data inconsistency with peers: its keys at revision {own.revision} differ "
+                "from those of {peers}[; ]identify the corrupt member[, ]stop it and start the others[; ]then, "
+                "{replace}",
+                member_id=member_id,
+                own=own,
+                peers=", ".join(different),
+                replace=how_to_replace("MEMBER"),
+            )
         )
 
 

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from enum import Enum
 from typing import Final, NamedTuple
 
+from trioetcd.config.advice import advise
 from trioetcd.node.standing.facts import Fact, facts_about
 from trioetcd.node.standing.sides import difference, has_same_origin
 from trioetcd.node.standing.statement import Statement
@@ -56,16 +57,21 @@ _LOST: Final = (
     "member {own.member_id:x} has run before on another data directory, according to {other.label}: this one lacks its "
     "votes and the writes that it acknowledged"
 )
-_OCCUPIED: Final = (
-    "--initial-cluster lists {other.label}, which already serves cluster {other.cluster_id:x}. To add a member to that "
-    "cluster, start it with `trioetcd join` and an empty --data-dir"
+_TO_ADD: Final = advise("[. ]To add a member to that cluster, start it with `trioetcd join` and an empty --data-dir")
+_TO_RESTORE: Final = advise(
+    "[. ]This directory is now marked, so stopping the other members does not let it start[. ]To go back to the "
+    "snapshot, stop all members[, ]move their data directories aside[, and ]repeat the restore on each with its "
+    "--name, its --initial-advertise-peer-urls and an --initial-cluster that lists them all"
 )
+_TO_RESTORE_IN_0_8: Final = advise(
+    "[. ]To restore the whole cluster, stop all members[, and ]repeat the restore on each with its --name, "
+    "--initial-cluster and --initial-advertise-peer-urls"
+)
+_OCCUPIED: Final = "--initial-cluster lists {other.label}, which already serves cluster {other.cluster_id:x}" + _TO_ADD
 _EVICTED: Final = "{other.label} was started with --force-new-cluster, which removed this member, and it serves clients"
 _RESTORED_ALONE: Final = (
     "this member was restored as a cluster of its own, but {other.label} has a quorum and lists this member's peer "
-    "URL. This directory is now marked, so stopping the other members does not let it start. To go back to the "
-    "snapshot, stop all members, move their data directories aside, and repeat the restore on each with its --name, "
-    "its --initial-advertise-peer-urls and an --initial-cluster that lists them all"
+    "URL" + _TO_RESTORE
 )
 _SERVES: Final = "{other.label} has a quorum and another history: {difference}"
 _BEHIND: Final = "{other.label} has writes that this member lacks, and this one has none of its own: {difference}"
@@ -277,5 +283,13 @@ def shows_eviction(reason: str) -> bool:
     return "removed this member" in reason
 
 
+def with_steps(reason: str) -> str:
+    """Recognize the remedy at the end of a reason, which is plain text because any release may have stored it."""
+    for remedy in (_TO_ADD, _TO_RESTORE, _TO_RESTORE_IN_0_8):
+        if reason.endswith(remedy):
+            return advise("{cause}{remedy}", cause=reason.removesuffix(remedy), remedy=remedy)
+    return reason
+
+
 def occupied(other: Statement) -> str:
-    return _OCCUPIED.format(other=other)
+    return with_steps(_OCCUPIED.format(other=other))

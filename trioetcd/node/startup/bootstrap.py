@@ -8,6 +8,7 @@ from contextlib import ExitStack
 import msgpack
 
 from trioetcd.config import MemberConfig, StartRefused, how_to_replace
+from trioetcd.config.advice import advise
 from trioetcd.log import Logger
 from trioetcd.node.environment import Environment
 from trioetcd.node.startup.initial_cluster import initial_members, own_member
@@ -40,10 +41,14 @@ def make_engine(config: MemberConfig, environment: Environment, stack: ExitStack
     if applied.index:
         engine.close()
         raise StartRefused(
-            f"the database in {config.data_dir / 'member'} has entries up to {applied.index}, but there is no "
-            f"write-ahead log in {config.wal_directory}: use the original --wal-dir, or restore the log. If you have "
-            "just restored a snapshot, move the data directory aside, and repeat the restore with this member's "
-            "--wal-dir"
+            advise(
+                "the database in {config.layout.member} has entries up to {applied.index}, but there is no write-ahead "
+                "log in {config.wal_directory}[: ]use the original --wal-dir, or restore the log[. ]If you have just "
+                "restored a snapshot, move the data directory aside, and repeat the restore with this member's "
+                "--wal-dir",
+                config=config,
+                applied=applied,
+            )
         )
     stack.callback(engine.close)
     return engine
@@ -71,9 +76,12 @@ def first_members(config: MemberConfig, cluster_id: int) -> Sequence[Member]:
     members = initial_members(config)
     if compute_cluster_id([one.id for one in members]) != cluster_id:
         raise StartRefused(
-            f"the first start of this member was interrupted, and --initial-cluster or --initial-cluster-token have "
-            f"changed since: use the original values, or move {config.data_dir} aside (and its --wal-dir, if any); "
-            "it holds no data yet"
+            advise(
+                "the first start of this member was interrupted, and --initial-cluster or --initial-cluster-token have "
+                "changed since[: ]use the original values[, ]or move {config.data_dir} aside (and its --wal-dir, if "
+                "any); it holds no data yet",
+                config=config,
+            )
         )
     return members
 
@@ -104,7 +112,11 @@ def open_log(
             raise
         damaged = ", ".join(map(str, snapshot_files.damaged))
         raise StartRefused(
-            f"{damaged}: the checksum does not match, and recovery without this file failed: {error}"
+            advise(
+                "{damaged}: the checksum does not match, and recovery without this file failed: {error}",
+                damaged=damaged,
+                error=error,
+            )
         ) from error
     for damage in skipped:
         environment.log.warning(
@@ -161,7 +173,14 @@ def check_position(
     last_index = contents.entries[-1].index if contents.entries else snapshot.index
     if not snapshot.index <= applied.index <= last_index:
         raise StartRefused(
-            f"the database in {config.data_dir / 'member'} is at entry {applied.index}, the write-ahead log in "
-            f"{config.wal_directory} has {snapshot.index} to {last_index}: they do not match; "
-            f"restore both from the same backup; or, {how_to_replace(config.name)}"
+            advise(
+                "the database in {config.layout.member} is at entry {applied.index}, the write-ahead log in "
+                "{config.wal_directory} has {snapshot.index} to {last_index}: they do not match[; ]restore both from "
+                "the same backup[; ]or, {replace}",
+                config=config,
+                applied=applied,
+                snapshot=snapshot,
+                last_index=last_index,
+                replace=how_to_replace(config.name),
+            )
         )

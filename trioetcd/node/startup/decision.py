@@ -13,6 +13,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from trioetcd.config import MemberConfig, StartRefused, how_to_rejoin, how_to_replace, urls_except, urls_overlap
+from trioetcd.config.advice import advise, message_of
 from trioetcd.node.standing.addresses import Occupant, Presence, who_is_at
 from trioetcd.node.standing.rules import Stop, judge_start, occupied, running_majority, shows_eviction, stops_force
 from trioetcd.node.standing.sides import difference, is_misplaced
@@ -136,7 +137,7 @@ def decide(
     try:
         decision = _decide_without_data(config, [one for one in peers if one.members], addresses)
     except StartRefused as refusal:
-        return Refusal(str(refusal))
+        return Refusal(message_of(refusal))
     cluster_id = compute_cluster_id(one.id for one in initial_members(config))
     is_founded = decision is Action.FOUND and directory is not None and directory.own.cluster_id == cluster_id
     return Action.RESTART if is_founded else decision
@@ -175,9 +176,15 @@ def _decide_with_data(config: MemberConfig, directory: Directory, peers: Sequenc
     if (other := owner_of_flags(config, own.member_id, own.members)) is not None:
         name = next(one.name for one in own.members if one.id == own.member_id)
         return Refusal(
-            f"{config.data_dir} is the data directory of member {own.member_id:x} ({name}), but the flags are those of "
-            f"member {other.id:x} ({other.name}): give it its own directory; or, "
-            f"{how_to_replace(f'{other.id:x}', other.peer_urls)}"
+            advise(
+                "{config.data_dir} is the data directory of member {own.member_id:x} ({name}), but the flags are those "
+                "of member {other.id:x} ({other.name})[: ]give it its own directory[; ]or, {replace}",
+                config=config,
+                own=own,
+                name=name,
+                other=other,
+                replace=how_to_replace(f"{other.id:x}", other.peer_urls),
+            )
         )
     if any(peer.has_quorum and difference(own, peer) is None for peer in peers):
         return Action.RESTART  # its side serves with or without it
@@ -201,12 +208,16 @@ def _refuse_force(config: MemberConfig, cause: str, stop: Stop | None) -> Refusa
     mark = stop.reason if stop is not None and stop.is_proven else None
     otherwise = "Remove the flag to restart as before"
     if stop is not None:
-        otherwise = f"To rejoin, {how_to_rejoin(config.name, chosen_peer_urls(config), is_listed=stop.is_listed)}"
+        rejoin = how_to_rejoin(config.name, chosen_peer_urls(config), is_listed=stop.is_listed)
+        otherwise = advise("To rejoin, {rejoin}", rejoin=rejoin)
     command = shlex.join(["rm", str(config.layout.force_note)])
-    message = (
-        f"--force-new-cluster would create a second cluster, because {cause}. {otherwise}. To "
-        f"force this member anyway, stop the other members, run `{command}`, and start it again. To force a copy for a "
-        "test, run that command and give it new --listen-peer-urls and --initial-advertise-peer-urls"
+    message = advise(
+        "--force-new-cluster would create a second cluster, because {cause}[. ]{otherwise}[. ]To force this member "
+        "anyway, stop the other members[, ]run `{command}`[, and ]start it again[. ]To force a copy for a test, run "
+        "that command and give it new --listen-peer-urls and --initial-advertise-peer-urls",
+        cause=cause,
+        otherwise=otherwise,
+        command=command,
     )
     return Refusal(message, mark, spends_force=True)
 
@@ -233,7 +244,9 @@ def _decide_without_data(config: MemberConfig, peers: Sequence[Statement], addre
     cluster_id = compute_cluster_id(one.id for one in configured)
     for peer in peers:
         if peer.has_quorum and peer.cluster_id != cluster_id:
-            raise StartRefused(f"{occupied(peer)}. To create a new cluster instead, stop that member first")
+            raise StartRefused(
+                advise("{reason}[. ]To create a new cluster instead, stop that member first", reason=occupied(peer))
+            )
     return Action.FOUND
 
 

@@ -18,6 +18,7 @@ import msgpack
 import msgspec
 
 from trioetcd.config import MemberConfig, StartRefused
+from trioetcd.config.advice import advise, message_of
 from trioetcd.node.environment import Environment
 from trioetcd.node.protocols import PeerInfo
 from trioetcd.node.standing.announcer import draw_id
@@ -127,7 +128,7 @@ class _Files(NamedTuple):
 def open_directory(config: MemberConfig, environment: Environment) -> Iterator[DataDirectory]:
     """Open a member's files, if it has any, and keep them open and locked for the duration of the block.
 
-    Here and in `DataDirectory`, problems that an operator can fix raise `StartRefused` with a one-line message.
+    Here and in `DataDirectory`, problems that an operator can fix raise `StartRefused` with the remedy.
     """
     with ExitStack() as stack:
         with _explained(config):
@@ -221,8 +222,13 @@ class DataDirectory:
         if machine.members.is_removed(member_id):
             raise StartRefused(
                 # Deployment scripts wait for etcd's exact sentence.
-                f"{member_id:x} ({config.name}): the member has been permanently removed from the cluster: move "
-                f"{config.data_dir} aside (and its --wal-dir, if any), and start it with `trioetcd join` to rejoin"
+                advise(
+                    "{member_id:x} ({config.name}): the member has been permanently removed from the cluster[: ]move "
+                    "{config.data_dir} aside (and its --wal-dir, if any)[, and ]start it with `trioetcd join` to "
+                    "rejoin",
+                    member_id=member_id,
+                    config=config,
+                )
             )
         check_position(config, contents, snapshot, machine)
         is_forced = must_remove_others(config, filesystem, environment.log)
@@ -352,7 +358,7 @@ def _explained(config: MemberConfig) -> Iterator[None]:
     except OSError as error:
         raise unusable_directory(config, error) from error
     except (DirectoryInUse, DiskFailure, EngineDamage, MalformedContext, MalformedProposal, WalDamage) as error:
-        raise StartRefused(str(error)) from error
+        raise StartRefused(message_of(error)) from error
 
 
 def _as_started(config: MemberConfig, own: Statement, *, is_forced: bool) -> Statement:
@@ -371,13 +377,20 @@ def unusable_directory(config: MemberConfig, error: OSError) -> StartRefused:
     """Explain a file system error during startup."""
     hint = "choose a --data-dir that this user can create and write to"
     if isinstance(error, PermissionError):
-        hint += f"; {how_to_grant_access()}"
+        hint = advise("{hint}[; ]{remedy}", hint=hint, remedy=how_to_grant_access())
     elif error.errno == errno.EIO:
         hint = "check the disk"
     elif remedy := how_to_fix(error.errno, Path(error.filename or config.layout.member)):
-        hint = f"{hint}, or {remedy}" if error.errno == errno.EROFS else remedy
+        hint = advise("{hint}[, ]or {remedy}", hint=hint, remedy=remedy) if error.errno == errno.EROFS else remedy
     path = error.filename or config.data_dir
-    return StartRefused(f"{path} cannot be used to store data: {error.strerror or error}; {hint}")
+    return StartRefused(
+        advise(
+            "{path} cannot be used to store data: {cause}[; ]{hint}",
+            path=path,
+            cause=error.strerror or error,
+            hint=hint,
+        )
+    )
 
 
 def _known_members(contents: WalContents, joining: Joining | None, *, has_joined: bool) -> Sequence[Member]:

@@ -22,6 +22,7 @@ from trioetcd.config import (
     same_urls,
     urls_overlap,
 )
+from trioetcd.config.advice import advise
 from trioetcd.storage.members import Member
 
 
@@ -80,25 +81,35 @@ def has_same_addresses(own: Member, configured: Sequence[Member], members: Seque
 def lost(config: MemberConfig, member: Member) -> StartRefused:
     """Build the error for a member that has run before but whose data is missing."""
     return StartRefused(
-        f"member {member.id:x} ({config.name}) has run before, but there is no write-ahead log in "
-        f"{config.wal_directory}: restore its files to --data-dir and --wal-dir; or, "
-        f"{how_to_replace(f'{member.id:x}', member.peer_urls)}"
+        advise(
+            "member {member.id:x} ({config.name}) has run before, but there is no write-ahead log in "
+            "{config.wal_directory}[: ]restore its files to --data-dir and --wal-dir[; ]or, {replace}",
+            member=member,
+            config=config,
+            replace=how_to_replace(f"{member.id:x}", member.peer_urls),
+        )
     )
 
 
 def removed(config: MemberConfig, former: Member, members: Sequence[Member]) -> StartRefused:
     """Build the error for a founder at whose address the cluster has no member any more."""
     return StartRefused(
-        f"member {former.id:x} ({config.name}) was removed from its cluster [{', '.join(map(_describe, members))}]: to "
-        f"add it again, {how_to_join(config)}"
+        advise(
+            "member {former.id:x} ({config.name}) was removed from its cluster {listed}[: ]to add it again, {join}",
+            former=former,
+            config=config,
+            listed=f"[{', '.join(map(_describe, members))}]",
+            join=how_to_join(config),
+        )
     )
 
 
 def how_to_join(config: MemberConfig) -> str:
     """`join` only restarts a member that has a WAL, even one with nothing but bootstrap entries."""
-    return (
-        f"move {config.data_dir} aside if it is not empty (and its --wal-dir, if any), and start it with "
-        "`trioetcd join` instead of `trioetcd serve`"
+    return advise(
+        "move {config.data_dir} aside if it is not empty (and its --wal-dir, if any)[, and ]start it with "
+        "`trioetcd join` instead of `trioetcd serve`",
+        config=config,
     )
 
 
@@ -147,8 +158,12 @@ def _same(member: Member, urls: Sequence[Url], addresses: Mapping[str, Collectio
 def _mismatch(members: Sequence[Member], reason: str) -> ClusterMismatch:
     found = ", ".join(map(_describe, members))
     return ClusterMismatch(
-        f"error validating peerURLs of the cluster [{found}]: {reason}; add the member first, and give it an "
-        "--initial-cluster that names every member of the cluster"
+        advise(
+            "error validating peerURLs of the cluster {listed}: {reason}[; ]add the member first[, and ]give it an "
+            "--initial-cluster that names every member of the cluster",
+            listed=f"[{found}]",
+            reason=reason,
+        )
     )
 
 

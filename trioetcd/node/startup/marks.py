@@ -12,7 +12,9 @@ from pathlib import Path
 from typing import Final
 
 from trioetcd.config import MemberConfig, how_to_rejoin
+from trioetcd.config.advice import advise
 from trioetcd.config.layout import Layout
+from trioetcd.node.standing.rules import with_steps
 from trioetcd.node.startup.own_record import chosen_peer_urls
 from trioetcd.storage.filesystem import FileSystem, read_file, replace_file
 
@@ -53,10 +55,12 @@ def clear_mark(filesystem: FileSystem, data_dir: Path) -> None:
 def explain_stop(config: MemberConfig, reason: str, *, is_listed: bool) -> str:
     """Add the remedies to the reason for which a member may not serve."""
     recover = shlex.join(["trioetcd", "recover", str(config.data_dir), *config.layout.wal_flag])
-    return (
-        f"{reason}. This member keeps its data, but does not serve it. To rejoin, "
-        f"{how_to_rejoin(config.name, chosen_peer_urls(config), is_listed=is_listed)}. To keep this data instead, "
-        f"stop the other members and run `{recover}`"
+    return advise(
+        "{reason}[. ]This member keeps its data, but does not serve it[. ]To rejoin, {rejoin}[. ]To keep this data "
+        "instead, stop the other members and run `{recover}`",
+        reason=with_steps(reason),
+        rejoin=how_to_rejoin(config.name, chosen_peer_urls(config), is_listed=is_listed),
+        recover=recover,
     )
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from trioetcd.config import StartRefused
+from trioetcd.config.advice import advise
 from trioetcd.config.layout import MEMBER, Layout
 from trioetcd.log import Logger
 from trioetcd.storage.filesystem import LOCK_FILE, TEMPORARY_SUFFIX, DirectoryInUse, FileSystem, read_file, replace_file
@@ -45,7 +46,11 @@ def check_owner(filesystem: FileSystem, data_dir: Path, log: Logger) -> None:
     """Raise `StartRefused` if the directory holds another program's data, and warn about unrecognized files."""
     if filesystem.exists(data_dir / RESTORING):
         raise StartRefused(
-            f"a restore into {data_dir} is running or did not finish: wait for it, or empty the directory and repeat it"
+            advise(
+                "a restore into {data_dir} is running or did not finish[: ]wait for it[, ]or empty the directory and "
+                "repeat it",
+                data_dir=data_dir,
+            )
         )
     owner = owner_of(filesystem, data_dir)
     if owner == OWN_NAME:
@@ -103,8 +108,12 @@ def lock_wal(filesystem: FileSystem, wal_dir: Path, stack: ExitStack) -> None:
         stack.enter_context(filesystem.lock_wal(wal_dir))
     except DirectoryInUse as error:
         raise StartRefused(
-            f"WAL directory {wal_dir} is in use by process {error.holder or 'unknown'}: give each data directory its "
-            "own --wal-dir. To run a copy of a member, copy its WAL directory too"
+            advise(
+                "WAL directory {wal_dir} is in use by process {holder}[: ]give each data directory its own --wal-dir"
+                "[. ]To run a copy of a member, copy its WAL directory too",
+                wal_dir=wal_dir,
+                holder=error.holder or "unknown",
+            )
         ) from error
 
 
@@ -114,8 +123,13 @@ def check_not_truncated_by_etcd(filesystem: FileSystem, wal_dir: Path) -> None:
         copy, segment = wal_dir / name, wal_dir / name.removesuffix(".broken")
         if name.endswith(".wal.broken") and filesystem.exists(segment) and not read_file(filesystem, segment, 1):
             raise StartRefused(
-                f"etcd was started on this data directory and truncated {segment.name}. The data is in {name}: "
-                f"stop etcd, then run `{shlex.join(['mv', str(copy), str(segment)])}`"
+                advise(
+                    "etcd was started on this data directory and truncated {segment.name}. The data is in {name}[: ]"
+                    "stop etcd[, then ]run `{command}`",
+                    segment=segment,
+                    name=name,
+                    command=shlex.join(["mv", str(copy), str(segment)]),
+                )
             )
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from trioetcd.config import how_to_replace
+from trioetcd.config.advice import advise
 from trioetcd.storage.filesystem import how_to_fix
 
 _HARMLESS_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.ENFILE, errno.EMFILE, errno.EROFS, errno.EACCES)
@@ -23,12 +24,18 @@ class EngineDamage(Exception):
     def __init__(self, path: Path, reason: str) -> None:
         # LevelDB reports errors only as text.
         self.errno = next((number for number in _HARMLESS_ERRNOS if os.strerror(number) in reason), None)
-        advice = f"Check the disk; or, {how_to_replace('MEMBER')}"
+        template = "Check the disk[; ]or, {remedy}"
         if self.errno is not None:
-            advice = f"To continue, {how_to_fix(self.errno, path)}"
-        if self.errno == errno.EACCES:
-            advice = f"Check the permissions: {how_to_fix(self.errno, path)}"
-        super().__init__(f"database {path} failed: {reason}. It was not modified. {advice}")
+            template = "Check the permissions: {remedy}" if self.errno == errno.EACCES else "To continue, {remedy}"
+        remedy = how_to_replace("MEMBER") if self.errno is None else how_to_fix(self.errno, path)
+        super().__init__(
+            advise(
+                "database {path} failed: {reason}. It was not modified[. ]" + template,
+                path=path,
+                reason=reason,
+                remedy=remedy,
+            )
+        )
         self.path = path
         self.reason = reason
 

@@ -44,6 +44,7 @@ import google_crc32c
 import msgpack
 
 from trioetcd.config import how_to_replace
+from trioetcd.config.advice import advise
 from trioetcd.raft.types import ConfState, Entry, EntryType, HardState
 
 FORMAT_VERSION: Final = 1
@@ -64,8 +65,11 @@ class WalDamage(Exception):
     def __init__(self, file: Path, offset: int, what: str) -> None:
         self.summary = f"{file} is damaged at offset {offset}: {what}"
         super().__init__(
-            f"write-ahead log {self.summary}. The file was not modified. "
-            f"Restore the file; or, {how_to_replace('MEMBER')}"
+            advise(
+                "write-ahead log {summary}. The file was not modified[. ]Restore the file[; ]or, {replace}",
+                summary=self.summary,
+                replace=how_to_replace("MEMBER"),
+            )
         )
         self.file = file
         self.offset = offset
