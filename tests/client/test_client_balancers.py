@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import socket
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 
 import pytest
@@ -49,24 +49,54 @@ async def answer_by_key(call: Call) -> None:
         await call.tell(m.WatchResponse(header=m.ResponseHeader(revision=1), created=True))
         await call.wait_disconnect()
         return
+    if call.path == "/v3/cluster/member/list":
+        await call.answer(m.MemberListResponse(header=m.ResponseHeader(member_id=1)))
+        return
     key = (await call.read(m.PutRequest)).key
     await trio.sleep(3 if key == b"slow" else 0.01)
     await (call.refuse(ApiError.of(ErrorKind.TIMEOUT)) if key == b"fails" else call.answer(m.PutResponse()))
 
 
+def answer_as_new_members(first_probe_fails=False):
+    """Return a handler that responds to each probe as another member, like a balancer in front of many."""
+    member_ids = itertools.count(1)
+
+    async def handle(call):
+        if call.path != "/v3/cluster/member/list":
+            await answer_by_key(call)
+        elif (member_id := next(member_ids)) == 1 and first_probe_fails:
+            await call.refuse(ApiError.of(ErrorKind.NO_LEADER))
+        else:
+            await call.answer(m.MemberListResponse(header=m.ResponseHeader(member_id=member_id)))
+
+    return handle
+
+
 @pytest.mark.parametrize("transport", ["grpc"], indirect=True)
 async def test_a_replaced_connection_finishes_its_calls_and_then_closes(autojump_clock, transport):
-    async with cluster_of(answer_by_key) as (root, cluster), trio.open_nursery() as watching:
+    async with cluster_of(answer_as_new_members(first_probe_fails=True)) as (root, cluster):
         client = root.at("one:2379")
-        async with client.watch("k") as watch, trio.open_nursery() as nursery:
+        async with trio.open_nursery() as watching, client.watch("k") as watch, trio.open_nursery() as nursery:
             watching.start_soon(anext, watch, None)
             nursery.start_soon(client.put, "slow")
             with pytest.raises(Unavailable):
                 await client.put("fails")
             await client.put("k")
             assert (len(cluster.dials), cluster.closed) == (2, 0)
-            await trio.sleep(20)
+            await trio.sleep(4)
             assert (len(cluster.dials), cluster.closed) == (2, 1)
+
+
+@pytest.mark.parametrize("transport", ["grpc"], indirect=True)
+async def test_watches_keep_a_limited_number_of_replaced_connections_open(autojump_clock, transport):
+    async with cluster_of(answer_as_new_members()) as (root, cluster), AsyncExitStack() as watches:
+        client = root.at("one:2379")
+        for _ in range(12):
+            await watches.enter_async_context(client.watch("k"))
+            with pytest.raises(Unavailable):
+                await client.put("fails")
+            await trio.sleep(17)
+        assert (len(cluster.dials), cluster.closed) == (13, 4)
 
 
 @pytest.mark.slow
@@ -125,7 +155,7 @@ async def test_calls_soon_return_to_the_old_connection_if_no_other_opens(autojum
     async with client_that_cannot_dial_again(cause) as client:
         with trio.move_on_after(1.5), suppress(Unavailable):
             await client.put(first)
-        with trio.fail_after(5):
+        with trio.fail_after(0.1):
             await client.put("k")
 
 
@@ -191,7 +221,7 @@ async def test_no_call_fails_or_waits_because_a_replacement_is_rejected(
 
 
 @asynccontextmanager
-async def client_with_a_pool(choice):
+async def client_with_a_pool(choice, handle=answer_by_key):
     """Yield a JSON client with four idle connections, and its cluster. `cluster.rejection` fails later dials."""
 
     async def dial(endpoint):
@@ -202,7 +232,7 @@ async def client_with_a_pool(choice):
         return ours
 
     async with trio.open_nursery() as nursery:
-        cluster = FakeCluster(answer_by_key, nursery)
+        cluster = FakeCluster(handle, nursery)
         cluster.rejection = None
         async with connect("https://one:2379", open_stream=dial, transport=choice, retry_seconds=0) as client:
             async with trio.open_nursery() as calls:
@@ -235,7 +265,7 @@ async def test_calls_return_to_the_pool_if_no_other_connection_opens(autojump_cl
         for _ in range(3):
             with trio.move_on_after(1.5), suppress(Unavailable):
                 await client.put(first)
-            with trio.fail_after(2.1 if cause == "timeout" else 0.1):
+            with trio.fail_after(0.1):
                 await client.put("k")
             with trio.fail_after(0.1):
                 await client.put("k")
@@ -243,8 +273,8 @@ async def test_calls_return_to_the_pool_if_no_other_connection_opens(autojump_cl
 
 
 @pytest.mark.parametrize("transport", ["json"], indirect=True)
-async def test_the_pool_is_closed_once_a_new_connection_responds(autojump_clock, transport):
-    async with client_with_a_pool("json") as (client, cluster):
+async def test_the_pool_is_closed_once_a_new_connection_wins(autojump_clock, transport):
+    async with client_with_a_pool("json", answer_as_new_members(first_probe_fails=True)) as (client, cluster):
         with pytest.raises(Unavailable):
             await client.put("fails")
         await client.put("k")

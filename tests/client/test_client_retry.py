@@ -204,7 +204,8 @@ async def test_a_call_is_repeated_for_as_long_as_role_changes_outdate_its_token(
 
 async def test_a_write_that_a_learner_refuses_goes_to_the_next_endpoint(autojump_clock: MockClock) -> None:
     async def handle(call: Call) -> None:
-        seen.append(call.member)
+        if call.path == "/v3/kv/put":  # the others are probes
+            seen.append(call.member)
         await (call.refuse(ApiError.of(ErrorKind.NOT_SUPPORTED_FOR_LEARNER)) if call.member == "one" else answer(call))
 
     seen: list[str] = []

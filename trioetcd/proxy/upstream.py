@@ -20,10 +20,10 @@ from trioetcd.client.core.namespace import Namespace
 from trioetcd.client.errors import error_of
 from trioetcd.client.transport import BROKEN, CannotConnect, Untouched
 from trioetcd.client.transport.channel import Caller, Channel, LimitedWait, is_refused_without_leader
+from trioetcd.client.transport.dialer import reason_of
 from trioetcd.client.transport.endpoints import OpenStream
 from trioetcd.client.transport.failures import is_final
 from trioetcd.client.transport.grpc_watches import OpenMessages
-from trioetcd.client.transport.link import reason_of
 from trioetcd.client.transport.methods import METHODS
 from trioetcd.log import Logger
 from trioetcd.net.http11 import ClientConnection, HttpError
@@ -35,6 +35,7 @@ RPC_BY_NAME: Final = {rpc.name: rpc for rpc in RPCS}
 STREAM_ERRORS: Final = (EtcdError, CannotConnect, Untouched, *BROKEN)
 
 _TIMEOUT_SECONDS: Final = 5.0
+_FAILOVER_SECONDS: Final = 30.0  # a member itself gives up after about 7 s
 _TOKEN_BYTES_MAX: Final = 8192  # a JWT signed with RSA-4096 has about 1 KB
 
 
@@ -72,7 +73,8 @@ class Upstream:
     async def with_failover(self, send: Callable[[], Awaitable[T]], wait: LimitedWait) -> T:
         """Run `send`, and repeat it at the next member when `wait` gives up. For calls that no client can cancel.
 
-        Raises the `ApiError` of the first attempt, or that of a repeat if every other attempt would get it too.
+        Raises the `ApiError` of the first attempt, or that of a repeat if every other attempt would get it too. A
+        member may respond to pings only, so all attempts end with a timeout after `_FAILOVER_SECONDS`.
         """
         numbers = count()
 
@@ -86,7 +88,9 @@ class Upstream:
                     raise
                 raise failure from error  # ends only this repeat: the first attempt is still pending, and may succeed
 
-        return await first_response(self._channel, attempt, wait, note=lambda _: None)
+        with trio.move_on_after(_FAILOVER_SECONDS):
+            return await first_response(self._channel, attempt, wait, note=lambda _: None)
+        raise ApiError.of(ErrorKind.TIMEOUT)
 
     async def stream(self, rpc: Rpc, request: object, context: CallContext) -> AsyncGenerator[object, None]:
         """Forward a server-streaming call. Raises `ApiError`."""

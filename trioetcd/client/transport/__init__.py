@@ -64,5 +64,12 @@ class CannotConnect(Exception):
     """No connection could be opened: nothing was sent."""
 
 
+class Unresponsive(CannotConnect):
+    """The server accepts connections but does not respond. It is frozen, or is waiting for a quorum at startup."""
+
+    def __str__(self) -> str:
+        return "the server accepts connections but does not respond"
+
+
 class NoGrpc(Untouched):
     """The endpoint does not serve gRPC."""

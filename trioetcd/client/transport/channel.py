@@ -19,8 +19,8 @@
     auth is disabled                        calls carry no token until a server requires one
     the client is closed                    a call in progress raises Unavailable; a new call raises RuntimeError
 
-After a failure, or when a caller gives up waiting for a response, later calls start at the next endpoint. If the
-endpoint has fallen silent, watches and lease renewals move too.
+After a failure, or when a caller gives up waiting for a response, later calls start at the next endpoint. `trial`
+decides whether watches and pending lease renewals move too, and whether the endpoint's connections are replaced.
 """
 
 from __future__ import annotations
@@ -33,7 +33,6 @@ from contextlib import (
     AsyncExitStack,
     asynccontextmanager,
     contextmanager,
-    nullcontext,
 )
 from functools import partial
 from random import Random
@@ -46,7 +45,8 @@ from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import ENCLOSING_LEASES, HAS_OWN_DEADLINE, Tasks
 from trioetcd.client.errors import DeadlineExceeded, EtcdError, FailedPrecondition, Unavailable
-from trioetcd.client.transport import BROKEN, CannotConnect, Messages, NoGrpc, Untouched, tracing
+from trioetcd.client.transport import BROKEN, CannotConnect, Messages, NoGrpc, Unresponsive, Untouched, tracing
+from trioetcd.client.transport.dialer import reason_of
 from trioetcd.client.transport.endpoints import Endpoint, adoptable, is_endpoint, parse_endpoints
 from trioetcd.client.transport.failures import (
     FAILURES,
@@ -57,7 +57,7 @@ from trioetcd.client.transport.failures import (
     meaning_of,
     with_meaning,
 )
-from trioetcd.client.transport.link import Link, Unresponsive, reason_of
+from trioetcd.client.transport.link import Link, can_resume
 from trioetcd.client.transport.links import Links
 from trioetcd.client.transport.login import Logins
 from trioetcd.client.transport.methods import METHODS, Method
@@ -80,6 +80,7 @@ STALE_TOKEN: Final = (
 
 _AUTH_IS_OFF: Final = ErrorKind.AUTH_NOT_ENABLED.message
 _NO_ENDPOINT: Final = "no endpoint could serve the request"
+_RESPONSES: Final = "_responses"
 _LEARNER: Final = ErrorKind.NOT_SUPPORTED_FOR_LEARNER.message
 _WAITS: Final = (m.LockRequest, m.CampaignRequest)
 """Unary requests that wait for another client, and therefore have no default deadline."""
@@ -157,7 +158,7 @@ class Caller(Protocol):
     async def wait_or_fail_over(self, done: trio.Event, wait: LimitedWait) -> None:
         """Wait for a request that another task has just sent, and leave its endpoint if `wait` gives up.
 
-        It returns early if another request shows that the endpoint may be frozen.
+        It returns early if the request's connection loses a trial.
         """
 
 
@@ -344,7 +345,7 @@ class Channel:
             except _AllEndpointsFailed as error:
                 failure = error
         meaning = Meaning.UNKNOWN if repeatable else Meaning.NOT_APPLIED
-        raise with_meaning(Unavailable(failure.code, failure.message), meaning) from failure.__cause__
+        raise with_meaning(_no_endpoint(failure.failures), meaning) from failure.__cause__
 
     async def _try_endpoints(self, request: object, response_type: type[T], token: str, *, repeatable: bool) -> T:
         """Try each endpoint once. Raises `_AllEndpointsFailed` if the call can be retried."""
@@ -367,7 +368,7 @@ class Channel:
                 assert isinstance(response, response_type)
                 return response
         if all(_is_mismatch(failure) for failure in failures):
-            raise with_meaning(_unavailable(_NO_ENDPOINT, failures), Meaning.NOT_APPLIED) from failures[-1]
+            raise with_meaning(_no_endpoint(failures), Meaning.NOT_APPLIED) from failures[-1]
         raise _AllEndpointsFailed(failures) from failures[-1]
 
     def _note_cancelled(self, link: Link, request: object, started_at: float) -> None:
@@ -436,19 +437,17 @@ class Channel:
     async def _stream_at(self, link: Link, request: object, token: str) -> AsyncIterator[Messages]:
         started_at, is_open = trio.current_time(), False
         method = self._methods[type(request)]
-        can_resume = isinstance(request, m.WatchRequest) and method.shares_stream
         try:
             async with link.stream(method, request, token) as messages:
                 is_open = True
-                with self._links.following(link, messages.leave) if can_resume else nullcontext():
-                    yield messages
+                yield messages
         except FAILURES as error:
             if blames_endpoint(error):
                 self._links.avoid(link, started_at)
             raise
         except trio.Cancelled:
             # Cancellation is the normal end of a stream. `Watch` passes it on only while waiting to be created.
-            if not is_open or can_resume:
+            if not is_open or can_resume(method, request):
                 self._links.note_stall(link, started_at)
             raise
 
@@ -486,7 +485,7 @@ class Channel:
 
     async def wait_or_fail_over(self, done: trio.Event, wait: LimitedWait) -> None:
         link, started_at = self._links.preferred, trio.current_time()
-        with trio.CancelScope() as scope, self._links.following(link, scope.cancel):
+        with trio.CancelScope() as scope, link.trials.following(scope.cancel):
             await wait(done)
         if not done.is_set():
             self._links.note_stall(link, started_at)
@@ -550,11 +549,19 @@ class _AllEndpointsFailed(Unavailable):
 
     def __init__(self, failures: Sequence[Exception]) -> None:
         super().__init__(Code.UNAVAILABLE, _summary(_NO_ENDPOINT, failures))
+        self.failures = failures
         self.may_be_starting = any(isinstance(failure.__cause__, Unresponsive) for failure in failures)
 
 
 def _unavailable(what: str, failures: Sequence[Exception]) -> Unavailable:
     return Unavailable(Code.UNAVAILABLE, _summary(what, failures))
+
+
+def _no_endpoint(failures: Sequence[Exception]) -> Unavailable:
+    """Return the error of a call that every endpoint failed. It records their responses, with None for no response."""
+    error = _unavailable(_NO_ENDPOINT, failures)
+    setattr(error, _RESPONSES, {one.message if isinstance(one, EtcdError) else None for one in failures})
+    return error
 
 
 def _summary(what: str, failures: Sequence[Exception]) -> str:
@@ -563,10 +570,9 @@ def _summary(what: str, failures: Sequence[Exception]) -> str:
 
 def is_refused_without_leader(error: EtcdError) -> bool:
     """Return True if no endpoint served a call, and at least one of them reported that it has no leader."""
-    what, *failures = error.message.split("; ")
-    return what == _NO_ENDPOINT and ErrorKind.NO_LEADER.message in failures
+    return ErrorKind.NO_LEADER.message in getattr(error, _RESPONSES, ())
 
 
 def is_refused_by_learners(error: EtcdError) -> bool:
     """Return True if a call failed because every endpoint is a learner."""
-    return set(error.message.split("; ")) - {_NO_ENDPOINT} == {_LEARNER}
+    return getattr(error, _RESPONSES, {error.message}) == {_LEARNER}

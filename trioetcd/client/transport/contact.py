@@ -29,8 +29,8 @@ class Contact:
         self._error = ""  # the latest one
         self._wasted_seconds = 0.0  # by the calls that were cancelled since the last response
         self._abandoned_at = -math.inf
-        self.needs_reconnect = False
-        """True after a failure that another connection may avoid, until the next response."""
+        self.needs_trial = False
+        """True after a failure that another connection may avoid, until the next response or trial."""
 
     @property
     def seconds_since(self) -> float:
@@ -54,7 +54,7 @@ class Contact:
     def served(self) -> None:
         """Record a response."""
         self._at, self._failed_at, self._wasted_seconds = self._now(), -math.inf, 0.0
-        self.needs_reconnect = False
+        self.needs_trial = False
         if not self._is_serving:
             LOGGER.info("connected to %s" if self._is_serving is None else "%s is available again", self._url)
             self._is_serving = True
@@ -71,11 +71,11 @@ class Contact:
         self._abandoned_at = now
         wasted_seconds = max(seconds, self._wasted_seconds)
         if wasted_seconds >= STALL_SECONDS:
-            self._failed_at, self.needs_reconnect = now, True
+            self._failed_at, self.needs_trial = now, True
         return wasted_seconds >= _WASTED_SECONDS_MAX
 
-    def failed(self, reason: str, *, needs_reconnect: bool) -> None:
-        self.needs_reconnect |= needs_reconnect
+    def failed(self, reason: str, *, needs_trial: bool) -> None:
+        self.needs_trial |= needs_trial
         self._failed_at, self._error = self._now(), reason
         if self._is_serving is not False:
             LOGGER.warning("%s is unavailable: %r", self._url, reason)  # quoted, because a server wrote parts of it

@@ -11,7 +11,6 @@ the ping's timeout therefore includes the time that a slow link needs to carry i
 
 from __future__ import annotations
 
-import math
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -38,8 +37,7 @@ _PREFIX_BYTES: Final = 5
 _SILENCE_SECONDS: Final = 5.0
 """The idle time before a ping, and the ping timeout.
 
-This sends at most one ping every 10 s, or about every 5 s while no replacement opens.
-etcd closes connections that ping more often than every 5 s.
+This sends at most one ping every 10 s. etcd closes connections that ping more often than every 5 s.
 """
 _SLOWEST_BYTES_PER_SECOND: Final = 4096
 _LARGE_BYTES: Final = 16_384
@@ -86,48 +84,34 @@ class GrpcConnection:
         self._is_sending = False  # the writer is blocked on the socket
         self._unsent: bytes | memoryview = b""
         self._watches: dict[str | None, SharedWatches] = {}  # by auth token
-        self.is_set_aside = False
-        """True while the link prefers a new connection to this one."""
         self._slot_waiters = trio.lowlevel.ParkingLot()  # calls blocked by the server's concurrent stream limit
         self._has_received = False
         self._is_suspect = False  # a call was cancelled, and the server has sent nothing since
-        self._pinged_at = -math.inf
         self._upload_bytes = 0  # of the large requests that may not have arrived yet
         self._last_upload_id = 0  # a response on this stream or a later one shows that they have
         self.is_silent = True
-        """True until the first bytes arrive from the server, and again after `set_aside`."""
+        """True until the first bytes arrive from the server, and again from when a probe is sent."""
         self._failure = "this client was closed"  # replaced if the connection fails
 
     @property
     def usable(self) -> bool:
         """True if the connection accepts new calls."""
-        return not (self._http.is_draining or self.is_set_aside)
+        return not self._http.is_draining
 
     @property
     def is_busy(self) -> bool:
         """True while calls or streams are open."""
         return bool(self._http.streams)
 
-    def set_aside(self) -> None:
-        """Accept no new calls, but stay open until `retire`. Watches leave when they fall quiet."""
-        self.is_set_aside = self.is_silent = self._is_suspect = True
-
-    def use_again(self, *, must_respond: bool) -> bool:
-        """Undo `set_aside`; with `must_respond`, only if the server has sent anything since. Return `usable`."""
-        self.is_set_aside = (must_respond and self.is_silent) or self._http.is_draining
-        if self.is_silent and not self._http.is_draining and trio.current_time() >= self._pinged_at + _SILENCE_SECONDS:
-            self._ping()  # calls are waiting, and `_watch_silence` could take two periods to send one
-        return self.usable
-
-    def retire(self) -> None:
-        """After `set_aside`, close once the open calls have finished."""
+    async def discard(self) -> None:
+        """Accept no new calls, and close once the open ones have finished."""
         self._http.is_draining = True
         self._failure = "the connection was being replaced"
         self._admit()
         self._close_if_drained()
 
     def _close_if_drained(self) -> None:
-        if self.is_set_aside and self._http.is_draining and not self._http.streams:
+        if self._http.is_open and self._http.is_draining and not self._http.streams:
             self._tasks.cancel_scope.cancel()
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
@@ -394,25 +378,18 @@ class GrpcConnection:
         except* trio.BrokenResourceError as group:
             self._failure = str(first_error(group))
 
-    def _ping(self) -> None:
-        self._pinged_at = trio.current_time()
-        self._http.ping(_PING)
-        self.flush()
-
     async def _watch_silence(self, scope: trio.CancelScope) -> None:
         """Ping a silent server that owes a response, and cancel `scope` if it does not respond."""
         silent_seconds = 0.0
         while True:
             self._has_received = False
             await trio.sleep(_SILENCE_SECONDS)
-            if self.is_set_aside and not self._has_received:  # moving a busy watch would discard a transfer
-                for watches in self._watches.values():
-                    watches.leave(Untouched("no response since a call failed, so the client replaced the connection"))
             if self._has_received or not (self._http.streams or self._is_suspect):
                 silent_seconds = 0.0
                 continue
             if not silent_seconds:
-                self._ping()
+                self._http.ping(_PING)
+                self.flush()
             silent_seconds += _SILENCE_SECONDS
             upload_seconds = min(self._upload_bytes, self._http.stream_window) / _SLOWEST_BYTES_PER_SECOND
             if silent_seconds >= 2 * _SILENCE_SECONDS + upload_seconds:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any, Final
@@ -16,7 +17,7 @@ from trioetcd.client.transport import ConnectionFailed, Messages, ServerGone
 from trioetcd.client.transport.methods import Method, cancel_if_late
 from trioetcd.client.transport.tracing import TRACEPARENT
 from trioetcd.client.transport.wire import LINES, error_of_body, error_of_line
-from trioetcd.net.http11 import ClientConnection, ClientExchange, HttpError
+from trioetcd.net.http11 import ClientConnection, ClientExchange, HttpError, Response
 from trioetcd.net.http11 import ServerGone as HttpServerGone
 
 _CONTENT: Final = (b"Content-Type", b"application/json")
@@ -30,10 +31,14 @@ class JsonConnection:
 
     def __init__(self, stream: trio.abc.Stream, *, authority: str, generation: int = 0) -> None:
         self.generation = generation
-        """The number of times that the link had replaced its connections before this one."""
+        """The number of times that the pool had replaced its connections before this one."""
         self._http = ClientConnection(stream, host=authority)
         self.since = trio.current_time()
         """The time at which the connection became idle."""
+        self.member_id = 0
+        """The member that sent the latest response, or 0 if it is unknown. The pool sets it."""
+        self.transfer_bytes: float = 0
+        """The size of the request that may still be on its way, or infinity while a response has partly arrived."""
 
     @property
     def reusable(self) -> bool:
@@ -41,11 +46,17 @@ class JsonConnection:
 
     async def call(self, method: Method, request: object, token: str | None) -> Any:
         """Send a unary request. After a cancellation, the connection cannot be reused."""
-        headers = _headers(token)
+        headers = [*_headers(token), *([_REQUIRE_LEADER] if method.requires_leader else [])]
         if timeout := method.timeout():
             headers.append((b"Grpc-Timeout", timeout))
+        body = _encoded(request)
+        self.transfer_bytes = len(body)
         with _failures():
-            response = await self._http.request("POST", method.json_path, headers, _encoded(request))
+            async with self._http.stream("POST", method.json_path, headers, body) as exchange:
+                status, response_headers = await exchange.receive_head()
+                self.transfer_bytes = math.inf
+                response = Response(status, response_headers, await exchange.receive_body())
+        self.transfer_bytes = 0
         self.since = trio.current_time()
         if response.status != 200:
             await cancel_if_late()
@@ -67,7 +78,7 @@ class JsonConnection:
         headers = [*_headers(token), *([] if method.requires_leader is False else [_REQUIRE_LEADER])]
         with _failures():
             async with self._http.stream("POST", method.json_path, headers, _encoded(request)) as exchange:
-                yield JsonMessages(exchange, method)
+                yield JsonMessages(self, exchange, method)
 
     async def discard(self) -> None:
         """Close the connection immediately, even when cancelled, without a closing handshake."""
@@ -79,7 +90,8 @@ class JsonConnection:
 class JsonMessages(Messages):
     """The responses of a JSON stream, one per line."""
 
-    def __init__(self, exchange: ClientExchange, method: Method) -> None:
+    def __init__(self, connection: JsonConnection, exchange: ClientExchange, method: Method) -> None:
+        self._connection = connection
         self._exchange = exchange
         self._method = method
         self._buffer = bytearray()
@@ -100,6 +112,7 @@ class JsonMessages(Messages):
             searched = len(self._buffer)
             if searched > _LINE_BYTES_MAX:
                 raise ProtocolError(Code.UNKNOWN, f"a line in the stream exceeds {_LINE_BYTES_MAX} bytes")
+            self._connection.transfer_bytes = math.inf if self._buffer else 0
             data = await self._exchange.receive_some()
             if not data:
                 if self._buffer.startswith(b'{"error":') and self._buffer.endswith(b"}}"):
@@ -108,6 +121,7 @@ class JsonMessages(Messages):
                     raise Unavailable(Code.UNAVAILABLE, "the stream ended in the middle of a message")
                 return None
             self._buffer += data
+        self._connection.transfer_bytes = 0
         line = bytes(self._buffer[:end])
         del self._buffer[: end + 1]
         return _line(self._method, line)

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 import trio
@@ -12,9 +11,7 @@ import trio
 from trioetcd.client.blocks import Tasks
 from trioetcd.client.transport.endpoints import Endpoint, split_credentials
 from trioetcd.client.transport.link import Link
-
-_MOVE_INTERVAL_SECONDS: Final = 5.0
-"""Moving a mirror reloads it. In an overloaded cluster, doing that after every timeout would add to the load."""
+from trioetcd.client.transport.trial import Trials
 
 
 class Links:
@@ -29,8 +26,6 @@ class Links:
         """The endpoints that the client started with."""
         self._make_link = make_link
         self._known: dict[Endpoint, Link] = {}
-        self._followers: dict[Callable[[], None], Link] = {}
-        self._moved_at = -math.inf
         self._active = self._find(endpoints)
         self.preferred = self._active[0]
         """The link that new calls try first."""
@@ -53,36 +48,26 @@ class Links:
         known = ", ".join(link.endpoint.url for link in self._active)
         raise ValueError(f"{url!r} is not an endpoint of this client: expected one of {known}")
 
-    def avoid(self, link: Link, started_at: float) -> None:
+    def avoid(self, link: Link, started_at: float, *, has_stalled: bool = False) -> None:
         """Stop preferring an endpoint that failed. Repeated failures of one endpoint cause only one failover.
 
         If possible, choose one that has not just failed itself. Otherwise a few short timeouts on healthy members would
-        lead back to a frozen one. An endpoint that has failed before, or is the only one, gets new connections.
+        lead back to a frozen one. Calls can move for any reason, but connections and watches only after a trial.
         """
-        if link is self.preferred and started_at >= link.reconnected_at:
+        if started_at < link.reconnected_at:
+            return
+        if link is self.preferred:
             self.preferred = min(self.in_order()[1:], key=lambda other: other.contact.is_suspect, default=link)
-            self.preferred.reconnect_if_failed()
+        if link.contact.needs_trial or (has_stalled and link is not self.preferred and link.trials.has_followers):
+            link.suspect(partial(self._alternatives_to, link))
 
     def note_stall(self, link: Link, started_at: float) -> None:
-        """Record that a caller gave up on a request. If the endpoint has fallen silent, its followers leave too."""
-        now = trio.current_time()
-        if started_at < link.reconnected_at or not link.contact.abandoned(now - started_at):
-            return
-        self.avoid(link, started_at)
-        is_silent = link.contact.seconds_since >= (now - started_at) / 2
-        if is_silent and len(self._active) > 1 and now >= self._moved_at + _MOVE_INTERVAL_SECONDS:
-            for leave in [leave for leave, followed in self._followers.items() if followed is link]:
-                self._moved_at = now
-                leave()
+        """Record that a caller gave up on a request."""
+        if started_at >= link.reconnected_at and link.contact.abandoned(trio.current_time() - started_at):
+            self.avoid(link, started_at, has_stalled=True)
 
-    @contextmanager
-    def following(self, link: Link, leave: Callable[[], None]) -> Iterator[None]:
-        """During the block, call `leave` if another request shows that the endpoint may be frozen."""
-        self._followers[leave] = link
-        try:
-            yield
-        finally:
-            del self._followers[leave]
+    def _alternatives_to(self, link: Link) -> list[Trials]:
+        return [] if link is self.preferred else [other.trials for other in self.in_order() if other is not link]
 
     def replace(self, endpoints: Sequence[Endpoint]) -> None:
         """Send new calls to these endpoints, which must not be empty. Calls in progress are not affected."""

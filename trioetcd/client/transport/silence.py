@@ -1,6 +1,6 @@
 """Fails HTTP/1.1 calls whose server is frozen or partitioned.
 
-HTTP/1.1 has no ping, so a slow call triggers a probe on another connection. If the probe also times out, the pending
+HTTP/1.1 has no ping, so a slow call triggers a greeting on another connection. If that also times out, the pending
 calls fail as if their connections had broken. A stream is pending from a read until its next message, even if that read
 is cancelled, so that short deadlines do not hide a frozen server.
 """
@@ -15,8 +15,17 @@ import trio
 
 from trioetcd.client.blocks import Tasks
 from trioetcd.client.transport import ServerSilent
+from trioetcd.client.transport.contact import Contact
 
 _SILENCE_SECONDS: Final = 5.0
+_SLOWEST_BYTES_PER_SECOND: Final = 4096
+_QUEUED_BYTES_MAX: Final = 256 * 1024
+"""How much of a transfer can be ahead of another connection's packets. It bounds the wait for a frozen server."""
+
+
+def transfer_seconds(size_bytes: float) -> float:
+    """Return the whole seconds by which transfers of this size can delay a request on the slowest link."""
+    return min(size_bytes, _QUEUED_BYTES_MAX) // _SLOWEST_BYTES_PER_SECOND
 
 
 class Expectation:
@@ -43,10 +52,11 @@ class Expectation:
 
 
 class SilenceWatch:
-    """Tracks the pending calls to one server, and probes it with `is_alive` when they are slow."""
+    """Tracks the pending calls to one server, and checks it with `is_alive` when it falls silent."""
 
-    def __init__(self, is_alive: Callable[[], Awaitable[bool]], tasks: Tasks) -> None:
+    def __init__(self, is_alive: Callable[[], Awaitable[bool]], contact: Contact, tasks: Tasks) -> None:
         self._is_alive = is_alive
+        self._contact = contact
         self._tasks = tasks
         self._pending: dict[Expectation, None] = {}
         self._is_running = False
@@ -80,7 +90,7 @@ class SilenceWatch:
                 await trio.sleep(_SILENCE_SECONDS)
                 begun = trio.current_time() - _SILENCE_SECONDS
                 waiting = [one for one in self._pending if one.since <= begun]
-                if waiting and not await self._is_alive():
+                if waiting and self._contact.seconds_since >= _SILENCE_SECONDS / 2 and not await self._is_alive():
                     for expectation in waiting:
                         self.forget(expectation)
                         expectation.give_up(ServerSilent("the server accepts connections but does not respond"))
