@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import socket
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 import pytest
@@ -17,6 +17,7 @@ from tests.net.sockets.name_server import NameServer
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import EtcdError, ProtocolError, Unavailable, connect
+from trioetcd.client.blocks import background
 from trioetcd.client.transport import NoGrpc
 from trioetcd.net.sockets.resolver import addresses_of
 from trioetcd.net.tls.reasons import TlsFailure
@@ -53,11 +54,11 @@ async def answer_by_key(call: Call) -> None:
         await call.answer(m.MemberListResponse(header=m.ResponseHeader(member_id=1)))
         return
     key = (await call.read(m.PutRequest)).key
-    await trio.sleep(3 if key == b"slow" else 0.01)
+    await trio.sleep({b"slow": 3, b"endless": 3600}.get(key, 0.01))
     await (call.refuse(ApiError.of(ErrorKind.TIMEOUT)) if key == b"fails" else call.answer(m.PutResponse()))
 
 
-def answer_as_new_members(first_probe_fails=False):
+def answer_as_new_members(*, first_probe_fails=False):
     """Return a handler that responds to each probe as another member, like a balancer in front of many."""
     member_ids = itertools.count(1)
 
@@ -88,15 +89,15 @@ async def test_a_replaced_connection_finishes_its_calls_and_then_closes(autojump
 
 
 @pytest.mark.parametrize("transport", ["grpc"], indirect=True)
-async def test_watches_keep_a_limited_number_of_replaced_connections_open(autojump_clock, transport):
-    async with cluster_of(answer_as_new_members()) as (root, cluster), AsyncExitStack() as watches:
+async def test_long_calls_keep_a_limited_number_of_replaced_connections_open(autojump_clock, transport):
+    async with cluster_of(answer_as_new_members()) as (root, cluster), background() as calls:
         client = root.at("one:2379")
         for _ in range(12):
-            await watches.enter_async_context(client.watch("k"))
+            calls.start_soon(client.put, "endless")
             with pytest.raises(Unavailable):
                 await client.put("fails")
             await trio.sleep(17)
-        assert (len(cluster.dials), cluster.closed) == (13, 4)
+        assert (len(cluster.dials), cluster.closed) == (12, 3)  # the last trial has no call to start it
 
 
 @pytest.mark.slow
