@@ -24,6 +24,8 @@ from trioetcd.client import Tls
 from trioetcd.client.transport.endpoints import network, parse_endpoint
 from trioetcd.client.transport.http_proxy import HttpProxy
 from trioetcd.config import ConfigError, parse_url
+from trioetcd.config.build import member_config
+from trioetcd.config.sources import gather
 from trioetcd.config.tls import TlsConfig
 from trioetcd.config.url import is_peer_url, url_keys
 from trioetcd.embed import embed
@@ -32,9 +34,11 @@ from trioetcd.net.http11 import ClientConnection
 from trioetcd.net.sockets import connect
 from trioetcd.net.tls.client import TlsClient
 from trioetcd.net.tls.self_signed import make_self_signed
+from trioetcd.node.startup.joining import hosts_to_resolve
 from trioetcd.peer.headers import host_header, read_headers
 from trioetcd.production.names import resolve
 from trioetcd.production.tcp import TcpDialer, TcpNetwork
+from trioetcd.storage.members import Member
 from trioetcd.testing.cluster import MemoryCluster
 
 
@@ -292,3 +296,9 @@ def test_a_gateway_dials_a_member(spelling):
             await (await connect(member.host, member.port)).aclose()
 
     run(test, host)
+
+
+def test_a_registered_url_that_cannot_be_parsed_does_not_keep_a_member_from_joining():
+    flags = {"name": "b", "initial-cluster": "a=http://a.test:1,b=http://b.test:1", "initial-cluster-state": "existing"}
+    members = [Member(1, peer_urls=("http://[", "http://old.test:1")), Member(2, peer_urls=("http://b.test:1",))]
+    assert hosts_to_resolve(member_config(gather(flags, {})), members) == {"a.test", "b.test", "old.test"}

@@ -23,6 +23,7 @@ from trioetcd.config import (
     urls_overlap,
 )
 from trioetcd.config.advice import advise
+from trioetcd.config.url import is_peer_url
 from trioetcd.storage.members import Member
 
 
@@ -142,7 +143,7 @@ def hosts_to_resolve(config: MemberConfig, members: Sequence[Member]) -> set[str
     is_unlisted = config.auto_replace and not any(urls_overlap(own_urls, one.peer_urls) for one in members)
     if not is_unlisted and (is_matched or not is_comparable):
         return set()
-    found = (urlsplit(url).hostname for member in members for url in member.peer_urls)
+    found = (urlsplit(url).hostname for member in members for url in filter(is_peer_url, member.peer_urls))
     named = {url.host for one in config.initial_members for url in one.peer_urls if not url.is_path}
     return named | set(filter(None, found))
 
