@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import shutil
 from contextlib import ExitStack
 from itertools import product
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import yaml
@@ -339,6 +341,38 @@ def test_a_folder_may_use_the_data_in_a_copy_of_itself():
     fast = copy(original := created(), "fast")
     edit(original, data_dir=fast / "m1")
     assert start(original).data_dir == fast / "m1"
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+@pytest.mark.parametrize("move_out", [move_data, move_wal])
+def test_a_copy_may_keep_its_own_data_inside_the_original(move_out, is_older):
+    """The original may be a project's directory, after `--folder .`."""
+    folder = run(copy(original := created(), "new"))
+    move_out(folder, original / "of-the-copy")
+    (original / "logs").mkdir()
+    edit(folder, log_outputs=original / "logs/copy.log")
+    if is_older:
+        forget(folder)
+    before = load(folder)
+    assert (segment(start(folder)).exists(), load(folder)) == (True, before)
+
+
+@pytest.mark.parametrize("change", ["none", "data renamed"])
+def test_a_copy_without_data_does_not_use_the_data_of_its_original(change):
+    EDITS[change](original := created())
+    inner = Path(load(original)["data-dir"]).relative_to(original)
+    shutil.rmtree((folder := copy(original, "new")) / inner)
+    if change == "none":
+        edit(original, data_dir=copy(original / "m1", "fast"))
+    assert start(folder).data_dir == folder / inner
+
+
+@pytest.mark.parametrize("number", [errno.EACCES, errno.EROFS])
+def test_a_read_only_folder_of_an_earlier_release_runs_on_data_outside_it(number, monkeypatch):
+    OUTSIDE["data"](folder := created())
+    forget(folder)
+    monkeypatch.setattr(Path, "write_bytes", Mock(side_effect=OSError(number, os.strerror(number))))
+    assert segment(start(folder)).exists()
 
 
 def test_a_folder_that_was_moved_to_a_name_with_a_comma_is_refused():

@@ -11,6 +11,7 @@ are replaced, and all other paths stay as the user has set them. A former locati
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 from collections.abc import Collection, Iterator, Sequence
@@ -50,14 +51,12 @@ def settle(folder: Path, files: Sequence[Path]) -> None:
     folder = folder.absolute()
     recorded = _recorded(folder)
     corrected = {file: _corrected(folder / file.name, recorded) for file in files}
-    if recorded is None or not _is_same(recorded, folder):  # last, so that an interrupted correction is repeated
-        corrected[folder / _LOCATION] = os.fsencode(folder) + b"\n"
     for file, content in corrected.items():
-        if not file.exists():
-            file.write_bytes(content)
-        elif content != file.read_bytes():
+        if content != file.read_bytes():
             with output_file(file, keep_mode=True) as output:
                 output.write(content)
+    if recorded is None or not _is_same(recorded, folder):  # last, so that an interrupted correction is repeated
+        _record(folder)
     for file in files:
         used, usual = _layout(_read(file)), Layout(folder / file.stem)
         if _exists(usual.member) and not _exists(used.member):
@@ -66,6 +65,15 @@ def settle(folder: Path, files: Sequence[Path]) -> None:
                 f"set data-dir to {usual.data_dir} in {file}",
                 err=True,
             )
+
+
+def _record(folder: Path) -> None:
+    try:
+        (folder / _LOCATION).unlink(missing_ok=True)  # it may be a link to the original's
+        (folder / _LOCATION).write_bytes(os.fsencode(folder) + b"\n")
+    except OSError as error:
+        if not isinstance(error, PermissionError) and error.errno != errno.EROFS:  # the data may be elsewhere
+            raise
 
 
 def _recorded(folder: Path) -> Path | None:
@@ -131,10 +139,20 @@ def _relocated(text: str, file: Path, formers: Collection[Path], *, is_written: 
         if parent.name == ".." or _is_same(parent, file.parent):
             break
         if parent.resolve() in formers and ".." not in (inner := path.relative_to(parent)).parts:
-            is_left_behind = _exists(path) and not _exists(file.parent / inner)
-            is_in_use = is_written and _exists(parent / file.name)
-            return text if is_left_behind and not is_in_use else str(file.parent / inner)
+            own = file.parent / inner
+            is_left_behind = not _exists(own) and (_exists(path) or (_exists(path.parent) and not _exists(own.parent)))
+            is_in_use = is_written and _is_written_by(parent / file.name, path)
+            return text if is_left_behind and not is_in_use else str(own)
     return text
+
+
+def _is_written_by(file: Path, path: Path) -> bool:
+    """Return True if a member's file has `path` as its data or log, or had it when it was generated."""
+    if not _exists(file):
+        return False
+    paths = _paths(_read(file))
+    written = [Path(text) for name in _WRITTEN for text in paths.get(name, [])]
+    return path.resolve() in [one.resolve() for one in (*written, file.with_suffix(""), file.with_suffix(".log"))]
 
 
 def _refuse_shared(file: Path, own: Layout, other_file: Path) -> None:
