@@ -268,14 +268,25 @@ def test_ctrl_c_just_before_the_command_starts_is_not_lost(server: MemoryServer)
 @pytest.mark.parametrize(
     ("script", "code"),
     [
-        ("trap 'trap \"\" TERM; kill 0' EXIT; sleep 100 & exit 7", 7),
-        ("trap exit INT TERM; trap 'kill 0' EXIT; sleep 100 & true", 0),
-        ("trap 'kill 0' EXIT; sleep 100 & true", 143),  # the shell kills itself too, as it does without a lock
+        ("trap 'trap \"\" TERM; kill 0' EXIT; JOB; exit 7", 7),
+        ("trap exit INT TERM; trap 'kill 0' EXIT; JOB", 0),
+        ("trap 'kill 0' EXIT; JOB", 143),  # the shell kills itself too, as it does without a lock
     ],
 )
 def test_a_script_that_ends_its_jobs_with_kill_0_keeps_its_exit_code(
     server: MemoryServer, script: str, code: int
 ) -> None:
     line = [sys.executable, "-c", PROGRAM.format(""), f"--endpoints={server.endpoints[0]}", "lock", Path.cwd().name]
+    # Until the job has reset the traps that it inherits, it can miss the signal.
+    script = script.replace("JOB", "(echo > finish; exec sleep 100) & read _ < finish")
     done = subprocess.run([*line, "sh", "-c", script], check=False, start_new_session=True, timeout=SECONDS_MAX)
     assert (done.returncode, holders(server)) == (code, [])
+
+
+@pytest.mark.slow
+def test_a_command_outside_the_signalled_group_is_reported_as_interrupted(server: MemoryServer) -> None:
+    """`timeout` leaves the group like this. Only `lock` stops such a command, so its code is not its result."""
+    Path("step").write_text("trap 'exit 0' TERM; echo $$ > pid; mv pid started; while :; do sleep 0.05; done")
+    with locked(server, "exec setsid sh step") as process:
+        os.killpg(process.pid, signal.SIGTERM)
+        assert (process.wait(SECONDS_MAX), holders(server)) == (5, [])

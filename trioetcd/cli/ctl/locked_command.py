@@ -74,12 +74,14 @@ class _Run:
             code = self._tree.child.returncode
             if not (self._is_interrupted or shared) and code is not None and code >= 0:
                 return code
-            await self._terminate(lambda one: not shared or one.group != os.getpgrp() or one.ignores(shared))
+            sent = await self._terminate(lambda one: not shared or one.group != os.getpgrp() or one.ignores(shared))
             if left := await self._wait(_GRACE_SECONDS):
                 self._may_kill = True
                 _notify(f"keeping the lock until processes {_ids(left)} exit; another signal kills them")
                 await self._wait(inf)
-        if shared == signal.SIGTERM:  # the script itself may have sent it, with `kill 0`
+        # The script itself may have sent the signal, with `kill 0`, unless it has left the group, as `timeout` does.
+        groups = {one.group for one in sent if one.pid == self._tree.child.pid}
+        if shared == signal.SIGTERM and groups <= {os.getpgrp()}:
             code = self._tree.child.poll()
         elif self._is_interrupted or shared:
             return None
@@ -100,11 +102,13 @@ class _Run:
             if self._may_kill:
                 await self._kill()
 
-    async def _terminate(self, needs_signal: Callable[[Process], bool]) -> None:
-        """Signal only once, because the processes that start afterwards may be the cleanup."""
-        for one in filter(needs_signal, await self._tree.running()):
+    async def _terminate(self, needs_signal: Callable[[Process], bool]) -> list[Process]:
+        """Signal only once, because the processes that start afterwards may be the cleanup. Return the recipients."""
+        recipients = [*filter(needs_signal, await self._tree.running())]
+        for one in recipients:
             _send(one, signal.SIGTERM)
         self._is_stopping = True
+        return recipients
 
     async def _wait(self, seconds: float) -> list[Process]:
         """Return the processes that still run after `seconds`."""
