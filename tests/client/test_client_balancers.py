@@ -18,6 +18,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import EtcdError, ProtocolError, Unavailable, connect
 from trioetcd.client.blocks import background
+from trioetcd.client.core.lease import keep_existing
 from trioetcd.client.transport import NoGrpc
 from trioetcd.net.sockets.resolver import addresses_of
 from trioetcd.net.tls.reasons import TlsFailure
@@ -42,6 +43,32 @@ async def test_writes_get_past_a_member_that_has_lost_its_peers(autojump_clock, 
                 while response is None:
                     with trio.move_on_after(seconds), suppress(EtcdError):
                         response = await client.put("k")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("auth", [False, True])
+@pytest.mark.parametrize("fault", ["pause", "partition"])
+async def test_a_lease_and_a_watch_leave_a_failed_member_with_the_calls(autojump_clock, transport, fault, auth):
+    async def balance(_):
+        return await etcd.cluster.network.dial("client", etcd.endpoints[chosen])
+
+    async with VirtualEtcd(auth=auth).running() as etcd:
+        leader = await etcd.leader()
+        chosen = first = (leader + 1) % 3
+        async with (
+            connect("balancer:2379", open_stream=balance, transport=transport, credentials=etcd.credentials) as client,
+            client.lease(10),
+            client.watch("k") as watch,
+        ):
+            await client.get("k")
+            await getattr(etcd, fault)(first)
+            chosen = leader
+            with trio.move_on_after(1):
+                await client.get("k")
+            with trio.fail_after(0.5):
+                await client.put("k", "v")
+                assert (await anext(watch)).value == b"v"
+            await trio.sleep(15)
 
 
 async def answer_by_key(call: Call) -> None:
@@ -98,6 +125,38 @@ async def test_long_calls_keep_a_limited_number_of_replaced_connections_open(aut
                 await client.put("fails")
             await trio.sleep(17)
         assert (len(cluster.dials), cluster.closed) == (12, 3)  # the last trial has no call to start it
+
+
+@pytest.mark.parametrize("transport", ["grpc"], indirect=True)
+async def test_an_overloaded_member_that_serves_other_calls_gets_few_new_connections(autojump_clock, transport):
+    async def handle(call):
+        await trio.sleep(4)
+        await answer_by_key(call)
+
+    async with cluster_of(handle) as (root, cluster), background() as calls:
+        client = root.at("one:2379")
+        for _ in range(120):
+            calls.start_soon(client.call, m.MemberListRequest())
+            with trio.move_on_after(1):
+                await client.call(m.MemberListRequest())
+    assert len(cluster.dials) <= 15
+
+
+@pytest.mark.parametrize("transport", ["grpc"], indirect=True)
+async def test_few_renewals_are_pending_at_a_member_that_responds_only_to_pings(autojump_clock, transport):
+    async def hold(call):
+        if call.path == "/v3/lease/keepalive":
+            held.add(call)
+            await call.wait_disconnect()
+            held.remove(call)
+        else:
+            await answer_by_key(call)
+
+    held = set()
+    async with cluster_of(hold) as (client, _), background() as nursery:
+        nursery.start_soon(keep_existing, client._channel, 1, print)
+        await trio.sleep(600)
+        assert len(held) == 8
 
 
 @pytest.mark.slow
@@ -178,7 +237,7 @@ async def test_a_replacement_that_was_given_up_is_not_blamed_for_a_later_error(a
 @pytest.mark.parametrize("transport", ["grpc"], indirect=True)
 @pytest.mark.parametrize("choice", ["auto", "grpc"])
 @pytest.mark.parametrize("first", ["slow", "fails"])
-@pytest.mark.parametrize("cause", ["dns", "refusal", "reset", "certificate", "alpn", "hang-up", "http/1.1"])
+@pytest.mark.parametrize("cause", ["dns", "refusal", "reset", "certificate", "alpn", "other", "hang-up", "http/1.1"])
 async def test_no_call_fails_or_waits_because_a_replacement_is_rejected(
     autojump_clock, transport, choice, first, cause
 ):
@@ -189,6 +248,7 @@ async def test_no_call_fails_or_waits_because_a_replacement_is_rejected(
         "reset": ConnectionResetError(),
         "certificate": TlsFailure("not signed by a trusted CA"),
         "alpn": NoGrpc("no application protocol"),
+        "other": ValueError("raised by the caller's function"),
     }
     rejected = []
 

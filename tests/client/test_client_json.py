@@ -13,6 +13,7 @@ from trioetcd.api import json_codec
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.json_codec import encode_stream_error
+from trioetcd.testing.virtual import VirtualEtcd
 
 
 async def test_a_non_etcd_http_response_raises_protocol_error() -> None:
@@ -67,6 +68,34 @@ async def test_the_client_abandons_an_unresponsive_server_but_waits_for_a_slow_s
             await client.put("k", "v")
         with trio.fail_after(3):  # the member is skipped until it responds again
             await client.put("k", "v")
+
+
+@pytest.mark.slow(unless={"transfer": "write"})
+@pytest.mark.parametrize("transfer", ["write", "read", "event"])
+async def test_a_large_transfer_succeeds_on_a_slow_link(autojump_clock: trio.testing.MockClock, transfer: str) -> None:
+    value = bytes(1_000_000)
+    async with VirtualEtcd(1).running() as cluster, cluster.connect(transport="json", retry_seconds=0) as client:
+        revision = (await client.put("k", b"" if transfer == "write" else value)).header.revision
+        cluster.cluster.network.limit_bandwidth("client", "m0", 16_000)  # it queues 64 KiB, which takes 4 s
+        with trio.fail_after(90):
+            if transfer == "write":
+                await client.put("k", value)
+            elif transfer == "read":
+                assert (await client.call(m.RangeRequest(key=b"k"))).kvs[0].value == value
+            else:
+                async with client.watch("k", start_revision=revision) as watch:
+                    assert (await anext(watch)).value == value
+        await cluster.pause(0)
+        with trio.fail_after(15), pytest.raises(etcd.Unavailable, match="does not respond"):
+            await client.put("k", "small")
+
+
+async def test_a_large_write_to_a_frozen_member_still_fails(autojump_clock: trio.testing.MockClock) -> None:
+    async with VirtualEtcd(1).running() as cluster, cluster.connect(transport="json") as client:
+        await client.get("k")
+        await cluster.pause(0)
+        with trio.fail_after(81), pytest.raises(etcd.Unavailable, match="does not respond"):
+            await client.put("k", bytes(1_000_000))
 
 
 async def test_a_watch_fails_over_from_an_unresponsive_server(autojump_clock: trio.testing.MockClock) -> None:

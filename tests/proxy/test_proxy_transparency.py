@@ -2,18 +2,27 @@
 
 from __future__ import annotations
 
+from random import Random
 from typing import Any
 
 import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.client import fake_cluster
+from tests.client.fake_grpc import GrpcCall
 from tests.node.auth.auth_calls import ask, log_in, set_up
 from tests.proxy.rig import PROGRESS, PROXY_URL, RawClient, create, drain, proxied, values, watchers
 from trioetcd.api import messages as m
+from trioetcd.api.errors import ApiError
 from trioetcd.client import EtcdError
+from trioetcd.client.blocks import background
+from trioetcd.client.client import open_channel
 from trioetcd.net.http11 import ClientConnection, Response
+from trioetcd.node.calls import CallContext
 from trioetcd.proxy.broadcasts import Broadcaster
+from trioetcd.proxy.keep_alives import KeepAlives
+from trioetcd.proxy.upstream import Upstream
 from trioetcd.testing.cluster import MemoryCluster
 
 NO_LEADER = "^etcdserver: no leader$"
@@ -440,6 +449,28 @@ async def test_a_keep_alive_outlasts_a_repeat_that_a_learner_refuses(autojump_cl
             nursery.start_soon(renew_after, proxy, 1)
             await trio.sleep(8)
             cluster.network.resume(member.name)
+
+
+async def test_a_keep_alive_times_out_at_a_member_that_responds_only_to_pings(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def hold(call: GrpcCall) -> None:
+        held.add(call)
+        try:
+            await call.wait_disconnect()
+        finally:
+            held.remove(call)
+
+    held: set[GrpcCall] = set()
+    monkeypatch.setattr(fake_cluster, "TRANSPORT", "grpc")
+    async with background() as nursery:
+        dial = fake_cluster.FakeCluster(hold, nursery).open_stream
+        async with open_channel("one:2379", open_stream=dial, random=Random(1), transport="grpc") as channel:
+            upstream = Upstream(channel, open_http=dial, namespace=b"", random=Random(1))
+            with trio.fail_after(31), pytest.raises(ApiError, match="request timed out"):
+                await KeepAlives(upstream=upstream, nursery=nursery).serve([m.LeaseKeepAliveRequest(1)], CallContext())
+            await trio.sleep(15)
+            assert not held
 
 
 async def test_a_final_error_of_a_repeat_does_not_wait_for_the_frozen_member(autojump_clock: MockClock) -> None:

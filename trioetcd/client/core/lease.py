@@ -49,6 +49,7 @@ _REVOKE_SECONDS: Final = (0.5, 5.0)
 
 _EXISTS: Final = ErrorKind.LEASE_EXIST.message
 _ATTEMPTS: Final = 6  # renewal attempts per TTL while no server responds
+_PENDING_MAX: Final = 8  # attempts of one renewal; a member may respond to pings only, and hold them forever
 _FIRST_INTERVAL_SECONDS: Final = (0.5, 60.0)
 """The shortest and the longest time between attempts while the TTL is unknown."""
 _FROZEN: Final = """freezegun is active: pass ignore=["trio"] to freeze_time, or it moves the Trio client's clock"""
@@ -195,15 +196,22 @@ async def first_response(
     """
     done = trio.Event()
     responses: list[T] = []
+    pending: list[trio.CancelScope] = []
 
     async def attempt() -> None:
-        try:
-            responses.append(await send())
-        except EtcdError as error:
-            note(error)
-        else:
-            done.set()
-            attempts.cancel_scope.cancel()
+        with trio.CancelScope() as scope:
+            pending.append(scope)
+            if len(pending) > _PENDING_MAX:
+                pending[0].cancel()
+            try:
+                responses.append(await send())
+            except EtcdError as error:
+                note(error)
+            else:
+                done.set()
+                attempts.cancel_scope.cancel()
+            finally:
+                pending.remove(scope)
 
     async with background() as attempts:
         while not done.is_set():

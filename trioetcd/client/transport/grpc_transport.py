@@ -42,6 +42,8 @@ This sends at most one ping every 10 s. etcd closes connections that ping more o
 _SLOWEST_BYTES_PER_SECOND: Final = 4096
 _LARGE_BYTES: Final = 16_384
 """The slowest link carries any smaller request within the ping timeout."""
+_CONTROL_BYTES_MAX: Final = 256
+"""More than this in one read is part of a response."""
 _READS_MAX: Final = 16
 _WRITES_MAX: Final = 32
 """The maximum batch size. The client prepares the next batch while the server processes this one.
@@ -90,7 +92,9 @@ class GrpcConnection:
         self._upload_bytes = 0  # of the large requests that may not have arrived yet
         self._last_upload_id = 0  # a response on this stream or a later one shows that they have
         self.is_silent = True
-        """True until the first bytes arrive from the server, and again from when a probe is sent."""
+        """True until the first bytes arrive from the server."""
+        self.has_progressed = False
+        """Set when a response arrives or a transfer continues. A proxy sends pings and window updates by itself."""
         self._failure = "this client was closed"  # replaced if the connection fails
 
     @property
@@ -365,6 +369,8 @@ class GrpcConnection:
                     updated = http.receive(data)
                     for stream in updated:
                         self._wake(stream)
+                    if updated or self._upload_bytes or len(data) > _CONTROL_BYTES_MAX:
+                        self.has_progressed = True
                     if self._upload_bytes and any(stream.id >= self._last_upload_id for stream in updated):
                         self._upload_bytes = 0
                     if http.is_open and not was_open:

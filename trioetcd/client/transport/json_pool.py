@@ -34,8 +34,6 @@ _LEND_SECONDS: Final = 0.1
 class JsonPool:
     """Calls `on_unreachable` if a dial fails while no other connection is left."""
 
-    is_silent = True  # an HTTP/1.1 connection carries nothing but the probe
-
     def __init__(self, dialer: Dialer, contact: Contact, tasks: Tasks, on_unreachable: Callable[[], None]) -> None:
         self._dialer = dialer
         self._contact = contact
@@ -101,6 +99,9 @@ class JsonPool:
     def is_open(self) -> bool:
         return bool(self._idle)
 
+    def take_progress(self) -> bool:
+        return False  # an HTTP/1.1 connection carries nothing but the probe
+
     def may_serve(self, member_id: int) -> bool:
         suspects = self._suspects()
         return not suspects or not suspects.isdisjoint((0, member_id))
@@ -114,7 +115,7 @@ class JsonPool:
         self._idle.sort(key=lambda connection: connection.member_id in suspects)
         idle, probed = await self._take_idle(), trio.Event()
         connection = idle or await self._open()
-        self._probed = idle and probed
+        self._probed = None if idle is None else probed
         try:
             return await self._call_on(connection, method, request, token)
         except (trio.Cancelled, ServerSilent):  # no write may be sent on the member's other connections either

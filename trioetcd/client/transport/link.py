@@ -164,8 +164,9 @@ class Link:
             return await self._pool.call(method, request, token, repeatable=repeatable, follower=follower)
 
     async def _wait_verdict(self) -> None:
-        if not await self.trials.wait_verdict():
-            self._raise_if_closed()
+        may_send = await self.trials.wait_verdict()
+        self._raise_if_closed()
+        if not may_send:
             raise Unresponsive
 
     @asynccontextmanager
@@ -185,7 +186,9 @@ class Link:
             async with opening as messages:
                 with (
                     closing(LinkStream(messages, self.contact, None if taken else self._pool.silence)) as stream,
-                    self.trials.following(stream.leave) if is_watch else nullcontext() as stream.follower,
+                    self.trials.following(stream.leave, is_watch=True)
+                    if is_watch
+                    else nullcontext() as stream.follower,
                 ):
                     yield stream
         except NoGrpc as error:
@@ -200,6 +203,7 @@ class Link:
     async def aclose(self) -> None:
         """Close the pooled JSON connections. gRPC connections close when their tasks are cancelled."""
         self.closed = True
+        self.trials.release()
         await self._pool.aclose()
 
     def _raise_if_closed(self) -> None:
@@ -284,22 +288,22 @@ class Link:
     # -- trials
 
     def _incumbent(self) -> Incumbent:
-        return _GrpcIncumbent(self._grpc, self._dial_challenger, self._replace) if self._has_grpc else self._pool
+        if not self._has_grpc:
+            return self._pool
+        return _GrpcIncumbent(self._grpc, self._dial_challenger, partial(self._replace, self._grpc))
 
     async def _dial_challenger(self) -> GrpcConnection:
         self._dialer.avoid_address()
-        try:
-            with trio.fail_after(self._dialer.seconds):
-                connection = await self._open_grpc(may_fall_back=False)
-                await self._tasks.start(connection.run)
-        except CANNOT_CONNECT as error:
-            raise CannotConnect(reason_of(error)) from error
+        with trio.fail_after(self._dialer.seconds):
+            connection = await self._open_grpc(may_fall_back=False)
+            await self._tasks.start(connection.run)
         return connection
 
-    async def _replace(self, challenger: GrpcConnection | None, *, is_needed: bool) -> None:
-        if challenger is None or is_needed or sum(one.is_busy for one in self._retired) < _RETIRED_MAX:
+    async def _replace(self, old: GrpcConnection | None, challenger: GrpcConnection | None, *, is_needed: bool) -> None:
+        """If `old` has closed during its trial, a call may already have opened another connection, which stays."""
+        if old is self._grpc and (is_needed or sum(one.is_busy for one in self._retired) < _RETIRED_MAX):
             await self._use(challenger)
-        else:
+        elif challenger is not None:
             await challenger.discard()
 
     async def _use(self, connection: GrpcConnection | None) -> None:
@@ -327,9 +331,11 @@ class _GrpcIncumbent:
     def is_open(self) -> bool:
         return self._connection is not None and self._connection.usable
 
-    @property
-    def is_silent(self) -> bool:
-        return self._connection is None or self._connection.is_silent
+    def take_progress(self) -> bool:
+        if self._connection is None or not self._connection.has_progressed:
+            return False
+        self._connection.has_progressed = False
+        return True
 
     def may_serve(self, _member_id: int, /) -> bool:
         return False  # only work on JSON connections names its member
@@ -337,7 +343,6 @@ class _GrpcIncumbent:
     async def send_probe(self, method: Method, request: object, token: str | None) -> Any:
         if self._connection is None:
             raise Untouched("no connection is open")
-        self._connection.is_silent = True
         return await self._connection.call(method, request, token)
 
 
