@@ -10,6 +10,7 @@ import pytest
 
 from tests.conformance.auth_steps import auth, grant, revoke
 from tests.conformance.cases import Call, Case, b64, case, delete, get, put, txn
+from tests.conformance.conftest import PairKeeper
 
 pytestmark = pytest.mark.conformance
 SERVER_FLAGS = ("--bcrypt-cost=4",)
@@ -25,7 +26,6 @@ AUTH = (
     case("users", auth("user/add", password="x"), auth("user/add", name="nopw"), auth("user/add", name="cert", options={"no_password": True}), auth("user/add", name="root", password="rpw"), auth("user/add", name="root", password="rpw"), auth("user/add", name="alice", password="apw"), auth("user/list"), auth("user/get", name="alice"), auth("user/get", name="nobody"), auth("user/changepw", name="alice", password="apw2"), auth("user/changepw", name="nobody", password="x"), auth("user/delete", name="nopw"), auth("user/delete", name="nopw")),
     case("enable before root has its role", auth("enable")),
     case("roles", auth("role/add", name="r1"), auth("role/add", name="r1"), auth("role/add"), auth("role/add", name="root"), auth("role/grant", name="r1", perm=PERMISSION), auth("role/grant", name="r1", perm={"permType": 0, "key": b64("k"), "range_end": b64("l")}), auth("role/grant", name="r1"), auth("role/grant", name="nope", perm=PERMISSION), auth("role/get", role="r1"), auth("role/get", role="nope"), auth("role/list"), auth("role/revoke", role="r1", key=b64("nope"))),
-    case("a grant that would leave wider access", auth("role/add", name="wide"), grant("wide", "READ", "b"), grant("wide", "READWRITE", "b", "c"), grant("wide", "READ", "b", "c"), auth("role/delete", role="wide")),
     case("unusual permissions", auth("role/add", name="odd"), *(grant("odd", kind, key, end) for kind, key, end in (("WRITE", "b", "\0"), ("READWRITE", "b", "\0"), ("READ", "b", "c"), ("READ", "b", ""), ("READWRITE", "b", "c"), ("WRITE", "a", ""), ("READ", "a", ""), (3, "x", ""), (-1, "y", ""))), auth("role/get", role="odd"), revoke("odd", "b", "c"), revoke("odd", "b", "c"), revoke("odd", "b"), revoke("odd", "b", "\0"), revoke("odd", "none"), revoke("odd", ""), auth("role/get", role="odd"), auth("role/delete", role="odd"), auth("role/delete", role="odd"), auth("role/get", role="odd")),
     case("unusual names", *(auth("user/add", name=name, password="x") for name in ("é", "a b", "0", "root ", "\0", "x" * 300)), auth("user/list"), *(auth("user/delete", name=name) for name in ("é", "a b", "0", "root ", "\0", "x" * 300)), *(auth("role/add", name=name) for name in ("é", "0", "\0")), auth("role/list"), *(auth("role/delete", role=name) for name in ("é", "0", "\0"))),
     case("requests without fields", *(auth(path) for path in ("user/get", "user/delete", "user/changepw", "user/grant", "user/revoke", "role/get", "role/delete", "role/grant", "role/revoke"))),
@@ -42,3 +42,12 @@ AUTH = (
 @pytest.mark.parametrize("case", AUTH, ids=lambda case: case.name)
 def test_requests_before_auth_is_enabled_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
+
+
+@pytest.mark.slow
+def test_a_grant_that_would_leave_wider_access_differs(keeper: PairKeeper, check: Callable[[Case], None]) -> None:
+    """The auth revisions differ afterward, so this test uses a throwaway pair."""
+    grants = (grant("wide", "READ", "b"), grant("wide", "READWRITE", "b", "c"), grant("wide", "READ", "b", "c"))
+    keeper.close()
+    check(case("a grant that would leave wider access", auth("role/add", name="wide"), *grants))
+    keeper.close()

@@ -12,6 +12,7 @@ from trio.testing import MockClock
 
 from tests.node.faults import power_off_at
 from tests.node.lagging import slow_down_applier
+from tests.node.v2_calls import connected
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import EtcdError
@@ -283,7 +284,7 @@ async def test_a_member_keeps_working_after_its_peer_url_changes(autojump_clock:
 
 
 async def test_an_update_is_refused_unless_its_peer_urls_can_be_dialed(autojump_clock: MockClock) -> None:
-    async with MemoryCluster(1) as cluster:
+    async with MemoryCluster(1, enable_v2=True) as cluster:
         leader = await cluster.wait_leader()
         await leader.client.put("key", "value")
         applied = leader.parts.machine.applied.index
@@ -291,6 +292,10 @@ async def test_an_update_is_refused_unless_its_peer_urls_can_be_dialed(autojump_
         for urls in ([], ["http://db:2380", "db:2380"], *([url] for url in undialable)):
             with pytest.raises(EtcdError, match=r"member URLs are invalid: .*expected http://HOST:PORT"):
                 await leader.client.call(m.MemberUpdateRequest(ID=leader.id, peerURLs=urls))
+        async with connected(cluster, leader) as connection:  # v2 has etcd's check, which accepts an empty port
+            fields, body = ((b"Content-Type", b"application/json"),), b'{"peerURLs": ["http://db:"]}'
+            response = await connection.request("PUT", f"/v2/members/{leader.id:x}", fields, body)
+            assert (response.status, b"cannot be dialed" in response.body) == (400, True)
         assert leader.parts.machine.applied.index == applied
         urls = ["HTTP://Db:02380/", "unix:///run/etcd/peer", "unix://a:1", "https://[fe80::1%eth0]:2380"]
         (updated,) = (await leader.client.call(m.MemberUpdateRequest(ID=leader.id, peerURLs=urls))).members
