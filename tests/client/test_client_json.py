@@ -85,6 +85,7 @@ async def test_a_large_transfer_succeeds_on_a_slow_link(autojump_clock: trio.tes
             else:
                 async with client.watch("k", start_revision=revision) as watch:
                     assert (await anext(watch)).value == value
+        await client.get("other")  # the watch has closed its connection
         await cluster.pause(0)
         with trio.fail_after(15), pytest.raises(etcd.Unavailable, match="does not respond"):
             await client.put("k", "small")
