@@ -80,6 +80,16 @@ def test_concatenated_files_keep_all_their_certificates(pair: KeyPair, authority
     assert read_certificates(authority.file, lambda _: content) == both
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+@pytest.mark.parametrize("invisible", "\xa0\u200b\u200e\u2060\u3000")
+def test_an_invisible_character_does_not_comment_a_certificate_out(
+    pair: KeyPair, authority: Authority, invisible: str, encoding: str
+) -> None:
+    both = [authority.file.path.read_text(), pair.certificate.path.read_text()]
+    content = invisible.join(both).encode(encoding)
+    assert read_certificates(authority.file, lambda _: content) == both
+
+
 def test_key_and_certificates_can_share_a_file_in_any_order(pair: KeyPair, authority: Authority) -> None:
     certificate, key = (file.path.read_text() for file in pair)
     for content in (key + certificate + authority.file.path.read_text(), certificate + key):
