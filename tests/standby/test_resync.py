@@ -242,11 +242,13 @@ async def test_rejoin_with_swapped_endpoints_does_not_demote_the_writable_cluste
 
 
 @pytest.mark.slow(unless={"size": 1, "is_behind": False})
-@pytest.mark.parametrize(("size", "is_behind"), [(1, False), (1, True), (3, False)])
+@pytest.mark.parametrize(("size", "is_behind"), [(1, False), (1, True), (3, False), (3, True)])
 async def test_rejoin_on_a_slow_disk_recognizes_its_own_repeated_requests(
     autojump_clock: MockClock, tmp_path: Path, size: int, is_behind: bool
 ) -> None:
-    async with open_pair(tmp_path, size, standby_size=1) as pair:
+    # A leader whose fsync outlasts the election timeout may hand over, and no election can finish on such disks.
+    timing = {"heartbeat_interval_ms": 500, "election_timeout_ms": 5000} if size > 1 and is_behind else {}
+    async with open_pair(tmp_path, size, standby_size=1, **timing) as pair:
         async with pair.following():
             await trio.sleep(1)
         await pair.promote()
