@@ -90,6 +90,13 @@ def test_an_invisible_character_does_not_comment_a_certificate_out(
     assert read_certificates(authority.file, lambda _: content) == both
 
 
+@pytest.mark.parametrize("quote", "\"'")
+def test_a_bundle_in_quotes_keeps_its_first_certificate(pair: KeyPair, authority: Authority, quote: str) -> None:
+    both = [authority.file.path.read_text(), pair.certificate.path.read_text()]
+    content = f"{quote}{''.join(both).strip()}{quote}\n".encode()
+    assert read_certificates(authority.file, lambda _: content) == both
+
+
 def test_key_and_certificates_can_share_a_file_in_any_order(pair: KeyPair, authority: Authority) -> None:
     certificate, key = (file.path.read_text() for file in pair)
     for content in (key + certificate + authority.file.path.read_text(), certificate + key):

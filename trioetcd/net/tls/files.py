@@ -21,8 +21,8 @@ ReadFile = Callable[[Path], bytes]
 
 _INVISIBLE: Final = "|".join(f"{one}|{one.encode().decode('latin-1')}" for one in "\xa0\u200b\u200e\u2060\u3000\ufeff")
 """What pasting text or appending a file can leave behind, also as UTF-8, which is read as Latin-1."""
-_BEGIN: Final = re.compile(rf"^(?:[\0-\t\v- ]|{_INVISIBLE})*(-----BEGIN ([^\n-]+)-----)", re.MULTILINE)
-"""Only invisible characters may precede the marker."""
+_BEGIN: Final = re.compile(rf"^(?:\A[\"']|[\0-\t\v- ]|{_INVISIBLE})*(-----BEGIN ([^\n-]+)-----)", re.MULTILINE)
+"""Only invisible characters may precede the marker, or a quote that opens the whole file."""
 _BEFORE_END: Final = re.compile(r"(?!\s*/+\s*$)[\sA-Za-z0-9+/=]*")
 """What may precede an END marker on its line: base64, unless that consists of the slashes of a comment."""
 _CERTIFICATE: Final = "CERTIFICATE"
