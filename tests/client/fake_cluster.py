@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from random import Random
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import trio
 from trio.testing import memory_stream_pair
@@ -26,6 +27,11 @@ TRANSPORT = "json"
 ENDPOINTS = ["http://one:2379", "http://two:2379", "three:2379"]
 
 
+def with_header(message: Any) -> Any:
+    """The client refuses a JSON response without a header, which every server sends."""
+    return replace(message, header=m.ResponseHeader()) if getattr(message, "header", True) is None else message
+
+
 class Call:
     """A request received by a fake member."""
 
@@ -39,7 +45,7 @@ class Call:
         return json_codec.decode(cls, await self._connection.read_body(1 << 20))
 
     async def answer(self, message: object) -> None:
-        await self._connection.respond(200, JSON, json_codec.encode(message))
+        await self._connection.respond(200, JSON, json_codec.encode(with_header(message)))
 
     async def refuse(self, error: ApiError) -> None:
         await self._connection.respond(HTTP_STATUS[error.code], JSON, json_codec.encode_unary_error(error))
@@ -52,7 +58,7 @@ class Call:
         return request.create_request
 
     async def tell(self, response: m.WatchResponse) -> None:
-        await self.send(json_codec.encode_stream_result(json_codec.encode(response)))
+        await self.send(json_codec.encode_stream_result(json_codec.encode(with_header(response))))
 
     async def tell_pieces(self, pieces: Sequence[bytes], *, seconds: float = 0) -> None:
         for piece in pieces:

@@ -143,7 +143,7 @@ async def test_a_retried_grant_yields_the_same_lease(autojump_clock: MockClock) 
                 await call.hang_up()
             await call.refuse(ApiError.of(ErrorKind.LEASE_EXIST))
         elif call.path == "/v3/lease/keepalive":
-            renewed = m.LeaseKeepAliveResponse(ID=granted[0], TTL=600)
+            renewed = m.LeaseKeepAliveResponse(header=m.ResponseHeader(), ID=granted[0], TTL=600)
             await call.answer(KeepAliveLine(result=renewed) if isinstance(call, Call) else renewed)
         else:
             assert granted[0] == (await call.read(m.LeaseRevokeRequest)).ID
@@ -189,7 +189,9 @@ async def test_a_lease_is_renewed_immediately_after_a_slow_grant_response(autoju
             await call.answer(m.LeaseGrantResponse(ID=request.ID, TTL=9))
         elif call.path == "/v3/lease/keepalive":
             renewed_at.append(trio.current_time())
-            renewed = m.LeaseKeepAliveResponse(ID=(await call.read(m.LeaseKeepAliveRequest)).ID, TTL=9)
+            renewed = m.LeaseKeepAliveResponse(
+                header=m.ResponseHeader(), ID=(await call.read(m.LeaseKeepAliveRequest)).ID, TTL=9
+            )
             await call.answer(KeepAliveLine(result=renewed) if isinstance(call, Call) else renewed)
         else:
             await call.answer(m.LeaseRevokeResponse())

@@ -19,7 +19,8 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.client import DeadlineExceeded, EtcdError, Unavailable
 from trioetcd.client.client import open_channel
-from trioetcd.client.transport.channel import STALE_TOKEN, Channel
+from trioetcd.client.transport.auth_session import STALE_TOKEN
+from trioetcd.client.transport.channel import Channel
 from trioetcd.client.transport.methods import METHODS
 from trioetcd.node.consensus.proposals import DROPPED
 from trioetcd.node.service.kv import CATCH_UP_SECONDS

@@ -18,7 +18,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.client import Client, Compacted, EtcdError
 from trioetcd.client.transport import BROKEN, Messages, Untouched
-from trioetcd.client.transport.channel import STALE_TOKEN
+from trioetcd.client.transport.auth_session import STALE_TOKEN
 from trioetcd.client.transport.methods import METHODS
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.watch_stream import WatchStream

@@ -18,7 +18,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.proto_codec import encoded_size
-from trioetcd.client.transport.channel import STALE_TOKEN
+from trioetcd.client.transport.auth_session import STALE_TOKEN
 from trioetcd.node.calls import CallContext
 from trioetcd.node.methods import InlineSender, OpenWatch, WatchMessage
 from trioetcd.parking import Signal

@@ -27,9 +27,11 @@ from trioetcd.client.errors import Compacted, EtcdError, PermissionDenied, Rolle
 from trioetcd.client.transport import Messages
 from trioetcd.client.transport.channel import Caller
 from trioetcd.client.transport.contact import LOGGER
-from trioetcd.client.transport.failures import FAILURES, is_final, is_over_limit
+from trioetcd.client.transport.failures import FAILURES, is_final, is_mismatch, is_over_limit
 from trioetcd.client.transport.grpc_watches import FellBehind
 
+_DENIALS_MAX: Final = 8
+"""Each change to users or roles outdates a JWT again, so several may coincide with creating a watch."""
 _EVENT_TYPES: Final = {int(kind): kind for kind in m.EventType}
 """Converts decoded integers to enum members, so that `event.type is EventType.DELETE` works."""
 
@@ -123,7 +125,7 @@ class Watch:
             try:
                 await self._connect()
             except FAILURES as error:
-                if is_final(error) or is_over_limit(error):
+                if is_final(error) or is_over_limit(error) or (attempts <= 0 and is_mismatch(error)):
                     raise
                 if attempts <= 0 and not await self._backoff.wait_until(deadline):
                     if isinstance(error, Unavailable):
@@ -212,14 +214,12 @@ class Watch:
         return None
 
     async def _connect(self) -> None:
-        try:
-            await self._create()
-        except PermissionDenied:
-            if not self._channel.has_credentials:
-                raise
-            # etcd 3.5.1 also denies a watch whose token has expired. A read replaces such a token, or is denied too.
-            await self._read_header()
-            await self._create()
+        """Etcd 3.5.1 also denies a watch whose token is stale. A read replaces such a token, or is denied too."""
+        for _ in range(_DENIALS_MAX if self._channel.has_credentials else 0):
+            with suppress(PermissionDenied):
+                return await self._create()
+            await self._read_header(self._request.range_end)
+        return await self._create()
 
     async def _create(self) -> None:
         """Open a stream and wait until the watch is created. Close the stream on failure."""
@@ -241,9 +241,9 @@ class Watch:
             message = f"the cluster went back from revision {seen} to {header.revision}: it was restored or replaced"
             raise RolledBack(Code.OUT_OF_RANGE, message, header.revision)
 
-    async def _read_header(self) -> m.ResponseHeader | None:
-        """Read the watch's first key. The read is linearizable, so its header has the revision of the cluster."""
-        request = m.RangeRequest(key=self._request.key or b"\0", count_only=True)
+    async def _read_header(self, range_end: bytes = b"") -> m.ResponseHeader | None:
+        """Read from the watch's first key. The read is linearizable, so its header has the revision of the cluster."""
+        request = m.RangeRequest(key=self._request.key or b"\0", range_end=range_end, count_only=True)
         return (await self._channel.call(request, m.RangeResponse)).header
 
     def _create_request(self) -> m.WatchCreateRequest:

@@ -26,7 +26,7 @@ from trioetcd.client.errors import (
 )
 from trioetcd.client.recipes.deletions import revision_of, wait_deleted
 from trioetcd.client.transport.channel import Caller, is_refused_by_learners
-from trioetcd.client.transport.failures import Meaning, is_final, is_over_limit, meaning_of
+from trioetcd.client.transport.failures import Meaning, is_final, is_mismatch, is_over_limit, meaning_of
 
 _DELAYED_MAX: Final = 16
 
@@ -82,7 +82,8 @@ class Registration:
 
     def _is_transient(self, error: EtcdError) -> bool:
         """Before the first write, an error that needs an operator goes to the caller."""
-        if isinstance(error, ResourceExhausted) or is_over_limit(error) or is_refused_by_learners(error):
+        is_refused = isinstance(error, ResourceExhausted) or is_over_limit(error) or is_refused_by_learners(error)
+        if is_refused or is_mismatch(error):
             return self._was_written
         return not is_final(error)
 

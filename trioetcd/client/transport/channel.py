@@ -8,6 +8,7 @@
     the connection broke after sending      reads are retried, first at the same endpoint if the connection was reused;
                                             a write raises Unavailable, because it may have been applied
     no endpoint agrees on TLS or gRPC       raises Unavailable immediately, with the reasons
+    a JSON response is not etcd's           reads move to the next endpoint; otherwise raises ProtocolError
     the outcome is unknown, as after a      reads are retried for `retry_seconds`; a write raises that error
     proxy's error page
     the member has no leader                any call but a promotion is retried for `retry_seconds`
@@ -16,7 +17,7 @@
     a learner refused the call              any call moves to the next endpoint, if there is one
     the token is invalid or outdated        any call is retried for `retry_seconds`, and at least once, each time with
                                             a new token that all calls share (`login`)
-    auth is disabled                        calls carry no token until a server requires one
+    auth is disabled                        calls carry no valid token until a server requires one (`auth_session`)
     the client is closed                    a call in progress raises Unavailable; a new call raises RuntimeError
 
 After a failure, or when a caller gives up waiting for a response, later calls start at the next endpoint. `trial`
@@ -36,7 +37,7 @@ from contextlib import (
 )
 from functools import partial
 from random import Random
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 import trio
 
@@ -46,14 +47,17 @@ from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import ENCLOSING_LEASES, HAS_OWN_DEADLINE, Tasks
 from trioetcd.client.errors import DeadlineExceeded, EtcdError, FailedPrecondition, Unavailable
 from trioetcd.client.transport import BROKEN, CannotConnect, Messages, NoGrpc, Unresponsive, Untouched, tracing
+from trioetcd.client.transport.auth_session import AuthSession
 from trioetcd.client.transport.dialer import reason_of
 from trioetcd.client.transport.endpoints import Endpoint, adoptable, is_endpoint, parse_endpoints
 from trioetcd.client.transport.failures import (
     FAILURES,
     Meaning,
+    as_mismatch,
     blames_endpoint,
     failure_of,
     is_final,
+    is_mismatch,
     meaning_of,
     with_meaning,
 )
@@ -71,13 +75,6 @@ LimitedWait = Callable[[trio.Event], Awaitable[None]]
 _START_SECONDS: Final = 3.0
 """How long a restarted member waits for a quorum before it serves requests that do not need one."""
 
-STALE_TOKEN: Final = (
-    ErrorKind.INVALID_AUTH_TOKEN.message,
-    ErrorKind.AUTH_OLD_REVISION.message,
-    ErrorKind.USER_EMPTY.message,  # auth was enabled after the client last tried to authenticate
-)
-"""Errors after which the call succeeds with a new token."""
-
 _AUTH_IS_OFF: Final = ErrorKind.AUTH_NOT_ENABLED.message
 _NO_ENDPOINT: Final = "no endpoint could serve the request"
 _RESPONSES: Final = "_responses"
@@ -89,20 +86,6 @@ _CLOSED: Final = "this client is closed: its `async with` block has ended"
 
 class ClientClosed(RuntimeError):
     """A call was made after the `connect` block had exited."""
-
-
-class Credentials(NamedTuple):
-    """The user and password of a client."""
-
-    user: str
-    password: str
-
-    @classmethod
-    def of(cls, given: tuple[str, str]) -> Credentials:
-        """Validate the caller's credentials. Raises TypeError unless they are a pair."""
-        if isinstance(given, str) or len(given) != 2:  # the message omits the value, which may contain a password
-            raise TypeError("expected credentials as a pair: (user, password)")
-        return cls(*given)
 
 
 class Caller(Protocol):
@@ -160,23 +143,6 @@ class Caller(Protocol):
 
         It returns early if the request's connection loses a trial.
         """
-
-
-class AuthSession:
-    """The auth token shared by a client's calls: None until authenticated, and empty if auth is disabled."""
-
-    def __init__(self, credentials: Credentials | None) -> None:
-        self.credentials = credentials
-        self.token: str | None = None if credentials is not None else ""
-
-    def may_renew(self, token: str, error: EtcdError) -> bool:
-        """If authenticating again can fix `error`, discard `token`, record that, and return True."""
-        if self.credentials is None or error.message not in STALE_TOKEN:
-            return False
-        with_meaning(error, Meaning.NOT_APPLIED)
-        if self.token == token:  # otherwise another call has already replaced it
-            self.token = None
-        return True
 
 
 class Channel:
@@ -267,7 +233,7 @@ class Channel:
             try:
                 return await send(token)
             except EtcdError as error:
-                if not (self._session.may_renew(token, error) and await backoff.wait_until(deadline)):
+                if not (self._session.may_renew(token, error, is_fresh=True) and await backoff.wait_until(deadline)):
                     raise
 
     @contextmanager
@@ -329,7 +295,7 @@ class Channel:
         except EtcdError as error:
             if error.message != _AUTH_IS_OFF:
                 raise
-            self._session.token = ""
+            self._session.token = self._session.token_while_disabled
 
     async def _call(self, request: object, response_type: type[T], token: str, *, repeatable: bool) -> T:
         try:
@@ -367,7 +333,9 @@ class Channel:
                 self._links.preferred = link
                 assert isinstance(response, response_type)
                 return response
-        if all(_is_mismatch(failure) for failure in failures):
+        if all(map(is_mismatch, failures)):  # every endpoint responded, but none as etcd
+            raise failures[-1]
+        if all(map(_is_mismatch, failures)):
             raise with_meaning(_no_endpoint(failures), Meaning.NOT_APPLIED) from failures[-1]
         raise _AllEndpointsFailed(failures) from failures[-1]
 
@@ -539,7 +507,7 @@ def _at(link: Link, what: str, cause: Exception) -> Exception:
 
 def _is_mismatch(failure: BaseException | None) -> bool:
     """Return True for a TLS, certificate or protocol mismatch, which retrying cannot fix."""
-    while failure is not None and not isinstance(failure, TlsFailure | WrongScheme | NoGrpc):
+    while failure is not None and not (isinstance(failure, TlsFailure | WrongScheme | NoGrpc) or is_mismatch(failure)):
         failure = failure.__cause__
     return failure is not None
 
@@ -554,7 +522,8 @@ class _AllEndpointsFailed(Unavailable):
 
 
 def _unavailable(what: str, failures: Sequence[Exception]) -> Unavailable:
-    return Unavailable(Code.UNAVAILABLE, _summary(what, failures))
+    error = Unavailable(Code.UNAVAILABLE, _summary(what, failures))
+    return as_mismatch(error) if all(map(_is_mismatch, failures)) else error
 
 
 def _no_endpoint(failures: Sequence[Exception]) -> Unavailable:

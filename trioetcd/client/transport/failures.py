@@ -5,6 +5,9 @@
     NOT_APPLIED    no connection, `too many requests`, `no leader`       any request may be repeated
     UNKNOWN        a broken connection, a timeout, a proxy's 502 page    only a request that is harmless to apply twice
 
+A mismatch is a failure that only a change of configuration can fix, such as an unknown CA. A caller that is waiting
+gets it immediately. Work in the background keeps trying, because the server's side may be corrected.
+
 A proxy's 503 page is UNKNOWN too, because some proxies send it after they have forwarded the request.
 """
 
@@ -56,6 +59,7 @@ _BY_MESSAGE: Final = {
 }
 _OUTAGE_STATUSES: Final = (408, 429, 500, 502, 503, 504)
 _KNOWN: Final = "_meaning"
+_MISMATCH: Final = "_is_mismatch"
 
 
 def meaning_of(error: BaseException) -> Meaning:
@@ -70,7 +74,8 @@ def _usual_meaning(error: BaseException) -> Meaning:
         return Meaning.UNKNOWN
     if not isinstance(error, EtcdError):
         return Meaning.FINAL
-    by_type = Meaning.UNKNOWN if isinstance(error, Unavailable | DeadlineExceeded) else Meaning.FINAL
+    is_unknown = isinstance(error, Unavailable | DeadlineExceeded) or is_mismatch(error)
+    by_type = Meaning.UNKNOWN if is_unknown else Meaning.FINAL
     return _BY_MESSAGE.get(error.message, by_type)
 
 
@@ -78,6 +83,16 @@ def with_meaning(error: E, meaning: Meaning) -> E:
     """Record a meaning that only the sender can know, such as that of several attempts together. Return `error`."""
     setattr(error, _KNOWN, meaning)
     return error
+
+
+def as_mismatch(error: E) -> E:
+    """Record that the endpoint's protocol or certificate does not suit this client. Return `error`."""
+    setattr(error, _MISMATCH, True)
+    return error
+
+
+def is_mismatch(error: BaseException) -> bool:
+    return hasattr(error, _MISMATCH)
 
 
 def failure_of(request: object, error: Exception) -> Exception:

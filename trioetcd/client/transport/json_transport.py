@@ -16,7 +16,7 @@ from trioetcd.client.errors import ProtocolError, Unavailable
 from trioetcd.client.transport import ConnectionFailed, Messages, ServerGone
 from trioetcd.client.transport.methods import Method, cancel_if_late
 from trioetcd.client.transport.tracing import TRACEPARENT
-from trioetcd.client.transport.wire import LINES, error_of_body, error_of_line
+from trioetcd.client.transport.wire import check_first_line, error_of_body, response_of_body, response_of_line
 from trioetcd.net.http11 import ClientConnection, ClientExchange, HttpError, Response
 from trioetcd.net.http11 import ServerGone as HttpServerGone
 
@@ -61,7 +61,7 @@ class JsonConnection:
         if response.status != 200:
             await cancel_if_late()
             raise error_of_body(response.status, response.body)
-        return _line(method, response.body) if method.is_streamed else _decoded(method.response, response.body, method)
+        return (response_of_line if method.is_streamed else response_of_body)(method.response, response.body)
 
     async def greet(self) -> None:
         """Check that the server responds, with any status."""
@@ -96,6 +96,7 @@ class JsonMessages(Messages):
         self._method = method
         self._buffer = bytearray()
         self._has_begun = False
+        self._has_line = False
 
     async def receive(self) -> Any:
         with _failures():
@@ -107,7 +108,7 @@ class JsonMessages(Messages):
             if status != 200:
                 raise error_of_body(status, await self._exchange.receive_body())
             self._has_begun = True
-        searched = 0
+        kind, searched = self._method.response, 0
         while (end := self._buffer.find(b"\n", searched)) < 0:
             searched = len(self._buffer)
             if searched > _LINE_BYTES_MAX:
@@ -116,7 +117,9 @@ class JsonMessages(Messages):
             data = await self._exchange.receive_some()
             if not data:
                 if self._buffer.startswith(b'{"error":') and self._buffer.endswith(b"}}"):
-                    return _line(self._method, bytes(self._buffer))  # a stream's last error has no newline
+                    return response_of_line(kind, bytes(self._buffer))  # a stream's last error has no newline
+                if not self._has_line:
+                    check_first_line(kind, bytes(self._buffer))
                 if self._buffer:
                     raise Unavailable(Code.UNAVAILABLE, "the stream ended in the middle of a message")
                 return None
@@ -124,7 +127,8 @@ class JsonMessages(Messages):
         self._connection.transfer_bytes = 0
         line = bytes(self._buffer[:end])
         del self._buffer[: end + 1]
-        return _line(self._method, line)
+        self._has_line = True
+        return response_of_line(kind, line)
 
 
 @contextmanager
@@ -147,17 +151,3 @@ def _headers(token: str | None) -> list[tuple[bytes, bytes]]:
 def _encoded(request: object) -> bytes:
     check_integers(request)  # JSON could carry any number, but both transports must raise the same error
     return json_codec.encode(request)
-
-
-def _line(method: Method, data: bytes) -> Any:
-    line = _decoded(LINES[method.response], data, method)
-    if line.error is not None:
-        raise error_of_line(line.error)
-    return line.result or method.response()
-
-
-def _decoded(cls: type[Any], data: bytes, method: Method) -> Any:
-    try:
-        return json_codec.decode(cls, data)
-    except json_codec.JsonError as error:
-        raise ProtocolError(Code.UNKNOWN, f"the response is not a {method.response.__name__}: {error}") from error

@@ -1,4 +1,8 @@
-"""The envelopes of etcd's messages on the JSON gateway: error bodies and the lines of streams."""
+"""The envelopes of etcd's messages on the JSON gateway: error bodies and the lines of streams.
+
+Decoding ignores unknown fields, so any web server's JSON would pass for an empty response. Only its header shows that a
+response is etcd's.
+"""
 
 from __future__ import annotations
 
@@ -9,9 +13,12 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.schema import message, nested, string, uint32
 from trioetcd.client.errors import EtcdError, ProtocolError, error_of
-from trioetcd.client.transport.failures import error_of_page
+from trioetcd.client.transport.failures import as_mismatch, error_of_page
 
 _SPEAKS_TLS: Final = b"Client sent an HTTP request to an HTTPS server"
+_ADVICE: Final = "check that this is a member's client URL"
+_EMPTY_RESPONSES: Final = (m.DefragmentResponse, m.MoveLeaderResponse)
+_LINE_STARTS: Final = (b'{"result":{"', b'{"error":{"')
 
 
 @message("trioetcd.client.ErrorBody")
@@ -78,10 +85,45 @@ def error_of_body(status: int, body: bytes) -> EtcdError:
         return error_of(parsed.code, parsed.message or parsed.error)
     text = f"the server returned HTTP {status} with {body[:200]!r} instead of an etcd JSON error"
     return (
-        _error_of_stream_body(body)
-        or error_of_page(status, text)
-        or ProtocolError(Code.UNKNOWN, f"{text}; check that this is a member's client URL")
+        _error_of_stream_body(body) or error_of_page(status, text) or ProtocolError(Code.UNKNOWN, f"{text}; {_ADVICE}")
     )
+
+
+def response_of_body(kind: type[Any], body: bytes) -> Any:
+    """Decode the body of a unary 200 response. Raises ProtocolError."""
+    response = _decoded(kind, body, kind)
+    if response.header is None and not (kind in _EMPTY_RESPONSES and b"".join(body.split()) == b"{}"):
+        raise _foreign(kind, body)
+    return response
+
+
+def response_of_line(kind: type[Any], data: bytes) -> Any:
+    """Decode one line of a stream. Raises the error that it reports, or ProtocolError."""
+    line = _decoded(LINES[kind], data, kind)
+    if line.error is not None:
+        raise error_of_line(line.error)
+    if line.result is None or (line.result.header is None and not getattr(line.result, "blob", None)):
+        raise _foreign(kind, data)  # the chunks of a snapshot have no header
+    return line.result
+
+
+def check_first_line(kind: type[Any], data: bytes) -> None:
+    """Raise ProtocolError unless a stream that ended within its first line began like etcd's."""
+    if not data or not any(start.startswith(data[: len(start)]) for start in _LINE_STARTS):
+        raise _foreign(kind, data)
+
+
+def _decoded(cls: type[Any], data: bytes, kind: type[Any]) -> Any:
+    try:
+        return json_codec.decode(cls, data)
+    except json_codec.JsonError as error:
+        raise ProtocolError(Code.UNKNOWN, f"the response is not a {kind.__name__}: {error}; {_ADVICE}") from error
+
+
+def _foreign(kind: type[Any], body: bytes) -> ProtocolError:
+    """The body is omitted, because it may hold a token."""
+    what = f"{len(body)} bytes that are not a {kind.__name__}" if body else "an empty body"
+    return as_mismatch(ProtocolError(Code.UNKNOWN, f"the server returned HTTP 200 with {what}; {_ADVICE}"))
 
 
 def error_of_line(error: StreamError) -> EtcdError:
