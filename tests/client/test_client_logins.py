@@ -186,7 +186,7 @@ async def test_a_password_takes_precedence_over_a_certificate_with_more_rights(m
         await client.put("k")
         await set_auth(admin, is_enabled=True)
         failure = await failure_of(ENTRY_POINTS["put"], client)
-        assert failure is None if member.kind == "etcd" else "permission denied" in failure
+        assert member.kind == "etcd" if failure is None else "permission denied" in failure
 
 
 async def test_an_unknown_user_is_reported_without_retries_while_authentication_is_disabled(member):
