@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import shutil
 from dataclasses import replace
 from pathlib import Path
 
@@ -23,6 +24,20 @@ def remove_mark_as_documented(member):
     program, path = shlex.split(command.replace("$DATA_DIR", str(member.config.data_dir)))
     assert program == "rm"
     Path(path).unlink()
+
+
+async def snapshot_volume(member):
+    """Copy the directory of a member, and return a function that puts the copy back once the member is down."""
+    directory = member.config.data_dir
+    await member.stop()
+    copy = shutil.copytree(directory, directory.with_suffix(".snapshot"))
+    await member.start()
+
+    def roll_back():
+        shutil.rmtree(directory)
+        copy.rename(directory)
+
+    return roll_back
 
 
 async def start_forced(cluster, advice):

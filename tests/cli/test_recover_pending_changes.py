@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from contextlib import suppress
 
 import pytest
 import trio
 
-from tests.cli.recovering import run, start_forced
+from tests.cli.recovering import run, snapshot_volume, start_forced
 from tests.node.maintenance.real_disks import Lines, cluster_on, put_on_disk
 from tests.node.remedies import WITNESS, write_witness
 from trioetcd.api import messages as m
@@ -88,6 +89,29 @@ async def test_a_majority_is_forced_if_it_would_commit_the_addition_of_a_missing
         advice = recover(leader, lost[0])
         assert "2 of 4 voters survive" in advice
         await start_forced(cluster, advice)
+
+
+@pytest.mark.parametrize("change", ["add", "remove follower", "remove leader"])
+async def test_older_volumes_do_not_elect_a_leader_before_a_logged_change(autojump_clock, tmp_path, change):
+    async with cluster_on(tmp_path, 3, Lines(), strict_reconfig_check=False) as cluster:
+        leader, older = cluster.leader(), cluster.others(cluster.leader())
+        rollbacks = [await snapshot_volume(one) for one in older]
+        await write_witness(cluster)
+        await trio.sleep(6)  # the members store the commit
+        targets = {"remove follower": older[0], "remove leader": leader}
+        request = m.MemberAddRequest(peerURLs=["http://10.0.0.9:2380"])
+        await log_without_quorum(
+            cluster, older, m.MemberRemoveRequest(ID=targets[change].id) if change in targets else request
+        )
+        for roll_back in rollbacks:
+            roll_back()
+        (names,) = re.findall(r"Start only (.*) first, and the others a minute later", recover(leader, *older))
+        first = [one for one in (*older, leader) if one.name in names]
+        for members in (first, [one for one in older if one not in first]):
+            for member in members:
+                await member.start()
+            await trio.sleep(15)
+        assert await cluster.running[0].client.get_value(WITNESS) == b"intact"
 
 
 async def test_writes_that_only_a_member_with_its_own_removal_has_are_saved(autojump_clock, tmp_path, monkeypatch):

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import re
-import shutil
 
 import pytest
 import trio
 
-from tests.cli.recovering import remove_mark_as_documented, run, start_forced
+from tests.cli.recovering import remove_mark_as_documented, run, snapshot_volume, start_forced
 from tests.harness.mistakes import try_start
 from tests.node.maintenance.real_disks import Lines, cluster_on
 from tests.node.remedies import assert_is_voter, error_of, write_witness
@@ -25,20 +24,6 @@ async def write(member, prefix, count):
 
 async def count_of(member, prefix):
     return len((await member.client.get(f"{prefix}/", prefix=True)).kvs)
-
-
-async def snapshot_volume(member):
-    """Copy the directory of a member, and return a function that puts the copy back once the member is down."""
-    directory = member.config.data_dir
-    await member.stop()
-    copy = shutil.copytree(directory, directory.with_suffix(".snapshot"))
-    await member.start()
-
-    def roll_back():
-        shutil.rmtree(directory)
-        copy.rename(directory)
-
-    return roll_back
 
 
 async def stop_all(cluster):

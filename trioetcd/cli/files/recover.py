@@ -87,36 +87,32 @@ def _advice(candidates: Sequence[Survivor]) -> Iterator[str]:
     newest = most_up_to_date(remaining)
     leader = max((one for one in remaining if one.last == newest.last), key=lambda one: one.committed)
     unmarked = {one.log.member_id: one for one in remaining if one.mark is None}
-    voters = _deciding_voters(leader, unmarked)
-    startable = [member_id for member_id in unmarked if member_id in voters]
-    complete = [member_id for member_id in startable if unmarked[member_id].has_entry(*leader.committed)]
-    behind = [member_id for member_id in startable if member_id not in complete]
-    quorum, survive = _quorum(voters), f"{len(startable)} of {len(voters)} voters survive"
+    # A membership change takes effect when it is applied. So the committed voters elect the next leader, which then
+    # commits the rest of its log, and from there on needs the voters at the end of that log.
+    final = _voters(leader.own.members)
+    electors = _voters(leader.committed_members) or final
+    is_changing = electors.keys() != final.keys()
+    voters = min(electors, final, key=lambda voters: len(voters.keys() & unmarked) - _quorum(voters))
+    startable = voters.keys() & unmarked
+    complete = [one for one in unmarked if one in electors and unmarked[one].has_entry(*leader.committed)]
+    behind = [one for one in unmarked if one in electors and one not in complete]
+    has_quorum, survive = len(startable) >= _quorum(voters), f"{len(startable)} of {len(voters)} voters survive"
     yield ""
     yield f"The voters of the cluster: {', '.join(f'{one.name} ({one.id:x})' for one in voters.values())}."
-    if _voters(leader.committed_members).keys() != _voters(leader.own.members).keys():
+    if is_changing:
         yield "A change of the voters is logged but not committed, so it needs a majority both before and after it."
-    if len(startable) >= quorum > len(behind) and complete:
+    if not (has_quorum and complete):
+        problem = "but they lack committed entries" if has_quorum else "which is not a majority"
+        yield from _how_to_force(f"{survive}, {problem}", most_up_to_date(forcible), most_up_to_date(candidates))
+    elif len(behind) < _quorum(electors):
         yield f"{survive}, a majority. Start them normally: nothing is lost."
-    elif len(behind) >= quorum and complete:  # in a bare majority, every election needs the vote of a complete member
-        first = " and ".join(voters[member_id].name for member_id in [*complete, *behind][:quorum])
+    else:  # in a bare majority, every election needs the vote of a complete member
+        first = " and ".join(electors[one].name for one in [*complete, *behind][: _quorum(electors)])
+        later = "a minute later" if is_changing else "once the cluster serves"  # the change may cost them the quorum
         yield (
             f"{survive}, but a majority lacks committed entries, as when volumes were restored from snapshots of "
-            f"different moments. Start only {first} first, and the others once the cluster serves."
+            f"different moments. Start only {first} first, and the others {later}."
         )
-    else:
-        problem = "which is not a majority" if len(startable) < quorum else "but they lack committed entries"
-        yield from _how_to_force(f"{survive}, {problem}", most_up_to_date(forcible), most_up_to_date(candidates))
-
-
-def _deciding_voters(leader: Survivor, available: Collection[int]) -> dict[int, Member]:
-    """Return the voters of whom a majority is harder to reach.
-
-    A membership change takes effect when it is applied. So the committed voters elect the next leader, which then
-    commits the rest of its log, and from there on needs the voters at the end of that log.
-    """
-    before, after = _voters(leader.committed_members), _voters(leader.own.members)
-    return min(before or after, after, key=lambda voters: len(voters.keys() & available) - _quorum(voters))
 
 
 def _voters(members: Iterable[Member]) -> dict[int, Member]:
