@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import errno
 import json
+import re
 from pathlib import Path
 
 import pytest
 
 from trioetcd.cli.member.serve import serve_member
-from trioetcd.config import StartRefused
+from trioetcd.config import ConfigError, StartRefused
 from trioetcd.node.standing.statement import Statement
 from trioetcd.node.startup.decision import Directory, decide
 from trioetcd.node.startup.directory import unusable_directory
+from trioetcd.node.startup.joining import removed
 from trioetcd.raft import LogLost
 from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.filesystem import DiskFailure, FilesLost
+from trioetcd.storage.members import Member
 from trioetcd.storage.wal import WalDamage
 
 EVICTED = "member 1 (m1) was started with --force-new-cluster, which removed this member, and it serves clients"
@@ -57,7 +60,7 @@ def test_a_member_that_a_force_removed_prints_the_cause_and_then_one_step_per_li
         "  Run this command, and follow its instructions:",
         "    trioetcd member replace m2 http://b:2380 --endpoints OTHER-MEMBER-URL",
         "  If they have no quorum, stop them and run this command on their data directories instead:",
-        "    trioetcd recover",
+        "    trioetcd recover DATA-DIR...",
         "  To keep this data instead, stop the other members and run this command:",
         "    trioetcd recover m2.trioetcd",
     ]
@@ -127,9 +130,26 @@ def test_names_paths_and_marks_cannot_add_lines(exit_with, text):
 )
 def test_every_command_in_the_logged_reason_is_printed_on_a_line_of_its_own(exit_with, fail):
     reason, lines = exit_with(fail)
-    assert commands_in(lines) == reason.split("`")[1::2] != []
+    assert [re.sub(r" DATA-DIR\.*$", "", one) for one in commands_in(lines)] == reason.split("`")[1::2] != []
     assert reason.startswith(lines[0].removeprefix("trioetcd: "))
     assert "`" not in "".join(lines)
+
+
+@pytest.mark.parametrize(
+    ("fail", "command"),
+    [
+        (lambda config: removed(config, Member(id=2, peer_urls=()), []), r"trioetcd join OTHER-MEMBER-URL \.\.\."),
+        (lambda config: unusable_directory(config, PermissionError(errno.EACCES, "denied")), r"chown -R \S+ DATA-DIR"),
+    ],
+)
+def test_a_command_on_its_own_line_shows_the_arguments_that_it_needs(exit_with, fail, command):
+    reason, lines = exit_with(fail)
+    assert re.fullmatch(command, *commands_in(lines))
+    assert not re.search("DATA-DIR|OTHER-MEMBER-URL", reason)
+
+
+def test_the_problems_of_one_configuration_error_are_logged_as_in_0_8_0(exit_with):
+    assert exit_with(lambda _: ConfigError("one", "two")) == ("one\ntwo", ["trioetcd: one", "trioetcd: two"])
 
 
 def test_an_exit_with_one_step_stays_on_one_line(exit_with):

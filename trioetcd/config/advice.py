@@ -8,7 +8,8 @@
                      Run this command:
                        mv a old
 
-Square brackets start a step, and hold the words that join it to the sentence. Backticks enclose a command. Only the
+Square brackets start a step, and hold the words that join it to the sentence. Backticks enclose a command. In a
+command, a bar precedes any arguments that it needs on a line of its own, but that the sentence leaves out. Only the
 template has this syntax. Splitting the finished sentence instead would let a path or a peer's name pose as a step.
 """
 
@@ -27,6 +28,7 @@ class _Joint(NamedTuple):
 
 class _Command(NamedTuple):
     text: str
+    arguments: str
 
 
 _Part = str | _Joint | _Command
@@ -47,7 +49,8 @@ def advise(template: str, /, **values: object) -> Advice:
         if syntax == "[":
             parts.append(_Joint(inside))
         elif syntax == "`":
-            parts.append(_Command(inside.format_map(values)))
+            command, _, arguments = inside.partition("|")
+            parts.append(_Command(command.format_map(values), arguments))
         elif syntax == "{" and isinstance(nested := message_of(values[inside]), Advice):
             parts += nested.parts
         else:
@@ -83,7 +86,7 @@ def _lines_of(step: list[_Part]) -> Iterator[str]:
     text = "".join("this command" if part is command else _in_sentence(part) for part in step)
     yield f"  {text[0].upper()}{text[1:]}{'.' if command is None else ':'}"
     if command is not None:
-        yield f"    {command.text}"
+        yield f"    {command.text}{command.arguments}"
 
 
 def _in_sentence(part: _Part) -> str:

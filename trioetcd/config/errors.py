@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from trioetcd.config.advice import advise
 
 _WITHOUT_QUORUM = advise(
-    "if they have no quorum, stop them and run `trioetcd recover` on their data directories instead"
+    "if they have no quorum, stop them and run `trioetcd recover| DATA-DIR...` on their data directories instead"
 )
 
 

@@ -236,8 +236,8 @@ class _Peers:
                 raise ChangeRefused(
                     advise(
                         "member {former_id:x} is still running, according to {witness}[. ]To add a member, run "
-                        "`trioetcd join` with another name and peer URL[; ]to discard that member's data, stop it "
-                        "first",
+                        "`trioetcd join| OTHER-MEMBER-URL ...` with another name and peer URL[; ]to discard that "
+                        "member's data, stop it first",
                         former_id=former_id,
                         witness=witnesses[0],
                     )

@@ -95,8 +95,8 @@ class OwnAddress:
                 raise StartRefused(
                     advise(
                         "member {member_id:x} is already running at {url}, so {path} is a copy of its data directory, "
-                        "or was created with its flags[. ]To add a member, run `trioetcd join` with a new --data-dir "
-                        "(and --wal-dir, if any)[; ]to move this one, stop it there first",
+                        "or was created with its flags[. ]To add a member, run `trioetcd join| OTHER-MEMBER-URL ...` "
+                        "with a new --data-dir (and --wal-dir, if any)[; ]to move this one, stop it there first",
                         member_id=self._local.member_id,
                         url=url,
                         path=self._config.data_dir,

@@ -70,7 +70,8 @@ def how_to_grant_access() -> str:
     """Return the advice shown to an operator when a data file belongs to another user."""
     owner = "USER" if sys.platform == "win32" else f"{os.geteuid()}:{os.getegid()}"
     return advise(
-        "if the files were written by another user, such as root, run `chown -R {owner}` on the data directory",
+        "if the files were written by another user, such as root, run `chown -R {owner}| DATA-DIR` on the data "
+        "directory",
         owner=owner,
     )
 

@@ -93,14 +93,14 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
     progress, failures = _Progress(), []
     try:
         _convert_etcd_directory(config, log)
-        failures = [*map(adapted, _run_until_stopped(config, log, sink.files, run, progress))]
+        failures = [[*map(adapted, one)] for one in _run_until_stopped(config, log, sink.files, run, progress)]
     except StartRefused as error:
-        failures = [adapted(message_of(error))]
+        failures = [[adapted(message_of(error))]]
     finally:
         if failures and (progress.up.is_set() or not sink.is_terminal):  # a terminal would show the reason twice
-            log.critical("the member exited with an error", reason="; ".join(failures))
+            log.critical("the member exited with an error", reason="; ".join(map("\n".join, failures)))
         sink.flush()  # the log must precede the error message
-    return _refuse(*failures) if failures else 0
+    return _refuse(*chain(*failures)) if failures else 0
 
 
 def _take_etcds_name() -> list[str]:
@@ -131,8 +131,8 @@ def _convert_etcd_directory(config: MemberConfig, log: Logger) -> None:
 
 def _run_until_stopped(
     config: MemberConfig, log: Logger, files: Sequence[LogFile], run: Run, progress: _Progress
-) -> list[str]:
-    """Run the member, and return the messages of any expected failures."""
+) -> list[tuple[str, ...]]:
+    """Run the member, and return the messages of each expected failure."""
     try:
         trio.run(_run_with_signals, config, log, files, run, progress, clock=PlainClock())
     except BaseException as error:
@@ -140,7 +140,7 @@ def _run_until_stopped(
         if not reasons or not all(reasons):
             log.critical("the member failed", exc_info=error)
             raise
-        return [*dict.fromkeys(chain(*reasons))]
+        return [*dict.fromkeys(map(tuple, reasons))]
     log.info("stopped", name=config.name)
     return []
 

@@ -57,7 +57,9 @@ _LOST: Final = (
     "member {own.member_id:x} has run before on another data directory, according to {other.label}: this one lacks its "
     "votes and the writes that it acknowledged"
 )
-_TO_ADD: Final = advise("[. ]To add a member to that cluster, start it with `trioetcd join` and an empty --data-dir")
+_TO_ADD: Final = advise(
+    "[. ]To add a member to that cluster, start it with `trioetcd join| OTHER-MEMBER-URL ...` and an empty --data-dir"
+)
 _TO_RESTORE: Final = advise(
     "[. ]This directory is now marked, so stopping the other members does not let it start[. ]To go back to the "
     "snapshot, stop all members[, ]move their data directories aside[, and ]repeat the restore on each with its "

@@ -224,8 +224,8 @@ class DataDirectory:
                 # Deployment scripts wait for etcd's exact sentence.
                 advise(
                     "{member_id:x} ({config.name}): the member has been permanently removed from the cluster[: ]move "
-                    "{config.data_dir} aside (and its --wal-dir, if any)[, and ]start it with `trioetcd join` to "
-                    "rejoin",
+                    "{config.data_dir} aside (and its --wal-dir, if any)[, and ]start it with "
+                    "`trioetcd join| OTHER-MEMBER-URL ...` to rejoin",
                     member_id=member_id,
                     config=config,
                 )

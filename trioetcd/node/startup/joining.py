@@ -109,7 +109,7 @@ def how_to_join(config: MemberConfig) -> str:
     """`join` only restarts a member that has a WAL, even one with nothing but bootstrap entries."""
     return advise(
         "move {config.data_dir} aside if it is not empty (and its --wal-dir, if any)[, and ]start it with "
-        "`trioetcd join` instead of `trioetcd serve`",
+        "`trioetcd join| OTHER-MEMBER-URL ...` instead of `trioetcd serve`",
         config=config,
     )
 
