@@ -45,6 +45,7 @@ def checks(seed):
     found = {
         **{f"python {version}": ("python", version) for version in VERSIONS},
         "stale-names": ("stale-names",),
+        "stale-names mixed": ("stale-names", "--mixed"),
         **{f"answers {wire}": ("answers", "--wire", wire) for wire in ("grpc", "json")},
         **{f"command-answers {wire}": ("command-answers", "--wire", wire) for wire in ("grpc", "json")},
         **{f"starts {name}": ("starts", "--suite", name) for name in SUITES},

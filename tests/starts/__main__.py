@@ -68,32 +68,32 @@ def enumerate_all(pool, suites, every):
     return failures
 
 
-def compare(pool, suites, every):
-    """Run the cases with an unwanted outcome on the previous release."""
+def compare(pool, suites, every, release):
+    """Run the cases with an unwanted outcome on an earlier release."""
     cells, failures = read_table(), 0
     for suite in suites:
         cases = cases_to_compare(suite, cells)[::every]
         violations = 0
-        for case, cell in zip(cases, pool.map(partial(run, release=PREVIOUS), cases, chunksize=4), strict=True):
+        for case, cell in zip(cases, pool.map(partial(run, release=release), cases, chunksize=4), strict=True):
             violations += bool(verdicts_in(cell) & VIOLATIONS)
             if is_better(verdicts_in(cell), verdicts_in(cells[case])):
-                is_race = is_shared_race(verdicts_in(cells[case]), verdicts_by_order(pool, case))
+                is_race = is_shared_race(verdicts_in(cells[case]), verdicts_by_order(pool, case, release))
                 failures += not is_race
                 label = "Race in both releases," if is_race else "FAILED"
-                print(f"{label} {case}: {cells[case]}, but {cell} in {PREVIOUS}", flush=True)
-        print(f"{suite.name}: {len(cases)} cases; violations in {PREVIOUS}: {violations}", flush=True)
+                print(f"{label} {case}: {cells[case]}, but {cell} in {release}", flush=True)
+        print(f"{suite.name}: {len(cases)} cases; violations in {release}: {violations}", flush=True)
     return failures
 
 
-def verdicts_by_order(pool, case):
+def verdicts_by_order(pool, case, release):
     return [
-        [verdicts_in(cell) for cell in pool.map(partial(run, case, order=order), (PREVIOUS, None))] for order in ORDERS
+        [verdicts_in(cell) for cell in pool.map(partial(run, case, order=order), (release, None))] for order in ORDERS
     ]
 
 
 def explain(case, release, order):
-    sights = run_case(case, release, log=structlog.get_logger(), order=order)
-    print(*sights, cell_of(case, sights), sep="\n")
+    runs = run_case(case, release, log=structlog.get_logger(), order=order)
+    print(*(sight for sights in runs for sight in sights), cell_of(case, runs), sep="\n")
 
 
 def main():
@@ -103,7 +103,7 @@ def main():
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="the number of processes")
     parser.add_argument("--compare", action="store_true", help="fail if the previous release does better")
     parser.add_argument("--case", type=Case.parse, help="print the logs of one case, such as busy/ELI")
-    parser.add_argument("--release", choices=RELEASES, help="run that case on an earlier release")
+    parser.add_argument("--release", choices=RELEASES, help="the earlier release for --case or --compare")
     parser.add_argument("--order", choices=ORDERS, help="fix the order of that case's simultaneous starts")
     arguments = parser.parse_args()
     if arguments.case:
@@ -111,7 +111,8 @@ def main():
         return 0
     with ProcessPoolExecutor(arguments.jobs, initializer=prepare_worker) as pool:
         suites = [SUITES[name] for name in arguments.suite]
-        return int(bool((compare if arguments.compare else enumerate_all)(pool, suites, arguments.every)))
+        check = partial(compare, release=arguments.release or PREVIOUS) if arguments.compare else enumerate_all
+        return int(bool(check(pool, suites, arguments.every)))
 
 
 if __name__ == "__main__":

@@ -10,7 +10,11 @@ from enum import Enum
 from itertools import product
 from typing import NamedTuple
 
-PREVIOUS = "0.7.0"
+from tests.starts.restores import Listing, Restore, distinct_restores
+
+PREVIOUS = "0.8.0"
+MIXED = "0.7.0"
+"""The release of one member in the mixed suites. Regenerate their cells when you change it."""
 
 
 class State(Enum):
@@ -26,6 +30,11 @@ class State(Enum):
     RESTORED_OTHER = "r"
     ETCDUTL_OTHER = "u"
     NO_FLAGS = "N"
+    ETCDUTL_NO_FLAGS = "n"
+    OWN_FLAGS = "O"
+    ETCDUTL_OWN_FLAGS = "o"
+    ONLY_NAME = "M"
+    ONLY_URL = "P"
 
 
 LEGEND = """\
@@ -35,12 +44,30 @@ Three members write the keys a, b and c, and are stopped. Their directories are 
   L  lagging: it lacks c                       S  rolled back, with --force-new-cluster
   B  rolled back: it lacks b and c             R  restored from a snapshot with a and b;   r  with only a
   E  empty                                     U  the same, but restored by etcdutl;       u  with only a
-  C  a copy of the next member's directory     N  like R, but restored without any flag
+  C  a copy of the next member's directory     N  like R, but restored without any flag;   n  by etcdutl
+  M  like N, but with its --name               O  like N, but with its name and peer URL;  o  by etcdutl
+  P  like N, but with its peer URL
+
+R, U, N, n, O, o, M and P are all the directories that a restore's flags can produce. The last six are clusters of one.
 """
+
+_RESTORED_BY = {
+    Restore(is_etcdutl=False, has_name=True, has_url=True, listing=Listing.ALL): State.RESTORED,
+    Restore(is_etcdutl=True, has_name=True, has_url=True, listing=Listing.ALL): State.ETCDUTL,
+    Restore(is_etcdutl=False, has_name=False, has_url=False, listing=Listing.ABSENT): State.NO_FLAGS,
+    Restore(is_etcdutl=True, has_name=False, has_url=False, listing=Listing.ABSENT): State.ETCDUTL_NO_FLAGS,
+    Restore(is_etcdutl=False, has_name=True, has_url=True, listing=Listing.OWN): State.OWN_FLAGS,
+    Restore(is_etcdutl=True, has_name=True, has_url=True, listing=Listing.OWN): State.ETCDUTL_OWN_FLAGS,
+    Restore(is_etcdutl=False, has_name=True, has_url=False, listing=Listing.ABSENT): State.ONLY_NAME,
+    Restore(is_etcdutl=False, has_name=False, has_url=True, listing=Listing.ABSENT): State.ONLY_URL,
+}
+"""Only names the generated restores. A new directory without a letter here fails at import."""
 
 _ORIGINAL = {State.RESTORED_OTHER: State.RESTORED, State.ETCDUTL_OTHER: State.ETCDUTL}
 FORCED = {State.FORCED, State.STALE_FORCED}
-RESTORED = {*_ORIGINAL, *_ORIGINAL.values(), State.NO_FLAGS}
+RESTORED = {_RESTORED_BY[one]: one for one in distinct_restores()}
+RESTORED |= {other: RESTORED[first] for other, first in _ORIGINAL.items()}
+LONE = frozenset(state for state, restore in RESTORED.items() if restore.listing is not Listing.ALL)
 
 
 def _states(letters):
@@ -73,6 +100,7 @@ class Suite(NamedTuple):
     keeps_intact_running: bool = False
     is_electing: bool = False
     shares_wal: bool = False
+    mixes_restores: bool = True
     lookup_seconds: float = 0
     past: Past = Past.FOUNDED
     founder: int | None = None
@@ -87,7 +115,7 @@ class Suite(NamedTuple):
 
 
 _EMPTY = frozenset({State.EMPTY})
-_NO_FLAGS = frozenset({State.NO_FLAGS})
+_LONE_FORMS = (State.INTACT, *(one for one in State if one in LONE))
 _AUTO_REPLACE = (("auto_replace", True),)
 _POSITIONS = ("first", "second", "third")
 
@@ -173,21 +201,35 @@ SUITES = {
             states=_BASIC,
             settings=_AUTO_REPLACE,
         ),
-        Suite("no-flags-quiet", "Like quiet, with a restore without flags.", _NO_FLAGS, states=_states("IEFRN")),
         Suite(
-            "no-flags-busy",
-            "Like busy, with a restore without flags.",
-            needs=_NO_FLAGS,
-            is_busy=True,
-            states=_states("IEFRN"),
+            "five-running",
+            "Like running, but two members were added. They are intact.",
+            needs=frozenset({State.INTACT}),
+            keeps_intact_running=True,
+            past=Past.FIVE,
+            states=_states("IERO"),
         ),
+        Suite("lone-quiet", "Like quiet, with a restore as a cluster of one.", LONE, states=_states("IEFRNO")),
+        Suite("lone-busy", "Like busy, with such a restore.", LONE, is_busy=True, states=_states("IEFRNO")),
         Suite(
-            "no-flags-apart",
-            "Like apart-busy, with a restore without flags.",
-            needs=_NO_FLAGS,
+            "lone-apart",
+            "Like apart-busy, with such a restore.",
+            needs=LONE,
             is_busy=True,
             is_partitioned=True,
-            states=_states("IEN"),
+            states=_states("IENO"),
+        ),
+        *(
+            Suite(
+                f"forms-{like}",
+                f"Like {like}, with each form of such a restore beside intact members.",
+                needs=LONE,
+                is_busy=like == "busy",
+                keeps_intact_running=like == "running",
+                mixes_restores=False,
+                states=_LONE_FORMS,
+            )
+            for like in ("quiet", "busy", "running")
         ),
         *(
             Suite(
@@ -242,7 +284,7 @@ SUITES = {
             states=_states("IF"),
         ),
         *(
-            Suite(f"mixed-{name}", f"Like busy, but the {name} member runs {PREVIOUS}.", is_busy=True, earlier=place)
+            Suite(f"mixed-{name}", f"Like busy, but the {name} member runs {MIXED}.", is_busy=True, earlier=place)
             for place, name in enumerate(_POSITIONS)
         ),
     )
@@ -267,9 +309,7 @@ class Case(NamedTuple):
     def is_lone(self, place):
         """Whether a member's directory and flags make it a cluster of its own, although it was one of several."""
         state, suite = self.all_states[place], self.suite
-        return state is State.NO_FLAGS or (
-            state is State.EMPTY and suite.past is Past.JOINED and place != suite.founder
-        )
+        return state in LONE or (state is State.EMPTY and suite.past is Past.JOINED and place != suite.founder)
 
     def __str__(self):
         return f"{self.suite.name}/{''.join(one.value for one in self.states)}"
@@ -281,5 +321,6 @@ def cases_of(suite):
         # A second snapshot matters only beside the first, and two members on one side of a partition start together.
         is_redundant = any(_ORIGINAL[one] not in states for one in states if one in _ORIGINAL)
         is_mirrored = suite.is_partitioned and order.index(states[0]) > order.index(states[1])
-        if not (is_redundant or is_mirrored) and (not suite.needs or suite.needs.intersection(states)):
+        is_mixed = not suite.mixes_restores and len(RESTORED.keys() & states) > 1
+        if not (is_redundant or is_mirrored or is_mixed) and (not suite.needs or suite.needs.intersection(states)):
             yield Case(suite, states)

@@ -12,10 +12,9 @@ import trio
 
 from tests.harness.earlier_members import running_releases
 from tests.harness.mistakes import copy_disk, listing, read_snapshot, restore_pairs, save_snapshot, set_disk
-from tests.starts.cases import FORCED, State
+from tests.starts.cases import FORCED, LONE, RESTORED, State
 from tests.starts.pasts import live_through, resolving_names
 from trioetcd.api import messages as m
-from trioetcd.config import MemberConfig
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.simulation import simulate
 
@@ -24,7 +23,7 @@ KEYS = ("key-a", "key-b", "key-c")
 
 _KEY_COUNTS = {
     **dict.fromkeys((State.INTACT, State.FORCED, State.COPY), 3),
-    **dict.fromkeys((State.LAGGING, State.RESTORED, State.ETCDUTL, State.NO_FLAGS), 2),
+    **dict.fromkeys((State.LAGGING, State.RESTORED, State.ETCDUTL, *LONE), 2),
     **dict.fromkeys((State.ROLLED_BACK, State.STALE_FORCED, State.RESTORED_OTHER, State.ETCDUTL_OTHER), 1),
     State.EMPTY: 0,
 }
@@ -48,11 +47,11 @@ class Disks(NamedTuple):
         count = _KEY_COUNTS[state]
         if state is State.EMPTY:
             member.wipe()
-        elif state is State.NO_FLAGS:
-            restore_pairs(member, self.snapshots[count], MemberConfig(data_dir=member.config.data_dir), release=release)
-        elif state.value in "RrUu":
-            config = replace(member.config, initial_cluster=self.initial_cluster, initial_cluster_state="new")
-            restore_pairs(member, self.snapshots[count], config, release=release, is_etcdutl=state.value in "Uu")
+        elif restore := RESTORED.get(state):
+            # The token is among the flags of the whole cluster, which a restore as a cluster of one omits.
+            token = {} if state in LONE else {"initial_cluster_token": member.config.initial_cluster_token}
+            config = restore.config(*listing(member), self.initial_cluster, data_dir=member.config.data_dir, **token)
+            restore_pairs(member, self.snapshots[count], config, release=release, is_etcdutl=restore.is_etcdutl)
         else:
             set_disk(member, self.disks[count][(place + 1) % 3 if state is State.COPY else place])
 

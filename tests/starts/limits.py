@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.starts.cases import FORCED, Past, State, cases_of
+from tests.starts.cases import FORCED, LONE, RESTORED, Past, State, cases_of
 from tests.starts.promise import VIOLATIONS, Verdict, verdicts_in
 
 _STALE = {State.LAGGING, State.ROLLED_BACK, State.STALE_FORCED}
@@ -27,8 +27,17 @@ UNDETECTABLE = {
 """Each row of the table in IDENTITY.md, and the cases that it covers."""
 
 
+def _may_form_late_majority(case):
+    """Return whether DESIGN.md lists the case under "Refusals that do not last"."""
+    return _count(case, {State.EMPTY, *RESTORED.keys() - LONE}) > 1 or _count(case, LONE) > 0
+
+
 def is_listed(case, verdicts):
-    """Return whether IDENTITY.md allows an outcome."""
+    """Return whether IDENTITY.md or DESIGN.md allows an outcome."""
+    if Verdict.LATE_MAJORITY in verdicts:
+        if not _may_form_late_majority(case):
+            return False
+        verdicts = verdicts - {Verdict.LATE_MAJORITY}
     is_harmless = verdicts <= {Verdict.EXPLICIT, Verdict.PROTECTED}
     return not verdicts & VIOLATIONS and (is_harmless or any(covers(case) for covers in UNDETECTABLE.values()))
 

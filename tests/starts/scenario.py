@@ -5,8 +5,11 @@
 3. If some members have stopped, the others are stopped too, as for `recover`. A supervisor restarts the first group.
 4. All members are started once more.
 
-Clients write and read after steps 3 and 4 too. If a member has not yet reported another history, they wait for the
-minute that the promise allows, and do so again.
+If a member was refused beside a serving side, but runs in step 3, then its refusal depends on the others. A second run
+repeats steps 1 and 2, and then restarts each serving member in turn, while a supervisor starts the stopped ones.
+
+Clients write and read after each of these steps too. If a member has not yet reported another history, they wait
+for the minute that the promise allows, and do so again.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ import trio
 
 from tests.harness.earlier_members import module_of, running_releases
 from tests.harness.mistakes import clone, configure, set_disk, try_start
-from tests.starts.cases import PREVIOUS, State
+from tests.starts.cases import MIXED, PREVIOUS, State
 from tests.starts.clients import Clients
 from tests.starts.disks import KEYS, SEGMENT_BYTES, SharedWal, disks_of
 from tests.starts.pasts import resolving_names
@@ -64,7 +67,8 @@ class Scenario(Clients):
         if suite.keeps_intact_running:
             for member, disk in zip(self.members, past.disks[len(KEYS)], strict=True):
                 set_disk(member, disk)
-            await self.start(0, 1, 2)
+            await self.start(*changed, *added)
+            added = ()
             changed = [place for place in changed if self.case.states[place] is not State.INTACT]
             if suite.is_electing and changed:
                 leader = await self.cluster.wait_leader()
@@ -92,12 +96,29 @@ class Scenario(Clients):
         if suite.shares_wal:
             await self.start_copies()
         await self.look("started")
-        if stopped := [place for place, member in enumerate(self.members) if member.is_down]:
-            await self.kill(*(place for place in range(suite.size) if place not in stopped))
+
+    def stopped(self):
+        return [place for place, member in enumerate(self.members) if member.is_down]
+
+    async def restart_all(self):
+        if stopped := self.stopped():
+            await self.kill(*(place for place in range(len(self.members)) if place not in stopped))
             await self.start(*stopped)
             await self.look("supervised")
-            await self.start(*(place for place, member in enumerate(self.members) if member.is_down))
+            await self.start(*self.stopped())
             await self.look("restarted")
+
+    async def restart_in_turn(self):
+        serving = sorted(self.sights[-1].serving)
+        for place in serving:
+            stopped = [one for one in self.stopped() if one != place]
+            await self.kill(place)
+            await self.start(*stopped)
+            await self.look("one is down", writes=self.case.suite.is_busy)
+            await self.start(place)
+            if place != serving[-1]:
+                await self.look("one is back", writes=self.case.suite.is_busy)
+        await self.look("all are back")
 
     async def start_copies(self):
         """Force a copy of each running member at a new address, as for a test. Then restart the originals."""
@@ -148,8 +169,16 @@ def dropping_storms(inbox):
     return patch.object(inbox, "deliver", deliver_some)
 
 
-def run_case(case, release=None, log=None, earlier=PREVIOUS, seed=0, order=None):
-    """Return what clients saw. With `release`, every member runs that release instead of the current code."""
+def run_case(case, release=None, **options):
+    """Return what clients saw in each run. With `release`, every member runs it instead of the current code."""
+    first = _run(case, Scenario.restart_all, release, **options)
+    steps = {one.step: one for one in first}
+    if steps["started"].serving and "supervised" in steps and steps["supervised"].running:
+        return [first, _run(case, Scenario.restart_in_turn, release, **options)]
+    return [first]
+
+
+def _run(case, ending, release, log=None, earlier=MIXED, seed=0, order=None):
     suite = case.suite
     releases = tuple(earlier if place == suite.earlier else release for place in range(suite.size))
     past = disks_of(suite.past, suite.founder, releases)
@@ -161,6 +190,7 @@ def run_case(case, release=None, log=None, earlier=PREVIOUS, seed=0, order=None)
             scenario.allows_crashes = release is not None  # clients see a stopped member, which is all that is compared
             with resolving_names(cluster, suite.past, release, suite.lookup_seconds):
                 await scenario.run(past, releases)
+                await ending(scenario)
             nursery.cancel_scope.cancel()
         return scenario.sights
 
@@ -168,7 +198,7 @@ def run_case(case, release=None, log=None, earlier=PREVIOUS, seed=0, order=None)
         stack.enter_context(running_releases({f"m{place}": one for place, one in enumerate(releases)}))
         for one in set(releases):
             stack.enter_context(patch.object(module_of(one, "peer.stream"), "REDIAL_SECONDS", REDIAL_SECONDS))
-            if one in (None, PREVIOUS):
+            if one in (None, "0.7.0", PREVIOUS):
                 for (module, name), seconds in SLOWER_POLLS.items():
                     stack.enter_context(patch.object(module_of(one, module), name, seconds))
             if one is not None:

@@ -33,7 +33,7 @@ def write_table(cells):
             row = [cells.get(Case(suite, (first, second, third)), _NO_CASE) for third in suite.states]
             if set(row) != {_NO_CASE}:
                 rows[first.value + second.value] = row
-        width = 3 * suite.size + 6
+        width = 4 * suite.size + 7
         lines.append(f"== {suite.name}: {suite.description}")
         lines += [
             " ".join([start.ljust(3), *(one.ljust(width) for one in row)]).rstrip() for start, row in rows.items()

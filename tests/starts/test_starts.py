@@ -29,12 +29,13 @@ FAILED_BEFORE = {
     "quiet/LLI": ("0.5.0", Verdict.LOSS),
     "restored/EEI": ("0.6.0", Verdict.LOSS),
     "promoted/EEI": ("0.6.0", Verdict.LOSS),
-    "no-flags-quiet/IIN": ("0.7.0", Verdict.SPLIT),
+    "lone-quiet/IIN": ("0.7.0", Verdict.SPLIT),
     "joined-third/IEI": ("0.7.0", Verdict.LOSS),
     "capitals/FII": ("0.7.0", Verdict.SPLIT),
     "slow-lookups/IIF": ("0.7.0", Verdict.TAKEOVER),
     "election/FII": ("0.7.0", Verdict.TAKEOVER),
     "shared-wal/III": ("0.7.0", Verdict.OUTAGE),
+    "forms-running/IIO": ("0.8.0", Verdict.DISPLACEMENT),
 }
 
 
@@ -64,8 +65,8 @@ def test_a_cell_does_not_depend_on_the_order_of_tasks(table, name, seed):
 
 @pytest.mark.slow
 def test_a_fixed_order_decides_the_race_between_an_empty_member_and_a_lone_restore():
-    case = Case.parse("no-flags-quiet/ENE")
-    verdicts = {order: verdicts_in(cell_of(case, run_case(case, order=order))) for order in ORDERS}
+    case = Case.parse("lone-quiet/ENE")
+    verdicts = {order: verdicts_in(cell_of(case, run_case(case, order=order)[:1])) for order in ORDERS}
     assert verdicts == {"ascending": verdicts_in("eur"), "descending": verdicts_in("e")}
 
 
@@ -102,20 +103,20 @@ def test_a_case_repeats_after_other_cases_and_in_another_process():
     [("urls", [], Verdict.UNREPORTED), ("errors", ["split cluster"], Verdict.FALSE_ALARM)],
 )
 def test_the_judge_finds_a_missing_or_false_report(method, result, violation):
-    case = Case.parse("no-flags-busy/NII")
+    case = Case.parse("lone-busy/NII")
     with patch.object(ForeignPeers, method, return_value=result):
         assert violation in verdicts_in(cell_of(case, run_case(case)))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("earlier", ["0.5.0", "0.6.0", PREVIOUS])
+@pytest.mark.parametrize("earlier", ["0.5.0", "0.6.0", "0.7.0", PREVIOUS])
 def test_a_force_proceeds_beside_a_leader_of_an_earlier_release_that_cannot_commit(earlier):
     case = Case.parse("mixed-first/IUF")
     assert cell_of(case, run_case(case, earlier=earlier))[2] == "+"
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("earlier", ["0.5.0", "0.6.0", PREVIOUS])
+@pytest.mark.parametrize("earlier", ["0.5.0", "0.6.0", "0.7.0", PREVIOUS])
 def test_a_force_is_refused_beside_a_leader_of_an_earlier_release_that_serves(earlier):
     case = Case.parse("mixed-first/IIF")
     assert cell_of(case, run_case(case, earlier=earlier))[:3] == "++x"

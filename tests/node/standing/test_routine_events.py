@@ -23,6 +23,7 @@ from tests.harness.mistakes import at_address, failure_of
 from tests.harness.seeds import run_seeds
 from tests.node.remedies import peer_url
 from tests.node.standing.twins import add, is_marked, remove, stale_name, start_together, watching_status
+from tests.starts.cases import PREVIOUS
 from tests.starts.clients import keys_of
 from trioetcd.api import messages as m
 from trioetcd.testing.cluster import MemoryCluster
@@ -31,7 +32,6 @@ from trioetcd.testing.simulation import simulate
 
 EVENTS = ("restart", "power_failure", "stale_name", "change_release", "lag", "add", "remove", "move", "replace")
 STEPS = 25
-PREVIOUS = "0.8.0"
 HOSTS = [f"10.0.0.{number}" for number in range(1, 7)]
 
 

@@ -1,6 +1,7 @@
 """One stale name leads from one cluster to another for a while. Neither may be harmed (rule 5), or report an error.
 
-CI runs a slice of the cases. `python -m tests stale-names` runs all of them.
+CI runs a slice of the cases. `python -m tests stale-names` runs all of them, and `--mixed` runs them with the first
+member of each cluster on the previous release.
 """
 # ruff: noqa: T201
 
@@ -20,6 +21,7 @@ from tests.harness.earlier_members import running_releases
 from tests.harness.mistakes import copy_disk, failure_of, restore_member, save_snapshot, set_disk
 from tests.node.remedies import peer_url
 from tests.node.standing.twins import add, configure, is_marked, remove, stale_name, start_together, watching_status
+from tests.starts.cases import PREVIOUS
 from tests.starts.clients import keys_of
 from trioetcd.node.standing.foreign_peers import SPLIT_SECONDS
 from trioetcd.testing.cluster import MemoryCluster
@@ -143,9 +145,10 @@ async def _run(case, scratch):
         return harms + sorted(errors)
 
 
-def run_case(case, release=None):
+def run_case(case, release=None, *, is_mixed=False):
     """Return the harm to each cluster."""
-    with running_releases({f"m{number}": release for number in range(5)}), TemporaryDirectory() as scratch:
+    releases = {"m0": PREVIOUS} if is_mixed else {f"m{number}": release for number in range(5)}
+    with running_releases(releases), TemporaryDirectory() as scratch:
         return simulate(lambda: _run(case, Path(scratch)), seed=0)
 
 
@@ -155,6 +158,12 @@ def run_case(case, release=None):
 )
 def test_a_stale_name_harms_neither_cluster(case):
     assert run_case(case) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("case", [STAGING, OWN_NAME], ids=str)
+def test_a_stale_name_harms_neither_cluster_during_an_upgrade(case):
+    assert run_case(case, is_mixed=True) == []
 
 
 @pytest.mark.slow
@@ -174,13 +183,16 @@ async def test_a_member_that_never_had_a_leader_exits_at_its_namesake_and_starts
 
 
 def main():
-    argparse.ArgumentParser(description=__doc__).parse_args()
-    failures = 0
-    for case in CASES:
-        if harm := run_case(case):
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--mixed", action="store_true", help=f"run one member of each cluster on {PREVIOUS}")
+    parser.add_argument("--every", type=int, default=1, metavar="N", help="run only every Nth case")
+    arguments = parser.parse_args()
+    cases, failures = CASES[:: arguments.every], 0
+    for case in cases:
+        if harm := run_case(case, is_mixed=arguments.mixed):
             failures += 1
             print(f"FAILED {case}: {harm}", flush=True)
-    print(f"{len(CASES) - failures} of {len(CASES)} cases harmed neither cluster")
+    print(f"{len(cases) - failures} of {len(cases)} cases harmed neither cluster")
     return int(bool(failures))
 
 
