@@ -132,7 +132,8 @@ def _declared_types(kind: Any) -> list[Any]:
 
 
 def _has_lax_subclass(kind: type) -> bool:
-    return any(_is_lax(one) or _has_lax_subclass(one) for one in type.__subclasses__(kind))
+    subclasses: list[Any] = type.__subclasses__(kind)
+    return any(_is_lax(one) or _has_lax_subclass(one) for one in subclasses)
 
 
 @lru_cache(maxsize=1024)

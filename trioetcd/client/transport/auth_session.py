@@ -54,7 +54,6 @@ class AuthSession:
         self.credentials = credentials
         self.token: str | None = None if credentials is not None else ""
         self.token_while_disabled = _NEVER_VALID if may_have_certificate else ""
-        self._may_have_certificate = may_have_certificate
 
     def may_renew(self, token: str, error: EtcdError, *, is_fresh: bool = False) -> bool:
         """If another attempt can fix `error`, discard `token`, record that, and return True.
@@ -65,7 +64,7 @@ class AuthSession:
             # The server gives a certificate the current revision, which a change can outdate before the call applies.
             is_curable = not token and error.message in _OLD_REVISION
         else:
-            may_be_other_user = self._may_have_certificate and not token and not is_fresh
+            may_be_other_user = not token and not is_fresh  # such as that of a gateway's certificate
             is_curable = error.message in STALE_TOKEN or (may_be_other_user and error.message in _DENIED)
             if is_curable and self.token == token:  # otherwise another call has already replaced it
                 self.token, self.token_while_disabled = None, ""
