@@ -91,6 +91,7 @@ BANS = (
         owners=(
             *("production/wal_thread.py", "storage/engine/leveldb.py", "storage/engine/folder.py", "log/background.py"),
             *("client/blocking_runner.py", "client/facade.py", "client/recipes/mirror.py", "client/thread.py"),
+            "client/thread_lookups.py",
         ),
     ),
     Ban("asyncio.", "there is one loop, and it is Trio's", owners=("client/aio_runner.py",)),

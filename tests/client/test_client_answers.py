@@ -113,7 +113,7 @@ async def serve_lease(call: Call, refusal=None) -> None:
     elif refusal is not None:
         await call.refuse(ApiError.of(refusal))
     elif call.path == "/v3/lease/keepalive":
-        await call.respond(200, b'{"result": {"ID": "1", "TTL": "3"}}')
+        await call.respond(200, b'{"result": {"header": {}, "ID": "1", "TTL": "3"}}')
     else:
         await trio.sleep(4.5)
         await call.answer(m.PutResponse())

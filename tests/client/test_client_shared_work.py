@@ -74,7 +74,7 @@ async def test_a_login_at_a_frozen_member_does_not_block_the_renewals_of_a_lease
         elif len(logins) == 1:
             await call.refuse(ApiError.of(ErrorKind.INVALID_AUTH_TOKEN))
         elif transport == "json":
-            await call.respond(200, b'{"result":{"ID":"1","TTL":"9"}}\n')
+            await call.respond(200, b'{"result":{"header":{},"ID":"1","TTL":"9"}}\n')
         else:
             await call.answer(m.LeaseKeepAliveResponse(ID=1, TTL=9))
 
