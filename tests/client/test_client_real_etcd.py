@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from tests.harness.certificates import Certificates
-from tests.harness.servers import Server, cluster_of, etcd_binary, lone_member, running
+from tests.harness.servers import Server, cluster_of, etcd_binary, free_ports, lone_member, running
 from trioetcd import client as etcd
 from trioetcd.api import messages as m
 
@@ -259,3 +259,42 @@ async def test_a_denied_watch_does_not_silence_the_first_watch_of_its_stream(kin
                 await client.put("allowed", "2")
                 with trio.fail_after(10):
                     assert [(await anext(one)).value for one in (first, second)] == [b"2", b"2"]
+
+
+@pytest.mark.parametrize("kind", ["etcd", "newest-etcd", "trioetcd"])
+async def test_no_json_response_of_a_server_is_taken_for_a_web_servers(kind: str, tmp_path: Path) -> None:
+    server = lone_member(kind, tmp_path, extra=["--bcrypt-cost=4"])
+    with running(server):
+        async with etcd.connect(server.client_url, transport="json") as client:
+            own = (await client.status()).leader
+            lease = await client.call(m.LeaseGrantRequest(TTL=60))
+            held = await client.call(m.LockRequest(name=b"l", lease=lease.ID))
+            won = await client.call(m.CampaignRequest(name=b"e", lease=lease.ID))
+            (port,) = free_ports(1)
+            added = await client.call(m.MemberAddRequest(peerURLs=[f"http://127.0.0.1:{port}"], isLearner=True))
+            for request in (
+                m.MemberUpdateRequest(ID=added.member.ID, peerURLs=[f"http://localhost:{port}"]),
+                *(m.MemberRemoveRequest(ID=added.member.ID), m.MoveLeaderRequest(targetID=own), m.DefragmentRequest()),
+                *(m.UnlockRequest(key=held.key), m.ProclaimRequest(leader=won.leader), m.LeaderRequest(name=b"e")),
+                *(m.ResignRequest(leader=won.leader), m.ResignRequest(leader=won.leader)),
+                *(
+                    m.LeaseTimeToLiveRequest(ID=lease.ID),
+                    m.LeaseTimeToLiveRequest(ID=1),
+                    m.CompactionRequest(revision=1),
+                ),
+                m.AlarmRequest(action=m.AlarmAction.DEACTIVATE, memberID=own, alarm=m.AlarmType.NOSPACE),
+                *(
+                    m.AuthUserAddRequest(name="u", password="p"),
+                    m.AuthUserChangePasswordRequest(name="u", password="q"),
+                ),
+                *(m.AuthRoleAddRequest(name="r"), m.AuthUserGrantRoleRequest(user="u", role="r")),
+                m.AuthRoleGrantPermissionRequest(name="r", perm=m.Permission(key=b"k")),
+                *(m.AuthRoleGetRequest(role="r"), m.AuthRoleListRequest()),
+                *(
+                    m.AuthRoleRevokePermissionRequest(role="r", key=b"k"),
+                    m.AuthUserRevokeRoleRequest(name="u", role="r"),
+                ),
+                *(m.AuthRoleDeleteRequest(role="r"), m.AuthUserDeleteRequest(name="u"), m.AuthDisableRequest()),
+            ):
+                is_empty = isinstance(request, m.MoveLeaderRequest | m.DefragmentRequest)
+                assert ((await client.call(request)).header is None) == is_empty
