@@ -35,7 +35,10 @@ class PositiveDuration(Duration):
 
 
 def real_runtime() -> Runtime:
-    log = make_logger(LogConfig(), sink=open_sink(LogConfig().outputs, buffered=True))
+    sink = open_sink(LogConfig().outputs, buffered=True)
+    if (context := click.get_current_context(silent=True)) is not None:
+        context.call_on_close(sink.flush)  # the log must precede an error message
+    log = make_logger(LogConfig(), sink=sink)
     return Runtime(time.time, trio.to_thread.run_sync, Random(), log)  # noqa: S311 # IDs, not secrets
 
 
