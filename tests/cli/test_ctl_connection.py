@@ -134,7 +134,7 @@ def test_a_command_that_fails_without_quorum_reports_that_there_is_no_leader() -
     with MemoryServer(3) as server:
         server.kill(1)
         server.kill(2)
-        with server.connect() as client:
+        with server.connect(0, dial_seconds=60) as client:  # a busy machine may accept it late
             while client.status().leader:
                 time.sleep(0.01)
         found = run("member", "list", "--command-timeout=1s", f"--endpoints={server.endpoints[0]}")

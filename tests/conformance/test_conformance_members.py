@@ -120,6 +120,8 @@ MOVED = (
     case(
         "a peer URL that another member uses",
         SELF,
+        members("update", ID="$SELF", peerURLs=[ITSELF]),
+        SETTLE,
         add("http://n:1", "http://n:2"),
         SETTLE,
         members("update", ID="$SELF", peerURLs=["http://z:1", "http://n:2"]),
