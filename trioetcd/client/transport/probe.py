@@ -13,6 +13,7 @@ from typing import Any, Final
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.client.errors import EtcdError
+from trioetcd.client.transport.auth_session import STALE_TOKEN
 from trioetcd.client.transport.failures import FAILURES, blames_endpoint
 from trioetcd.client.transport.methods import METHODS, Method
 
@@ -21,12 +22,7 @@ Send = Callable[[Method, object, str | None], Awaitable[Any]]
 
 _LIST: Final = METHODS[m.MemberListRequest]._replace(requires_leader=True)
 _READ: Final = METHODS[m.RangeRequest]._replace(requires_leader=True)
-_DENIALS: Final = (
-    ErrorKind.INVALID_AUTH_TOKEN.message,
-    ErrorKind.AUTH_OLD_REVISION.message,
-    ErrorKind.USER_EMPTY.message,
-    ErrorKind.PERMISSION_DENIED.message,
-)
+_DENIALS: Final = (*STALE_TOKEN, ErrorKind.PERMISSION_DENIED.message)
 """These come from a member that has a leader, and would be the same on any connection."""
 
 
