@@ -10,6 +10,7 @@ from collections import deque, namedtuple
 from collections.abc import Iterable
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
 from functools import cached_property
 from typing import Annotated, Any, Generic, NamedTuple, NewType, TypeVar
 
@@ -207,6 +208,36 @@ def test_ignored_fields_that_lose_nothing_are_stored():
     assert encode_value([namedtuple("Point", "x")(1)], list[tuple[int]]) == b"[[1]]"  # noqa: PYI024 # it has no hints
 
 
+def test_ignored_fields_that_are_declared_not_to_be_stored_may_differ():
+    cache = attrs.field(type=dict, eq=False, init=False, factory=dict)
+    private = attrs.make_class("Private", {"name": attrs.field(type=str), "_cache": cache})("a")
+    private._cache["key"] = 1
+    assert encode_value(private, type(private)) == b'{"name":"a"}'
+    excluded = field(default=0, compare=False)
+    plain = make_dataclass("Plain", [("f", Annotated[int, pydantic.Field(exclude=True)], excluded)])
+    assert encode_value(Box[plain](content=plain(1))) == b'{"content":{}}'
+
+
+class Array:
+    """As in NumPy, `==` compares the items, and its result has no truth value."""
+
+    __hash__ = None
+
+    def __init__(self, items):
+        self.items = items
+
+    def __eq__(self, other):
+        return self
+
+    def __bool__(self):
+        raise ValueError("the truth value of an array is ambiguous")
+
+
+def test_an_ignored_field_that_cannot_be_compared_is_stored():
+    array = Annotated[Array, pydantic.PlainValidator(Array), pydantic.PlainSerializer(lambda one: one.items)]
+    assert encode_value(model_of(array, **BY_NAME)(name="a", f=[1, 2])) == b'{"name":"a","f":[1,2]}'
+
+
 @pytest.mark.parametrize(
     "make",
     [
@@ -326,6 +357,8 @@ def test_an_alias_is_stored_and_validated_like_its_target(alias, target):
         (pydantic.Base64Str, "abcd", "abcd"),
         (pydantic.Json[list[int]], [1], [1]),
         (Iterable[int], [1], [1]),
+        (timedelta, timedelta(400), "P400D"),
+        (Decimal, Decimal("inf"), "Infinity"),
     ],
 )
 def test_the_fields_beside_an_alias_are_stored_as_in_0_8_0(alias, target, other_type, other, stored):
@@ -335,6 +368,14 @@ def test_the_fields_beside_an_alias_are_stored_as_in_0_8_0(alias, target, other_
     assert (msgspec.json.decode(data)["other"], read(data, outer)) == (stored, outer(item, other))
     with pytest.raises(InvalidValue):
         read(msgspec.json.encode({"inner": invalid, "other": stored}), outer)
+
+
+@for_each_alias
+def test_a_field_without_init_beside_an_alias_keeps_its_stored_value(alias):
+    outer = make_dataclass("Outer", [("inner", alias(Model)), ("count", int, field(init=False, default=0))])
+    stored = b'{"inner":{"tries":1},"count":3}'
+    value = read(stored, outer)
+    assert (value.count, encode_value(value)) == (3, stored)
 
 
 @for_each_alias

@@ -25,9 +25,11 @@ import logging
 import sys
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from datetime import timedelta
+from decimal import Decimal
 from functools import lru_cache, partial
 from importlib import import_module
-from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, ClassVar, Final, NamedTuple, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -78,7 +80,7 @@ def codec_of(kind: Any) -> Codec:
 
 def _aliased_codec(kind: Any) -> Codec:
     """Return the codec for a type whose Pydantic types are all behind aliases."""
-    parts = reachable(kind, lambda part: [] if is_model(part) else inner_types(part))
+    parts = reachable(kind, lambda part: [] if is_model(part) or get_origin(part) is ClassVar else inner_types(part))
     if not any(map(_depends_on_library, parts)):
         with suppress(TypeError):  # for example, Pydantic does not know a `Struct`
             return _pydantic_codec(kind, [])
@@ -233,8 +235,11 @@ def _expects_raw_input(kind: Any) -> bool:
 
 def _depends_on_library(kind: Any) -> bool:
     """Return True if msgspec and Pydantic store or read a type differently."""
+    origin = get_origin(kind) or kind
+    if dataclasses.is_dataclass(origin):  # Pydantic discards the stored value of a field that `__init__` does not take
+        return not all(one.init for one in dataclasses.fields(origin))
     is_marked = any(one is msgspec.Meta or one.__name__ == "Json" for one in _metadata_classes(kind))
-    return is_marked or _declares_encoding(kind) or (get_origin(kind) or kind) in (bytes, bytearray, Iterable)
+    return is_marked or _declares_encoding(kind) or origin in (bytes, bytearray, Iterable, timedelta, Decimal)
 
 
 def _metadata_classes(kind: Any) -> list[type]:

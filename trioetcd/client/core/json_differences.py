@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_ty
 
 import msgspec
 
-from trioetcd.client.core.json_codecs import field_types, inner_types, is_model, is_record, reachable
+from trioetcd.client.core.json_codecs import UNUSABLE_TYPE, field_types, inner_types, is_model, is_record, reachable
 
 _CONTAINERS: Final = (Mapping, list, tuple, deque, set, frozenset)
 
@@ -62,7 +62,7 @@ class Comparison:
         kind: Any = type(before)
         loose, ignored = (_loose_fields(kind), _ignored_fields(kind)) if _has_fields(kind) else ({}, frozenset())
         for key, item in parts[0].items():
-            if key not in parts[1] or ((is_ignored or key in ignored) and _is_excluded(kind, key)):
+            if key not in parts[1] or ((is_ignored or key in ignored) and key in _unstored_fields(kind)):
                 continue
             old, new = item, parts[1][key]
             if loose.get(key) and not _is_equal(old, new):  # the reader supplies the type, so only JSON can be compared
@@ -87,7 +87,7 @@ class Comparison:
 def _is_equal(before: Any, after: Any) -> bool:
     try:
         return bool(before == after)
-    except (AttributeError, TypeError):  # an application's `__eq__` may expect its own class
+    except Exception:  # noqa: BLE001 # `__eq__` may expect its own class, or return an array without a truth value
         return False
 
 
@@ -171,8 +171,15 @@ def _has_sequence(hint: object) -> bool:
     return (get_origin(hint) or hint) is Sequence or any(map(_has_sequence, get_args(hint)))
 
 
-def _is_excluded(kind: Any, name: object) -> bool:
-    return bool(getattr(getattr(kind, "__pydantic_fields__", {}).get(name), "exclude", False))
+@lru_cache(maxsize=256)
+def _unstored_fields(kind: Any) -> frozenset[str]:
+    """Return the private fields of an attrs class, which msgspec omits, and the fields that Pydantic excludes."""
+    declared = [*getattr(kind, "__pydantic_fields__", {}).items()]
+    with suppress(*UNUSABLE_TYPE):  # a Pydantic model may resolve names that this cannot
+        hints = get_type_hints(kind, include_extras=True)
+        declared += [(name, one) for name, hint in hints.items() for one in getattr(hint, "__metadata__", ())]
+    private = [one.name for one in getattr(kind, "__attrs_attrs__", ()) if one.name.startswith("_")]
+    return frozenset([*private, *(name for name, one in declared if getattr(one, "exclude", False))])
 
 
 def _is_generic(kind: type) -> bool:
