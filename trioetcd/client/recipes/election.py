@@ -14,9 +14,8 @@ from trioetcd.client.blocks import Reads, pop_nowait
 from trioetcd.client.core.lease import Lease
 from trioetcd.client.core.values import Value
 from trioetcd.client.core.watch import Watch
-from trioetcd.client.errors import Compacted, EtcdError
+from trioetcd.client.errors import Compacted
 from trioetcd.client.recipes.key_queue import KeyQueue, Ownership, Place
-from trioetcd.client.transport.failures import Meaning, is_mismatch, with_meaning
 
 
 class WatchOpener(Protocol):
@@ -94,7 +93,7 @@ class Observation:
         await trio.lowlevel.checkpoint()
         while not self._unread:
             if self._watch is None:
-                await self._queue.persist(self._load)
+                await self._queue.persist(self._reload)
             leader = min(self._candidates.values(), key=lambda kv: kv.create_revision, default=None)
             if leader is not None and leader != self._last_leader:
                 self._last_leader = leader
@@ -105,15 +104,6 @@ class Observation:
     async def _disconnect(self) -> None:
         self._watch = None
         await self._connection.aclose()
-
-    async def _load(self) -> None:
-        """Like `_reload`, but a mismatch is final until the first success."""
-        try:
-            await self._reload()
-        except EtcdError as error:
-            if is_mismatch(error) and not self.header.revision:
-                with_meaning(error, Meaning.FINAL)
-            raise
 
     async def _reload(self) -> None:
         """Read the current candidates and start watching for changes."""
