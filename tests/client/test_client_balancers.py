@@ -190,6 +190,62 @@ async def test_a_connection_that_responds_is_used_again_if_its_replacement_times
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.parametrize("status", [403, 404])
+async def test_a_watch_follows_the_calls_if_a_proxy_does_not_forward_the_member_list(autojump_clock, transport, status):
+    async def handle(call):
+        if call.path == "/v3/cluster/member/list":
+            await call.read(m.MemberListRequest)
+            await call.respond(status, b"no such route")
+        elif call.path == "/v3/kv/range":
+            await call.read(m.RangeRequest)
+            await (call.wait_disconnect() if call.member == "one" else call.answer(m.RangeResponse()))
+        else:
+            watched.append(call.member)
+            await answer_by_key(call)
+
+    watched = []
+    choice = "auto" if transport == "grpc" else transport
+    async with cluster_of(handle, transport=choice) as (client, cluster), client.watch("k") as watch:
+        with trio.move_on_after(1.5):
+            await client.get("k")
+        with trio.move_on_after(4):
+            await anext(watch)
+        assert watched == ["one", "two"]
+        assert len(cluster.dials) <= 4
+
+
+@pytest.mark.parametrize("transport", ["grpc"], indirect=True)
+async def test_a_silent_connection_is_not_left_for_one_that_a_proxy_forbids(autojump_clock, transport):
+    async def pause(call):
+        await trio.sleep_until(6)
+        await answer_by_key(call)
+
+    async def dial(endpoint):
+        return await (forbidding if cluster.dials else cluster).open_stream(endpoint)
+
+    async with background() as nursery:
+        cluster, forbidding = FakeCluster(pause, nursery), FakeCluster(lambda call: call.respond(403, b""), nursery)
+        async with connect("one:2379", open_stream=dial, transport=transport) as client:
+            with trio.move_on_after(1.5):
+                await client.put("k")
+            await client.put("k")
+    assert forbidding.dials
+
+
+@pytest.mark.parametrize("transport", ["grpc"], indirect=True)
+async def test_a_waiting_write_starts_another_trial_if_the_probe_is_lost(autojump_clock, transport):
+    async def handle(call):
+        await (call.wait_disconnect() if trio.current_time() < 8 else answer_by_key(call))
+
+    async with cluster_of(handle, dial_seconds=60) as (root, cluster):
+        client = root.at("one:2379")
+        with trio.move_on_after(1.5):
+            await client.put("k")
+        cluster.down = {"one"}
+        with trio.fail_after(15):
+            await client.put("k")
+
+
 @asynccontextmanager
 async def client_that_cannot_dial_again(cause):
     async def dial(endpoint):

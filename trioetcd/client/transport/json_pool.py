@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 IDLE_SECONDS_MAX: Final = 60.0
 """The maximum idle time of a pooled connection. Some servers and proxies close idle connections after 60 s."""
 _LEND_SECONDS: Final = 0.1
-"""How long a call waits for a probe that has taken the last idle connection. New connections may not work."""
+"""How long a call waits for a probe that has taken the last idle connection to a member. Others may not work."""
 
 
 class JsonPool:
@@ -54,7 +54,7 @@ class JsonPool:
         self, method: Method, request: object, token: str | None, *, repeatable: bool, follower: Follower | None
     ) -> Any:
         """Send a unary request. A read that fails on a reused connection is retried on a new one."""
-        if self._probed is not None and not (self._idle or self._probed.is_set()):
+        if self._probed is not None and not (self._probed.is_set() or any(one.member_id for one in self._idle)):
             with trio.move_on_after(_LEND_SECONDS):
                 await self._probed.wait()
         idle = await self._take_idle()

@@ -79,7 +79,7 @@ class Link:
         self._pool = JsonPool(self._dialer, self.contact, tasks, self._negotiate_again)
         self.trials = Trials(
             incumbent=self._incumbent,
-            send=partial(self._call, repeatable=True),
+            send=self._send_probe,
             token=token,
             dial_seconds=dial_seconds,
             tasks=tasks,
@@ -292,6 +292,13 @@ class Link:
             return self._pool
         return _GrpcIncumbent(self._grpc, self._dial_challenger, partial(self._replace, self._grpc))
 
+    async def _send_probe(self, method: Method, request: object, token: str | None) -> Any:
+        """Probe this endpoint as the alternative to another. A route that a proxy lacks must not end its gRPC."""
+        taken = await self._take_grpc() if self._has_grpc else None
+        if taken is not None:
+            return await taken[0].call(method, request, token)
+        return await self._call(method, request, token, repeatable=True)
+
     async def _dial_challenger(self) -> GrpcConnection:
         self._dialer.avoid_address()
         with trio.fail_after(self._dialer.seconds):
@@ -343,6 +350,7 @@ class _GrpcIncumbent:
     async def send_probe(self, method: Method, request: object, token: str | None) -> Any:
         if self._connection is None:
             raise Untouched("no connection is open")
+        self.take_progress()  # a proxy's own response to the probe's first request is no progress
         return await self._connection.call(method, request, token)
 
 

@@ -2,6 +2,7 @@
 
 A handshake or a ping proves little: a balancer answers them for a dead member, and so does a member that is cut off
 from its peers. The probe is a linearizable `MemberList`, which needs a quorum but no permission, and names the member.
+If a proxy does not forward it, a linearizable read takes its place.
 """
 
 from __future__ import annotations
@@ -12,9 +13,10 @@ from typing import Any, Final
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
-from trioetcd.client.errors import EtcdError
+from trioetcd.client.errors import EtcdError, ProtocolError
+from trioetcd.client.transport import NoGrpc
 from trioetcd.client.transport.auth_session import STALE_TOKEN
-from trioetcd.client.transport.failures import FAILURES, blames_endpoint
+from trioetcd.client.transport.failures import FAILURES, blames_endpoint, is_over_limit
 from trioetcd.client.transport.methods import METHODS, Method
 
 Send = Callable[[Method, object, str | None], Awaitable[Any]]
@@ -29,7 +31,8 @@ _DENIALS: Final = (*STALE_TOKEN, ErrorKind.PERMISSION_DENIED.message)
 class NotPassed(Enum):
     SILENT = "no response yet"
     FAILED = "an error that blames the endpoint"
-    REFUSED = "any other error, such as that of a limit on connections"
+    LIMITED = "a limit on requests or connections"
+    REFUSED = "any other error"
 
 
 Outcome = int | NotPassed
@@ -41,14 +44,31 @@ DENIED: Final = -1
 async def probe(send: Send, token: str | None) -> Outcome:
     """Send the probe, and wait for its outcome without a deadline."""
     try:
-        response = await send(_LIST, m.MemberListRequest(linearizable=True), token)
-        if any(not member.ID for member in response.members):  # a gRPC proxy has listed itself, without asking a member
+        response = await _list_members(send, token)
+        if response is None:
             response = await send(_READ, m.RangeRequest(key=b"health", count_only=True), token)
     except FAILURES as error:
-        if blames_endpoint(error):
-            return NotPassed.FAILED
-        return DENIED if isinstance(error, EtcdError) and error.message in _DENIALS else NotPassed.REFUSED
+        return _outcome_of(error)
     return member_of(response)
+
+
+async def _list_members(send: Send, token: str | None) -> Any:
+    """Return None if a proxy does not forward the request."""
+    try:
+        response = await send(_LIST, m.MemberListRequest(linearizable=True), token)
+    except FAILURES as error:
+        if isinstance(error, NoGrpc | ProtocolError) or _outcome_of(error) is NotPassed.REFUSED:
+            return None
+        raise
+    return response if all(member.ID for member in response.members) else None  # a gRPC proxy lists itself
+
+
+def _outcome_of(error: Exception) -> Outcome:
+    if blames_endpoint(error):
+        return NotPassed.FAILED
+    if is_over_limit(error):
+        return NotPassed.LIMITED
+    return DENIED if isinstance(error, EtcdError) and error.message in _DENIALS else NotPassed.REFUSED
 
 
 def member_of(response: Any) -> int:
