@@ -267,15 +267,19 @@ class _World:
         elif fault == "proxy" and kind == "list":
             await call.answer(m.MemberListResponse(header=self._header("A"), members=[m.Member(name="proxy")]))
         elif fault in ("mute", "proxy"):
+            self._count_write(key)
             await self._hang(call, kind, math.inf)
         elif (refusal := self._refusal(call, kind, end)) is not None:
             await call.refuse(ApiError.of(refusal))
         elif kind == "watch":
             await self._watch(call, end.member)
         else:
-            self.result.repeated_writes += key in self._written
-            self._written |= {key} - {b""}
+            self._count_write(key)
             await self._execute(call, kind, fault)
+
+    def _count_write(self, key: bytes) -> None:
+        self.result.repeated_writes += key in self._written
+        self._written |= {key} - {b""}
 
     def _refusal(self, call, kind: str, end: _MemberEnd) -> ErrorKind | None:
         has_noticed = self.fault_of(end.member) == "cutoff" and now() >= self.begins_at + 1.5
