@@ -26,8 +26,8 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import RPCS
 from trioetcd.client.errors import Unavailable, error_of
-from trioetcd.client.transport.auth_session import AuthSession, Credentials
-from trioetcd.client.transport.channel import Channel
+from trioetcd.client.transport.auth_session import AuthSession
+from trioetcd.client.transport.channel import Channel, Credentials
 from trioetcd.client.transport.links import Links
 from trioetcd.client.transport.methods import METHODS, Method
 from trioetcd.frontend.unary_calls import UnaryCall, UnaryRpc

@@ -37,7 +37,7 @@ from contextlib import (
 )
 from functools import partial
 from random import Random
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import trio
 
@@ -86,6 +86,20 @@ _CLOSED: Final = "this client is closed: its `async with` block has ended"
 
 class ClientClosed(RuntimeError):
     """A call was made after the `connect` block had exited."""
+
+
+class Credentials(NamedTuple):
+    """The user and password of a client."""
+
+    user: str
+    password: str
+
+    @classmethod
+    def of(cls, given: tuple[str, str]) -> Credentials:
+        """Validate the caller's credentials. Raises TypeError unless they are a pair."""
+        if isinstance(given, str) or len(given) != 2:  # the message omits the value, which may contain a password
+            raise TypeError("expected credentials as a pair: (user, password)")
+        return cls(*given)
 
 
 class Caller(Protocol):
@@ -289,7 +303,7 @@ class Channel:
     async def _log_in(self) -> None:
         credentials = self._session.credentials
         assert credentials is not None, "without credentials there is no token to request"
-        request = m.AuthenticateRequest(name=credentials.user, password=credentials.password)
+        request = m.AuthenticateRequest(*credentials)
         try:
             self._session.token = (await self._call(request, m.AuthenticateResponse, "", repeatable=True)).token
         except EtcdError as error:
