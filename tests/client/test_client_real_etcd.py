@@ -272,8 +272,9 @@ async def test_no_json_response_of_a_server_is_taken_for_a_web_servers(kind: str
             won = await client.call(m.CampaignRequest(name=b"e", lease=lease.ID))
             (port,) = free_ports(1)
             added = await client.call(m.MemberAddRequest(peerURLs=[f"http://127.0.0.1:{port}"], isLearner=True))
+            settle = m.PutRequest(key=b"settle")  # etcd silently drops a membership change that directly follows one
             for request in (
-                m.MemberUpdateRequest(ID=added.member.ID, peerURLs=[f"http://localhost:{port}"]),
+                *(settle, m.MemberUpdateRequest(ID=added.member.ID, peerURLs=[f"http://localhost:{port}"]), settle),
                 *(m.MemberRemoveRequest(ID=added.member.ID), m.MoveLeaderRequest(targetID=own), m.DefragmentRequest()),
                 *(m.UnlockRequest(key=held.key), m.ProclaimRequest(leader=won.leader), m.LeaderRequest(name=b"e")),
                 *(m.ResignRequest(leader=won.leader), m.ResignRequest(leader=won.leader)),
