@@ -13,8 +13,6 @@ from typing import NamedTuple
 from tests.starts.restores import Listing, Restore, distinct_restores
 
 PREVIOUS = "0.8.0"
-MIXED = "0.7.0"
-"""The release of one member in the mixed suites. Regenerate their cells when you change it."""
 
 
 class State(Enum):
@@ -284,7 +282,7 @@ SUITES = {
             states=_states("IF"),
         ),
         *(
-            Suite(f"mixed-{name}", f"Like busy, but the {name} member runs {MIXED}.", is_busy=True, earlier=place)
+            Suite(f"mixed-{name}", f"Like busy, but the {name} member runs {PREVIOUS}.", is_busy=True, earlier=place)
             for place, name in enumerate(_POSITIONS)
         ),
     )

@@ -24,7 +24,7 @@ import trio
 
 from tests.harness.earlier_members import module_of, running_releases
 from tests.harness.mistakes import clone, configure, set_disk, try_start
-from tests.starts.cases import MIXED, PREVIOUS, State
+from tests.starts.cases import PREVIOUS, State
 from tests.starts.clients import Clients
 from tests.starts.disks import KEYS, SEGMENT_BYTES, SharedWal, disks_of
 from tests.starts.pasts import resolving_names
@@ -178,7 +178,7 @@ def run_case(case, release=None, **options):
     return [first]
 
 
-def _run(case, ending, release, log=None, earlier=MIXED, seed=0, order=None):
+def _run(case, ending, release, log=None, earlier=PREVIOUS, seed=0, order=None):
     suite = case.suite
     releases = tuple(earlier if place == suite.earlier else release for place in range(suite.size))
     past = disks_of(suite.past, suite.founder, releases)
