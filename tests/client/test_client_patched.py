@@ -39,10 +39,10 @@ import freezegun, trio
 from trioetcd.client import LeaseLost, connect
 from trioetcd.testing.server import MemoryServer
 
-async def main(wait, **options):
+async def main(name, wait, **options):
     async with connect(server.endpoints) as client:
         try:
-            async with client.lock("name", ttl=60):
+            async with client.lock(name, ttl=60):
                 with freezegun.freeze_time("2100-01-01", **options):
                     await wait(client)
         except LeaseLost as error:
@@ -50,10 +50,11 @@ async def main(wait, **options):
         else:
             print("held")
 
+# A client that closes does not wait to revoke a lost lease, so the next run would wait a TTL for the same lock.
 with MemoryServer() as server:
-    trio.run(main, lambda client: client.put("k", "frozen"))
-    trio.run(main, lambda client: trio.sleep_forever())
-    trio.run(lambda: main(lambda client: client.put("k", "frozen"), ignore=["trio"]))
+    trio.run(main, "first", lambda client: client.put("k", "frozen"))
+    trio.run(main, "second", lambda client: trio.sleep_forever())
+    trio.run(lambda: main("third", lambda client: client.put("k", "frozen"), ignore=["trio"]))
 """
 
 
