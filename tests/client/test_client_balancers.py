@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import socket
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 
 import pytest
@@ -140,6 +140,29 @@ async def test_an_overloaded_member_that_serves_other_calls_gets_few_new_connect
             with trio.move_on_after(1):
                 await client.call(m.MemberListRequest())
     assert len(cluster.dials) <= 15
+
+
+@pytest.mark.parametrize("transport", ["grpc"], indirect=True)
+@pytest.mark.parametrize("has_watch", [False, True])
+@pytest.mark.parametrize("seconds", [0.1, 1.5, 3.5])  # with the last, a probe takes just over `dial_seconds`
+async def test_writes_recover_if_a_deadline_is_too_short_for_a_probe_and_a_write(
+    autojump_clock, transport, has_watch, seconds
+):
+    async def handle(call):
+        await trio.sleep(0.6 * seconds)
+        await answer_by_key(call)
+
+    async with cluster_of(handle) as (root, _), AsyncExitStack() as stack:
+        client = root.at("one:2379")
+        if has_watch:
+            await stack.enter_async_context(client.watch("k"))
+        with trio.move_on_after(2):
+            await client.put("endless")
+        with trio.move_on_after(seconds):
+            await client.put("k")  # it waits for the probe
+        for _ in range(3):
+            with trio.fail_after(seconds):
+                await client.put("k")
 
 
 @pytest.mark.parametrize("transport", ["grpc"], indirect=True)

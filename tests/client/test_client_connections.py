@@ -35,7 +35,7 @@ EXCEPTIONS = {
     (4, r"json (single|three) blackhole ok (idle|calls) \w+"): (
         "A JSON watch stays if its member responds on another connection. Only TCP keepalive ends its own."
     ),
-    (5, r"json single overload limit \w+ \w+"): (
+    (5, r"json single overload limit calls \w+"): (
         "The member has responded on another connection of the pool, but the write takes one that has a place."
     ),
 }

@@ -126,11 +126,11 @@ class Link:
             is_stream_reset = self._grpc is not None and self._grpc.usable and not isinstance(error, EtcdError)
             self.contact.failed(reason_of(error), needs_trial=not is_stream_reset)
 
-    def suspect(self, alternatives: Callable[[], Sequence[Trials]]) -> None:
+    def suspect(self, alternatives: Callable[[], Sequence[Trials]], *, holds_writes: bool) -> None:
         """Put the open connections on trial, and start the next dial at another address."""
         self.contact.needs_trial = False
         self._dialer.avoid_address()
-        self.trials.suspect(alternatives)
+        self.trials.suspect(alternatives, holds_writes=holds_writes)
 
     async def _call_following(self, method: Method, request: object, token: str | None) -> Any:
         """Repeat a request whenever its connection loses a trial."""

@@ -59,7 +59,8 @@ class Links:
         if link is self.preferred:
             self.preferred = min(self.in_order()[1:], key=lambda other: other.contact.is_suspect, default=link)
         if link.contact.needs_trial or (has_stalled and link is not self.preferred and link.trials.has_followers):
-            link.suspect(partial(self._alternatives_to, link))
+            was_delayed = has_stalled and link.trials.has_delayed(started_at)
+            link.suspect(partial(self._alternatives_to, link), holds_writes=not was_delayed)
 
     def note_stall(self, link: Link, started_at: float) -> None:
         """Record that a caller gave up on a request."""
