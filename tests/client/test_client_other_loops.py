@@ -113,6 +113,26 @@ def test_a_mirror_does_not_keep_closed_loops(opened):
     assert [loop() for loop in loops[:2]] == [None, None]
 
 
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+def test_a_mirror_does_not_keep_loops_that_were_dropped_without_closing(opened):
+    client, mirror = opened
+
+    async def read():
+        assert not mirror
+        return weakref.ref(asyncio.get_running_loop())
+
+    loop = asyncio.new_event_loop().run_until_complete(read())
+    gc.collect()
+    assert loop() is None
+
+    async def write():
+        await client.put("k")
+        await mirror.wait_synced()
+        assert len(mirror) == 1
+
+    asyncio.run(write())
+
+
 FORKING_AS_UWSGI = """
 import ctypes, os, sys
 from trioetcd.client.blocking import connect

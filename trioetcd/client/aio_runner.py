@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, asynccontextmanager, suppress
 from enum import Enum, auto
@@ -383,7 +384,8 @@ class MirrorBase(MirrorFacade[Runner, V]):
 
     def __init__(self, runner: Runner, inner: Handle[core.Mirror[V]]) -> None:
         super().__init__(runner, inner)
-        self._replicas: dict[asyncio.AbstractEventLoop, Contents[V]] = {}
+        self._replicas: dict[weakref.ref[asyncio.AbstractEventLoop], Contents[V]] = {}
+        """The references are weak, because a loop that is dropped unclosed keeps its descriptors until it is freed."""
 
     def changes(self) -> Items[int]:
         """Yield the current revision, and again after each change. The iteration ends when the mirror's block exits."""
@@ -397,6 +399,11 @@ class MirrorBase(MirrorFacade[Runner, V]):
         """Wait for a change after revision `since` (default: the current one), and return the new revision."""
         return await self.runner.run(partial(self._inner.wait_changed, self.revision if since is None else since))
 
+    def _schedule(self, loop: weakref.ref[asyncio.AbstractEventLoop], update: Callable[[], None]) -> None:
+        if (target := loop()) is not None:
+            with suppress(RuntimeError):  # the loop is closed, so no task is left to read its replica
+                target.call_soon_threadsafe(self._apply, update)
+
     def _apply(self, update: Callable[[], None]) -> None:
         self._listing.items.clear()
         update()
@@ -409,13 +416,13 @@ class MirrorBase(MirrorFacade[Runner, V]):
         """Return the copy that the running loop updates. The loop that opened the mirror may be idle."""
         mirror = self._handle.value
         try:
-            loop = asyncio.get_running_loop()
+            loop = weakref.ref(asyncio.get_running_loop())
         except RuntimeError:  # a thread has no awaits between which the contents could stay the same
             return mirror
         if (replica := self._replicas.get(loop)) is None:
             for other in [*self._replicas]:
-                if other.is_closed() and (unused := self._replicas.pop(other, None)) is not None:
+                has_ended = (target := other()) is None or target.is_closed()
+                if has_ended and (unused := self._replicas.pop(other, None)) is not None:
                     mirror.stop_replicating(unused)
-            schedule = _scheduler()
-            replica = self._replicas[loop] = mirror.replicate(lambda update: schedule(partial(self._apply, update)))
+            replica = self._replicas[loop] = mirror.replicate(partial(self._schedule, loop))
         return replica
