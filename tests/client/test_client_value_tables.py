@@ -7,12 +7,13 @@ import math
 import sys
 import typing
 from collections import deque, namedtuple
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from enum import Enum
 from functools import cached_property
-from typing import Annotated, Any, Generic, NamedTuple, NewType, TypeVar
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypeVar
 
 import attrs
 import msgspec
@@ -297,6 +298,10 @@ class Other(pydantic.BaseModel):
     name: str
 
 
+class Level(Enum):
+    LOW = 1
+
+
 def type_statement(kind):
     return typing.TypeAliasType("Alias", kind)
 
@@ -359,6 +364,8 @@ def test_an_alias_is_stored_and_validated_like_its_target(alias, target):
         (Iterable[int], [1], [1]),
         (timedelta, timedelta(400), "P400D"),
         (Decimal, Decimal("inf"), "Infinity"),
+        (dict[Level, str], {Level.LOW: "a"}, {"1": "a"}),
+        (Mapping[Literal[1], str], {1: "a"}, {"1": "a"}),
     ],
 )
 def test_the_fields_beside_an_alias_are_stored_as_in_0_8_0(alias, target, other_type, other, stored):

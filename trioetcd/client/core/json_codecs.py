@@ -23,7 +23,7 @@ import dataclasses
 import inspect
 import logging
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import timedelta
 from decimal import Decimal
@@ -238,6 +238,8 @@ def _depends_on_library(kind: Any) -> bool:
     origin = get_origin(kind) or kind
     if dataclasses.is_dataclass(origin):  # Pydantic discards the stored value of a field that `__init__` does not take
         return not all(one.init for one in dataclasses.fields(origin))
+    if isinstance(origin, type) and issubclass(origin, Mapping) and get_args(kind):
+        return get_args(kind)[0] not in (str, int)  # Pydantic does not read the key "1" as an `Enum` or a `Literal`
     is_marked = any(one is msgspec.Meta or one.__name__ == "Json" for one in _metadata_classes(kind))
     return is_marked or _declares_encoding(kind) or origin in (bytes, bytearray, Iterable, timedelta, Decimal)
 
