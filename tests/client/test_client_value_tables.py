@@ -13,6 +13,7 @@ from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property
+from pathlib import Path
 from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypeVar
 
 import attrs
@@ -140,6 +141,31 @@ def test_an_ignored_field_is_checked_without_a_value_type(lax, wrap):
     assert b'{"name":"a","f":1.5}' in encode_value(wrap(kind("a", 1.5)))
     with pytest.raises(ValueError, match=r"the float at `\$.*\.f` would become NoneType"):
         encode_value(wrap(kind("a", math.inf)))
+
+
+@dataclass(order=True)
+class Prioritized(Generic[T]):
+    priority: int
+    item: T = field(compare=False)
+
+
+class Task(pydantic.BaseModel):
+    path: Path
+    password: pydantic.SecretStr | None = None
+    _cache: object = pydantic.PrivateAttr(default_factory=object)
+
+
+@pytest.mark.parametrize("item", [Path("a"), Task(path=Path("a")), deque([1])], ids=["Path", "model", "deque"])
+@pytest.mark.parametrize("is_subscripted", [False, True])
+def test_an_ignored_generic_field_may_hold_a_class_that_msgspec_does_not_know(item, is_subscripted):
+    kind = Prioritized[type(item)]
+    value = (kind if is_subscripted else Prioritized)(1, item)
+    assert repr(read(encode_value(value), kind)) == repr(value)
+
+
+def test_a_model_in_an_ignored_generic_field_is_checked():
+    with pytest.raises(ValueError, match="would become another SecretStr"):
+        encode_value(Prioritized(1, Task(path=Path("a"), password=pydantic.SecretStr("hunter2"))))
 
 
 def test_the_equality_of_a_subclass_that_is_defined_later_hides_nothing():

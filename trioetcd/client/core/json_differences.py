@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import lru_cache
@@ -30,9 +30,15 @@ class Difference(NamedTuple):
 
 
 class Comparison:
-    """Compares values that were declared as a `kind`."""
+    """Compares values that were declared as a `kind`.
 
-    def __init__(self, kind: Any, *, tuples_are_lists: bool = False) -> None:
+    `to_json` converts an object that msgspec does not know, in a generic field that `==` ignores.
+    """
+
+    def __init__(
+        self, kind: Any, *, tuples_are_lists: bool = False, to_json: Callable[[Any], Any] | None = None
+    ) -> None:
+        self._to_json = to_json
         self._trusts_all = _has_full_equality(kind)
         self._trusted: dict[type, bool] = {}
         self._tuples_are_lists = tuples_are_lists
@@ -66,7 +72,8 @@ class Comparison:
                 continue
             old, new = item, parts[1][key]
             if loose.get(key) and not _is_equal(old, new):  # the reader supplies the type, so only JSON can be compared
-                old, new = (msgspec.to_builtins(one, str_keys=True) for one in (old, new))
+                hook = self._to_json if is_ignored or key in ignored else None
+                old, new = (msgspec.to_builtins(one, str_keys=True, enc_hook=hook) for one in (old, new))
             yield from self._compare(
                 old,
                 new,

@@ -35,7 +35,11 @@ def encode(value: object, kind: Any) -> bytes:
         codec = codec_of(kind)
     except UNUSABLE_TYPE:  # no `value_type` can read this record, but other programs can
         return _checked(msgspec.to_builtins(value, str_keys=True), _UNTYPED, _AS_JSON)
-    return _checked(value, codec, Comparison(kind))
+    return _checked(value, codec, Comparison(kind, to_json=_checked_json))
+
+
+def _checked_json(value: object) -> object:
+    return msgspec.json.decode(encode(value, type(value)))
 
 
 def _plain(value: object) -> object:
