@@ -260,3 +260,20 @@ async def test_rejoin_on_a_slow_disk_recognizes_its_own_repeated_requests(
         with trio.fail_after(150):
             assert (await back.rejoin()).has_resynced == is_behind
         assert (await read_status(back.standby_client)).active
+
+
+async def test_rejoin_resends_a_lost_demotion_that_follows_a_lost_response(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
+    async def lose_response(request: object) -> None:
+        await hang(await pair.source_client.call(request))
+
+    async def demote(request: object) -> object:
+        return await next(fates, pair.source_client.call)(request)
+
+    fates = iter((lose_response, pair.source_client.call, hang))
+    async with pair.following():
+        await trio.sleep(1)
+    await pair.promote()
+    await pair.reversed()._replace(standby_client=Intercepted(pair.source_client, Action.DEMOTE, demote)).rejoin()
+    assert (await read_status(pair.source_client)).active

@@ -129,17 +129,18 @@ class StandbySession:
     ) -> StandbySession:
         """Make a cluster a standby and start a session, provided that it has not changed since `seen` was read."""
         command = Demote(header_of(seen).revision, replace(initial, state=state.as_message(), error=state.message))
-        session, seconds = seen.session, _FIRST_TIMEOUT_SECONDS
+        session, seconds, retry_seconds = seen.session, _FIRST_TIMEOUT_SECONDS, _RETRY_SECONDS
         while True:
             try:
-                status = await _send(cluster, encode_command(command, session=session), first_seconds=seconds)
+                status = await _send(cluster, encode_command(command, session=session), retry_seconds, seconds)
             except EtcdError as error:
                 if (error.code, error.message) != SUPERSEDED or session == seen.session + _DEMOTIONS_MAX - 1:
                     raise
                 # An attempt whose response was lost or late may have done this. Demoting again makes the session ours
-                # for certain, but only if that request is not resent too, so it gets the longest timeout.
+                # for certain, but only if that request is not resent too, so it gets the longest timeout. The
+                # deadline must outlast that timeout, or a lost request would never be resent.
                 now = await read_status(cluster)
-                session, seconds = session + 1, _RETRY_SECONDS
+                session, seconds, retry_seconds = session + 1, _RETRY_SECONDS, 2 * _RETRY_SECONDS
                 expected = (True, session, 0, initial.source_id, state)
                 if (now.active, now.session, now.sequence, now.source_id, state_of(now)) != expected:
                     raise
