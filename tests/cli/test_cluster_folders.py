@@ -389,3 +389,26 @@ def test_a_missing_yaml_file_is_named():
         start("folder", 3)
     aside.rename("folder/m2.yaml")
     assert start("folder", 3).name == "m1"
+
+
+@pytest.mark.parametrize("travel", [copy, move])
+def test_a_folder_that_was_created_from_its_subdirectory_uses_its_own_data(travel):
+    Path("original/inside").mkdir(parents=True)
+    created("original/inside/..")
+    original = Path("original").absolute()
+    assert_uses_own_data(original, travel(original, "new"))
+
+
+@pytest.mark.parametrize("spelling", ["new", "link", "original/../new"])
+def test_a_folder_still_runs_after_it_was_copied_to_its_former_location(spelling):
+    folder = run(move(created(), "new"))
+    copy(folder, "original")
+    link_to(folder)
+    assert start(spelling).data_dir == folder / "m1"
+
+
+def test_a_folder_is_corrected_once_the_directory_from_which_it_was_created_is_gone():
+    Path("sibling").mkdir()
+    created("sibling/../original")
+    Path("sibling").rmdir()
+    assert segment(start("original")).read_text() == "data"

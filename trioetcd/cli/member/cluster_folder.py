@@ -136,7 +136,7 @@ def _relocated(text: str, file: Path, formers: Collection[Path], *, is_written: 
         return text
     path = Path(text).absolute()
     for parent in path.parents:
-        if parent.name == ".." or _is_same(parent, file.parent):
+        if _is_same(parent, file.parent):
             break
         if parent.resolve() in formers and ".." not in (inner := path.relative_to(parent)).parts:
             own = file.parent / inner
@@ -156,12 +156,12 @@ def _is_written_by(file: Path, path: Path) -> bool:
 
 
 def _refuse_shared(file: Path, own: Layout, other_file: Path) -> None:
-    if not _exists(other_file):
+    if not _exists(other_file) or _is_same(other_file.parent, file.parent):  # its former path may no longer lead here
         return
     other = _layout(_read(other_file))
     shared = [file] if file.resolve() == other_file.resolve() else []
     # A relative path depends on where the other cluster starts, and its next run corrects a path into this folder.
-    if other.data_dir.is_absolute() and not other.data_dir.is_relative_to(file.parent):
+    if other.data_dir.is_absolute() and not any(_is_same(one, file.parent) for one in other.data_dir.parents):
         pairs = [(own.member, other.member), (own.database, other.database), (own.wal, other.wal)]
         pairs += [(path, other.wal / path.name) for path in sorted(own.wal.glob("*"))]  # `cp -al` links the files
         shared += [ours for ours, theirs in pairs if _is_same(ours, theirs)]
