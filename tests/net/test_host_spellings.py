@@ -69,6 +69,13 @@ SPELLINGS = {
     **dict.fromkeys(("xn--bcher-kva.test", "bücher.test", "BÜCHER.test.", "b%C3%BCcher.Test"), UNICODE),
     "faß.test": SHARP_S,
 }
+NAMED_FOR_A_CONTEXT = {
+    "localhost.": "localhost.",
+    "db.test.": "db.test.",
+    "BÜCHER.test.": "xn--bcher-kva.test.",
+    **dict.fromkeys(("[::ffff:127.0.0.1]", "[::FFFF:7f00:1]"), "::ffff:127.0.0.1"),
+}
+"""An `ssl.SSLContext` follows Python's rules, by which the certificate must keep these spellings."""
 each_spelling = pytest.mark.parametrize("spelling", SPELLINGS)
 
 
@@ -186,9 +193,10 @@ def test_a_peer_url_fits_in_headers(spelling):
 def test_a_client_dials_and_verifies_only_the_right_certificate(spelling, kind, authority):
     host, ca = SPELLINGS[spelling], authority.file.path
     open_stream = network(Tls(ca=ca) if kind == "files" else ssl.create_default_context(cafile=ca), has_grpc=False)
+    identity = host.identity if kind == "files" else NAMED_FOR_A_CONTEXT.get(spelling, host.identity)
 
     async def test():
-        async with greeting(host.address, *(file.path for file in authority.issue(host.identity))) as port:
+        async with greeting(host.address, *(file.path for file in authority.issue(identity))) as port:
             await check_greeted(await open_stream(parse_endpoint(f"https://{spelling}:{port}")))
         async with greeting(host.address, *(file.path for file in authority.issue("fass.test", "fe80::b"))) as port:
             with pytest.raises(OSError, match="certificate"):

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, Protocol
 
-from trioetcd.host_names import to_verify
+from trioetcd.host_names import without_zone
 from trioetcd.net.tls.certificate import Certificate
 from trioetcd.net.tls.reasons import TlsFailure, explain
 
@@ -51,7 +51,7 @@ class StandardSession(TlsSession):
 
     def __init__(self, context: ssl.SSLContext, host: str) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=to_verify(host))
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=without_zone(host))
 
     def handshake(self, received: bytes) -> bool:
         self._incoming.write(received)
