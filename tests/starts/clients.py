@@ -13,6 +13,7 @@ import trio
 from tests.harness.mistakes import failure_of
 from trioetcd.client import EtcdError
 from trioetcd.config import StartRefused
+from trioetcd.config.layout import Layout
 from trioetcd.raft import LogLost
 
 REQUEST_SECONDS = 0.5
@@ -26,6 +27,8 @@ class Sight(NamedTuple):
     """The members that have been started, and are not stopped on purpose."""
     is_partitioned: bool
     running: frozenset[int]
+    marked: frozenset[int]
+    """The members whose directory has a mark, which makes them exit before they listen."""
     serving: dict[int, frozenset[str]]
     """The keys that each member returns for a linearizable read."""
     holding: dict[int, frozenset[str]]
@@ -102,6 +105,7 @@ class Clients:
                 reachable=frozenset(self.reachable),
                 is_partitioned=self.is_partitioned,
                 running=frozenset(place for place, member in enumerate(self.members) if not member.is_down),
+                marked=frozenset(place for place, member in enumerate(self.members) if is_marked(member)),
                 serving=serving,
                 holding=holding,
                 kept={place: serving.get(place, keys) for place, keys in stored.items()},
@@ -140,6 +144,10 @@ class Clients:
 
 def can_reach(is_partitioned, one, other):
     return not is_partitioned or (one == 2) == (other == 2)
+
+
+def is_marked(member):
+    return member.filesystem.exists(Layout(member.config.data_dir).stop_mark)
 
 
 def foreign_peers(member):

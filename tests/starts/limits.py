@@ -29,7 +29,8 @@ UNDETECTABLE = {
 
 def _may_form_late_majority(case):
     """Return whether DESIGN.md lists the case under "Refusals that do not last"."""
-    return _count(case, {State.EMPTY, *RESTORED.keys() - LONE}) > 1 or _count(case, LONE) > 0
+    is_force_beside_lone = _count(case, LONE) > 0 and _count(case, FORCED) > 0
+    return _count(case, {State.EMPTY, *RESTORED.keys() - LONE}) > 1 or is_force_beside_lone
 
 
 def is_listed(case, verdicts):
