@@ -9,6 +9,7 @@ import sys
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
+from unittest import mock
 
 import pytest
 
@@ -131,6 +132,32 @@ def test_a_mirror_does_not_keep_loops_that_were_dropped_without_closing(opened):
         assert len(mirror) == 1
 
     asyncio.run(write())
+
+
+def test_an_idle_loop_queues_a_bounded_number_of_updates_and_then_catches_up(opened):
+    client, mirror = opened
+
+    async def write(rounds):
+        for _ in range(rounds):
+            await asyncio.gather(*(client.put("k", str(number)) for number in range(100)))
+        await mirror.wait_synced()
+        return mirror.revision, dict(mirror)
+
+    async def read():
+        return mirror.revision, dict(mirror)
+
+    with asyncio.Runner() as idle:
+        idle.run(read())
+        loop = idle.get_loop()
+        with mock.patch.object(loop, "call_soon_threadsafe", wraps=loop.call_soon_threadsafe) as schedule:
+            asyncio.run(write(11))
+            queued = schedule.call_count
+            asyncio.run(client.delete("k"))
+            written = asyncio.run(write(0))
+            assert schedule.call_count == queued
+        assert idle.run(read()) == written
+        written = asyncio.run(write(1))
+        assert idle.run(read()) == written
 
 
 FORKING_AS_UWSGI = """
