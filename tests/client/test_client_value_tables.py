@@ -168,6 +168,14 @@ def test_a_model_in_an_ignored_generic_field_is_checked():
         encode_value(Prioritized(1, Task(path=Path("a"), password=pydantic.SecretStr("hunter2"))))
 
 
+def test_a_model_in_an_ignored_generic_field_may_exclude_a_field():
+    class Job(pydantic.BaseModel):
+        name: str
+        attempts: int = pydantic.Field(0, exclude=True)
+
+    assert encode_value(Prioritized(1, Job(name="a", attempts=3))) == b'{"priority":1,"item":{"name":"a"}}'
+
+
 def test_the_equality_of_a_subclass_that_is_defined_later_hides_nothing():
     base = record_of(name=str, f=float | None)
     assert encode_value([base("a", 1.5)], list[base])

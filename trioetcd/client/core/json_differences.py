@@ -36,8 +36,14 @@ class Comparison:
     """
 
     def __init__(
-        self, kind: Any, *, tuples_are_lists: bool = False, to_json: Callable[[Any], Any] | None = None
+        self,
+        kind: Any,
+        *,
+        tuples_are_lists: bool = False,
+        is_ignored: bool = False,
+        to_json: Callable[[Any], Any] | None = None,
     ) -> None:
+        self._is_ignored = is_ignored
         self._to_json = to_json
         self._trusts_all = _has_full_equality(kind)
         self._trusted: dict[type, bool] = {}
@@ -47,7 +53,7 @@ class Comparison:
         return self._trusts_all and _is_equal(before, after)
 
     def differences(self, before: Any, after: Any) -> Iterator[Difference]:
-        return self._compare(before, after, "$", tuples_are_lists=self._tuples_are_lists, is_ignored=False)
+        return self._compare(before, after, "$", tuples_are_lists=self._tuples_are_lists, is_ignored=self._is_ignored)
 
     def _compare(
         self, before: Any, after: Any, path: str, *, tuples_are_lists: bool, is_ignored: bool

@@ -21,8 +21,11 @@ _AS_DATA: Final = Comparison(Any)
 _AS_JSON: Final = Comparison(Any, tuples_are_lists=True)
 
 
-def encode(value: object, kind: Any) -> bytes:
-    """Encode a value that reads back equal as a `kind`, or as its own type if that is None."""
+def encode(value: object, kind: Any, *, is_ignored: bool = False) -> bytes:
+    """Encode a value that reads back equal as a `kind`, or as its own type if that is None.
+
+    `is_ignored` applies the rules for a field that `==` ignores.
+    """
     if kind is None and not is_record(type(value)):
         if not isinstance(value, Mapping | list | int | float):
             raise TypeError(
@@ -35,11 +38,11 @@ def encode(value: object, kind: Any) -> bytes:
         codec = codec_of(kind)
     except UNUSABLE_TYPE:  # no `value_type` can read this record, but other programs can
         return _checked(msgspec.to_builtins(value, str_keys=True), _UNTYPED, _AS_JSON)
-    return _checked(value, codec, Comparison(kind, to_json=_checked_json))
+    return _checked(value, codec, Comparison(kind, is_ignored=is_ignored, to_json=_checked_json))
 
 
 def _checked_json(value: object) -> object:
-    return msgspec.json.decode(encode(value, type(value)))
+    return msgspec.json.decode(encode(value, type(value), is_ignored=True))
 
 
 def _plain(value: object) -> object:
