@@ -412,3 +412,14 @@ def test_a_folder_is_corrected_once_the_directory_from_which_it_was_created_is_g
     created("sibling/../original")
     Path("sibling").rmdir()
     assert segment(start("original")).read_text() == "data"
+
+
+@pytest.mark.parametrize("flag", ["audit-log", "client-limits-file"])
+def test_a_copy_keeps_a_path_that_its_command_line_repeats(flag):
+    (original := created()).joinpath("file").touch()
+    edit(original, **(flags := {flag: str(original / "file")}))
+    folder = copy(original, "new")
+    for _ in range(2):
+        with ExitStack() as reserved:
+            configure(1, folder, flags, reserved)
+    assert (load(folder)[flag], load(folder)["data-dir"]) == (flags[flag], str(folder / "m1"))

@@ -46,11 +46,14 @@ def refuse_comma(folder: Path) -> None:
         raise ConfigError(f"{folder} contains a comma, which separates log files: use a folder without one")
 
 
-def settle(folder: Path, files: Sequence[Path]) -> None:
-    """Correct the paths in the members' files. Raises `ConfigError`, and changes nothing, if data would be shared."""
+def settle(folder: Path, files: Sequence[Path], *, given: Collection[str]) -> None:
+    """Correct the paths in the members' files, except those of the flags that are `given` on the command line.
+
+    Raises `ConfigError`, and changes nothing, if data would be shared.
+    """
     folder = folder.absolute()
     recorded = _recorded(folder)
-    corrected = {file: _corrected(folder / file.name, recorded) for file in files}
+    corrected = {file: _corrected(folder / file.name, recorded, given) for file in files}
     for file, content in corrected.items():
         if content != file.read_bytes():
             with output_file(file, keep_mode=True) as output:
@@ -83,12 +86,13 @@ def _recorded(folder: Path) -> Path | None:
         return None
 
 
-def _corrected(file: Path, recorded: Path | None) -> bytes:
+def _corrected(file: Path, recorded: Path | None, given: Collection[str]) -> bytes:
     content, stored = file.read_bytes(), _read(file)
     formers = {one.resolve() for one in _former_locations(file, stored, recorded) if not _is_same(one, file.parent)}
+    kept = {stored.text(name) for name in given}  # by value, because other flags may name the same file
 
     def correct(name: str, text: str) -> str:
-        return _relocated(text, file, formers, is_written=name in _WRITTEN)
+        return text if text in kept else _relocated(text, file, formers, is_written=name in _WRITTEN)
 
     wanted = {name: [correct(name, text) for text in texts] for name, texts in _paths(stored).items()}
     if wanted != _paths(stored):

@@ -93,7 +93,7 @@ def configure(size: int, folder: Path, flags: Mapping[str, str], reserved: ExitS
     if not found:
         refuse_comma(folder.absolute())
         _write_files(dict(zip(names, files, strict=True)), folder.absolute(), flags, reserved)
-    settle(folder, files)
+    settle(folder, files, given=requested.given())
     return [_read_member(file) for file in files]
 
 
