@@ -479,3 +479,35 @@ async def test_the_client_returns_to_grpc_if_the_endpoint_has_no_gateway(
             monkeypatch.setattr(fake_cluster, "TRANSPORT", "grpc")  # the fake speaks one protocol at a time
             await use()
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("transport", ["grpc"], indirect=True)
+@pytest.mark.parametrize("stalled", ["read", "second write"])
+async def test_only_the_timeout_of_a_write_that_has_waited_lets_a_write_skip_the_probe(
+    autojump_clock, transport, stalled
+):
+    async def handle(call):
+        paths.append(call.path)
+        if is_frozen or call.path == "/v3/kv/range":
+            await call.wait_disconnect()
+        await trio.sleep(probe_seconds if call.path == "/v3/cluster/member/list" else 0)
+        await answer_by_key(call)
+
+    async def give_up(call, seconds):
+        with trio.move_on_after(seconds):
+            await call("endless")
+
+    paths, is_frozen, probe_seconds = [], False, 0.5 if stalled == "read" else 2.05
+    async with cluster_of(handle) as (root, _):
+        client = root.at("one:2379")
+        await give_up(client.put, 1)
+        if stalled == "read":
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(give_up, client.get, 2)
+                await client.put("k")
+        else:
+            await give_up(client.put, 3.2)  # it is refused once, and then waits again
+            await give_up(client.put, 1)  # it does not wait
+        paths, is_frozen = [], True
+        await give_up(client.put, 1)
+        assert "/v3/kv/put" not in paths
