@@ -482,6 +482,32 @@ async def test_the_client_returns_to_grpc_if_the_endpoint_has_no_gateway(
 
 
 @pytest.mark.parametrize("transport", ["grpc"], indirect=True)
+@pytest.mark.parametrize("is_stream", [False, True])
+@pytest.mark.parametrize("is_frozen", [False, True])
+async def test_maintenance_waits_only_briefly_for_a_probe(autojump_clock, transport, is_stream, is_frozen):
+    """It needs no quorum, which a probe does. But it must not stay on a connection that a new one can replace."""
+
+    async def balance(_):
+        return await etcd.cluster.network.dial("client", etcd.endpoints[chosen])
+
+    async with VirtualEtcd().running() as etcd:
+        leader = await etcd.leader()
+        chosen = first = (leader + 1) % 3
+        async with connect("balancer:2379", open_stream=balance, transport=transport) as client:
+            await client.put("k")
+            await (etcd.pause if is_frozen else etcd.partition)(first)
+            chosen = leader if is_frozen else first
+            with trio.move_on_after(1):
+                await client.get("k")
+            with trio.fail_after(1):
+                if is_stream:
+                    async with client._channel.stream(m.SnapshotRequest()) as snapshot:
+                        await snapshot.receive()
+                else:
+                    await client.call(m.DefragmentRequest())
+
+
+@pytest.mark.parametrize("transport", ["grpc"], indirect=True)
 @pytest.mark.parametrize("stalled", ["read", "second write"])
 async def test_only_the_timeout_of_a_write_that_has_waited_lets_a_write_skip_the_probe(
     autojump_clock, transport, stalled

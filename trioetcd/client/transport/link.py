@@ -11,6 +11,7 @@ After a failure, `trial` decides whether the open connections are kept.
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, nullcontext
 from functools import partial
@@ -37,6 +38,9 @@ Transport = Literal["auto", "grpc", "json"]
 
 _RETIRED_MAX: Final = 8
 """Long streams keep replaced connections open. Beyond this many, a connection that passes its probe is kept."""
+_NEED_NO_QUORUM: Final = (m.DefragmentRequest, m.SnapshotRequest)
+_BRIEF_WAIT_SECONDS: Final = 0.5
+"""How long those requests wait for a verdict. A probe needs a quorum, and they are harmless on a silent connection."""
 
 
 class _Dial:
@@ -144,7 +148,7 @@ class Link:
         self, method: Method, request: object, token: str | None, *, repeatable: bool, follower: Follower | None = None
     ) -> Any:
         if not (repeatable or self.trials.hold is None):
-            await self._wait_verdict()
+            await self._wait_verdict(request)
         while self._has_grpc and (taken := await self._take_grpc()) is not None:
             connection, was_kept = taken
             try:
@@ -160,11 +164,13 @@ class Link:
         self._raise_if_closed()
         async with self._json_renewals if isinstance(request, m.LeaseKeepAliveRequest) else self._json_calls:
             if not (repeatable or self.trials.hold is None):  # a suspicion arose during the wait for a connection
-                await self._wait_verdict()
+                await self._wait_verdict(request)
             return await self._pool.call(method, request, token, repeatable=repeatable, follower=follower)
 
-    async def _wait_verdict(self) -> None:
-        may_send = await self.trials.wait_verdict()
+    async def _wait_verdict(self, request: object) -> None:
+        may_send = True
+        with trio.move_on_after(_wait_seconds_max(request)):
+            may_send = await self.trials.wait_verdict() or isinstance(request, _NEED_NO_QUORUM)
         self._raise_if_closed()
         if not may_send:
             raise Unresponsive
@@ -176,7 +182,8 @@ class Link:
         if self.trials.hold is not None:
             self.trials.start()
             if not (is_watch or method.repeatable):  # it could not follow, but is harmless on a silent connection
-                await self.trials.wait_verdict()
+                with trio.move_on_after(_wait_seconds_max(request)):
+                    await self.trials.wait_verdict()
         try:
             taken = await self._take_grpc() if self._has_grpc else None
             self._raise_if_closed()
@@ -352,6 +359,10 @@ class _GrpcIncumbent:
             raise Untouched("no connection is open")
         self.take_progress()  # a proxy's own response to the probe's first request is no progress
         return await self._connection.call(method, request, token)
+
+
+def _wait_seconds_max(request: object) -> float:
+    return _BRIEF_WAIT_SECONDS if isinstance(request, _NEED_NO_QUORUM) else math.inf
 
 
 def can_resume(method: Method, request: object) -> bool:
