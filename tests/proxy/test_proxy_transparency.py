@@ -473,6 +473,20 @@ async def test_a_keep_alive_times_out_at_a_member_that_responds_only_to_pings(
             assert not held
 
 
+async def test_keep_alives_do_not_time_out_while_responses_arrive(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as cluster, proxied(cluster, rtt=0.25, receive_bytes=10) as proxy:
+        member, leases = await cluster.wait_leader(), range(1, 33)
+        for lease in leases:
+            await ask(member, m.LeaseGrantRequest(ID=lease, TTL=600))
+        await proxy.call(m.StatusRequest())
+        sent_at = trio.current_time()
+        async with proxy.stream(m.LeaseKeepAliveRequest(ID=1)) as stream:
+            for lease in leases[1:]:
+                stream.send(m.LeaseKeepAliveRequest(ID=lease))
+            assert [(await stream.receive()).ID for _ in leases] == [*leases]
+        assert trio.current_time() - sent_at > 30
+
+
 async def test_a_final_error_of_a_repeat_does_not_wait_for_the_frozen_member(autojump_clock: MockClock) -> None:
     async with MemoryCluster(2) as cluster, proxied(cluster) as proxy:
         await set_up(cluster.members[0])

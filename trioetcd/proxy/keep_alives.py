@@ -88,7 +88,9 @@ class KeepAlives:
                 progress = Progress(self._recent)
                 send = partial(self._send, [renewal.request for renewal in pending], context, progress.note_response)
                 try:
-                    for response in await self._upstream.with_failover(send, progress.wait_until_stalled):
+                    for response in await self._upstream.with_failover(
+                        send, progress.wait_until_stalled, progress.limit
+                    ):
                         pending.popleft().finish(response)
                 except ApiError as error:
                     for _ in range(1 if error == _DENIED else len(pending)):  # a denial concerns only one lease

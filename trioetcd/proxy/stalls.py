@@ -14,6 +14,7 @@ import trio
 from trioetcd.delays import DoublingDelay
 
 _STALL_SECONDS: Final = (1.0, 60.0)  # the first and the longest wait for a member that may be frozen
+_LIMIT_SECONDS: Final = 30.0  # a member itself gives up after about 7 s
 _STEPS: Final = 4
 """A wait is counted in steps, so that one long iteration of the proxy's own event loop does not use it up."""
 _PERIOD_SECONDS: Final = _STALL_SECONDS[0] / _STEPS
@@ -44,6 +45,8 @@ class Progress:
         self._delay = DoublingDelay(*_STALL_SECONDS)
         self._responses = 0
         self._is_repeated = False
+        self.limit = trio.move_on_after(_LIMIT_SECONDS)
+        """A scope for all attempts of the call. Progress extends its deadline."""
 
     def note_response(self) -> None:
         self._responses += 1
@@ -60,5 +63,7 @@ class Progress:
                     await done.wait()
                 is_queued = not self._is_repeated and self._recent.has_any(since=since, period_max=self._period + 1)
                 silent_steps = 0 if is_queued or self._responses > responses else silent_steps + 1
+                if not silent_steps:
+                    self.limit.deadline = trio.current_time() + _LIMIT_SECONDS
         finally:  # the caller also repeats the call if it cancels this wait
             self._is_repeated = True

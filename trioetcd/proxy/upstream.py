@@ -35,7 +35,6 @@ RPC_BY_NAME: Final = {rpc.name: rpc for rpc in RPCS}
 STREAM_ERRORS: Final = (EtcdError, CannotConnect, Untouched, *BROKEN)
 
 _TIMEOUT_SECONDS: Final = 5.0
-_FAILOVER_SECONDS: Final = 30.0  # a member itself gives up after about 7 s
 _TOKEN_BYTES_MAX: Final = 8192  # a JWT signed with RSA-4096 has about 1 KB
 
 
@@ -70,11 +69,11 @@ class Upstream:
         self.observe(response.header)
         return response
 
-    async def with_failover(self, send: Callable[[], Awaitable[T]], wait: LimitedWait) -> T:
+    async def with_failover(self, send: Callable[[], Awaitable[T]], wait: LimitedWait, limit: trio.CancelScope) -> T:
         """Run `send`, and repeat it at the next member when `wait` gives up. For calls that no client can cancel.
 
         Raises the `ApiError` of the first attempt, or that of a repeat if every other attempt would get it too. A
-        member may respond to pings only, so all attempts end with a timeout after `_FAILOVER_SECONDS`.
+        member may respond to pings only, so all attempts end with a timeout at the deadline of `limit`.
         """
         numbers = count()
 
@@ -88,7 +87,7 @@ class Upstream:
                     raise
                 raise failure from error  # ends only this repeat: the first attempt is still pending, and may succeed
 
-        with trio.move_on_after(_FAILOVER_SECONDS):
+        with limit:
             return await first_response(self._channel, attempt, wait, note=lambda _: None)
         raise ApiError.of(ErrorKind.TIMEOUT)
 
