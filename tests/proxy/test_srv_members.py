@@ -1,4 +1,4 @@
-"""A proxy uses a member from SRV records that was down at its start, but never one with an untrusted certificate."""
+"""A proxy uses a member from SRV records that was down at its start, but never itself or an untrusted one."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ async def greeting(port):
 async def test_the_gateway_verifies_a_member_that_starts_later(system_dns, authority, monkeypatch):
     own, early, late, untrusted = free_ports(4)
     system_dns.records[f"_etcd-client-ssl._tcp.{DOMAIN}."] = [
-        f"0 0 {one} localhost." for one in (early, late, untrusted)
+        f"0 0 {one} localhost." for one in (early, late, untrusted, own)
     ]
     options = gateway.GatewayOptions(
         endpoints="",
@@ -75,13 +75,13 @@ async def test_the_gateway_verifies_a_member_that_starts_later(system_dns, autho
 async def test_the_grpc_proxy_keeps_a_member_that_is_down_if_it_verifies_each_connection(
     system_dns, authority, skips_verification
 ):
-    up, down, untrusted = free_ports(3)
-    system_dns.records[f"_etcd-client-ssl._tcp.{DOMAIN}."] = [f"0 0 {one} localhost." for one in (up, down, untrusted)]
+    up, down, untrusted, own = ports = free_ports(4)
+    system_dns.records[f"_etcd-client-ssl._tcp.{DOMAIN}."] = [f"0 0 {one} localhost." for one in ports]
     options = {"discovery_srv": DOMAIN, "discovery_srv_name": "", "cacert": str(authority.file.path)}
     options |= {"insecure_discovery": False, "insecure_skip_tls_verify": skips_verification}
     async with trio.open_nursery() as nursery:
         await nursery.start(serve, authority, "localhost", up)
         await nursery.start(serve, authority, "other.test", untrusted)
-        found = await grpc_proxy._endpoints(options, null_logger())
+        found = await grpc_proxy._endpoints(options, ("127.0.0.1", own), null_logger())
         assert {*found} == {f"https://localhost:{one}" for one in ([up] if skips_verification else [up, down])}
         nursery.cancel_scope.cancel()

@@ -6,13 +6,13 @@ _etcd-client._tcp.example.com.       SRV  0 0 2379 m1.example.com.     http://m1
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import trio
 
 from trioetcd.cli.discovery.srv import Record, look_up
-from trioetcd.config import StartRefused
+from trioetcd.config import StartRefused, Url
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import NamedFile, TlsConfig
 from trioetcd.log import Logger
@@ -32,11 +32,12 @@ async def discover_endpoints(
     log: Logger,
     ca_flag: str = "--cacert",
     verifies_later: bool = False,
+    is_own: Callable[[Url], bool] = lambda _: False,
 ) -> Sequence[Record]:
     """Return the client SRV records. Unless `is_insecure`, keep only endpoints verified by the CAs in `authorities`.
 
-    A caller that `verifies_later`, when it connects, also gets the endpoints that are down. Raises `StartRefused` if
-    none is verified. Its message names `ca_flag` as the flag that sets `authorities`.
+    A caller that `verifies_later`, when it connects, also gets the endpoints that are down, except its own address.
+    Raises `StartRefused` if none is verified. Its message names `ca_flag` as the flag that sets `authorities`.
     """
     records = await look_up(discovery, _SERVICES)
     if is_insecure:
@@ -47,7 +48,7 @@ async def discover_endpoints(
         try:
             await verifier.verify(one.url.host, one.url.port)
         except OSError as error:
-            if isinstance(error, TlsFailure) or not verifies_later:
+            if isinstance(error, TlsFailure) or not verifies_later or is_own(one.url):
                 log.warning(
                     "skipping a discovered endpoint that cannot be verified", endpoint=str(one.url), error=str(error)
                 )

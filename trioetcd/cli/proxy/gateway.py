@@ -14,7 +14,7 @@ import trio
 
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
-from trioetcd.cli.proxy.members import listed_endpoints, refuse_own_address
+from trioetcd.cli.proxy.members import is_own_address, listed_endpoints, refuse_own_address
 from trioetcd.config import ConfigError, LogConfig, StartRefused, Url
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import NamedFile
@@ -55,7 +55,7 @@ async def _run(options: GatewayOptions, *, log: Logger) -> None:
     listen = _address(options.listen_addr, "--listen-addr")
     dial: Dial = connect
     if options.discovery_srv:
-        endpoints, dial = await _discovered(options, log=log)
+        endpoints, dial = await _discovered(options, listen, log=log)
     else:
         endpoints = [parse_member(one) for one in listed_endpoints(options.endpoints)]
     if not endpoints:
@@ -89,7 +89,7 @@ def _address(text: str, option: str) -> Endpoint:
     return Endpoint(host.strip("[]"), int(port))
 
 
-async def _discovered(options: GatewayOptions, *, log: Logger) -> tuple[Sequence[Endpoint], Dial]:
+async def _discovered(options: GatewayOptions, listen: Endpoint, *, log: Logger) -> tuple[Sequence[Endpoint], Dial]:
     from trioetcd.cli.discovery.endpoints import Verifier, discover_endpoints  # noqa: PLC0415 # rarely needed
 
     authorities = NamedFile("--trusted-ca-file", Path(options.trusted_ca_file)) if options.trusted_ca_file else None
@@ -100,6 +100,7 @@ async def _discovered(options: GatewayOptions, *, log: Logger) -> tuple[Sequence
         log=log,
         ca_flag="--trusted-ca-file",
         verifies_later=True,
+        is_own=lambda url: is_own_address((listen.host, listen.port), url),
     )
     endpoints = [Endpoint(one.url.host, one.url.port, one.priority, one.weight) for one in records]
     return endpoints, connect if options.insecure_discovery else Verifier(authorities, log).dial

@@ -19,7 +19,7 @@ from trioetcd.cli.client_tls import client_tls
 from trioetcd.cli.input_file import rereadable
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
-from trioetcd.cli.proxy.members import listed_endpoints, refuse_own_address
+from trioetcd.cli.proxy.members import is_own_address, listed_endpoints, refuse_own_address
 from trioetcd.client import Tls
 from trioetcd.client.client import open_channel
 from trioetcd.client.transport.endpoints import network as client_network
@@ -96,7 +96,7 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
     monitor = _certificate_monitor(options, tls_server, log)
     network = TcpNetwork(tls=tls_server)
     stop = trio.Event()
-    endpoints = await _endpoints(options, log)
+    endpoints = await _endpoints(options, (listen.host, listen.port), log)
     addresses = [(one.host, one.port) for one in map(parse_endpoint, endpoints)]
     refuse_own_address(addresses, (listen.host, listen.port), name="proxy")
     async with open_channel(
@@ -177,7 +177,7 @@ def _metrics_urls(text: str, *, has_tls: bool) -> Sequence[Url]:
     return urls
 
 
-async def _endpoints(options: Mapping[str, Any], log: Logger) -> Sequence[str]:
+async def _endpoints(options: Mapping[str, Any], listen: tuple[str, int], log: Logger) -> Sequence[str]:
     if not options["discovery_srv"]:
         return listed_endpoints(options["endpoints"])
     from trioetcd.cli.discovery.endpoints import discover_endpoints  # noqa: PLC0415 # rarely needed
@@ -187,6 +187,7 @@ async def _endpoints(options: Mapping[str, Any], log: Logger) -> Sequence[str]:
         authorities=NamedFile("--cacert", Path(options["cacert"])) if options["cacert"] else None,
         is_insecure=options["insecure_discovery"],
         verifies_later=not options["insecure_skip_tls_verify"],
+        is_own=lambda url: is_own_address(listen, url),
         log=log,
     )
     return [str(one.url) for one in records]
