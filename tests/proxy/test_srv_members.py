@@ -12,8 +12,11 @@ import trustme
 
 from tests.cli.srv_records import DOMAIN, nameserver, system_dns
 from tests.harness.servers import free_ports
+from tests.net.sockets.name_server import NameServer
 from tests.net.tls.authority import Authority
 from trioetcd.cli.proxy import gateway, grpc_proxy
+from trioetcd.cli.proxy.members import leads_to_listener
+from trioetcd.config import Url
 from trioetcd.log import null_logger
 
 __all__ = ["nameserver", "system_dns"]  # fixtures
@@ -85,3 +88,25 @@ async def test_the_grpc_proxy_keeps_a_member_that_is_down_if_it_verifies_each_co
         found = await grpc_proxy._endpoints(options, ("127.0.0.1", own), null_logger())
         assert {*found} == {f"https://localhost:{one}" for one in ([up] if skips_verification else [up, down])}
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("listen", ["127.0.0.1", "0.0.0.0", "proxy.test"])
+async def test_a_record_that_names_the_proxys_host_is_skipped(system_dns, authority, listen):
+    NameServer({"member.test": ["127.0.0.1"], "proxy.test": ["127.0.0.1"]})
+    up, own = free_ports(2)
+    system_dns.records[f"_etcd-client-ssl._tcp.{DOMAIN}."] = [f"0 0 {up} member.test.", f"0 0 {own} proxy.test."]
+    options = {"discovery_srv": DOMAIN, "discovery_srv_name": "", "cacert": str(authority.file.path)}
+    options |= {"insecure_discovery": False, "insecure_skip_tls_verify": False}
+    async with trio.open_nursery() as nursery:
+        await nursery.start(serve, authority, "member.test", up)
+        assert await grpc_proxy._endpoints(options, (listen, own), null_logger()) == [f"https://member.test:{up}"]
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("listen", ["127.0.0.1", "0.0.0.0", ""])
+@pytest.mark.parametrize("host", ["distant.test", "unknown.test"])
+@pytest.mark.parametrize("seconds", [0, 3600])
+async def test_a_member_on_another_host_may_have_the_proxys_port(autojump_clock, listen, host, seconds):
+    NameServer({"distant.test": ["192.0.2.1", "2001:db8::1"]}, seconds=seconds)
+    with trio.fail_after(10):
+        assert not await leads_to_listener((listen, 2379), Url("https", host, 2379))

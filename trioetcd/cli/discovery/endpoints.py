@@ -6,7 +6,7 @@ _etcd-client._tcp.example.com.       SRV  0 0 2379 m1.example.com.     http://m1
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 import trio
@@ -32,7 +32,7 @@ async def discover_endpoints(
     log: Logger,
     ca_flag: str = "--cacert",
     verifies_later: bool = False,
-    is_own: Callable[[Url], bool] = lambda _: False,
+    is_own: Callable[[Url], Awaitable[bool]] | None = None,
 ) -> Sequence[Record]:
     """Return the client SRV records. Unless `is_insecure`, keep only endpoints verified by the CAs in `authorities`.
 
@@ -48,7 +48,7 @@ async def discover_endpoints(
         try:
             await verifier.verify(one.url.host, one.url.port)
         except OSError as error:
-            if isinstance(error, TlsFailure) or not verifies_later or is_own(one.url):
+            if isinstance(error, TlsFailure) or not verifies_later or (is_own and await is_own(one.url)):
                 log.warning(
                     "skipping a discovered endpoint that cannot be verified", endpoint=str(one.url), error=str(error)
                 )

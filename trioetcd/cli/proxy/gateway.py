@@ -14,7 +14,7 @@ import trio
 
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
-from trioetcd.cli.proxy.members import is_own_address, listed_endpoints, refuse_own_address
+from trioetcd.cli.proxy.members import leads_to_listener, listed_endpoints, refuse_own_address
 from trioetcd.config import ConfigError, LogConfig, StartRefused, Url
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import NamedFile
@@ -100,7 +100,7 @@ async def _discovered(options: GatewayOptions, listen: Endpoint, *, log: Logger)
         log=log,
         ca_flag="--trusted-ca-file",
         verifies_later=True,
-        is_own=lambda url: is_own_address((listen.host, listen.port), url),
+        is_own=partial(leads_to_listener, (listen.host, listen.port)),
     )
     endpoints = [Endpoint(one.url.host, one.url.port, one.priority, one.weight) for one in records]
     return endpoints, connect if options.insecure_discovery else Verifier(authorities, log).dial

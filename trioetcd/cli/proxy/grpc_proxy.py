@@ -19,7 +19,7 @@ from trioetcd.cli.client_tls import client_tls
 from trioetcd.cli.input_file import rereadable
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
-from trioetcd.cli.proxy.members import is_own_address, listed_endpoints, refuse_own_address
+from trioetcd.cli.proxy.members import leads_to_listener, listed_endpoints, refuse_own_address
 from trioetcd.client import Tls
 from trioetcd.client.client import open_channel
 from trioetcd.client.transport.endpoints import network as client_network
@@ -187,7 +187,7 @@ async def _endpoints(options: Mapping[str, Any], listen: tuple[str, int], log: L
         authorities=NamedFile("--cacert", Path(options["cacert"])) if options["cacert"] else None,
         is_insecure=options["insecure_discovery"],
         verifies_later=not options["insecure_skip_tls_verify"],
-        is_own=lambda url: is_own_address(listen, url),
+        is_own=partial(leads_to_listener, listen),
         log=log,
     )
     return [str(one.url) for one in records]
