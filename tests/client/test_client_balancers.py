@@ -482,9 +482,8 @@ async def test_the_client_returns_to_grpc_if_the_endpoint_has_no_gateway(
 
 
 @pytest.mark.parametrize("transport", ["grpc"], indirect=True)
-@pytest.mark.parametrize("is_stream", [False, True])
 @pytest.mark.parametrize("is_frozen", [False, True])
-async def test_maintenance_waits_only_briefly_for_a_probe(autojump_clock, transport, is_stream, is_frozen):
+async def test_defragmentation_waits_only_briefly_for_a_probe(autojump_clock, transport, is_frozen):
     """It needs no quorum, which a probe does. But it must not stay on a connection that a new one can replace."""
 
     async def balance(_):
@@ -500,11 +499,40 @@ async def test_maintenance_waits_only_briefly_for_a_probe(autojump_clock, transp
             with trio.move_on_after(1):
                 await client.get("k")
             with trio.fail_after(1):
-                if is_stream:
-                    async with client._channel.stream(m.SnapshotRequest()) as snapshot:
-                        await snapshot.receive()
-                else:
-                    await client.call(m.DefragmentRequest())
+                await client.call(m.DefragmentRequest())
+
+
+@pytest.mark.parametrize("transport", ["grpc"], indirect=True)
+@pytest.mark.parametrize("fault", ["pause", "partition"])
+@pytest.mark.parametrize("has_quorum", [False, True])
+async def test_a_snapshot_comes_from_a_suspected_member_only_if_no_other_passes(
+    autojump_clock, transport, fault, has_quorum
+):
+    """A member that is cut off serves a snapshot without the latest writes."""
+
+    async def balance(_):
+        await trio.sleep(0.8)  # a distant cluster
+        return await etcd.cluster.network.dial("client", etcd.endpoints[chosen])
+
+    async with VirtualEtcd().running() as etcd:
+        leader = await etcd.leader()
+        chosen = first = (leader + 1) % 3
+        async with connect("balancer:2379", open_stream=balance, transport=transport) as client:
+            await client.put("k", "earlier value")
+            if has_quorum:
+                await getattr(etcd, fault)(first)
+                chosen = leader
+                async with etcd.connect(leader) as other:
+                    await other.put("k", "latest value")
+            else:
+                for member in {0, 1, 2} - {first}:
+                    await getattr(etcd, fault)(member)
+            with trio.move_on_after(1):
+                await client.get("k")
+            with trio.fail_after(3):
+                async with client.snapshot() as snapshot:
+                    data = b"".join([chunk async for chunk in snapshot])
+            assert (b"latest value" if has_quorum else b"earlier value") in data
 
 
 @pytest.mark.parametrize("transport", ["grpc"], indirect=True)

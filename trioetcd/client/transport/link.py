@@ -38,9 +38,8 @@ Transport = Literal["auto", "grpc", "json"]
 
 _RETIRED_MAX: Final = 8
 """Long streams keep replaced connections open. Beyond this many, a connection that passes its probe is kept."""
-_NEED_NO_QUORUM: Final = (m.DefragmentRequest, m.SnapshotRequest)
-_BRIEF_WAIT_SECONDS: Final = 0.5
-"""How long those requests wait for a verdict. A probe needs a quorum, and they are harmless on a silent connection."""
+_DEFRAGMENT_WAIT_SECONDS: Final = 0.5
+"""How long it waits for a verdict. A probe needs a quorum, and a defragmentation is harmless on a silent connection."""
 
 
 class _Dial:
@@ -168,9 +167,9 @@ class Link:
             return await self._pool.call(method, request, token, repeatable=repeatable, follower=follower)
 
     async def _wait_verdict(self, request: object) -> None:
-        may_send = True
-        with trio.move_on_after(_wait_seconds_max(request)):
-            may_send = await self.trials.wait_verdict() or isinstance(request, _NEED_NO_QUORUM)
+        may_send, needs_quorum = True, not isinstance(request, m.DefragmentRequest)
+        with trio.move_on_after(math.inf if needs_quorum else _DEFRAGMENT_WAIT_SECONDS):
+            may_send = await self.trials.wait_verdict() or not needs_quorum
         self._raise_if_closed()
         if not may_send:
             raise Unresponsive
@@ -181,9 +180,8 @@ class Link:
         is_watch = can_resume(method, request)
         if self.trials.hold is not None:
             self.trials.start()
-            if not (is_watch or method.repeatable):  # it could not follow, but is harmless on a silent connection
-                with trio.move_on_after(_wait_seconds_max(request)):
-                    await self.trials.wait_verdict()
+            if not (is_watch or method.repeatable):  # it cannot follow, and a cut-off member's snapshot is stale
+                await self.trials.wait_verdict()  # without a verdict, it is still sent: recovery begins with a snapshot
         try:
             taken = await self._take_grpc() if self._has_grpc else None
             self._raise_if_closed()
@@ -359,10 +357,6 @@ class _GrpcIncumbent:
             raise Untouched("no connection is open")
         self.take_progress()  # a proxy's own response to the probe's first request is no progress
         return await self._connection.call(method, request, token)
-
-
-def _wait_seconds_max(request: object) -> float:
-    return _BRIEF_WAIT_SECONDS if isinstance(request, _NEED_NO_QUORUM) else math.inf
 
 
 def can_resume(method: Method, request: object) -> bool:
