@@ -166,6 +166,28 @@ async def test_writes_recover_if_a_deadline_is_too_short_for_a_probe_and_a_write
 
 
 @pytest.mark.parametrize("transport", ["grpc"], indirect=True)
+@pytest.mark.parametrize("seconds", [1, 2])
+async def test_reads_that_keep_timing_out_do_not_starve_writes_on_a_slow_link(autojump_clock, transport, seconds):
+    async def handle(call):
+        await trio.sleep(0.6 * seconds)
+        await (call.wait_disconnect() if call.path == "/v3/kv/range" else answer_by_key(call))
+
+    async def keep_reading():
+        while True:
+            with trio.move_on_after(seconds / 2):
+                await client.get("k")
+
+    async with cluster_of(handle) as (root, _), background() as nursery:
+        client, written = root.at("one:2379"), 0
+        nursery.start_soon(keep_reading)
+        for _ in range(30):
+            with trio.move_on_after(seconds):
+                await client.put("k")
+                written += 1
+        assert written >= 15
+
+
+@pytest.mark.parametrize("transport", ["grpc"], indirect=True)
 async def test_few_renewals_are_pending_at_a_member_that_responds_only_to_pings(autojump_clock, transport):
     async def hold(call):
         if call.path == "/v3/lease/keepalive":
@@ -536,32 +558,47 @@ async def test_a_snapshot_comes_from_a_suspected_member_only_if_no_other_passes(
 
 
 @pytest.mark.parametrize("transport", ["grpc"], indirect=True)
-@pytest.mark.parametrize("stalled", ["read", "second write"])
-async def test_only_the_timeout_of_a_write_that_has_waited_lets_a_write_skip_the_probe(
-    autojump_clock, transport, stalled
-):
+async def test_the_timeout_of_a_write_that_has_skipped_the_probe_makes_the_next_one_wait(autojump_clock, transport):
     async def handle(call):
         paths.append(call.path)
-        if is_frozen or call.path == "/v3/kv/range":
+        if is_frozen:
             await call.wait_disconnect()
-        await trio.sleep(probe_seconds if call.path == "/v3/cluster/member/list" else 0)
+        await trio.sleep(2.05 if call.path == "/v3/cluster/member/list" else 0)
         await answer_by_key(call)
 
-    async def give_up(call, seconds):
+    async def give_up(seconds):
         with trio.move_on_after(seconds):
-            await call("endless")
+            await client.put("endless")
 
-    paths, is_frozen, probe_seconds = [], False, 0.5 if stalled == "read" else 2.05
+    paths, is_frozen = [], False
     async with cluster_of(handle) as (root, _):
         client = root.at("one:2379")
-        await give_up(client.put, 1)
-        if stalled == "read":
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(give_up, client.get, 2)
-                await client.put("k")
-        else:
-            await give_up(client.put, 3.2)  # it is refused once, and then waits again
-            await give_up(client.put, 1)  # it does not wait
+        await give_up(1)
+        await give_up(3.2)  # it is refused once, and then waits again
+        await give_up(1)  # it does not wait
         paths, is_frozen = [], True
-        await give_up(client.put, 1)
+        await give_up(1)
+        assert "/v3/kv/put" not in paths
+
+
+@pytest.mark.parametrize("transport", ["grpc"], indirect=True)
+async def test_a_read_that_starts_after_a_verdict_and_stalls_makes_writes_wait(autojump_clock, transport):
+    async def handle(call):
+        paths.append(call.path)
+        if is_frozen:
+            await call.wait_disconnect()
+        await trio.sleep(2.05 if call.path == "/v3/cluster/member/list" else 0)
+        await answer_by_key(call)
+
+    paths, is_frozen = [], False
+    async with cluster_of(handle) as (root, _):
+        client = root.at("one:2379")
+        with trio.move_on_after(1):
+            await client.put("endless")
+        await client.put("k")  # it is refused once, just before the probe passes
+        await trio.sleep(0.1)
+        paths, is_frozen = [], True
+        for call in (client.get, client.put):
+            with trio.move_on_after(1.1):
+                await call("k")
         assert "/v3/kv/put" not in paths

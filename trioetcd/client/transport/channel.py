@@ -226,7 +226,7 @@ class Channel:
                     preferred.contact.served()
                     return response
                 except trio.Cancelled:
-                    self._note_cancelled(preferred, request, started_at, may_have_waited=False)
+                    self._note_cancelled(preferred, request, started_at, is_write=False)
                     raise
                 except FAILURES as error:
                     preferred.note_error(error)
@@ -336,7 +336,7 @@ class Channel:
             try:
                 response = await link.call(method, request, token, repeatable=repeatable)
             except trio.Cancelled:
-                self._note_cancelled(link, request, started_at, may_have_waited=not repeatable)
+                self._note_cancelled(link, request, started_at, is_write=not repeatable)
                 raise
             except FAILURES as error:
                 self._record_or_raise(link, failure_of(request, error), failures, started_at, repeatable=repeatable)
@@ -353,11 +353,11 @@ class Channel:
             raise with_meaning(_no_endpoint(failures), Meaning.NOT_APPLIED) from failures[-1]
         raise _AllEndpointsFailed(failures) from failures[-1]
 
-    def _note_cancelled(self, link: Link, request: object, started_at: float, *, may_have_waited: bool) -> None:
+    def _note_cancelled(self, link: Link, request: object, started_at: float, *, is_write: bool) -> None:
         if isinstance(request, _WAITS):  # a long wait is normal, so connections and watches stay where they are
             self._links.avoid(link, started_at)
         else:
-            self._links.note_stall(link, started_at, may_have_waited=may_have_waited)
+            self._links.note_stall(link, started_at, is_write=is_write)
 
     def _record_or_raise(
         self, link: Link, error: Exception, failures: list[Exception], started_at: float, *, repeatable: bool

@@ -48,7 +48,7 @@ class Links:
         known = ", ".join(link.endpoint.url for link in self._active)
         raise ValueError(f"{url!r} is not an endpoint of this client: expected one of {known}")
 
-    def avoid(self, link: Link, started_at: float, *, has_stalled: bool = False, may_have_waited: bool = False) -> None:
+    def avoid(self, link: Link, started_at: float, *, has_stalled: bool = False, is_write: bool = False) -> None:
         """Stop preferring an endpoint that failed. Repeated failures of one endpoint cause only one failover.
 
         If possible, choose one that has not just failed itself. Otherwise a few short timeouts on healthy members would
@@ -59,13 +59,13 @@ class Links:
         if link is self.preferred:
             self.preferred = min(self.in_order()[1:], key=lambda other: other.contact.is_suspect, default=link)
         if link.contact.needs_trial or (has_stalled and link is not self.preferred and link.trials.has_followers):
-            was_delayed = may_have_waited and link.trials.has_delayed(started_at)
+            was_delayed = has_stalled and link.trials.has_delayed(started_at, is_write=is_write)
             link.suspect(partial(self._alternatives_to, link), holds_writes=not was_delayed)
 
-    def note_stall(self, link: Link, started_at: float, *, may_have_waited: bool = False) -> None:
-        """Record that a caller gave up on a request. Only a write `may_have_waited` for a verdict."""
+    def note_stall(self, link: Link, started_at: float, *, is_write: bool = False) -> None:
+        """Record that a caller gave up on a request."""
         if started_at >= link.reconnected_at and link.contact.abandoned(trio.current_time() - started_at):
-            self.avoid(link, started_at, has_stalled=True, may_have_waited=may_have_waited)
+            self.avoid(link, started_at, has_stalled=True, is_write=is_write)
 
     def _alternatives_to(self, link: Link) -> list[Trials]:
         return [] if link is self.preferred else [other.trials for other in self.in_order() if other is not link]
