@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -9,6 +10,7 @@ from itertools import pairwise
 from pathlib import Path
 from random import Random
 from threading import Event, Thread
+from unittest.mock import patch
 
 import pytest
 
@@ -136,6 +138,23 @@ def test_no_keys_are_lost_when_writes_fall_between_the_sstables_being_compacted(
                 engine.write([(keys[-1], bytes(70_000))])
         compaction.join()
         assert sum(engine.get(key) is None for key in keys) == 0
+
+
+@pytest.mark.parametrize("earlier_tables", range(4))
+def test_a_flush_starts_no_manual_merge_after_an_interrupted_compaction(tmp_path: Path, earlier_tables: int) -> None:
+    """Writes wait only for the merges of `compact`, so they could flush a memtable during any other."""
+    with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
+        for _ in range(earlier_tables):
+            engine.write([(b"a", b"old"), (b"z", b"old")])
+            engine.flush()
+        with patch.object(engine, "_set_merging", side_effect=InterruptedError), pytest.raises(InterruptedError):
+            engine.compact()  # leaves its tombstones in the log
+    with closing(LevelEngine.open(tmp_path / "db", create=False)) as engine:
+        engine.write([(b"a", b"new")])
+        engine.flush()
+        stops = re.findall(r"will stop at (.*)", (tmp_path / "db/LOG").read_text())
+        assert set(stops) == {"(end)"}  # a manual merge with any input names its last key
+        assert engine.get(b"a") == b"new"
 
 
 @pytest.mark.slow

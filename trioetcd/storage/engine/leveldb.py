@@ -75,6 +75,8 @@ _MERGE_BYTES: Final = 14 * _TABLE_BYTES  # below level 0: two tables, and the tw
 _BLOOM_BITS: Final = 10  # 1 % false positives
 MAX_OPEN_FILES: Final = 1000  # LevelDB maps up to 1,000 tables, and a mapped table needs no file descriptor
 _LAST: Final = b"\xff" * 16
+_PAST_TABLES: Final = _LAST + b"\xff"
+"""No table spans this key. One can span `_LAST`, because an interrupted `compact` leaves a tombstone just after it."""
 
 BOOKKEEPING_BYTES: Final = 128 << 10
 _DATA_PER_BOOKKEEPING_BYTE: Final = 256
@@ -300,7 +302,8 @@ class LevelEngine:
             time.sleep(pause_seconds)
 
     def _flush(self) -> None:
-        self._database.compact_range(start=_LAST, stop=_LAST)  # an empty range only flushes the memtable
+        """Flush the memtable by compacting a range without tables, because writes do not wait for this merge."""
+        self._database.compact_range(start=_PAST_TABLES, stop=_PAST_TABLES)
 
     def _delete_unused(self, *bounds: bytes) -> bytes:
         """Delete a nonexistent key just after each bound, and return the last of them."""
