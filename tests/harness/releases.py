@@ -20,7 +20,9 @@ RELEASES = {
     "0.6.0": "69dd1655118af309d22299e73e0e26a7874f588d",
     "0.7.0": "5e780f0a3f8c2e15a0ae1fe6c848deb323541dfc",
     "0.8.0": "e3de2733752e1be547001340ac6020a20fea5215",
+    "1.0.0": "0c3727469a31d3381db743bf9315220b128a686c",
 }
+PREVIOUS = [*RELEASES][-1]
 
 _MAIN = "import runpy, sys; sys.path.insert(0, {tree!r}); runpy.run_module('trioetcd', run_name='__main__')"
 

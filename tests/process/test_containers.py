@@ -21,7 +21,7 @@ from trioetcd.config.sources import PACKAGED_DEFAULTS, gather
 
 pytestmark = pytest.mark.process
 
-IMAGE = "trioetcd:1.0.0"
+IMAGE = "trioetcd:1.1.0"
 
 
 def placed(text: str, places: dict[str, str]) -> str:
