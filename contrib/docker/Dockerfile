@@ -24,6 +24,7 @@ RUN cd /opt/trioetcd/libexec && chmod 0755 launch healthcheck.py && mv ../bin/tr
     for name in etcd etcdctl etcdutl; do ln -s trioetcd $name && ln -s "$PWD/launch" /usr/local/bin/$name; done && \
     /usr/local/bin/etcd --version
 ENV PATH=/opt/trioetcd/bin:/usr/local/bin:/usr/bin:/bin
+ENV TRIOETCD_IN_IMAGE=true
 # Defaults use the ETCD_ prefix, which has the lowest precedence, so that any setting of yours overrides them.
 ENV ETCD_DATA_DIR=/var/lib/trioetcd
 ENV ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379

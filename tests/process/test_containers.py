@@ -17,7 +17,8 @@ from tests.harness.certificates import Certificates
 from tests.harness.servers import REPOSITORY, Server, free_ports, lone_member, running
 from tests.process.container_files import dockerfile, image_variables, manifests, start_of
 from trioetcd.config.build import member_config
-from trioetcd.config.sources import PACKAGED_DEFAULTS, gather
+from trioetcd.config.image import IN_IMAGE, PACKAGED_DEFAULTS, is_in_image
+from trioetcd.config.sources import gather
 
 pytestmark = pytest.mark.process
 
@@ -98,6 +99,12 @@ def test_the_health_check_loads_the_client_only_for_unusual_settings(tmp_path: P
     assert check(ENDPOINTS=member.client_url, **files) == (1, False)
 
 
+def test_the_image_identifies_itself_without_a_warning() -> None:
+    assert is_in_image(image_variables())
+    assert not is_in_image({})
+    assert gather({}, image_variables()).warnings == ()
+
+
 def test_the_manifest_overrides_the_defaults_of_the_image_without_warnings() -> None:
     (container,) = manifests()["StatefulSet trioetcd"]["spec"]["template"]["spec"]["containers"]
     arguments, variables = start_of(container, "trioetcd-0")
@@ -138,7 +145,7 @@ def test_the_compose_file_configures_three_members_of_one_cluster() -> None:
 def test_user_environment_variables_override_the_packaged_defaults(file: str, prefix: str) -> None:
     text = (REPOSITORY / "contrib" / file).read_text()
     defaults = dict(re.findall(r"^(?:ENV |Environment=)(\w*ETCD_\w+)=(.*)", text, re.MULTILINE))
-    defaults.pop(PACKAGED_DEFAULTS, None)
+    defaults = {name: value for name, value in defaults.items() if name not in (IN_IMAGE, PACKAGED_DEFAULTS)}
     assert defaults
     for variable in defaults:
         name = variable.partition("_")[2]

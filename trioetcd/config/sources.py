@@ -17,13 +17,12 @@ from trioetcd.config.errors import ConfigError, Problems
 from trioetcd.config.feature_gates import flags_of_gates
 from trioetcd.config.flag import Flag, Kind, Support
 from trioetcd.config.flags import BY_NAME, FLAGS
+from trioetcd.config.image import IN_IMAGE, PACKAGED_DEFAULTS, packaged_defaults
 from trioetcd.config.passwords import hide_in_value
 from trioetcd.config.unserved import REFUSED_EVERYWHERE
 from trioetcd.config.values import as_typed, is_default, parse
 
 PREFIXES: Final = ("TRIOETCD_", "ETCD_")
-PACKAGED_DEFAULTS: Final = "TRIOETCD_PACKAGED_DEFAULTS"
-"""Lists `VARIABLE=value` pairs that an image has set, separated by spaces. Overriding them causes no warning."""
 PROGRESS_INTERVAL_SECONDS_MIN: Final = 0.1
 REQUEST_BYTES_MAX: Final = 30_000_000
 """The upper bound for --max-request-bytes: a request must fit in a 32 MB WAL record. etcd warns above 10 MiB."""
@@ -116,8 +115,7 @@ def look_up(
     """
     warnings: list[str] = []
     candidates = [*_of_environment(environment, warnings), *_of_command_line(flags)]
-    pairs = (pair.partition("=") for pair in environment.get(PACKAGED_DEFAULTS, "").split())
-    packaged = {Setting(text, variable) for variable, _, text in pairs}
+    packaged = {Setting(text, variable) for variable, text in packaged_defaults(environment).items()}
     problems, misread = Problems(), set[str]()
     if files := [setting for flag, setting in candidates if flag.name == "config-file" and setting.text]:
         with problems.gather():
@@ -162,7 +160,7 @@ def _of_environment(environment: Mapping[str, str], warnings: list[str]) -> Iter
             if (flag := by_variable.get(name)) is not None:
                 if text:
                     found.append((flag, Setting(text, variable)))
-            elif variable != PACKAGED_DEFAULTS and not _OF_KUBERNETES.fullmatch(name):
+            elif variable not in (IN_IMAGE, PACKAGED_DEFAULTS) and not _OF_KUBERNETES.fullmatch(name):
                 served = [one for one, flag in by_variable.items() if flag.support is Support.SERVED]
                 suggestion = "".join(f"; did you mean {prefix}{one}?" for one in get_close_matches(name, served, n=1))
                 warnings.append(f"the environment variable {variable} matches no flag and has no effect{suggestion}")
