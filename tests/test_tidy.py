@@ -120,6 +120,32 @@ BANS = (
     Ban("pickle.", "what comes from the network or the disk is never executed"),
 )
 
+# These report a file as absent when the disk fails. `Path.exists` is told from `FileSystem.exists` by its arguments.
+HIDES_ERRORS = re.compile(
+    r"""(?!trioetcd\.presence\.)(?:
+        .*\.(?:exists|resolve|is_(?:dir|file|symlink|mount|socket|fifo|junction|block_device|char_device))\(\)
+      | .*\.(?:glob|iglob|rglob|walk|fwalk)
+      | pathlib\.Path\.(?:exists|resolve|is_(?!absolute|relative_to)\w+)
+      | os\.path\.(?:exists|lexists|isdir|isfile|islink|ismount|realpath)
+      | os\.access
+    )""",
+    re.VERBOSE,
+)
+MAY_HIDE_ERRORS = {
+    "presence.py": "uses the strict form of realpath",
+    "cli/process/descendants.py": "only looks at /proc",
+    "node/background/file_descriptors.py": "only looks at /proc",
+}
+NOT_YET_CONVERTED = """
+backup/stores/directory.py cli/backup/restoring.py cli/backup/stopping.py cli/cert/commands.py cli/cert/directory.py
+cli/files/etcd_files.py cli/files/hash_kv.py cli/files/recover.py cli/files/stopped.py cli/member/cluster_folder.py
+cli/member/local_cluster.py cli/output_file.py migration/importing.py migration/in_place.py node/startup/restore.py
+production/unix_socket.py storage/engine/closed_copy.py storage/engine/folder.py storage/engine/leveldb.py
+storage/engine/leveldb_check.py storage/engine/leveldb_files.py storage/engine/leveldb_log.py
+storage/engine/leveldb_table.py storage/engine/staged_values.py storage/engine/transfer.py
+storage/etcd_files/source.py storage/filesystem.py
+""".split()  # noqa: SIM905 # a list that only shrinks
+
 # Randomness is injected with `Random` as a type and with `Random(seed)`.
 ALLOWED = frozenset({"random.Random"})
 
@@ -177,6 +203,32 @@ def test_the_allowlist_for_restricted_functions_has_no_unused_entries(package: l
     assert idle == []
 
 
+def test_no_query_about_a_file_takes_an_error_for_absence(package: list[Module]) -> None:
+    found = {
+        module.path.relative_to(PACKAGE).as_posix(): f"line {line} uses {name}: use trioetcd.presence instead"
+        for module in package
+        for name, line in module.uses
+        if HIDES_ERRORS.fullmatch(name)
+    }
+    assert {path: use for path, use in found.items() if path not in (*MAY_HIDE_ERRORS, *NOT_YET_CONVERTED)} == {}
+    assert MAY_HIDE_ERRORS.keys() - found.keys() == set()
+
+
+def test_the_scanner_tells_queries_that_hide_errors_from_safe_ones() -> None:
+    imports = "import os, glob; from pathlib import Path; from os.path import isdir; from trioetcd import presence; "
+    unsafe = (
+        *("p.exists()", "(p / 'x').is_dir()", "p.is_file(follow_symlinks=False)", "p.resolve(strict=False)"),
+        *("filter(Path.is_file, x)", "p.glob('*')", "glob.glob('*')", "os.walk(p)", "isdir(p)", "os.path.exists(p)"),
+    )
+    safe = ("presence.exists(p)", "presence.is_file(p)", "filesystem.exists(p)", "node.is_dir", "self.resolve(host)")
+    found = [
+        code
+        for code in (*unsafe, *safe)
+        if any(HIDES_ERRORS.fullmatch(name) for name, _ in uses(ast.parse(imports + code)))
+    ]
+    assert found == list(unsafe)
+
+
 def test_no_file_contains_a_machine_specific_path_or_package_registry_host() -> None:
     found = [
         f"{path.relative_to(ROOT)}:{number}: {line.strip()[:100]}"
@@ -207,15 +259,15 @@ def package() -> list[Module]:
 
 
 def uses(tree: ast.Module) -> Iterator[tuple[str, int]]:
-    """Return the dotted names that a module uses, with their lines. A call without arguments appears as `name()`.
+    """Return the dotted names that a module uses, with their lines.
 
-    Annotations do not count as uses.
+    A call without positional arguments also appears as `name()`. Annotations do not count as uses.
     """
     imported = _imported_names(tree)
     for node in _code(tree):
         if isinstance(node, ast.Name | ast.Attribute) and isinstance(node.ctx, ast.Load):
             yield _full_name(node, imported), node.lineno
-        elif isinstance(node, ast.Call) and not node.args and not node.keywords:
+        elif isinstance(node, ast.Call) and not node.args:
             yield f"{_full_name(node.func, imported)}()", node.lineno
 
 

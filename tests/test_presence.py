@@ -1,0 +1,50 @@
+"""The queries of `trioetcd.presence` agree with the standard library, except that they raise errors."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from trioetcd import presence
+
+QUERIES: dict[Callable[[Path], object], Callable[[Path], object]] = {
+    presence.exists: Path.exists,
+    presence.is_directory: Path.is_dir,
+    presence.is_file: Path.is_file,
+    presence.is_socket: Path.is_socket,
+    presence.is_symlink: Path.is_symlink,
+    presence.is_mount: os.path.ismount,
+    presence.real_path: Path.resolve,
+    partial(presence.matching, pattern="*.wal"): lambda path: sorted(path.glob("*.wal")),
+}
+NAMES = ("/", "folder", "folder/a.wal", "folder/a.wal/below", "missing", "missing/deeper/../x", "link", "link/new")
+
+
+def test_answers_are_those_of_the_standard_library(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("folder").mkdir()
+    for name in ("b.wal", "a.wal", "a.WAL", "a.wal.broken"):
+        Path("folder", name).touch()
+    Path("link").symlink_to("folder")
+    Path("dangling").symlink_to("link/gone")
+    for path in map(Path, (*NAMES, "dangling", "dangling/below", "missing/../link")):
+        assert [query(path) for query in QUERIES] == [standard(path) for standard in QUERIES.values()], path
+    assert not presence.exists(Path("null\0"))
+
+
+@pytest.mark.parametrize("number", [errno.EIO, errno.ESTALE, errno.EACCES, errno.ELOOP], ids=errno.errorcode.get)
+def test_an_error_is_raised(tmp_path: Path, number: int) -> None:
+    def fail(*_: object, **__: object) -> None:
+        raise OSError(number, os.strerror(number))
+
+    with pytest.MonkeyPatch.context() as patch:
+        for name in ("stat", "lstat", "listdir"):
+            patch.setattr(os, name, fail)
+        for query in QUERIES:
+            with pytest.raises(OSError, match=os.strerror(number)):
+                query(tmp_path)
