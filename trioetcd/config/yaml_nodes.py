@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -12,16 +11,10 @@ from typing import Final
 import yaml
 
 from trioetcd.config.errors import ConfigError
+from trioetcd.config.text_files import decode_text
 
-_BYTE_ORDER_MARKS: Final = {
-    codecs.BOM_UTF8: "utf-8-sig",
-    codecs.BOM_UTF32_LE: "utf-32",  # must come first, because it starts with the UTF-16 BOM
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
-}
 NULL: Final = "tag:yaml.org,2002:null"
-_MERGE: Final = "tag:yaml.org,2002:merge"
+MERGE: Final = "tag:yaml.org,2002:merge"
 _MERGES_MAX: Final = 256
 """Mappings that one mapping may merge, directly or not. This bounds the recursion, and work that doubles per level."""
 BOOLEAN: Final = "tag:yaml.org,2002:bool"
@@ -35,15 +28,19 @@ _FLOAT: Final = re.compile(r"[+-]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][+-]?[0-9]+)?
 
 def compose(content: bytes, origin: str) -> yaml.Node | None:
     """Return the root of a document, or None if it is empty. Raises `ConfigError`, which starts with `origin`."""
-    text = _decoded(content, origin)
+    document = compose_text(_decoded(content, origin), origin)
+    return None if document is None or document.tag == NULL or document.value == [] else document
+
+
+def compose_text(text: str, origin: str) -> yaml.Node | None:
+    """Like `compose`, for text that must not be altered. The root may be null or an empty collection."""
     try:
         try:
-            document = _root_of(text)
+            return _root_of(text)
         except yaml.scanner.ScannerError:
-            document = _root_of(_with_spaces_as_separators(text))
+            return _root_of(_with_spaces_as_separators(text))
     except (yaml.YAMLError, RecursionError) as error:
         raise ConfigError(f"{origin} cannot be read as YAML: {_syntax_error(error)}") from None
-    return None if document is None or document.tag == NULL or document.value == [] else document
 
 
 def replace_scalars(content: bytes, origin: str, replace: Callable[[str], str | None]) -> bytes:
@@ -104,15 +101,7 @@ def _syntax_error(error: Exception) -> str:
 
 
 def _decoded(content: bytes, origin: str) -> str:
-    encoding = next((name for mark, name in _BYTE_ORDER_MARKS.items() if content.startswith(mark)), "utf-8")
-    try:
-        text = content.decode(encoding)
-    except UnicodeDecodeError as error:
-        line = content[: error.start].count(b"\n") + 1
-        raise ConfigError(f"{origin} is not valid UTF-8 (line {line}); save it as UTF-8") from error
-    if "\0" in text:
-        raise ConfigError(f"{origin} is not valid UTF-8 (it contains NUL bytes); save it as UTF-8")
-    return text.replace("\N{NO-BREAK SPACE}", " ")  # common in text copied from web pages
+    return decode_text(content, origin).replace("\N{NO-BREAK SPACE}", " ")  # common in text copied from web pages
 
 
 def merged_entries(node: yaml.MappingNode, prefix: str, path: str, warnings: list[str]) -> dict[str, yaml.Node]:
@@ -130,9 +119,9 @@ def _merged(
     entries: dict[str, yaml.Node] = {}
     for key_node, value in node.value:
         line = key_node.start_mark.line + 1
-        if key_node.tag == _MERGE:
+        if key_node.tag == MERGE:
             merged: dict[str, yaml.Node] = {}
-            for source in reversed(_merge_sources(key_node, value, path)):  # earlier sources take precedence
+            for source in reversed(merge_sources(key_node, value, path)):  # earlier sources take precedence
                 if next(merges) > _MERGES_MAX:
                     raise ConfigError(
                         f"{path} has a chain of `<<`, through line {line}, that merges more than {_MERGES_MAX} "
@@ -153,7 +142,7 @@ def _merged(
     return entries
 
 
-def _merge_sources(key: yaml.Node, value: yaml.Node, path: str) -> list[yaml.MappingNode]:
+def merge_sources(key: yaml.Node, value: yaml.Node, path: str) -> list[yaml.MappingNode]:
     """Return the mappings that a `<<` key refers to."""
     sources: list[yaml.MappingNode] = []
     where = f"`<<` in {path}, line {key.start_mark.line + 1},"
