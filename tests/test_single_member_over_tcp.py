@@ -17,7 +17,9 @@ from tests.node.auth.auth_calls import set_up
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.config import Url
+from trioetcd.frontend.grpc.server import _TICK_SECONDS
 from trioetcd.net.http11 import ClientConnection, ServerGone
+from trioetcd.net.http11.reaper import _SWEEP_SECONDS
 from trioetcd.net.sockets import LeanSocketStream
 from trioetcd.node.environment import Environment
 from trioetcd.storage.filesystem import DiskFailure
@@ -243,6 +245,8 @@ async def test_closed_connections_are_freed_without_garbage_collection(network: 
             assert live_connection_types(), (
                 "test setup failed: found no live connection or session objects while a connection was open"
             )
+            # Two checks of the timers put a connection aside. Neither may leave a reference to it.
+            await trio.sleep(3 * max(_TICK_SECONDS, _SWEEP_SECONDS))
             await stream.aclose()
         with trio.fail_after(10):
             while live_connection_types():  # noqa: ASYNC110 # no event tells

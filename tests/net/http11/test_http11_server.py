@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import weakref
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -41,9 +43,17 @@ class Peer:
     async def received(self) -> bytes:
         """Return the bytes that the server has sent, if any."""
         await trio.testing.wait_all_tasks_blocked()
-        with trio.move_on_after(0.02):
-            return bytes(await self.stream.receive_some())
-        return b""
+        received = b""
+
+        async def receive() -> None:
+            nonlocal received
+            received = bytes(await self.stream.receive_some())
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(receive)
+            await trio.testing.wait_all_tasks_blocked()
+            nursery.cancel_scope.cancel()
+        return received
 
     async def close(self) -> None:
         await self.stream.send_eof()
@@ -404,6 +414,20 @@ async def guarded(peer: Peer, handler: Callable[[], Awaitable[None]]) -> AsyncIt
         nursery.start_soon(serve)
         yield ended
         nursery.cancel_scope.cancel()
+
+
+async def test_the_reaper_does_not_keep_a_connection_that_timed_out(
+    autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
+    reaper, peer = Reaper(), Peer()
+    await nursery.start(reaper.run)
+    with reaper.guard(peer.connection):
+        await peer.connection.next_request()
+    connection = weakref.ref(peer.connection)
+    del peer
+    await trio.sleep(1)
+    gc.collect()
+    assert connection() is None
 
 
 async def test_slow_headers_and_idle_connections_time_out(autojump_clock: MockClock) -> None:

@@ -51,13 +51,17 @@ class GrpcServer:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Check the timers of all connections until canceled."""
         task_status.started()
-        sessions = self._sessions
         while True:
             await trio.sleep(_TICK_SECONDS)
-            unread_bytes = sum(one.backpressure.unread_bytes for one in sessions.busy)
-            sessions.is_memory_short = unread_bytes > ALL_UNREAD_BYTES_MAX
-            for number, session in enumerate(sessions.due(trio.current_time()), start=1):
-                if session in sessions:  # it may have closed during a checkpoint
-                    session.tick(trio.current_time())
-                if not number % _TICKS_PER_ITERATION:
-                    await trio.lowlevel.checkpoint()
+            await self._tick()
+
+    async def _tick(self) -> None:
+        """This has its own frame, because a loop variable of `run` would keep a closed connection alive."""
+        sessions = self._sessions
+        unread_bytes = sum(one.backpressure.unread_bytes for one in sessions.busy)
+        sessions.is_memory_short = unread_bytes > ALL_UNREAD_BYTES_MAX
+        for number, session in enumerate(sessions.due(trio.current_time()), start=1):
+            if session in sessions:  # it may have closed during a checkpoint
+                session.tick(trio.current_time())
+            if not number % _TICKS_PER_ITERATION:
+                await trio.lowlevel.checkpoint()

@@ -45,6 +45,7 @@ class Reaper:
             finally:
                 self._active.discard(guard)
                 self._idle.pop(guard, None)
+                connection.when_active(None)  # The callback refers to the connection, which would be a cycle.
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Check connections periodically until canceled."""
@@ -56,8 +57,7 @@ class Reaper:
                     await self._work.wait()
                 previous = trio.current_time()
                 await trio.sleep(self._sweep_seconds)
-                for guard in self._sweep(nursery, previous, trio.current_time()):
-                    pace(partial(self._close, guard))  # thousands that were opened together time out together
+                self._close_paced(self._sweep(nursery, previous, trio.current_time()))
 
     def _sweep(self, nursery: trio.Nursery, previous: float, now: float) -> list[_Guard]:
         """Check the connections and return those that have timed out."""
@@ -83,6 +83,11 @@ class Reaper:
                 self._deactivate(guard)
                 overdue.append(guard)
         return overdue
+
+    def _close_paced(self, overdue: list[_Guard]) -> None:
+        """This has its own frame, because a loop variable of `run` would keep a closed connection alive."""
+        for guard in overdue:
+            pace(partial(self._close, guard))  # thousands that were opened together time out together
 
     def _close(self, guard: _Guard) -> None:
         if guard not in self._active and guard not in self._idle:  # otherwise it was active since it timed out

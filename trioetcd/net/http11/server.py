@@ -100,8 +100,8 @@ class ServerConnection:
         self._responded: trio.Event | None = None  # present while the task waits for `_call`
         self._error: Exception | None = None  # raised by `aclose`
 
-    def when_active(self, call: Callable[[], None]) -> None:
-        """Schedule `call` for when data arrives or the connection's task has handled a request."""
+    def when_active(self, call: Callable[[], None] | None) -> None:
+        """Schedule `call` for when data arrives or the connection's task has handled a request. None cancels it."""
         self._on_activity = call
 
     def _note_activity(self) -> None:
