@@ -6,6 +6,7 @@ import gc
 import os
 import signal
 import sys
+import tempfile
 from collections import defaultdict
 from collections.abc import Generator, Iterator
 from importlib.util import find_spec
@@ -76,6 +77,13 @@ def _reset_umask() -> Iterator[None]:
     os.umask(_UMASK)
     yield
     os.umask(_UMASK)
+
+
+@pytest.fixture
+def socket_folder() -> Iterator[Path]:
+    """A directory for Unix sockets. Their paths are limited to about 100 bytes, which `tmp_path` can exceed."""
+    with tempfile.TemporaryDirectory() as folder:
+        yield Path(folder)
 
 
 @pytest.hookimpl(wrapper=True)

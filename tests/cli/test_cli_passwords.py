@@ -29,11 +29,11 @@ TLS_HANDSHAKE = b"\x16\x03"
     ("scheme", "flags"),
     [("", "cacert"), ("", "cert key"), ("", "insecure-skip-tls-verify"), ("unixs://", "cacert cert key")],
 )
-async def test_any_tls_flag_makes_discovery_use_tls(tmp_path: Path, scheme: str, flags: str) -> None:
+async def test_any_tls_flag_makes_discovery_use_tls(socket_folder: Path, scheme: str, flags: str) -> None:
     with MemoryServer(tls="mutual", auth=True) as registry:
         values = {"cacert": registry.tls.ca, "cert": registry.tls.cert, "key": registry.tls.key}
         given = {f"discovery_{name}": str(values.get(name, "true")) for name in flags.split()}
-        address = str(tmp_path / "socket") if scheme else ("127.0.0.1", 0)
+        address = str(socket_folder / "socket") if scheme else ("127.0.0.1", 0)
         with socket.create_server(address, family=socket.AF_UNIX if scheme else socket.AF_INET) as listener:
             endpoint = f"{scheme}{address}" if scheme else f"127.0.0.1:{listener.getsockname()[1]}"
             config = config_of(

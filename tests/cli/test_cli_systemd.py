@@ -17,10 +17,12 @@ import trio
 from trio.testing import MockClock
 
 from tests.harness.servers import lone_member
+from tests.harness.tiers import require
 from trioetcd.cli.process.systemd import ServiceManager
 from trioetcd.log import null_logger
 
 UNIT = Path(__file__).parents[2] / "contrib" / "systemd" / "trioetcd.service"
+PYTHON = f'"{sys.executable}"'  # systemd splits an unquoted path at spaces
 
 
 @pytest.mark.slow
@@ -45,12 +47,12 @@ def test_a_member_notifies_systemd_when_ready_and_when_stopping(tmp_path: Path) 
 
 
 async def test_the_systemd_watchdog_is_pinged_at_half_the_watchdog_timeout(
-    autojump_clock: MockClock, tmp_path: Path
+    autojump_clock: MockClock, socket_folder: Path
 ) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
-        manager.bind(str(tmp_path / "notify"))
+        manager.bind(str(socket_folder / "notify"))
         manager.setblocking(False)
-        variables = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "2000000"}
+        variables = {"NOTIFY_SOCKET": str(socket_folder / "notify"), "WATCHDOG_USEC": "2000000"}
         service = ServiceManager(variables, log=null_logger())
         service.notify("READY=1")
         with trio.move_on_after(4.5):
@@ -67,11 +69,9 @@ async def test_sd_notify_raises_no_error_without_systemd(variables: dict[str, st
 
 
 def test_systemd_accepts_the_unit_file(tmp_path: Path) -> None:
-    verifier = shutil.which("systemd-analyze")
-    if verifier is None:
-        pytest.skip("systemd-analyze is not installed: install Debian's systemd package")
+    verifier = require("systemd-analyze")
     unit = tmp_path / "trioetcd.service"
-    unit.write_text(UNIT.read_text().replace("/usr/local/bin/trioetcd", sys.executable))  # the program must exist
+    unit.write_text(UNIT.read_text().replace("/usr/local/bin/trioetcd", PYTHON))  # the program must exist
     result = subprocess.run([verifier, "verify", str(unit)], capture_output=True, text=True, check=False)
     assert (result.returncode, result.stderr) == (0, "")
 
@@ -103,7 +103,7 @@ def test_a_real_systemd_starts_and_stops_the_unit() -> None:
     """systemd is notified when the member is ready, and the data is in the unit's state directory."""
     if os.geteuid() or not all(map(shutil.which, ("systemctl", "unshare", "curl", "ip"))):
         pytest.skip("needs root for namespaces, and systemd, unshare, curl and ip")
-    unit = UNIT.read_text().replace("/usr/local/bin/trioetcd", f"{sys.executable} -m trioetcd")
+    unit = UNIT.read_text().replace("/usr/local/bin/trioetcd", f"{PYTHON} -m trioetcd")
     unit = re.sub(r"^(User|Protect\w+|PrivateTmp)=.*", "", unit, flags=re.MULTILINE)  # these need the system instance
     namespaces = ["--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", "--cgroup"]
     done = subprocess.run(

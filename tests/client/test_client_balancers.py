@@ -13,7 +13,7 @@ from trio.testing import memory_stream_pair
 
 from tests.client import fake_cluster
 from tests.client.fake_cluster import Call, FakeCluster, cluster_of
-from tests.net.sockets.name_server import NameServer
+from tests.net.sockets.name_server import NameServer, route_to_loopback
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import EtcdError, ProtocolError, Unavailable, connect
@@ -454,16 +454,17 @@ async def test_no_write_is_sent_on_the_pool_of_a_frozen_server(autojump_clock, t
                 await client.put("k")
 
 
-async def test_the_client_leaves_a_frozen_first_address(transport):
+async def test_the_client_leaves_a_frozen_first_address(transport, monkeypatch):
     async def serve(stream):
         await cluster._serve("healthy", stream)
 
-    with socket.create_server(("127.0.0.2", 0)) as frozen:  # the kernel accepts connections, but nobody reads them
+    with socket.create_server(("127.0.0.1", 0)) as frozen:  # the kernel accepts connections, but nobody reads them
         port = frozen.getsockname()[1]
         NameServer({"members.test": ["127.0.0.2", "127.0.0.3"]})
         async with trio.open_nursery() as nursery:
             cluster = FakeCluster(answer_by_key, nursery)
-            await nursery.start(partial(trio.serve_tcp, serve, port, host="127.0.0.3"))
+            (healthy,) = await nursery.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
+            route_to_loopback(monkeypatch, {"127.0.0.2": port, "127.0.0.3": healthy.socket.getsockname()[1]})
             async with connect(f"members.test:{port}", transport=transport, dial_seconds=0.3) as client:
                 await client.put("k")
             nursery.cancel_scope.cancel()

@@ -97,9 +97,9 @@ def test_within_replaces_the_default_deadline():
             client.within(math.inf).put("k")
 
 
-def test_within_names_the_endpoint_and_its_error(tmp_path):
+def test_within_names_the_endpoint_and_its_error(socket_folder):
     expected = r"no response within 2 s; unix://.*/missing: .*No such file"
-    with blocking.connect(f"unix://{tmp_path}/missing") as client, pytest.raises(TimeoutError, match=expected):
+    with blocking.connect(f"unix://{socket_folder}/missing") as client, pytest.raises(TimeoutError, match=expected):
         client.within(2).get("k")
 
 

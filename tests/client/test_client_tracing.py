@@ -110,12 +110,12 @@ def test_a_span_follows_the_conventions_for_grpc(etcd, spans):
     }
 
 
-async def test_a_failed_span_names_its_server_and_a_unix_socket_has_no_port(spans, tmp_path):
-    async with connect(f"unix://{tmp_path}/missing", retry_seconds=0) as client:
+async def test_a_failed_span_names_its_server_and_a_unix_socket_has_no_port(spans, socket_folder):
+    async with connect(f"unix://{socket_folder}/missing", retry_seconds=0) as client:
         with pytest.raises(Unavailable):
             await client.get("k")
     found = spans[0].attributes
-    assert (found["server.address"], found["rpc.response.status_code"]) == (f"{tmp_path}/missing", "UNAVAILABLE")
+    assert (found["server.address"], found["rpc.response.status_code"]) == (f"{socket_folder}/missing", "UNAVAILABLE")
     assert "server.port" not in found
 
 

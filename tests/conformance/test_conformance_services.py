@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import resource
 from collections.abc import Callable
 
 import pytest
@@ -44,7 +45,7 @@ def test_status_member_list_health_and_version_match_etcd(check: Callable[[Case]
 
 def test_debug_vars_match_etcd(keeper: PairKeeper) -> None:
     """Names, layout and constant values match, except for Go's memory statistics, which we omit."""
-    shapes = []
+    shapes, limits = [], []
     for server in (keeper.pair().reference, keeper.pair().subject):
         with Connection(server.address) as connection:
             body = connection.request("GET", "/debug/vars").body.decode()
@@ -52,10 +53,14 @@ def test_debug_vars_match_etcd(keeper: PairKeeper) -> None:
         found.pop("memstats", None)
         assert "--name=m1" in found.pop("cmdline")
         lines = [line for line in body.split("\n") if not line.startswith(('"cmdline"', '"memstats"'))]
-        shapes.append(
-            ([*found], found["file_descriptor_limit"], re.sub(r"[0-9a-f]{14,}|[0-9]+", "N", "\n".join(lines)))
-        )
+        shapes.append(([*found], re.sub(r"[0-9a-f]{14,}|[0-9]+", "N", "\n".join(lines))))
+        limits.append(found["file_descriptor_limit"])
     assert shapes[0] == shapes[1]
+    # trioetcd raises its soft limit to the hard limit. Whether etcd does so depends on its version of Go.
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    assert soft <= limits[0] <= limits[1]
+    if hard != resource.RLIM_INFINITY and keeper.pair().subject.kind == "trioetcd":
+        assert limits[1] == hard
 
 
 def scraped(address: tuple[str, int]) -> tuple[dict[str, str], dict[str, float]]:

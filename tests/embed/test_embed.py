@@ -48,18 +48,23 @@ def test_data_survives_an_exception_inside_the_embed_context_manager(flavor: str
     FLAVORS[flavor].run(test)
 
 
+def break_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> None:
+        raise OSError(errno.EIO, "injected")
+
+    for name in ("pwrite", "pwritev", "fdatasync"):
+        if hasattr(os, name):  # macOS has no fdatasync
+            monkeypatch.setattr(os, name, fail)
+
+
 @pytest.mark.parametrize("flavor", FLAVORS)
 def test_a_disk_failure_is_raised_in_the_host_program(
     flavor: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def fail(*_: object) -> None:
-        raise OSError(errno.EIO, "injected")
-
     async def test() -> None:
         with pytest.raises(DiskFailure, match="injected"):
             async with EMBED[flavor](tmp_path) as client:
-                for name in ("pwrite", "pwritev", "fdatasync"):
-                    monkeypatch.setattr(os, name, fail)
+                break_the_disk(monkeypatch)
                 with suppress(EtcdError):
                     await client.put("k", "v")
                 await client.queue("empty").get()
@@ -71,14 +76,10 @@ def test_a_disk_failure_is_raised_in_the_host_program(
 def test_a_client_call_that_fails_because_of_a_disk_error_raises_disk_failure(
     flavor: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def fail(*_: object) -> None:
-        raise OSError(errno.EIO, "injected")
-
     async def call_until_closed(channel: Channel, request: object, response_type: type) -> None:
         """Outlast the cancellation, like a call that fails before the host's thread has been scheduled."""
         with trio.CancelScope(shield=True):
-            for name in ("pwrite", "pwritev", "fdatasync"):
-                monkeypatch.setattr(os, name, fail)
+            break_the_disk(monkeypatch)
             while True:
                 with suppress(EtcdError):
                     await call(channel, request, response_type)

@@ -96,6 +96,7 @@ def guest_kernel() -> Path:
 
 def installed(name: str, command: list[str], *, seconds_max: float = INSTALL_SECONDS_MAX) -> Path:
     """Return a directory of the cache, after running `command` in it unless it has already succeeded there."""
+    require_full_run()  # The quick tests need no network.
     folder = cache_folder() / name
     folder.mkdir(parents=True, exist_ok=True)
     done = folder / "installed"

@@ -6,6 +6,7 @@ import gzip
 import os
 import signal
 import socket
+import sys
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -137,20 +138,21 @@ async def test_sighup_reopens_log_files_and_sigusr1_logs_the_task_tree(tmp_path:
     assert b"handle_log_signals" in path.read_bytes()
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="the journal is a feature of Linux")
 def test_lines_are_sent_to_the_systemd_journal_with_their_priority(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    socket_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     opened: list[Journal] = []
 
     def connect() -> Journal:
-        opened.append(Journal(str(tmp_path / "socket")))
+        opened.append(Journal(str(socket_folder / "socket")))
         return opened[-1]
 
     monkeypatch.setattr("trioetcd.log.Journal", connect)
     with pytest.raises(ConfigError, match="cannot connect to the journal"):
         open_sink(["systemd/journal"])
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as journal:
-        journal.bind(str(tmp_path / "socket"))
+        journal.bind(str(socket_folder / "socket"))
         log = make_logger(LogConfig(format="json"), sink=open_sink(["systemd/journal"]))
         log.warning("two\nlines")
         head, _, rest = journal.recv(1000).partition(b"MESSAGE\n")

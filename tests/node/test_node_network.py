@@ -63,8 +63,8 @@ async def test_a_duplicate_address_is_bound_once() -> None:
         await listener.aclose()
 
 
-async def test_a_unix_listener_replaces_a_stale_socket_file_and_removes_the_file_on_close(tmp_path: Path) -> None:
-    path = tmp_path / "etcd.sock"
+async def test_a_unix_listener_replaces_a_stale_socket_file_and_removes_the_file_on_close(socket_folder: Path) -> None:
+    path = socket_folder / "etcd.sock"
     url = parse_url(f"unix://{path}")
     with socket.socket(socket.AF_UNIX) as killed:  # leaves its socket file behind
         killed.bind(str(path))
@@ -79,10 +79,10 @@ async def test_a_unix_listener_replaces_a_stale_socket_file_and_removes_the_file
     assert not path.exists()
 
 
-async def test_a_regular_file_at_the_socket_path_is_not_removed(tmp_path: Path) -> None:
-    path = tmp_path / "etcd.sock"
+async def test_a_regular_file_at_the_socket_path_is_not_removed(socket_folder: Path) -> None:
+    path = socket_folder / "etcd.sock"
     path.write_text("precious")
-    for taken, number in ((path, errno.EADDRINUSE), (tmp_path / ("x" * 200), errno.ENAMETOOLONG)):
+    for taken, number in ((path, errno.EADDRINUSE), (socket_folder / ("x" * 200), errno.ENAMETOOLONG)):
         with pytest.raises(OSError, match="listen unix://") as refusal:
             await TcpNetwork().listen((parse_url(f"unix://{taken}"),))
         assert refusal.value.errno == number

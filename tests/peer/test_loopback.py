@@ -49,10 +49,10 @@ class Ends:
 
 
 async def test_streams_and_snapshots_work_over_real_sockets(
-    nursery, start_cluster, new_handler, make, tmp_path
+    nursery, start_cluster, new_handler, make, socket_folder
 ) -> None:
     ends = Ends(start_cluster(nursery), nursery)
-    await ends.start(new_handler, tmp_path)
+    await ends.start(new_handler, socket_folder)
     with trio.fail_after(20):
         while not all(t.status().peers[0].active for t in ends.transports.values()):  # noqa: ASYNC110 # a status has no event
             await trio.sleep(0.01)

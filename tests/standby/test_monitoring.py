@@ -51,9 +51,9 @@ def test_an_https_or_malformed_metrics_url_is_rejected(url: str, message: str) -
 
 
 @pytest.mark.parametrize("scheme", ["http", "unix"])
-async def test_both_schemes_that_the_refusal_of_tls_names_are_served(scheme: str, tmp_path: Path) -> None:
+async def test_both_schemes_that_the_refusal_of_tls_names_are_served(scheme: str, socket_folder: Path) -> None:
     command = click.command()(metrics_option(lambda metrics_urls: metrics_urls))
-    (port,), path = free_ports(1), tmp_path / "s"
+    (port,), path = free_ports(1), socket_folder / "s"
     with pytest.raises(click.BadParameter, match="use an http or unix URL"):
         command.main([f"--listen-metrics-urls=https://127.0.0.1:{port}"], standalone_mode=False)
     url = f"unix://{path}" if scheme == "unix" else f"http://127.0.0.1:{port}"

@@ -13,6 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.storage.descriptors import replace_syncs
 from trioetcd.storage.filesystem import (
     DirectoryInUse,
     DiskFailure,
@@ -173,8 +174,7 @@ def test_a_disk_failure_message_suggests_a_fix() -> None:
 
 def test_disabling_fsync_skips_both_file_and_directory_fsyncs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     synced: list[int] = []
-    for name in ("fsync", "fdatasync"):
-        monkeypatch.setattr(os, name, synced.append)
+    replace_syncs(monkeypatch, synced.append)
     for fs, expected in ((UnsyncedFileSystem(), 0), (OsFileSystem(), 2)):
         synced.clear()
         file = fs.create(tmp_path / str(expected))

@@ -5,26 +5,49 @@ from __future__ import annotations
 import errno
 import os
 import shutil
+import sys
 from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 from typing import Never
 
 import pytest
 
+from tests.storage.descriptors import names_of
 from trioetcd.cli.backup.restoring import scratch_engine
 from trioetcd.storage.engine import LevelEngine, MemoryEngine, leveldb, live_files
 from trioetcd.storage.engine.live_files import CHECK_INTERVAL_BYTES, LiveFiles
 from trioetcd.storage.engine.transfer import EngineReceiver, write_engine
 
+MAPPED: dict[int, Path] = {}
+"""The file that is mapped at each address. Only Linux lists a process's mappings, so they are recorded elsewhere."""
+
+
+@pytest.fixture(autouse=sys.platform != "linux")
+def _record_mappings(monkeypatch: pytest.MonkeyPatch) -> None:
+    hold, library = live_files._hold, live_files._c_library()
+
+    def map_file(path: Path) -> int:
+        address = hold(path)
+        MAPPED[address] = path
+        return address
+
+    def unmap(address: int, size: int) -> None:
+        MAPPED.pop(address, None)
+        assert library.munmap(address, size) == 0
+
+    monkeypatch.setattr(live_files, "_hold", map_file)
+    monkeypatch.setattr(live_files, "_c_library", lambda: SimpleNamespace(mmap=library.mmap, munmap=unmap))
+
 
 @pytest.fixture
-def begun(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, int, int]]:
+def begun(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, int, int]]:
     """Record the file, offset and size of each writeback request."""
     told: list[tuple[str, int, int]] = []
 
     def begin(descriptor: int, offset: int, size: int) -> None:
-        told.append((Path(f"/proc/self/fd/{descriptor}").readlink().name, offset, size))
+        told.extend((name, offset, size) for name in names_of(descriptor, tmp_path))
 
     monkeypatch.setattr(live_files, "begin_writing", begin)
     return told
@@ -44,7 +67,13 @@ def let_time_pass(directory: Path) -> None:
 
 def descriptors(directory: Path) -> list[str]:
     """Return the files in a directory that this process has open."""
-    targets = []
+    if sys.platform != "linux":
+        names = []
+        for link in list(os.scandir("/dev/fd")):  # Some tests replace `os.listdir`.
+            with suppress(OSError):  # the listing's own descriptor
+                names += names_of(int(link.name), directory)
+        return sorted(names)
+    targets = []  # Linux also names deleted files
     for link in Path("/proc/self/fd").iterdir():
         with suppress(FileNotFoundError):  # the listing's own descriptor
             targets.append(link.readlink())
@@ -53,8 +82,11 @@ def descriptors(directory: Path) -> list[str]:
 
 def held(directory: Path) -> list[str]:
     """Return the files in a directory that this process has open, or mapped without access rights."""
-    mappings = [line.split(maxsplit=5) for line in Path("/proc/self/maps").read_text().splitlines()]
-    paths = [Path(fields[5]) for fields in mappings if len(fields) == 6 and fields[1].startswith("---")]
+    if sys.platform == "linux":
+        mappings = [line.split(maxsplit=5) for line in Path("/proc/self/maps").read_text().splitlines()]
+        paths = [Path(fields[5]) for fields in mappings if len(fields) == 6 and fields[1].startswith("---")]
+    else:
+        paths = [path if path.exists() else Path(f"{path} (deleted)") for path in list(MAPPED.values())]
     return sorted(descriptors(directory) + [path.name for path in paths if path.parent == directory])
 
 

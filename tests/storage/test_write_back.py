@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import ctypes
 import errno
-import os
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from tests.storage.descriptors import names_of, replace_syncs
 from trioetcd.storage import write_back
 from trioetcd.storage.engine import EngineDamage, LevelEngine
 from trioetcd.storage.write_back import STEP_BYTES
@@ -25,13 +25,13 @@ def run_barrier(path: Path, monkeypatch: pytest.MonkeyPatch, error: int = 0) -> 
         return -1 if error else 0
 
     def sync(descriptor: int) -> None:
-        if Path(f"/proc/self/fd/{descriptor}").readlink().suffix == ".log":
+        if any(name.endswith(".log") for name in names_of(descriptor, path)):
             calls.append("sync")
 
     with closing(LevelEngine.open(path / "db", create=True)) as engine:
         engine.write([(b"a", bytes(2 * STEP_BYTES))])
         monkeypatch.setattr(write_back, "_HINT", step)
-        monkeypatch.setattr(os, "fdatasync", sync)
+        replace_syncs(monkeypatch, sync)
         engine.barrier()()
     return calls
 

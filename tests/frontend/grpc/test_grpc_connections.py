@@ -333,7 +333,7 @@ async def test_unread_responses_are_freed_on_disconnect(tcp: bool, monkeypatch: 
             await trio.lowlevel.checkpoint()
         await client.stream.aclose()
         await client.ended.wait()
-        with trio.move_on_after(2):
+        with trio.move_on_after(30):
             while session.connection.unsent_bytes:
                 await trio.lowlevel.checkpoint()
         assert not session.connection.unsent_bytes

@@ -43,7 +43,7 @@ async def test_a_malformed_host_header_is_rejected_over_http2(host: str, status:
 
 
 def descriptors() -> int:
-    return len(list(Path("/proc/self/fd").iterdir()))
+    return len(list(Path("/dev/fd").iterdir()))
 
 
 async def test_non_grpc_requests_over_http2_do_not_open_a_file_descriptor_per_stream() -> None:

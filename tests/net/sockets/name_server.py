@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 
+import pytest
 import trio
 
 
@@ -26,3 +27,9 @@ class NameServer(trio.abc.HostnameResolver):
     async def getnameinfo(self, *_):
         await trio.sleep(self.seconds)
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+
+def route_to_loopback(monkeypatch: pytest.MonkeyPatch, ports: dict[str, int]) -> None:
+    """Connect to a port of 127.0.0.1 instead of each address. macOS has no other loopback address for IPv4."""
+    open_tcp_stream = trio.open_tcp_stream
+    monkeypatch.setattr(trio, "open_tcp_stream", lambda address, _port: open_tcp_stream("127.0.0.1", ports[address]))

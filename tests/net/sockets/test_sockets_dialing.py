@@ -14,7 +14,8 @@ import pytest
 import trio
 import trio.testing
 
-from tests.net.sockets.name_server import NameServer
+from tests.harness.servers import free_ports
+from tests.net.sockets.name_server import NameServer, route_to_loopback
 from trioetcd.config.tls import TlsConfig
 from trioetcd.log import null_logger
 from trioetcd.net.sockets import begin_step, connect, step_timeout
@@ -119,11 +120,15 @@ async def test_hanging_dns_lookups_do_not_exhaust_the_thread_pool(monkeypatch: p
         released.set()
 
 
-async def test_every_resolved_address_is_tried_until_a_connection_succeeds(port: int) -> None:
+async def test_every_resolved_address_is_tried_until_a_connection_succeeds(
+    port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    closed = free_ports(2)
+    route_to_loopback(monkeypatch, {"127.0.0.1": port, "127.0.0.2": closed[0], "127.0.0.3": closed[1]})
     NameServer({"peer": ["127.0.0.2", "127.0.0.1"], "gone": ["127.0.0.2", "127.0.0.3"]})
     async with await connect("peer", port) as stream:
         assert stream.socket.getpeername() == ("127.0.0.1", port)
-    with pytest.raises(ConnectionRefusedError, match=r"127\.0\.0\.2.*127\.0\.0\.3"):
+    with pytest.raises(ConnectionRefusedError, match=f"{closed[0]}.*{closed[1]}"):
         await connect("gone", port)
 
 
@@ -134,6 +139,7 @@ async def test_every_resolved_address_is_tried_until_a_connection_succeeds(port:
 async def test_a_name_refuses_if_its_other_address_needs_ipv6_and_that_is_disabled(
     port: int, monkeypatch: pytest.MonkeyPatch, number: int, is_refusal: bool
 ) -> None:
+    route_to_loopback(monkeypatch, {"127.0.0.2": free_ports(1)[0]})
     open_tcp_stream = trio.open_tcp_stream
 
     async def without_ipv6(address: str, port: int) -> trio.SocketStream:

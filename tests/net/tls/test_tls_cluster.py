@@ -155,7 +155,7 @@ async def test_certificates_are_renewed_while_a_tls_cluster_serves_clients(
 async def test_the_host_whitelist_does_not_apply_over_tls(network: SecureNetwork, authority: Authority) -> None:
     async with (
         MemoryCluster(1, host_whitelist=frozenset({"another"})),
-        connect(network.endpoints, tls=tls_of(authority), transport="json", retry_seconds=1) as client,
+        connect(network.endpoints, tls=tls_of(authority), transport="json") as client,
     ):
         await client.put("key", "value")
 
@@ -279,10 +279,10 @@ async def test_the_grpc_transport_suggests_https_when_a_tls_port_replies_with_a_
 
 @pytest.mark.parametrize("scheme", ["unix", "unixs"])
 async def test_unix_and_unixs_socket_urls_can_be_listened_on_and_dialed(
-    authority: Authority, tmp_path: Path, scheme: str
+    authority: Authority, socket_folder: Path, scheme: str
 ) -> None:
     server = TlsServer(TlsConfig(own=authority.issue("localhost")), endpoint="client", log=null_logger())
-    url = f"{scheme}://{tmp_path}/socket"
+    url = f"{scheme}://{socket_folder}/socket"
     (listener,) = await TcpNetwork(tls=server).listen([parse_url(url)])
     dial = endpoints.network(Tls(ca=authority.file.path), has_grpc=False)
     async with listener, trio.open_nursery() as nursery:
