@@ -15,8 +15,10 @@ FROM $BASE
 # The default base has no bytecode for the standard library, so every process would compile the modules that it imports.
 RUN python3 -m compileall -q -x '/(site-packages|test|idlelib|lib2to3|tkinter|turtledemo|pydoc_data)/' \
     "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
-# Group 0 may write too, so that `--user ANY:0` can use a new volume, which inherits these permissions.
-RUN useradd --uid 65532 --no-create-home trioetcd && install --directory --owner 65532 --group 0 --mode 0770 /var/lib/trioetcd
+# A new volume inherits the permissions of its mount point, so the usual ones of other etcd images exist too. Group 0 may
+# write, for `--user ANY:0`. Other users may search, so that a member on another volume can tell that no data is here.
+RUN useradd --uid 65532 --no-create-home trioetcd && install --directory --owner 65532 --group 0 --mode 0771 /var/lib/trioetcd \
+    /etcd /etcd-data /etcd_data /var/lib/etcd /default.etcd /bitnami/etcd /bitnami/etcd/data
 COPY --from=build /opt/trioetcd /opt/trioetcd
 COPY contrib/docker/healthcheck.py contrib/docker/launch /opt/trioetcd/libexec/
 # Under each of its names, the program starts through `launch`. COPY keeps the modes in the clone, which may be private.
@@ -26,7 +28,8 @@ RUN cd /opt/trioetcd/libexec && chmod 0755 launch healthcheck.py && mv ../bin/tr
 ENV PATH=/opt/trioetcd/bin:/usr/local/bin:/usr/bin:/bin
 ENV TRIOETCD_IN_IMAGE=true
 # Defaults use the ETCD_ prefix, which has the lowest precedence, so that any setting of yours overrides them.
-ENV ETCD_DATA_DIR=/var/lib/trioetcd
+# The dot tells this default, which yields to a volume that is mounted for another image, from your setting of that path.
+ENV ETCD_DATA_DIR=/var/lib/./trioetcd
 ENV ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379
 ENV ETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379
 ENV ETCD_COMPACT_WHEN_FULL=true
@@ -37,8 +40,8 @@ USER 65532
 VOLUME /var/lib/trioetcd
 EXPOSE 2379 2380
 STOPSIGNAL SIGTERM
-# The health check needs no login. With TLS or another HTTP port, set ETCDCTL_ENDPOINTS and ETCDCTL_CACERT, and also
-# ETCDCTL_CERT and ETCDCTL_KEY if clients need a certificate.
+# The health check needs no login. With TLS, set ETCDCTL_ENDPOINTS and ETCDCTL_CACERT, and also ETCDCTL_CERT and
+# ETCDCTL_KEY if clients need a certificate.
 HEALTHCHECK --interval=10s --start-period=30s CMD ["/opt/trioetcd/bin/python3", "-I", "-S", "/opt/trioetcd/libexec/healthcheck.py"]
 ENTRYPOINT ["trioetcd"]
 CMD ["serve"]

@@ -11,6 +11,37 @@ import sys
 
 SECONDS_MAX = 5
 KNOWN_SETTINGS = {"ENDPOINTS", "CACERT", "CERT", "KEY", "API", "USER", "PASSWORD"}  # /health needs no login
+LOCAL_HOSTS = {"", "0.0.0.0", "[::]", "localhost"}  # noqa: S104 # listeners that 127.0.0.1 reaches
+
+
+def own_endpoint(variables: dict[str, str], command_line: str) -> str | None:
+    """Return a URL at which the member serves /health, or None if its flags and variables do not show one."""
+    words = command_line.replace("\0", " ").replace("=", " ").split()
+
+    def setting(flag: str) -> str:
+        name = flag.upper().replace("-", "_")
+        given = [words[index + 1] for index, word in enumerate(words[:-1]) if word in (f"-{flag}", f"--{flag}")]
+        return given[-1] if given else variables.get(f"TRIOETCD_{name}") or variables.get(f"ETCD_{name}", "")
+
+    if setting("config-file"):  # it replaces all other settings
+        return None
+    found = []
+    for url in (setting("listen-client-http-urls") or setting("listen-client-urls")).lower().split(","):
+        scheme, _, authority = url.strip().removesuffix("/").partition("://")
+        host, _, port = authority.rpartition(":")
+        host = "127.0.0.1" if host in LOCAL_HOSTS else host
+        if scheme in ("http", "https") and port.isdigit() and "$" not in host:  # a shell's command is not expanded
+            found.append((scheme != "http", host != "127.0.0.1", port != "2379", f"{scheme}://{host}:{port}"))
+    return min(found)[-1] if found else None  # the one that is least likely to need a certificate
+
+
+def containers_command_line() -> str:
+    """Return the arguments of the container's first process, or none if they are hidden from this user."""
+    try:
+        with open("/proc/1/cmdline", "rb") as file:  # noqa: PTH123 # pathlib is slow to import
+            return os.fsdecode(file.read())
+    except OSError:
+        return ""
 
 
 def status_of(endpoint: str, settings: dict[str, str]) -> bytes:
@@ -50,6 +81,9 @@ def is_healthy(settings: dict[str, str]) -> bool | None:
 
 
 if __name__ == "__main__":
+    is_directed = os.environ.get("ETCDCTL_ENDPOINTS") or os.environ.get("ETCDCTL_DISCOVERY_SRV")
+    if not is_directed and (own := own_endpoint(dict(os.environ), containers_command_line())):
+        os.environ["ETCDCTL_ENDPOINTS"] = own
     result = is_healthy({name[8:]: value for name, value in os.environ.items() if name[:8] == "ETCDCTL_" and value})
     if result is None:
         os.execvp("trioetcd", ["trioetcd", "endpoint", "health", "--http"])  # noqa: S606, S607 # the image sets PATH

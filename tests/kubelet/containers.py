@@ -66,6 +66,7 @@ def check_image(node: Node) -> str:
     for command in (
         documented,
         f"{documented.replace('docker run', f'docker run {restricted}').strip()} serve {flags}",
+        f"{documented.replace(':/var/lib/trioetcd', ':/bitnami/etcd').strip()} /usr/local/bin/etcd",
     ):
         for is_new in (True, False):
             node.run(command)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import runpy
 import shutil
 import subprocess
 import sys
@@ -47,7 +48,7 @@ def health_check(*options: str) -> list[str]:
 def test_the_image_runs_a_member_that_passes_its_health_check(tmp_path: Path) -> None:
     image = dockerfile()
     client_port, peer_port = free_ports(2)
-    places = {"/var/lib/trioetcd": str(tmp_path / "data"), ":2379": f":{client_port}", "0.0.0.0": "127.0.0.1"}
+    places = {"/var/lib/./trioetcd": str(tmp_path / "data"), ":2379": f":{client_port}", "0.0.0.0": "127.0.0.1"}
     variables = dict(placed(line, places).split("=", 1) for line in image["ENV"] if line.startswith("ETCD_"))
     assert len(variables) == 4
     server = Server(
@@ -65,12 +66,13 @@ def test_the_image_runs_a_member_that_passes_its_health_check(tmp_path: Path) ->
     )
     check = health_check()
 
-    def exit_code(command: Sequence[str]) -> int:
-        variables = [f"ETCDCTL_ENDPOINTS=127.0.0.1:{client_port}", f"PATH={Path(sys.executable).parent}"]
+    def exit_code(command: Sequence[str], variable: str = f"ETCDCTL_ENDPOINTS=127.0.0.1:{client_port}") -> int:
+        variables = [variable, f"PATH={Path(sys.executable).parent}"]
         return subprocess.run(["env", *variables, *command], cwd=REPOSITORY, check=False).returncode
 
     with running(server):
         assert exit_code(check) == 0
+        assert exit_code(check, f"ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:{client_port}") == 0
         for words in (["user", "add", "root:secret"], ["auth", "enable"]):
             assert exit_code(process_of(["trioetcd", *words, "--command-timeout=1m"])) == 0
         assert exit_code(check) == 0
@@ -97,6 +99,39 @@ def test_the_health_check_loads_the_client_only_for_unusual_settings(tmp_path: P
         assert check(ENDPOINTS=member.client_url, COMMAND_TIMEOUT="1m", **files) == (0, True)
         assert check(ENDPOINTS=member.client_url) == (1, True)
     assert check(ENDPOINTS=member.client_url, **files) == (1, False)
+
+
+@pytest.mark.parametrize(
+    ("variables", "command", "expected"),
+    [
+        ({}, "serve", "http://127.0.0.1:2379"),
+        ({"ETCD_LISTEN_CLIENT_URLS": "http://0.0.0.0:23790"}, "serve", "http://127.0.0.1:23790"),
+        ({"TRIOETCD_LISTEN_CLIENT_URLS": "HTTP://[::]:1/"}, "serve", "http://127.0.0.1:1"),
+        ({"ETCD_LISTEN_CLIENT_URLS": "http://10.0.0.1:1"}, "serve", "http://10.0.0.1:1"),
+        ({"ETCD_LISTEN_CLIENT_URLS": "https://0.0.0.0:2379, http://:1"}, "serve", "http://127.0.0.1:1"),
+        ({"ETCD_LISTEN_CLIENT_URLS": "https://10.0.0.1:1,https://localhost:1"}, "serve", "https://127.0.0.1:1"),
+        ({"ETCD_LISTEN_CLIENT_URLS": "http://0.0.0.0:1,http://0.0.0.0:2379"}, "serve", "http://127.0.0.1:2379"),
+        ({"ETCD_LISTEN_CLIENT_HTTP_URLS": "http://0.0.0.0:1"}, "serve", "http://127.0.0.1:1"),
+        ({"ETCD_LISTEN_CLIENT_URLS": "http://0.0.0.0:1"}, "etcd -listen-client-urls http://:2", "http://127.0.0.1:2"),
+        ({}, "serve --listen-client-urls=http://0.0.0.0:2 --name m", "http://127.0.0.1:2"),
+        ({"ETCD_LISTEN_CLIENT_URLS": "http://0.0.0.0:1"}, "serve --config-file f", None),
+        ({"ETCD_LISTEN_CLIENT_URLS": "http://0.0.0.0:1", "ETCD_CONFIG_FILE": "f"}, "serve", None),
+        ({"ETCD_LISTEN_CLIENT_URLS": "unix://socket:1"}, "serve", None),
+        ({}, "sh -c etcd --listen-client-urls http://$IP:2379", None),
+        ({}, "sh -c etcd --listen-client-urls http://0.0.0.0:$PORT", None),
+    ],
+)
+def test_the_health_check_finds_the_members_port(variables: dict[str, str], command: str, expected: str | None) -> None:
+    own_endpoint = runpy.run_path(str(REPOSITORY / "contrib/docker/healthcheck.py"))["own_endpoint"]
+    assert own_endpoint(image_variables() | variables, command.replace(" ", "\0")) == expected
+
+
+def test_new_volumes_at_the_paths_of_other_images_belong_to_the_images_user() -> None:
+    """A new named volume copies the owner and the mode of the image's directory."""
+    (line,) = (line for line in dockerfile()["RUN"] if "install --directory" in line)
+    directories = re.search(r"--owner 65532 --group 0 --mode 0771 ([^&]*)", line)[1].split()
+    assert {*directories} >= {"/etcd", "/etcd-data", "/etcd_data", "/var/lib/etcd", "/var/lib/trioetcd"}
+    assert {*directories} >= {"/bitnami/etcd", "/bitnami/etcd/data", "/default.etcd"}
 
 
 def test_the_image_identifies_itself_without_a_warning() -> None:
@@ -188,4 +223,7 @@ def test_the_image_provides_the_etcd_etcdctl_and_etcdutl_commands(tmp_path: Path
     for name, argument in (("etcd", "--version"), ("etcdctl", "version"), ("etcdutl", "version")):
         output = subprocess.check_output([tmp_path / name, argument], text=True)
         assert output.lower().startswith(f"{name} version: 3.")
+        for word in (name, tmp_path / name):  # the command of a container that was written for etcd's image
+            assert subprocess.check_output([tmp_path / "bin/trioetcd", word, argument], text=True) == output
+    assert subprocess.run([tmp_path / "etcdctl", "etcd", "--version"], check=False).returncode
     assert subprocess.check_output([tmp_path / "bin/trioetcd", "--version"], text=True).startswith("trioetcd")
