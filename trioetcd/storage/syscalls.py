@@ -40,8 +40,8 @@ def sync_data(descriptor: int) -> None:
 
 
 def preallocate(descriptor: int, size: int) -> None:
-    """Extend a file with zeros. Without `posix_fallocate` no space is reserved, so a full disk fails a later write."""
-    if hasattr(os, "posix_fallocate"):
+    """Extend a file with zeros. Without `fallocate` no space is reserved, so a full disk fails a later write."""
+    if hasattr(os, "posix_fallocate") and not _is_fallocate_emulated(descriptor, size):
         try:
             os.posix_fallocate(descriptor, 0, size)
         except OSError as error:
@@ -51,8 +51,26 @@ def preallocate(descriptor: int, size: int) -> None:
         os.ftruncate(descriptor, size)
 
 
+def _is_fallocate_emulated(descriptor: int, size: int) -> bool:
+    """Where a file system lacks the system call, glibc writes to every block instead, which can take seconds."""
+    import ctypes  # noqa: PLC0415 # client commands load this module too
+
+    if (fallocate := getattr(ctypes.CDLL(None, use_errno=True), "fallocate64", None)) is None:
+        return False
+    has_failed = fallocate(descriptor, 0, ctypes.c_int64(0), ctypes.c_int64(min(size, 1))) != 0
+    return has_failed and ctypes.get_errno() in UNSUPPORTED_ERRNOS
+
+
 def lock_nowait(descriptor: int, *, shared: bool = False) -> None:
-    """Lock a file until it is closed. Raises BlockingIOError if a conflicting lock is held."""
+    """Lock a file until it is closed. Raises BlockingIOError if a conflicting lock is held.
+
+    A file system without locks always causes ENOLCK, whichever error it reports.
+    """
     if sys.platform == "win32":
         raise OSError(errno.ENOSYS, "data directories are not supported on Windows")
-    fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+    try:
+        fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+    except OSError as error:
+        if error.errno in UNSUPPORTED_ERRNOS | {errno.ENOLCK}:
+            raise OSError(errno.ENOLCK, f"the file system does not support flock ({error.strerror})") from error
+        raise
