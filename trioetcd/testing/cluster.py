@@ -48,8 +48,8 @@ _TRANSIENT_ERRORS = {
 class MemoryCluster:
     """A simulated cluster: `async with MemoryCluster(3, seed=7, snapshot_count=10) as cluster`.
 
-    Entering the block starts all members and waits for a leader. Leaving it cancels them. Members and their hosts are
-    named m0, m1 and so on, and clients connect from a host named `client`.
+    Entering the block starts all members, and waits until there is a leader and every member serves clients. Leaving it
+    cancels them. Members and their hosts are named m0, m1 and so on, and clients connect from a host named `client`.
 
     `disk_seconds` is the fsync latency. A small `slice_size` makes even small requests yield to other work.
     `client_urls` overrides the members' client URLs. Additional keyword arguments are passed to every `MemberConfig`.
@@ -108,6 +108,7 @@ class MemoryCluster:
                 if self._start:
                     await self.start_all()
                     await self.wait_leader()
+                    await self.wait_for(lambda: all(one.is_serving for one in self.running), "every member to serve")
                 try:
                     yield
                 finally:

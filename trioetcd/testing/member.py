@@ -110,7 +110,7 @@ class MemoryMember:
     # -- lifecycle
 
     async def start(self) -> None:
-        """Start the member and wait until it serves clients. Raises `StartRefused` if it cannot start."""
+        """Start the member and wait until it accepts connections. Raises `StartRefused` if it cannot start."""
         assert self._run is None, f"{self.name} is already running"
         self._off = False
         self._run = run = _Run()
@@ -187,6 +187,11 @@ class MemoryMember:
     def is_running(self) -> bool:
         """True if the member has started and has not exited or been killed."""
         return self._run is not None and self._run.view is not None and not (self._run.killed or self._run.exited)
+
+    @property
+    def is_serving(self) -> bool:
+        """True if the member is running and responds to clients, which a new member does only after an election."""
+        return self.is_running and self._running.is_ready
 
     @property
     def is_down(self) -> bool:
@@ -280,11 +285,12 @@ class MemoryMember:
             wall_seconds=self._wall_seconds,
             stopwatch=self._stopwatch,
             may_pause=self.may_pause,
-            run_blocking=self._run_blocking,
+            run_blocking=self._start_thread,
             run_probe=_run_probe,
             open_wal_thread=lambda: nullcontext(self._run_in_wal_thread),
             read_file=Path.read_bytes,
             log=self._log,
+            notify=self._notify,
             write_audit=None if self.config.audit_log is None else self.audit.append,
             wal_segment_bytes=self._wal_segment_bytes,
             slice_size=self._slice_size,
@@ -297,12 +303,20 @@ class MemoryMember:
             raise PowerLost(f"{self.name} lost power before: {what}")
         self._syncs += what.startswith("sync ")
 
+    def _notify(self, state: str) -> None:
+        self._running.is_ready = state == "READY=1"
+
     def _wall_seconds(self) -> float:
         return START_OF_TIME + trio.current_time() + self.wall_offset_seconds
 
     def _stopwatch(self) -> float:
         """Return virtual time plus the total sync latency so far, because the clock cannot advance inside a call."""
         return trio.current_time() + self._syncs * self.disk_seconds
+
+    async def _start_thread(self, work: Callable[[], None]) -> None:
+        """Like `trio.to_thread.run_sync`, start no work for a cancelled task. The WAL's thread has no such check."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        await self._run_blocking(work)
 
     async def _run_blocking(self, work: Callable[[], None]) -> None:
         await self._wait_for_disk(self.disk_seconds + self.thread_seconds)
@@ -348,6 +362,7 @@ class _Run:
         self.stop = trio.Event()
         self.ended = trio.Event()
         self.killed = False
+        self.is_ready = False
         self.exited = False  # set before `client` is closed, which takes a few scheduler turns
         self.view: MemberView | None = None
         self.client: Client | None = None
