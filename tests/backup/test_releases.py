@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,7 @@ from click.testing import CliRunner
 from tests.backup.backups import hash_of
 from tests.harness.calls import wait_for
 from tests.harness.object_storage import BUCKET, client_environment, new_key, s3_server
-from tests.harness.releases import earlier_command, extract_earlier_version
+from tests.harness.releases import earlier_command, extract_earlier_version, releases_since
 from tests.harness.servers import cluster_of, running
 from trioetcd.api import messages as m
 from trioetcd.cli.backup.commands import backup
@@ -37,14 +38,7 @@ def s3_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
         ("0.4.0", "directory"),
         ("0.4.0", "s3"),
         ("0.4.0", "encrypted-s3"),
-        ("0.5.0", "directory"),
-        ("0.5.0", "encrypted-s3"),
-        ("0.6.0", "directory"),
-        ("0.6.0", "encrypted-s3"),
-        ("0.7.0", "directory"),
-        ("0.7.0", "encrypted-s3"),
-        ("0.8.0", "directory"),
-        ("0.8.0", "encrypted-s3"),
+        *product(releases_since("0.5.0"), ["directory", "encrypted-s3"]),
     ],
 )
 def test_a_backup_of_an_earlier_release_lists_verifies_restores_and_continues(

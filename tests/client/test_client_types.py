@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.harness.releases import RELEASES
+from tests.harness.releases import RELEASES, releases_since
 from tests.harness.servers import REPOSITORY
 from tests.harness.tiers import Unavailable
 from trioetcd.testing.server import MemoryServer
@@ -84,7 +84,7 @@ def rejected() -> None:
 
 @pytest.fixture(scope="module")
 def programs():
-    releases = ("0.6.0", "0.7.0", "0.8.0")
+    releases = releases_since("0.6.0")
     pages = [f"{RELEASES[release]}:docs/{page}.md" for release in releases for page in ("CLIENT", "RECIPES")]
     shown = subprocess.run(["git", "-C", REPOSITORY, "show", *pages], capture_output=True, text=True, check=False)
     if shown.returncode:

@@ -9,6 +9,7 @@ import trio
 
 from tests.harness.earlier_members import running_releases
 from tests.harness.mistakes import configure, copy_disk, restore_member, save_snapshot, set_disk
+from tests.harness.releases import releases_since
 from tests.node.remedies import WITNESS, error_of, rejoin_as_advised, write_witness
 from tests.node.standing.twins import is_marked, start_together
 from tests.node.startup.observing import follower_of, write
@@ -16,7 +17,7 @@ from trioetcd.client import Compacted
 from trioetcd.config.auto_compaction import PeriodicCompaction
 from trioetcd.testing.cluster import MemoryCluster
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("release", ["0.7.0", "0.8.0"])]
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("release", releases_since("0.7.0"))]
 
 NAMES = ("m0", "m1", "m2")
 REASONS = {

@@ -11,11 +11,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.harness.calls import wait_for
-from tests.harness.releases import RELEASES, earlier_command, extract_earlier_version
+from tests.harness.releases import PREVIOUS, earlier_command, extract_earlier_version
 from tests.harness.servers import Server
 
 SECONDS_MAX = 120.0
-PREVIOUS_RELEASE = [*RELEASES][-1]
 
 
 class Programs:
@@ -30,7 +29,7 @@ class Programs:
         self.variables = {"PATH": f"{self._folder}:{os.environ['PATH']}", **variables}
 
     def previous_etcd(self) -> list[str]:
-        return earlier_command(extract_earlier_version(self._folder / "previous", PREVIOUS_RELEASE))
+        return earlier_command(extract_earlier_version(self._folder / "previous", PREVIOUS))
 
     def run(self, line: str, *at: str) -> subprocess.CompletedProcess[str]:
         """Run a shell command with the endpoints `at`."""

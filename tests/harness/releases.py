@@ -27,6 +27,12 @@ PREVIOUS = [*RELEASES][-1]
 _MAIN = "import runpy, sys; sys.path.insert(0, {tree!r}); runpy.run_module('trioetcd', run_name='__main__')"
 
 
+def releases_since(first: str) -> list[str]:
+    """Return `first` and all later releases, so that a new release joins a test without an edit."""
+    names = [*RELEASES]
+    return names[names.index(first) :]
+
+
 def extract_earlier_version(folder: Path, version: str) -> Path:
     """Extract the package at a release or any git revision into `folder`, and return `folder`.
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from tests.harness.calls import wait_for
-from tests.harness.releases import RELEASES
+from tests.harness.releases import PREVIOUS, RELEASES
 from tests.harness.servers import REPOSITORY
 from tests.kubelet.manual import blocks
 from tests.kubelet.node import SECONDS_MAX, Node
@@ -190,7 +190,7 @@ def secure(node: Node) -> StatefulSet:
 def earlier(node: Node) -> StatefulSet:
     """Build the previous release's image, with today's wheels, and apply that release's manifest."""
     _enter_namespace(node, "earlier", level="baseline")
-    version, commit = list(RELEASES.items())[-1]
+    version, commit = PREVIOUS, RELEASES[PREVIOUS]
     with node.path("/var/lib/earlier.tar").open("wb") as archive:
         subprocess.run(["git", "archive", commit], cwd=REPOSITORY, stdout=archive, check=True)
     image = f"docker.io/library/trioetcd:{version}"

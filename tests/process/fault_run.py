@@ -24,7 +24,7 @@ from tests.harness.certificates import Certificates
 from tests.harness.page_cache import lose_database_tail
 from tests.harness.programs import program
 from tests.harness.relays import Relays
-from tests.harness.releases import RELEASES, earlier_command, extract_earlier_version
+from tests.harness.releases import PREVIOUS, RELEASES, earlier_command, extract_earlier_version
 from tests.harness.servers import START_SECONDS_MAX, Server, ServerError, cluster_of, running, trioetcd_command
 from tests.process.client import b64
 from tests.process.small_disk import filled, small_disk
@@ -41,7 +41,7 @@ KINDS = (
     *("kill", "kill_all", "stop", "pause", "lose_page_cache", "slow_disk", "fail_writes", "fill_disk"),
     *("isolate", "cut_outgoing", "cut_incoming", "compact"),
 )
-MIXED_RELEASE = [*RELEASES][-1]
+MIXED_RELEASE = PREVIOUS
 """A cluster that was upgraded from this release keeps switching single members between it and the current code."""
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.releases import earlier_command, extract_earlier_version
+from tests.harness.releases import earlier_command, extract_earlier_version, releases_since
 from tests.harness.servers import REPOSITORY, Server, cluster_of, command_of, running
 from tests.process.page import Page
 from tests.standby.deployment import create_standby, page, urls
@@ -229,7 +229,7 @@ def test_a_standby_of_0_5_0_keeps_its_state_through_a_rolling_upgrade_and_a_roll
             assert f"Promoted at revision {revision}" in page.run(promote.replace("./switch-clients", "true"))
 
 
-@pytest.mark.parametrize("version", ["0.6.0", "0.7.0", "0.8.0"])
+@pytest.mark.parametrize("version", releases_since("0.6.0"))
 def test_a_standby_and_a_fence_survive_an_upgrade_a_rollback_and_a_forced_start(page: Page, version: str) -> None:
     earlier, current = earlier_command(extract_earlier_version(page.folder / "old", version)), command_of("trioetcd")
     source = cluster_of("trioetcd", page.folder / "source", count=1)

@@ -17,8 +17,8 @@ from functools import partial
 
 import structlog
 
-from tests.harness.releases import RELEASES
-from tests.starts.cases import PREVIOUS, SUITES, Case, cases_of
+from tests.harness.releases import PREVIOUS, RELEASES
+from tests.starts.cases import SUITES, Case, cases_of
 from tests.starts.limits import cases_to_compare, is_better, is_listed, is_shared_race
 from tests.starts.promise import VIOLATIONS, cell_of, verdicts_in
 from tests.starts.scenario import ORDERS, run_case

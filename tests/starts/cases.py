@@ -10,9 +10,8 @@ from enum import Enum
 from itertools import product
 from typing import NamedTuple
 
+from tests.harness.releases import PREVIOUS
 from tests.starts.restores import Listing, Restore, distinct_restores
-
-PREVIOUS = "0.8.0"
 
 
 class State(Enum):

@@ -24,7 +24,8 @@ import trio
 
 from tests.harness.earlier_members import module_of, running_releases
 from tests.harness.mistakes import clone, configure, set_disk, try_start
-from tests.starts.cases import PREVIOUS, State
+from tests.harness.releases import PREVIOUS, releases_since
+from tests.starts.cases import State
 from tests.starts.clients import Clients
 from tests.starts.disks import KEYS, SEGMENT_BYTES, SharedWal, disks_of
 from tests.starts.pasts import resolving_names
@@ -198,7 +199,7 @@ def _run(case, ending, release, log=None, earlier=PREVIOUS, seed=0, order=None):
         stack.enter_context(running_releases({f"m{place}": one for place, one in enumerate(releases)}))
         for one in set(releases):
             stack.enter_context(patch.object(module_of(one, "peer.stream"), "REDIAL_SECONDS", REDIAL_SECONDS))
-            if one in (None, "0.7.0", PREVIOUS):
+            if one in (None, *releases_since("0.7.0")):
                 for (module, name), seconds in SLOWER_POLLS.items():
                     stack.enter_context(patch.object(module_of(one, module), name, seconds))
             if one is not None:

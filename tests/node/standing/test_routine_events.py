@@ -20,10 +20,10 @@ import trio
 
 from tests.harness.earlier_members import running_releases
 from tests.harness.mistakes import at_address, failure_of
+from tests.harness.releases import PREVIOUS
 from tests.harness.seeds import run_seeds
 from tests.node.remedies import peer_url
 from tests.node.standing.twins import add, is_marked, remove, stale_name, start_together, watching_status
-from tests.starts.cases import PREVIOUS
 from tests.starts.clients import keys_of
 from trioetcd.api import messages as m
 from trioetcd.testing.cluster import MemoryCluster

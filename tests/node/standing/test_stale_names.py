@@ -19,9 +19,9 @@ import trio
 
 from tests.harness.earlier_members import running_releases
 from tests.harness.mistakes import copy_disk, failure_of, restore_member, save_snapshot, set_disk
+from tests.harness.releases import PREVIOUS
 from tests.node.remedies import peer_url
 from tests.node.standing.twins import add, configure, is_marked, remove, stale_name, start_together, watching_status
-from tests.starts.cases import PREVIOUS
 from tests.starts.clients import keys_of
 from trioetcd.node.standing.foreign_peers import SPLIT_SECONDS
 from trioetcd.testing.cluster import MemoryCluster
