@@ -29,6 +29,7 @@ from trioetcd.raft.errors import (
     StorageError,
     Unavailable,
 )
+from trioetcd.raft.events import ElectionEvent, EventKind
 from trioetcd.raft.progress import ProgressState
 from trioetcd.raft.rawnode import RawNode
 from trioetcd.raft.ready import Ready
@@ -76,8 +77,10 @@ __all__ = [
     "Config",
     "ConfigInvalid",
     "Configuration",
+    "ElectionEvent",
     "Entry",
     "EntryType",
+    "EventKind",
     "ForeignLog",
     "HardState",
     "LogArchive",

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from trioetcd.raft.config import Config
 from trioetcd.raft.errors import RaftInvariantError
+from trioetcd.raft.events import ElectionEvent, EventKind
 from trioetcd.raft.log import RaftLog
 from trioetcd.raft.read_only import ReadQueue
 from trioetcd.raft.tracker import Tracker
@@ -59,6 +60,7 @@ class Core:
         self.messages: list[Message] = []  # outgoing messages that do not depend on unsaved state
         self.messages_after_save: list[Message] = []  # votes and acknowledgements, some of them to this member
         self.read_states: list[ReadState] = []  # reads
+        self.events: tuple[ElectionEvent, ...] = ()  # decisions to explain, since the last Ready
 
         self.election_elapsed = 0  # ticks since the last leader contact, or the last quorum check if leader
         self.heartbeat_elapsed = 0  # ticks since the leader last sent heartbeats
@@ -103,6 +105,10 @@ class Core:
     def acknowledge_append(self, to: int, index: int) -> None:
         """Queue the response that this member's log matches the leader's up to `index`."""
         self.messages_after_save.append(Message(APP_RESP, to, self.id, self.term, 0, index))
+
+    def explain(self, kind: EventKind, term: int, *members: int, is_pre_vote: bool = False) -> None:
+        """Record a decision about an election for the next Ready."""
+        self.events += (ElectionEvent(kind, term, members, is_pre_vote),)
 
     # -- terms and roles ----------------------------------------------------------------------------------------
 

@@ -6,6 +6,7 @@ from enum import Enum
 
 from trioetcd.raft.core import Core
 from trioetcd.raft.errors import RaftInvariantError
+from trioetcd.raft.events import EventKind
 from trioetcd.raft.quorum import VoteResult
 from trioetcd.raft.replication import append, broadcast_append
 from trioetcd.raft.types import NO_NODE, Entry, EntryType, Message, MessageType, StateType
@@ -72,21 +73,23 @@ def tick_election(core: Core) -> None:
     core.election_elapsed += 1
     if core.election_elapsed >= core.election_timeout and core.promotable():
         core.election_elapsed = 0
-        campaign_by_timeout(core)
+        _campaign_as_configured(core, EventKind.CAMPAIGN_AFTER_TIMEOUT)
 
 
 def handle_hup(core: Core, _message: Message) -> None:
-    campaign_by_timeout(core)
+    _campaign_as_configured(core, EventKind.CAMPAIGN_ON_REQUEST)
 
 
-def campaign_by_timeout(core: Core) -> None:
+def _campaign_as_configured(core: Core, cause: EventKind) -> None:
     """Campaign, with a pre-vote if that is configured."""
-    campaign_if_allowed(core, CampaignKind.PRE_ELECTION if core.config.pre_vote else CampaignKind.ELECTION)
+    campaign_if_allowed(core, CampaignKind.PRE_ELECTION if core.config.pre_vote else CampaignKind.ELECTION, cause)
 
 
-def campaign_if_allowed(core: Core, kind: CampaignKind) -> None:
+def campaign_if_allowed(core: Core, kind: CampaignKind, cause: EventKind) -> None:
     """Campaign unless this member is already leader, is ineligible, or has unapplied configuration changes."""
     if core.state is not StateType.LEADER and core.promotable() and not _has_unapplied_conf_changes(core):
+        leaders = () if core.lead == NO_NODE else (core.lead,)
+        core.explain(cause, core.term + 1, *leaders, is_pre_vote=kind is CampaignKind.PRE_ELECTION)
         campaign(core, kind)
 
 
@@ -120,14 +123,23 @@ def handle_vote_response(core: Core, message: Message) -> None:
     """Count a vote or pre-vote. Responses that belong to the other phase are stale and are ignored."""
     if message.type != _OWN_RESPONSE[core.state]:
         return
+    is_pre_vote = core.state is StateType.PRE_CANDIDATE
+    term = core.term + 1 if is_pre_vote else core.term
     match core.tracker.record_vote(message.from_, not message.reject):
-        case VoteResult.WON if core.state is StateType.PRE_CANDIDATE:
+        case VoteResult.WON if is_pre_vote:
+            core.explain(EventKind.CAMPAIGN_AFTER_PRE_VOTE, term, *_voters(core, granted=True))
             campaign(core, CampaignKind.ELECTION)
         case VoteResult.WON:
+            core.explain(EventKind.WON, term, *_voters(core, granted=True))
             become_leader(core)
             broadcast_append(core)
         case VoteResult.LOST:
+            core.explain(EventKind.LOST, term, *_voters(core, granted=False), is_pre_vote=is_pre_vote)
             core.become_follower(core.term, NO_NODE)
+
+
+def _voters(core: Core, *, granted: bool) -> list[int]:
+    return sorted(voter for voter, vote in core.tracker.votes.items() if vote is granted)
 
 
 # -- voting -----------------------------------------------------------------------------------------------------
@@ -155,10 +167,22 @@ def handle_vote(core: Core, message: Message) -> None:
     )
     response = _RESPONSE[message.type]
     if not can_vote or not core.log.is_up_to_date(message.index, message.log_term):
+        if can_vote:
+            explain_vote(core, EventKind.REFUSED_LOG_BEHIND, message)
+        elif core.lead != NO_NODE:
+            explain_vote(core, EventKind.REFUSED_HAS_LEADER, message, core.lead)
+        else:
+            explain_vote(core, EventKind.REFUSED_HAS_VOTED, message, core.vote)
         core.send(Message(response, to=message.from_, term=core.term, reject=True))
         return
+    explain_vote(core, EventKind.GRANTED, message)
     # Respond with the request's term: a pre-candidate may be in a later term and would ignore our lower one.
     core.send(Message(response, to=message.from_, term=message.term))
     if message.type == MessageType.VOTE:
         core.election_elapsed = 0
         core.vote = message.from_
+
+
+def explain_vote(core: Core, kind: EventKind, request: Message, *others: int) -> None:
+    """Record the decision about a vote or pre-vote request."""
+    core.explain(kind, request.term, request.from_, *others, is_pre_vote=request.type == MessageType.PRE_VOTE)

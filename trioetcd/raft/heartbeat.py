@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from trioetcd.raft.core import Core
+from trioetcd.raft.events import EventKind
 from trioetcd.raft.forwarding import lowest_accepted
 from trioetcd.raft.types import HEARTBEAT, NO_NODE, Message, MessageType, StateType
 
@@ -35,6 +36,8 @@ def handle_beat(core: Core, _message: Message) -> None:
 def handle_check_quorum(core: Core, _message: Message) -> None:
     """Step down unless a quorum was active during the last election timeout (thesis 6.2)."""
     if not core.tracker.quorum_active():
+        silent = [member for member, one in core.tracker.progress.items() if not (one.recent_active or one.is_learner)]
+        core.explain(EventKind.QUORUM_LOST, core.term, *silent)
         core.become_follower(core.term, NO_NODE)
     for member, progress in core.tracker.progress.items():
         if member != core.id:
@@ -49,7 +52,9 @@ def tick_heartbeat(core: Core) -> None:
         core.election_elapsed = 0
         if core.config.check_quorum:
             handle_check_quorum(core, _NOTHING)
-        core.transferee = NO_NODE  # abort a transfer that has timed out (thesis 3.10)
+        if core.transferee != NO_NODE:  # abort a transfer that has timed out (thesis 3.10)
+            core.explain(EventKind.TRANSFER_TIMED_OUT, core.term, core.transferee)
+            core.transferee = NO_NODE
     if core.state is StateType.LEADER and core.heartbeat_elapsed >= core.config.heartbeat_tick:
         core.heartbeat_elapsed = 0
         handle_beat(core, _NOTHING)

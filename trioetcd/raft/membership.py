@@ -5,6 +5,7 @@ from __future__ import annotations
 from trioetcd.raft.confchange import Changer, ProgressMap, restore
 from trioetcd.raft.core import Core
 from trioetcd.raft.errors import ConfChangeRefused, RaftInvariantError
+from trioetcd.raft.events import EventKind
 from trioetcd.raft.replication import broadcast_append, broadcast_entries, maybe_commit
 from trioetcd.raft.tracker import Configuration
 from trioetcd.raft.types import NO_NODE, ConfChangeV2, ConfState, StateType
@@ -40,6 +41,7 @@ def switch(core: Core, configuration: Configuration, progress: ProgressMap) -> C
         own = progress.get(core.id)
         if own is None or own.is_learner:
             if core.config.step_down_on_removal:
+                core.explain(EventKind.REMOVED, core.term)
                 core.become_follower(core.term, NO_NODE)
         else:
             _resume_replication(core)

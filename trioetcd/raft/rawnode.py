@@ -221,9 +221,23 @@ class RawNode:
             core.messages.append(apply_request(core, committed))
             log.accept_applying(committed, allow_unstable=False)
         must_sync = bool(entries) or ballot_changed
-        reads = core.read_states
-        ready = make(Ready, (soft_state, hard_state, reads, entries, snapshot, committed, now, after, must_sync))
+        ready = make(
+            Ready,
+            (
+                soft_state,
+                hard_state,
+                core.read_states,
+                entries,
+                snapshot,
+                committed,
+                now,
+                after,
+                must_sync,
+                core.events,
+            ),
+        )
         core.messages, core.messages_after_save, core.read_states = [], [], []
+        core.events = ()
         if not self._async:
             self._await_advance(ready)
         return ready

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from trioetcd.raft.events import ElectionEvent
 from trioetcd.raft.types import Entry, HardState, Message, ReadState, Snapshot, SoftState
 
 
@@ -42,6 +43,8 @@ class Ready(NamedTuple):
     messages_after_save: Sequence[Message]
     must_sync: bool
     """Whether to fsync before sending `messages_after_save`. Set for new entries, a new term or a vote."""
+    events: Sequence[ElectionEvent]
+    """Decisions about elections, for the log. They are not work, so they wait for a Ready that has some."""
 
     @property
     def messages(self) -> list[Message]:

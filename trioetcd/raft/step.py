@@ -17,6 +17,7 @@ from trioetcd.raft import (
     transfer,
 )
 from trioetcd.raft.core import Core
+from trioetcd.raft.events import EventKind
 from trioetcd.raft.types import NO_NODE, Message, MessageType, StateType
 
 Handler = Callable[[Core, Message], None]
@@ -125,9 +126,13 @@ def _enter_later_term(core: Core, message: Message) -> bool:
     """Adopt the message's higher term if appropriate. Return False if the message should be ignored."""
     kind = message.type
     if kind in _VOTE_REQUESTS and election.in_lease(core, message):
+        election.explain_vote(core, EventKind.REFUSED_HAS_LEADER, message, core.lead)
         return False
     # Pre-vote requests and grants carry a future term that may never start.
     if kind != MessageType.PRE_VOTE and (kind != MessageType.PRE_VOTE_RESP or message.reject):
+        if core.state is StateType.LEADER:
+            cause = EventKind.TRANSFERRED if core.transferee == message.from_ else EventKind.DEPOSED
+            core.explain(cause, core.term, message.from_)
         core.become_follower(message.term, message.from_ if kind in _FROM_LEADER else NO_NODE)
     return True
 
@@ -135,6 +140,8 @@ def _enter_later_term(core: Core, message: Message) -> bool:
 def _handle_earlier_term(core: Core, message: Message) -> None:
     """Ignore a message from an earlier term, except where that could prevent progress."""
     kind = message.type
+    if kind in _VOTE_REQUESTS:
+        election.explain_vote(core, EventKind.REFUSED_OLD_TERM, message)
     if kind in _NUDGED:
         # This member's term increased during a partition. A learner sends no vote requests, and the leader lease and
         # pre-vote keep a voter's from spreading that term, so it must send the term to the leader to rejoin.

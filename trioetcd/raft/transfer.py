@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from trioetcd.raft.config import ReadOnlyOption
 from trioetcd.raft.core import Core
 from trioetcd.raft.election import CampaignKind, campaign_if_allowed
+from trioetcd.raft.events import EventKind
 from trioetcd.raft.progress import Progress
 from trioetcd.raft.replication import send_append
 from trioetcd.raft.types import NO_NODE, Message, MessageType
@@ -26,6 +27,7 @@ def handle_transfer_leader(core: Core, message: Message) -> None:
         return
     core.election_elapsed = 0  # the transfer has one election timeout from now
     core.transferee = target
+    core.explain(EventKind.TRANSFER_STARTED, core.term, target)
     if progress.match == core.log.last_index():
         _send_timeout_now(core, target)
     else:
@@ -50,7 +52,7 @@ def forward_transfer_leader(core: Core, message: Message) -> None:
 
 def handle_timeout_now(core: Core, _message: Message) -> None:
     """Campaign immediately at the leader's request. Pre-vote is unnecessary because there is no partition."""
-    campaign_if_allowed(core, CampaignKind.TRANSFER)
+    campaign_if_allowed(core, CampaignKind.TRANSFER, EventKind.CAMPAIGN_FOR_TRANSFER)
 
 
 def handle_forget_leader(core: Core, _message: Message) -> None:

@@ -23,6 +23,7 @@ from trioetcd.log import Logger, Throttle
 from trioetcd.node.consensus.applier import Applier
 from trioetcd.node.consensus.backlog import Backlog
 from trioetcd.node.consensus.commit_notices import CommitNotices
+from trioetcd.node.consensus.election_log import ElectionLog
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.consensus.snapshotting import Snapshotter
@@ -88,6 +89,7 @@ class RaftDriver:
         self._backlog = backlog
         self._log = log
         self._throttle = Throttle(interval_seconds=_LOG_INTERVAL_SECONDS, clock=trio.current_time)
+        self._election_log = ElectionLog(clock=trio.current_time, log=log)
         self._awaits_room = False  # proposals found the log full
         self._rounds = 0
 
@@ -130,6 +132,8 @@ class RaftDriver:
             self._leadership.term = hard_state.term  # the term can change while the leader stays the same
             if self._leadership.is_leader:
                 self._commit_notices.note(hard_state.commit)
+        if ready.events:
+            self._election_log.write(ready.events)
         if ready.soft_state is not None:
             self._update_leader(ready.soft_state)
 
@@ -216,6 +220,7 @@ class RaftDriver:
             self._log.info("lost leader", member_id=member_id, previous_leader=f"{previous:x}", term=term)
             return
         self._log.info("elected leader", member_id=member_id, leader=f"{lead:x}", term=term)
+        self._election_log.note_leader(term)
         self._reads.note_leader()
         self._reconfiguration.note_leader()
         self._step_forwarded()  # not left to `run`, which may be waiting for a stalled disk
