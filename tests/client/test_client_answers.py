@@ -80,13 +80,24 @@ async def test_the_meaning_of_a_failed_write(autojump_clock, transport, kind, me
     assert (len(sent) > 1) == (kind is ErrorKind.NO_LEADER)
 
 
-async def test_a_proxys_json_page_is_not_taken_for_an_etcd_error(autojump_clock, transport):
+@pytest.mark.parametrize(
+    "page",
+    [
+        b'{"code": 503, "message": "no upstream"}',
+        b'{"error":{"code":503,"message":"no healthy upstream"}}',
+        b'{"error":{"message":"no healthy upstream"}}',
+        b'{"error":{"http_code":503}}',
+        b'{"error":{}}',
+    ],
+)
+async def test_a_proxys_json_page_is_not_taken_for_an_etcd_error(autojump_clock, transport, page):
     async def handle(call: Call) -> None:
-        await call.respond(503, b'{"code": 503, "message": "no upstream"}')
+        await (call.respond(503, page) if call.member == "one" else call.answer(m.RangeResponse(count=1)))
 
     async with cluster_of(handle) as (client, _):
+        assert (await client.get("k")).count == 1
         with pytest.raises(Unavailable, match="HTTP 503"):
-            await client.put("k")
+            await client.at("http://one:2379").put("k")
 
 
 async def test_a_call_sends_its_deadline_and_is_cancelled_before_the_server_gives_up(autojump_clock, transport):

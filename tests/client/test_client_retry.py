@@ -10,6 +10,7 @@ from tests.client.fake_cluster import Call, cluster_of
 from trioetcd import client as etcd
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.testing.virtual import VirtualEtcd
 
 pytestmark = pytest.mark.usefixtures("transport")
 
@@ -216,6 +217,26 @@ async def test_a_write_that_a_learner_refuses_goes_to_the_next_endpoint(autojump
     assert seen == ["one", "two", "one"]
 
 
+@pytest.mark.parametrize("endpoint", ["one", "three"])
+async def test_a_view_logs_in_elsewhere_only_if_its_member_is_a_learner(autojump_clock: MockClock, endpoint) -> None:
+    async def handle(call: Call) -> None:
+        if call.path == "/v3/maintenance/status":
+            seen.append(f"status at {call.member} with {call.headers[b'authorization'].decode()}")
+            await call.answer(m.StatusResponse())
+        elif call.member == "one":
+            await call.refuse(ApiError.of(ErrorKind.NOT_SUPPORTED_FOR_LEARNER))
+        elif call.path == "/v3/auth/authenticate":
+            await call.answer(m.AuthenticateResponse(token=call.member))
+        else:
+            await answer(call)
+
+    seen: list[str] = []
+    async with cluster_of(handle, credentials=CREDENTIALS) as (client, _):
+        await client.at(f"http://{endpoint}:2379").status()
+    assert seen == ["status at one with two" if endpoint == "one" else "status at three with three"]
+    assert trio.current_time() < 1
+
+
 @pytest.mark.slow
 async def test_a_registration_fails_only_if_every_endpoint_is_a_learner(autojump_clock: MockClock) -> None:
     async def refuse(call: Call) -> None:
@@ -268,3 +289,11 @@ async def test_a_promotion_that_ends_without_a_leader_is_not_repeated(
         with pytest.raises(etcd.Unavailable, match="no leader"):
             await client.call(m.MemberPromoteRequest(ID=1))
     assert len(promotions) == 1
+
+
+async def test_a_first_call_to_a_real_learner_succeeds_with_credentials(autojump_clock: MockClock) -> None:
+    async with VirtualEtcd(1).running() as cluster:
+        learner = await cluster.cluster.add_member(is_learner=True)
+        await cluster._enable_auth("root", "secret")
+        async with cluster.connect(1, 0, credentials=("root", "secret")) as client:
+            assert (await client.at(learner.client_url).status()).isLearner

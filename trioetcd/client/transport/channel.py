@@ -14,7 +14,8 @@
     the member has no leader                any call but a promotion is retried for `retry_seconds`
     the server's timeout expired, or the    the call raises that error; work in the background retries by itself
     client is over a limit
-    a learner refused the call              any call moves to the next endpoint, if there is one
+    a learner refused the call              any call moves to the next endpoint, if there is one; a view of only that
+                                            learner logs in at the client's other endpoints
     the token is invalid or outdated        any call is retried for `retry_seconds`, and at least once, each time with
                                             a new token that all calls share (`login`)
     auth is disabled                        calls carry no valid token until a server requires one (`auth_session`)
@@ -173,7 +174,9 @@ class Channel:
         random: Random,
         methods: Mapping[type[Any], Method] = METHODS,
         timeout: float | None = None,
+        get_shared_token: Callable[[], Awaitable[str]] | None = None,
     ) -> None:
+        self._get_shared_token = get_shared_token  # lets a view of one endpoint log in at any of the client's
         self._timeout = timeout
         self._links = links
         self._session = session
@@ -190,6 +193,7 @@ class Channel:
             retry_seconds=self._retry_seconds,
             random=self._random,
             timeout=self._timeout,
+            get_shared_token=self._get_token if len(self._links) > 1 else self._get_shared_token,
         )
 
     def with_token(self, token: str) -> Channel:
@@ -307,9 +311,17 @@ class Channel:
         try:
             self._session.token = (await self._call(request, m.AuthenticateResponse, "", repeatable=True)).token
         except EtcdError as error:
-            if error.message != _AUTH_IS_OFF:
+            if error.message == _AUTH_IS_OFF:
+                self._session.token = self._session.token_while_disabled
+            elif self._get_shared_token is not None and error.message == _LEARNER:
+                await self._get_shared_token()
+            else:
                 raise
-            self._session.token = self._session.token_while_disabled
+
+    def _must_log_in_elsewhere(self, request: object, error: Exception) -> bool:
+        """A learner refuses logins, but accepts a token from a voter."""
+        is_refused = isinstance(error, EtcdError) and error.message == _LEARNER
+        return is_refused and self._get_shared_token is not None and isinstance(request, m.AuthenticateRequest)
 
     async def _call(self, request: object, response_type: type[T], token: str, *, repeatable: bool) -> T:
         try:
@@ -339,6 +351,8 @@ class Channel:
                 self._note_cancelled(link, request, started_at, is_write=not repeatable)
                 raise
             except FAILURES as error:
+                if self._must_log_in_elsewhere(request, error):
+                    raise
                 self._record_or_raise(link, failure_of(request, error), failures, started_at, repeatable=repeatable)
                 self._links.avoid(link, started_at)
                 if link.closed:

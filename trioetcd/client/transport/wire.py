@@ -81,7 +81,7 @@ def error_of_body(status: int, body: bytes) -> EtcdError:
         parsed = ErrorBody()  # for example a stream error, a proxy's error page or a plain-text 404
     if body.startswith(_SPEAKS_TLS):
         return ProtocolError(Code.UNKNOWN, "the server uses TLS: use https://, not http://")
-    if 0 < parsed.code <= max(Code):  # a proxy's JSON page may have its HTTP status there
+    if _is_error_code(parsed.code):
         return error_of(parsed.code, parsed.message or parsed.error)
     text = f"the server returned HTTP {status} with {body[:200]!r} instead of an etcd JSON error"
     return (
@@ -133,7 +133,12 @@ def error_of_line(error: StreamError) -> EtcdError:
 
 def _error_of_stream_body(body: bytes) -> EtcdError | None:
     try:
-        line = json_codec.decode(WatchLine, body)
+        error = json_codec.decode(WatchLine, body).error
     except json_codec.JsonError:
         return None
-    return None if line.error is None else error_of_line(line.error)
+    return error_of_line(error) if error is not None and _is_error_code(error.grpc_code or error.code) else None
+
+
+def _is_error_code(code: int) -> bool:
+    """A proxy's JSON page can have the same shape as etcd's error, but has an HTTP status as its code, or none."""
+    return 0 < code <= max(Code)
