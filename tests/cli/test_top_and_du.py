@@ -19,6 +19,7 @@ from click.testing import CliRunner
 from tests.cli.virtual_commands import open_world
 from tests.harness.servers import REPOSITORY, cluster_of, lone_member, running
 from tests.process.client import put
+from trioetcd import __version__
 from trioetcd.api.errors import Code
 from trioetcd.cli import main
 from trioetcd.client import Client, Unavailable
@@ -54,7 +55,7 @@ def test_top_fits_80_columns(survivor: str) -> None:
     os.close(screen)
     os.close(terminal)
     assert max(map(len, lines)) <= 80
-    assert {"MEMBER", "ROLE", "LAG", "PUT/s", "CPU", "DATABASE"} <= set(lines[0].split())
+    assert {"MEMBER", "ROLE", "LAG", "PUT/s", "CPU", "DATABASE", "RELEASE"} <= set(lines[0].split())
 
 
 @pytest.mark.slow
@@ -79,6 +80,13 @@ def test_a_member_that_refuses_its_status_is_not_shown_as_down(monkeypatch: pyte
         (row,) = json.loads(CliRunner().invoke(main, line).stdout)
     assert (row["role"], row["errors"]) == ("unknown", ["refused"])
     assert "puts_per_second" in row
+
+
+def test_top_shows_the_release_of_each_member() -> None:
+    with MemoryServer() as server:
+        line = ["top", f"--endpoints={server.endpoints[0]}", "--interval=10ms", "--once"]
+        head, row = CliRunner().invoke(main, line).stdout.splitlines()
+    assert (head.split()[-1], row.split()[-1]) == ("RELEASE", __version__)
 
 
 @pytest.mark.slow

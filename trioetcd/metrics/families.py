@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
+from trioetcd import __version__
 from trioetcd.config.version import SERVER_VERSION
 from trioetcd.metrics.source import (
     ROUND_TRIP_BOUNDS_SECONDS,
@@ -200,6 +201,7 @@ def _server(server: ServerMetrics) -> Iterator[Metric]:
     yield _counter("etcd_server_learner_promote_failures", "Failed promotions.", ("Reason",), server.promotion_failures)
     yield _info("etcd_server_id", "Server or member ID in hexadecimal format.", "server_id", f"{server.member_id:x}")
     yield _info("etcd_server_version", "Which version is running.", "server_version", SERVER_VERSION)
+    yield _info("trioetcd_build_info", "Which release of trioetcd is running.", "version", __version__)
     if server.cluster_version is not None:
         major_minor = ".".join(server.cluster_version.split(".")[:2])
         yield _info("etcd_cluster_version", "Which version is running.", "cluster_version", major_minor)

@@ -32,6 +32,8 @@ class Reading(NamedTuple):
     """The WAL fsync latency histogram: cumulative counts by upper bound in seconds."""
     member_id: int
     """The member that responded, or 0 if the page does not name one."""
+    release: str | None
+    """The member's release of trioetcd. None for etcd, and for releases before 1.1.0."""
 
 
 async def read_metrics(settings: Settings, endpoint: str) -> Reading:
@@ -54,16 +56,18 @@ async def read_metrics(settings: Settings, endpoint: str) -> Reading:
 def _parse(text: str, at: float) -> Reading:
     values: defaultdict[str, float] = defaultdict(float)
     syncs: dict[float, float] = {}
-    member_id = 0
+    member_id, release = 0, None
     for family in text_string_to_metric_families(text):
         for sample in family.samples:
             if sample.name == _SYNCS:
                 syncs[float(sample.labels["le"])] = sample.value
             elif sample.name == "etcd_server_id":
                 member_id = int(sample.labels["server_id"], 16)
+            elif sample.name == "trioetcd_build_info":
+                release = sample.labels["version"]
             elif not sample.name.endswith("_bucket"):
                 values[sample.name] += sample.value
-    return Reading(at, dict(values), syncs, member_id)
+    return Reading(at, dict(values), syncs, member_id, release)
 
 
 class Rates(NamedTuple):

@@ -51,6 +51,7 @@ _COLUMNS: Final[_Columns] = {
     "MEMORY": ("memory_bytes", human_bytes),
     "DATABASE": ("db_in_use_bytes", human_bytes),
     "QUOTA": ("quota_bytes", human_bytes),
+    "RELEASE": ("release", escape_line),
 }
 _DROP_ORDER: Final = ("ENTRY", "TERM", "QUOTA", "SLOW/s", "WATCHERS", "MEMORY", "SYNC p99", "RANGE/s", "TXN/s")
 """Columns are dropped in this order until the table fits the terminal."""
@@ -252,6 +253,7 @@ def _row(member: m.Member, before: _Sample, after: _Sample, newest_index: int) -
             "slow_per_second": since.slow,
             "cpu_cores": since.cpu,
             "memory_bytes": int(metrics.values.get("process_resident_memory_bytes", 0)),
+            "release": metrics.release,
         }
     return row | {"errors": errors}
 

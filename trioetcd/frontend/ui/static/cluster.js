@@ -140,6 +140,7 @@ class Card {
     const behind = leader?.behind[member.id] ?? 0;
     const lag = !overview.leader ? "No leader" : role === "leader" ? "Healthy" : behind > 1000 ? `${plural(behind, "entry", "entries")} behind` : "In sync";
     setText(this.health, `${lag}, up for ${duration(overview.up_seconds)}${member.id === own ? ", serving this page" : ""}`);
+    this.fact("Release", overview.program.replace("trioetcd ", ""));
     this.fact("Term", count(overview.term));
     this.fact("Revision", count(overview.revision));
     this.fact("Applied index", count(overview.applied_index));
