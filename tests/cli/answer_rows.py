@@ -332,6 +332,15 @@ simple("role get", "r", "KV Read:\n\tk\n", before=_PERMITTED)
 simple("role list", "", "^root\n$")
 write("auth disable", "", "Disabled", after=("auth status", "false"))
 write("auth enable", "", "Enabled", before=["auth disable", "role delete root"], after=("auth status", "true"))
+simple("auth export", "", "key: k, access: read", before=_PERMITTED)
+write(
+    "auth apply",
+    "- --prune",
+    "made 4 changes",
+    before=_PERMITTED,
+    stdin="{roles: {r: [{key: l, access: write}]}, users: {u: {roles: [r], no-password: true}}}",
+    after=("auth export", r"r:\s+- {key: l, access: write}\nusers:(?s:.*)u: {roles: \[r\]}"),
+)
 write("user add", "u:p", "created", after=("user list", "u\n"))
 write("user delete", "u", "deleted", before=[_USER], after=("user list", "^root\n$"))
 write(

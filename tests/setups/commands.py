@@ -387,6 +387,19 @@ def users(cell: Cell) -> None:
     assert "readers" not in cell.admin.call(m.AuthRoleListRequest()).roles
 
 
+@row("auth apply, auth export")
+def users_file(cell: Cell) -> None:
+    (cell.cluster.folder / "bea.secret").write_text("bea-secret\n")
+    (cell.cluster.folder / "users.yaml").write_text(
+        "roles: {writers: [{prefix: drafts/, access: write}]}\n"
+        "users: {bea: {roles: [writers], password-file: bea.secret}}\n"
+    )
+    assert "add user bea\n" in cell.run("auth apply users.yaml")
+    assert cell.json("auth export")["users"]["bea"] == {"roles": ["writers"]}
+    if cell.cluster.setup.login:
+        assert cell.run("auth apply users.yaml --update-passwords") == ""
+
+
 @row("auth status, auth disable, auth enable", has_own_cluster=True)
 def auth(cell: Cell) -> None:
     login = {} if cell.cluster.setup.login else {"ETCDCTL_USER": "root:secret"}

@@ -19,7 +19,7 @@ def each(commands: str, pattern: str) -> dict[str, str]:
 
 _FOR_ROOT = ", ".join(
     [
-        *(command for name in ("users", "membership", "downgrade") for command in ROWS[name].commands),
+        *(command for name in ("users", "users_file", "membership", "downgrade") for command in ROWS[name].commands),
         "join, move-leader, compaction, defrag, alarm disarm, endpoint hashkv, auth disable",
         "backup run, standby follow, standby status, standby unfence, standby promote, standby rejoin",
     ]

@@ -84,7 +84,7 @@ SECTIONS: Final[dict[str, dict[str, CommandSpec]]] = {
         "check": CommandSpec("trioetcd.cli.check.group", "check", "Load-test a cluster or verify a data directory."),
     },
     "Users": {
-        "auth": CommandSpec(f"{_CTL}.auth", "auth", "Enable, disable or inspect authentication."),
+        "auth": CommandSpec(f"{_CTL}.auth", "auth", "Manage authentication, or keep users and roles in a file."),
         "user": CommandSpec(f"{_CTL}.auth", "user", "Manage users."),
         "role": CommandSpec(f"{_CTL}.auth", "role", "Manage roles and their permissions."),
     },

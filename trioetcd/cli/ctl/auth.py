@@ -3,27 +3,29 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 
 import click
 import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
-from trioetcd.cli.ctl.command import Invocation, connected, open_client
+from trioetcd.cli.ctl.accounts import CERTIFICATE_ONLY
+from trioetcd.cli.ctl.command import Invocation, connected, open_client, printing, unbounded
 from trioetcd.cli.ctl.exits import Refusal, bad_arguments
 from trioetcd.cli.ctl.keys import key_range
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import CtlGroup, prompt_password
 from trioetcd.cli.ctl.stdin import read_line
+from trioetcd.cli.file_argument import FileArgument
 from trioetcd.client import FROM_KEY, EtcdError
 
 _NO_ROOT_ROLE = "etcdserver: root user does not have root role"
-_CERTIFICATE_ONLY = "password was given for no password user"
 
 
 @click.group(cls=CtlGroup)
 def auth() -> None:
-    """Enable, disable or inspect authentication."""
+    """Manage authentication, or keep users and roles in a file."""
 
 
 @auth.command(needs="auth enable command does not accept any arguments")
@@ -55,6 +57,48 @@ async def disable(call: Invocation) -> None:
 async def status(call: Invocation) -> None:
     """Show whether authentication is enabled."""
     call.display.show(await call.client.call(m.AuthStatusRequest()))
+
+
+@auth.command("apply", needs="auth apply command requires a file as its argument")
+@click.argument("file", type=FileArgument(exists=True, dir_okay=False, allow_dash=True))
+@click.option("--dry-run", is_flag=True, help="Only print the changes.")
+@click.option("--prune", is_flag=True, help="Delete the users and roles that FILE does not list.")
+@click.option("--update-passwords", is_flag=True, help="Also set the passwords of existing users.")
+@unbounded
+async def apply_file(call: Invocation, file: Path, *, dry_run: bool, prune: bool, update_passwords: bool) -> None:
+    """Make users and roles match a YAML or JSON file.
+
+    \b
+        roles:
+          app:
+            - {prefix: app/, access: readwrite}
+            - {key: flags, access: read}
+        users:
+          web: {roles: [app], password-file: web.secret}
+          batch: {roles: [app], password-env: BATCH_PASSWORD}
+          worker: {roles: [app], no-password: true}
+
+    FILE is validated before the first change, and each change is printed. If a run is interrupted, the next one
+    completes it. The root user is never deleted, root and the caller keep the root role, and authentication stays on
+    or off.
+    """  # noqa: D301 # click's marker for preformatted text
+    from trioetcd.cli.ctl.accounts.apply import apply  # noqa: PLC0415 # keeps the other commands fast
+
+    await apply(call, file, is_dry_run=dry_run, prunes=prune, updates_passwords=update_passwords)
+
+
+@auth.command("export", needs="auth export command does not accept any arguments")
+@printing
+async def export_file(call: Invocation) -> None:
+    """Print users and roles in the format of `auth apply`.
+
+    Passwords are not included. The output is YAML, or JSON with --write-out json.
+    """
+    from trioetcd.cli.ctl.accounts.file_format import format_accounts  # noqa: PLC0415 # as above
+    from trioetcd.cli.ctl.accounts.state import read_accounts  # noqa: PLC0415
+
+    accounts, _ = await read_accounts(call.client)
+    click.echo(format_accounts(accounts, as_json=call.settings.write_out == "json").encode(), nl=False)
 
 
 @click.group(cls=CtlGroup)
@@ -165,7 +209,7 @@ async def _require_password_user(call: Invocation, name: str, password: str) -> 
             problem = error.message
         else:
             return
-    if _CERTIFICATE_ONLY in problem:
+    if CERTIFICATE_ONLY in problem:
         raise Refusal(
             f"user {name} was added with --no-password, so the password has no effect; delete the user, and add it "
             "again with a password and its roles"

@@ -60,6 +60,8 @@ class Settings:
     is_hex: bool
     credentials: tuple[str, str] | None = field(repr=False)
     tls: Tls | ssl.SSLContext | None = None
+    certificate: str = ""
+    """The value of --cert."""
     token: str = field(default="", repr=False)
     """An existing auth token to use instead of `credentials`."""
     srv: tuple[str, str] | None = None
@@ -192,6 +194,7 @@ def take_settings(arguments: dict[str, Any]) -> Settings:
             skips_verify=given["insecure_skip_tls_verify"],
             is_clear=given["insecure_transport"],
         ),
+        certificate=given["cert"],
         token=given["auth_jwt_token"],
         srv=(given["discovery_srv"], given["discovery_srv_name"]) if given["discovery_srv"] else None,
         takes_insecure_srv=given["insecure_discovery"],

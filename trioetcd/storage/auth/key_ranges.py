@@ -76,8 +76,8 @@ def permitted_by(grants: Iterable[Grant]) -> Permitted:
     """Return the union of `grants`, ignoring any with an unknown type, an empty key or an empty range."""
     grants = [grant for grant in grants if holds_keys(grant.key, grant.range_end)]
     return Permitted(
-        readable=KeyRanges(_interval(grant) for grant in grants if grant.kind in READS),
-        writable=KeyRanges(_interval(grant) for grant in grants if grant.kind in WRITES),
+        readable=KeyRanges(interval_of(grant.key, grant.range_end) for grant in grants if grant.kind in READS),
+        writable=KeyRanges(interval_of(grant.key, grant.range_end) for grant in grants if grant.kind in WRITES),
     )
 
 
@@ -86,7 +86,8 @@ def holds_keys(key: bytes, range_end: bytes) -> bool:
     return bool(key) and (range_end in (b"", FROM_KEY) or key < range_end)
 
 
-def _interval(grant: Grant) -> _Interval:
-    if not grant.range_end:
-        return grant.key, grant.key + b"\0"
-    return grant.key, None if grant.range_end == FROM_KEY else grant.range_end
+def interval_of(key: bytes, range_end: bytes) -> _Interval:
+    """Return the start and the exclusive end of a range. The end is None if the range is unbounded."""
+    if not range_end:
+        return key, key + b"\0"
+    return key, None if range_end == FROM_KEY else range_end

@@ -1,0 +1,209 @@
+"""Reads a YAML or JSON file of data into values that keep their line numbers.
+
+Scalars stay as typed, so `no`, `1.10` and `010` are text. Only null and `!!binary` have a meaning of their own. Aliases
+and `<<` merges are expanded, and the limits apply to the result, because a small file can expand without bound.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import yaml
+
+from trioetcd import garbage
+from trioetcd.api.go_compat import base64 as go_base64
+from trioetcd.cli.ctl.exits import Exit, Refusal
+from trioetcd.cli.ctl.output.terminal import escape_line
+from trioetcd.cli.ctl.stdin import blocking_input
+from trioetcd.cli.process.interrupts import raise_if_interrupted
+from trioetcd.config.errors import ConfigError
+from trioetcd.config.text_files import decode_text
+from trioetcd.config.yaml_nodes import MERGE, NULL, compose_text, merge_sources
+
+FILE_BYTES_MAX: Final = 8 * 2**20
+DEPTH_MAX: Final = 64
+VALUES_MAX: Final = 500_000
+EXPANDED_BYTES_MAX: Final = 64 * 2**20
+
+_STANDARD: Final = "tag:yaml.org,2002:"
+_BINARY: Final = f"{_STANDARD}binary"
+_TAGS: Final = {NULL, MERGE, _BINARY} | {
+    f"{_STANDARD}{name}" for name in ("str", "bool", "int", "float", "timestamp", "value", "map", "seq")
+}
+_JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"|[^\s,:\[\]{}"]+|[\[\]{}]|\r\n?|\n')
+_NO_BREAK_SPACE: Final = "\N{NO-BREAK SPACE}"
+_QUOTED_CHARACTERS_MAX: Final = 80
+
+
+class Value(NamedTuple):
+    """A scalar is UTF-8 unless it is `!!binary`. In a mapping, `line` is that of the value's name."""
+
+    line: int
+    data: bytes | list[Value] | dict[bytes, Value] | None
+
+    @property
+    def kind(self) -> str:
+        kinds: dict[type, str] = {bytes: "text", list: "a list", dict: "a mapping"}
+        return kinds.get(type(self.data), "null")
+
+
+class Document(NamedTuple):
+    """`root` is null if the file is empty."""
+
+    origin: str
+    root: Value
+
+    def error(self, line: int, problem: str) -> Refusal:
+        return _error(self.origin, line, problem)
+
+
+def quote(name: bytes | str) -> str:
+    """Format a name from a file for an error message."""
+    text = name if isinstance(name, str) else name.decode(errors="surrogateescape")
+    return f"'{escape_line(text[:_QUOTED_CHARACTERS_MAX])}{'...' * (len(text) > _QUOTED_CHARACTERS_MAX)}'"
+
+
+@contextmanager
+def as_invalid_input() -> Iterator[None]:
+    try:
+        yield
+    except ConfigError as error:
+        raise Refusal(str(error), Exit.INVALID_INPUT) from error
+
+
+def read_document(file: Path) -> Document:
+    """Read a file, or standard input for `-`. Raises `Refusal`."""
+    is_stdin = str(file) == "-"
+    with nullcontext(blocking_input()) if is_stdin else file.open("rb") as source:
+        content = source.read(FILE_BYTES_MAX + 1)
+    raise_if_interrupted()
+    origin = "standard input" if is_stdin else escape_line(str(file))
+    if len(content) > FILE_BYTES_MAX:
+        raise Refusal(f"{origin} is larger than the limit of {FILE_BYTES_MAX >> 20} MiB", Exit.INVALID_INPUT)
+    with as_invalid_input(), garbage.paused():
+        text = decode_text(content, origin)
+        root = _compose_json(text) if _is_json(text) else compose_text(text, origin)
+        return Document(origin, Value(1, None) if root is None else _Expansion(origin).value(root, _line_of(root), 0))
+
+
+def _is_json(text: str) -> bool:
+    try:
+        json.loads(text, parse_int=str)
+    except (ValueError, RecursionError):
+        return False
+    return True
+
+
+def _compose_json(text: str) -> yaml.Node:
+    """Compose valid JSON. PyYAML rejects some, such as a long name, and takes U+0085 in a string for a line break."""
+    mark = yaml.Mark("", 0, 0, 0, None, 0)
+    unfinished: list[tuple[yaml.Mark, list[yaml.Node]]] = [(mark, [])]
+    for match in _JSON_TOKEN.finditer(text):
+        token = match[0]
+        node: yaml.Node
+        if token.isspace():
+            mark = yaml.Mark("", 0, mark.line + 1, 0, None, 0)
+            continue
+        if token in ("{", "["):
+            unfinished.append((mark, []))
+            continue
+        if token == "}":  # noqa: S105 # not a credential
+            start, items = unfinished.pop()
+            node = yaml.MappingNode(f"{_STANDARD}map", [*zip(items[::2], items[1::2], strict=True)], start)
+        elif token == "]":  # noqa: S105
+            start, items = unfinished.pop()
+            node = yaml.SequenceNode(f"{_STANDARD}seq", items, start)
+        else:
+            tag = NULL if token == "null" else f"{_STANDARD}str"  # noqa: S105
+            node = yaml.ScalarNode(tag, json.loads(token) if token[0] == '"' else token, mark, style='"')
+        unfinished[-1][1].append(node)
+    return unfinished[0][1][0]
+
+
+class _Expansion:
+    """Converts the nodes of one document, and counts the result against the limits."""
+
+    def __init__(self, origin: str) -> None:
+        self._origin = origin
+        self._values = 0
+        self._bytes = 0
+
+    def value(self, node: yaml.Node, line: int, depth: int) -> Value:
+        self._check_tag(node)
+        self._count(line, values=1)
+        if isinstance(node, yaml.ScalarNode):
+            return Value(line, None if node.tag == NULL else self._scalar(node, line))
+        if isinstance(node, yaml.MappingNode):
+            return Value(line, self._entries(node, self._deeper(line, depth)))
+        depth = self._deeper(line, depth)
+        return Value(line, [self.value(item, _line_of(item), depth) for item in node.value])
+
+    def _entries(self, node: yaml.MappingNode, depth: int) -> dict[bytes, Value]:
+        """As YAML specifies, a mapping's own names override merged ones, and earlier merges override later ones."""
+        own: dict[bytes, Value] = {}
+        merged: dict[bytes, Value] = {}
+        for key, value in node.value:
+            line = _line_of(key)
+            if key.tag == MERGE:
+                for source in merge_sources(key, value, self._origin):
+                    self._count(line, values=1)
+                    for name, inherited in self._entries(source, self._deeper(line, depth)).items():
+                        merged.setdefault(name, inherited)
+                continue
+            if not isinstance(key, yaml.ScalarNode):
+                raise _error(self._origin, line, "a name must be text; put quotes around text that starts with { or [")
+            self._check_tag(key)
+            if (name := self._scalar(key, line)) in own:
+                raise _error(self._origin, line, f"{quote(name)} is already in line {own[name].line}; remove one")
+            own[name] = self.value(value, line, depth)
+        return merged | own if merged else own
+
+    def _scalar(self, node: yaml.ScalarNode, line: int) -> bytes:
+        text: str = node.value
+        # In text that was copied from a web page, these stand for indentation, or for the space after a colon.
+        if not node.style and (text.startswith(_NO_BREAK_SPACE) or f":{_NO_BREAK_SPACE}" in text):
+            raise _error(self._origin, line, "replace the no-break space (U+00A0) with a space, or quote the text")
+        try:
+            # PyYAML leaves the halves of an escaped surrogate pair apart.
+            data = text.encode("utf-16", "surrogatepass").decode("utf-16").encode()
+        except UnicodeDecodeError:
+            raise _error(self._origin, line, "a \\u escape is only half of a surrogate pair") from None
+        self._count(line, size=len(data))
+        try:
+            return go_base64.decode(b"".join(data.split())) if node.tag == _BINARY else data
+        except ValueError:
+            raise _error(self._origin, line, "the text after !!binary is not base64") from None
+
+    def _check_tag(self, node: yaml.Node) -> None:
+        """Dropping a tag such as `!include` or `!vault` would store its argument instead of what it stands for."""
+        if node.tag not in _TAGS:
+            problem = (
+                "only the tags of plain YAML and !!binary are supported; put quotes around text that starts with !"
+            )
+            raise _error(self._origin, _line_of(node), problem)
+
+    def _deeper(self, line: int, depth: int) -> int:
+        if depth == DEPTH_MAX:
+            problem = f"the nesting exceeds the limit of {DEPTH_MAX} levels, or an alias contains itself"
+            raise _error(self._origin, line, problem)
+        return depth + 1
+
+    def _count(self, line: int, *, values: int = 0, size: int = 0) -> None:
+        self._values += values
+        self._bytes += size
+        if self._values > VALUES_MAX or self._bytes > EXPANDED_BYTES_MAX:
+            limit = f"{VALUES_MAX:,} values" if self._values > VALUES_MAX else f"{EXPANDED_BYTES_MAX >> 20} MiB"
+            raise _error(self._origin, line, f"with its aliases expanded, the file exceeds the limit of {limit}")
+
+
+def _line_of(node: yaml.Node) -> int:
+    return int(node.start_mark.line) + 1
+
+
+def _error(origin: str, line: int, problem: str) -> Refusal:
+    return Refusal(f"{origin}, line {line}: {problem}", Exit.INVALID_INPUT)
