@@ -101,11 +101,13 @@ async def test_pending_v2_watches_do_not_delay_shutdown(autojump_clock: MockCloc
             assert trio.current_time() - start < 1
 
 
-async def test_the_v2_api_is_disabled_without_its_flag(autojump_clock: MockClock) -> None:
+async def test_a_v2_request_without_the_flag_gets_a_404_that_names_it(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, connected(cluster, cluster.members[0]) as connection:
-        for path in ("keys", "keys/a", "members", "stats/self", "auth/enable", "machines"):
-            response = await connection.request("GET", f"/v2/{path}")
-            assert (response.status, response.body) == (404, b"404 page not found\n")
+        for path in ("", "/", "/keys", "/keys/a", "/members", "/stats/self", "/auth/enable", "/machines"):
+            for method in ("GET", "PUT"):
+                response = await connection.request(method, f"/v2{path}")
+                assert response.status == 404
+                assert response.body == b"404 page not found: start this member with --enable-v2\n"
 
 
 async def test_v2_writes_are_rejected_until_every_member_has_been_reached_at_least_once(

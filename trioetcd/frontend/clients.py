@@ -120,10 +120,14 @@ class ClientFrontEnd:
             streams_max=config.concurrent_streams,
         )
 
+    def _disabled_routes(self, path: str, flag: str) -> Mapping[str, Route]:
+        """Return routes that respond to `path`, and to all below it, with a 404 that names the missing flag."""
+        disabled = Fixed(self._cors, 404, TEXT, f"404 page not found: start this member with {flag}\n".encode())
+        return dict.fromkeys((path, f"{path}/"), Route(disabled, frozenset()))
+
     def _ui_routes(self) -> Mapping[str, Route]:
         if not self._config.enable_ui:
-            disabled = Fixed(self._cors, 404, TEXT, b"404 page not found: start this member with --enable-ui\n")
-            return dict.fromkeys(("/ui", "/ui/"), Route(disabled, frozenset()))
+            return self._disabled_routes("/ui", "--enable-ui")
         from trioetcd.frontend.ui import ui_routes  # noqa: PLC0415 # rarely enabled
 
         return ui_routes(overview=self._cluster.get)
@@ -139,7 +143,7 @@ class ClientFrontEnd:
 
     def _v2_routes(self) -> Mapping[str, Route]:
         if not self._config.enable_v2:
-            return {}
+            return self._disabled_routes("/v2", "--enable-v2")
         from trioetcd.frontend.v2.rows import v2_rows  # noqa: PLC0415 # rarely enabled
 
         return v2_rows(self._v2, cors=self._cors, audit=self._audit)
