@@ -183,6 +183,13 @@ ON_PURPOSE: dict[str, str] = {
     "a grant that would leave wider access": (
         "The grant is rejected. etcd adds it beside the wider one, which stays in effect."
     ),
+    "updates of directories": (
+        "The TTL of a v2 directory can be updated, as in etcd 3.4. etcd 3.5 returns 500 (etcd issue 13589)."
+    ),
+    **dict.fromkeys(
+        ("POST /v2/keys/x", "POST /v2/keys", "POST /v2/members", "POST /v2/stats/self", "GET /v2/keys/"),
+        "Without --enable-v2, the body of the 404 names that flag.",
+    ),
     "text instead of a message": (
         "A JSON string in place of a message is rejected at its closing quote. etcd waits for the next byte."
     ),

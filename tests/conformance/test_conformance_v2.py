@@ -8,6 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.conformance.cases import Call, Case, NextSecond, case, put
+from tests.conformance.pair import Pair
 from tests.conformance.v2_random import Generator
 from tests.conformance.v2_steps import V2, Gone, send_json, steps
 
@@ -100,7 +101,6 @@ KEYS = {
         PUT /d dir=true
         PUT /d dir=true
         PUT /dv value=x&dir=true
-        PUT /d dir=true&prevExist=true
         PUT /d value=x
         PUT /d value=x&prevExist=true
         PUT /d/e/f value=x
@@ -130,7 +130,6 @@ KEYS = {
         PUT /g value=z
         PUT /g dir=true
         PUT /g/h value=1
-        PUT /g dir=true&prevExist=true
         DELETE /g?recursive=true
         GET /?sorted=true
     """,
@@ -242,6 +241,31 @@ KEYS = {
         HEAD /w?wait=true
     """,
 }
+
+DIRECTORY_UPDATES = case(
+    "updates of directories",
+    *steps("""
+        PUT /u dir=true&ttl=100
+        PUT /u/k value=1
+        PUT /u ttl=300&refresh=true&prevExist=true
+        GET /u
+        PUT /u ttl=500&dir=true&prevExist=true
+        PUT /u ttl=600&prevExist=true&noValueOnSuccess=true
+        PUT /u/ dir=true&prevExist=true
+        GET /?recursive=true
+        PUT /u ttl=300&refresh=true
+        PUT /u ttl=300&prevExist=true&value=x
+        PUT /u ttl=300&prevExist=true&prevIndex=4
+        PUT / ttl=300&refresh=true&prevExist=true
+        PUT /u/k ttl=300&dir=true&prevExist=true
+        WAIT /u | PUT /u ttl=300&refresh=true&prevExist=true | PUT /u ttl=400&dir=true&prevExist=true
+        WAIT /u?waitIndex=$INDEX-1
+        WAIT /u/k | PUT /u ttl=400&dir=true&prevExist=true
+        PUT /u ttl=1&refresh=true&prevExist=true
+    """),
+    Gone("/u"),
+    *steps("GET /u/k"),
+)
 
 EXPIRY = case(
     "expiry",
@@ -373,6 +397,14 @@ def test_v2_keys_match_etcd(check: Callable[..., None], name: str) -> None:
 @pytest.mark.parametrize("one", [EXPIRY, PATHS, *MEMBERS, USERS, ROLES, PERMISSIONS], ids=lambda one: one.name)
 def test_v2_expiry_paths_members_and_auth_match_etcd(check: Callable[..., None], one: Case) -> None:
     check(one)
+
+
+def test_updates_of_directories_differ_from_etcd_3_5(pair: Pair) -> None:
+    """With `ETCD_BINARY` set to etcd 3.4.23, this case has no difference."""
+    difference = pair.difference(DIRECTORY_UPDATES)
+    pair.parted = True  # the indexes have diverged
+    assert difference is not None, f"remove {DIRECTORY_UPDATES.name!r} from the differences"
+    assert (difference.step_number, difference.expected[0][:3], difference.got[0][:3]) == (3, "500", "200")
 
 
 @pytest.mark.parametrize("seed", range(2))

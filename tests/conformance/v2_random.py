@@ -3,20 +3,26 @@
     python -m tests.conformance.v2_random --seed 1 --seeds 20 --ops 2000
 
 A sequence depends only on its seed. At the end, the entire tree and all retained events are compared. No key expires
-during a run, because the timing of expiry differs between servers.
+during a run, because the timing of expiry differs between servers. etcd 3.5 cannot update a directory, so such
+requests are skipped unless `--update-directories` is given, for which `ETCD_BINARY` must be etcd 3.4.
 """
 
 from __future__ import annotations
 
 import argparse
+import json
 import random
 import sys
 import tempfile
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
+from urllib.parse import parse_qs
 
-from tests.conformance.cases import case
+from tests.conformance.cases import Session, case
 from tests.conformance.pair import running_pair
 from tests.conformance.v2_steps import V2, Wait, steps
+from tests.harness.wire import Connection
 
 FILES = ("/a", "/ab", "/b", "/d/e", "/d/f", "/d/_h", "/_h", "/é", "/d/%ff")
 OTHERS = ("", "/a/", "/d", "/d/e/f", "/b/c", "/_h/x", "/g/h/i", "/g")
@@ -26,19 +32,37 @@ INDEXES = ("$INDEX", "$INDEX", "$INDEX-1", "$INDEX-5", "0", "x")
 EVENTS_AT_THE_END = 40
 
 
+class UnlessDirectory(V2):
+    """A request that is skipped if its key is a directory."""
+
+    def run(self, session: Session) -> list[str]:
+        with Connection(session.server.address) as connection:
+            node = json.loads(connection.request("GET", self.target).body).get("node", {})
+        return ["skipped"] if node.get("dir") else super().run(session)
+
+
+def _sparing_directories(step: Any) -> Any:
+    if isinstance(step, Wait):
+        return replace(step, changes=tuple(map(_sparing_directories, step.changes)))
+    given = parse_qs(step.form or "")
+    is_update = step.method == "PUT" and given.get("prevExist") in (["true"], ["1"]) and "value" not in given
+    return UnlessDirectory(step.method, step.target, step.form) if is_update else step
+
+
 class Generator:
     """Generates input lines for `steps` from a seed."""
 
     def __init__(self, seed: int) -> None:
         self._random = random.Random(seed)
 
-    def sequence(self, count: int) -> tuple[V2 | Wait, ...]:
+    def sequence(self, count: int, *, updates_directories: bool = False) -> tuple[V2 | Wait, ...]:
         """Generate `count` requests, followed by reads of the complete state."""
         makers = (self._put, self._get, self._delete, self._post, self._history, self._wait)
         chosen = self._random.choices(makers, (44, 16, 16, 8, 12, 1), k=count)
         lines = [maker() for maker in chosen]
         last = [f"WAIT /?recursive=true&waitIndex=$INDEX-{back}" for back in range(1, EVENTS_AT_THE_END)]
-        return steps("\n".join([*lines, "GET /?recursive=true&sorted=true", "GET /_h", "GET /a/_h?recursive=1", *last]))
+        made = steps("\n".join([*lines, "GET /?recursive=true&sorted=true", "GET /_h", "GET /a/_h?recursive=1", *last]))
+        return made if updates_directories else tuple(map(_sparing_directories, made))
 
     def _key(self) -> str:
         return self._random.choice(FILES if self._random.random() < 0.75 else OTHERS)
@@ -97,13 +121,15 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1, help="the first seed")
     parser.add_argument("--seeds", type=int, default=1, help="how many seeds, counted up from the first")
     parser.add_argument("--ops", type=int, default=300, help="requests a sequence")
+    parser.add_argument("--update-directories", action="store_true", help="include them; needs etcd 3.4")
     options = parser.parse_args()
     with (
         tempfile.TemporaryDirectory(prefix="conformance-") as directory,
         running_pair(Path(directory), extra=("--enable-v2",)) as pair,
     ):
         for seed in range(options.seed, options.seed + options.seeds):
-            difference = pair.difference(case(f"seed {seed}", *Generator(seed).sequence(options.ops)))
+            sequence = Generator(seed).sequence(options.ops, updates_directories=options.update_directories)
+            difference = pair.difference(case(f"seed {seed}", *sequence))
             print(difference or f"seed {seed}: the same", flush=True)  # noqa: T201 - a command
             if difference is not None:
                 return 1

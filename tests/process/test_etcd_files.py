@@ -8,6 +8,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import pytest
@@ -150,6 +151,10 @@ def test_imported_v2_keys_match_etcd_after_quorum_reads_and_membership_changes(
 
     with running(etcd):
         v2(etcd, "read", "value=kept", method="PUT")
+        v2(etcd, "directory/k", "value=1", method="PUT")
+        with pytest.raises(HTTPError, match="500") as refused:  # logged too, but accepted only by etcd 3.4
+            v2(etcd, "directory", "ttl=1000&refresh=true&prevExist=true", method="PUT")
+        refused.value.close()
         added = change("add", peerURLs=["http://127.0.0.1:1"], isLearner=True)["member"]["ID"]
         with pytest.raises(Refused, match="too many learner"):
             change("add", peerURLs=["http://127.0.0.1:2"], isLearner=True)

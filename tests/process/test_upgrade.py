@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -90,11 +92,15 @@ def test_an_earlier_follower_receives_entries_from_segments_that_its_release_wro
     assert any("sending entries from the WAL" in server.log_path.read_text() for server in others)
 
 
-def put_v2(server: Server) -> tuple[int, str]:
-    """Write a v2 key, and return the response's status and body."""
+def call_v2(server: Server, method: str, target: str) -> tuple[int, str]:
+    """Send a request for a v2 key, and return the response's status and body."""
     with Connection(server.address) as connection:
-        answer = connection.request("PUT", "/v2/keys/a?value=1")
+        answer = connection.request(method, f"/v2/keys/{target}")
     return answer.status, answer.body.decode()
+
+
+def put_v2(server: Server) -> tuple[int, str]:
+    return call_v2(server, "PUT", "a?value=1")
 
 
 @pytest.mark.parametrize("earlier", ["0.1.0"], indirect=True)
@@ -114,3 +120,42 @@ def test_v2_writes_are_rejected_until_every_member_is_upgraded(tmp_path: Path, e
         assert status == 201, answer
         status, answer = put_v2(second)
         assert status == 200, answer
+
+
+@pytest.mark.parametrize("earlier", ["1.0.0"], indirect=True)
+@pytest.mark.slow
+def test_a_v2_directory_is_renewed_only_while_no_member_is_of_an_earlier_release(
+    tmp_path: Path, earlier: list[str]
+) -> None:
+    """1.0.0 refuses the renewal when it applies it, so a newer member that accepted it would diverge."""
+    first, second = servers = cluster_of("trioetcd", tmp_path, count=2, extra=("--enable-v2",))
+    refusal = '{"errorCode":300,"message":"Raft Internal Error","cause":"nodePath /1/d : Not a file ()","index":0}\n'
+
+    def renew_at_each(ttl: int) -> list[tuple[int, str]]:
+        forms = ("refresh=true", "dir=true")
+        return [call_v2(one, "PUT", f"d?ttl={ttl}&prevExist=true&{form}") for one in servers for form in forms]
+
+    def common_state() -> dict[str, Any]:
+        """Return the directory, after a write has shown that both members have the same index."""
+        assert call_v2(first, "POST", "d?value=1")[0] == 201
+        bodies = [call_v2(one, "GET", "d?quorum=true&sorted=true")[1] for one in servers]
+        nodes = [{**json.loads(body)["node"], "ttl": None} for body in bodies]
+        assert nodes[0] == nodes[1]
+        assert len({call(one, "/v3/maintenance/hash", {})["hash"] for one in servers}) == 1
+        return nodes[0]
+
+    second.use_program(earlier)
+    with running(*servers):
+        created = json.loads(call_v2(second, "PUT", "d?dir=true&ttl=1000")[1])["node"]["expiration"]
+        assert renew_at_each(2000) == [(500, refusal)] * 4
+        assert common_state()["expiration"] == created
+
+        restart_as(second, trioetcd_command())
+        assert common_state()["expiration"] == created, "refused entries must stay refused when they are replayed"
+        assert [status for status, _ in renew_at_each(3000)] == [200] * 4
+        renewed = common_state()["expiration"]
+        assert renewed > created
+
+        restart_as(second, earlier)
+        assert renew_at_each(4000) == [(500, refusal)] * 4
+        assert common_state()["expiration"] == renewed

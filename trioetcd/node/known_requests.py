@@ -30,6 +30,11 @@ class KnownRequests:
         self._transport = transport
         self._timeout_seconds = timeout_seconds
 
+    def is_unsupported(self, op: type) -> bool:
+        """Return whether a peer lacked request type `op` when it was last reached, even if it is down now."""
+        number = number_of(op)
+        return any(0 < peer.newest_request < number for peer in self._transport.status().peers)
+
     async def check(self, op: type) -> None:
         """Raise an `ApiError` naming the first member that may not support request type `op`."""
         number = number_of(op)

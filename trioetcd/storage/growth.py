@@ -9,13 +9,14 @@ from collections.abc import Iterable
 from typing import Final
 
 from trioetcd.api import messages as m
-from trioetcd.storage.v2.request import V2Request
+from trioetcd.storage.v2.request import V2DirectoryUpdate, V2Request
 
 PUT_OVERHEAD_BYTES: Final = 256
 LEASE_BYTES: Final = 64
 COPIES_MAX: Final = 16
 """Limit on `copied_values` for requests that share a log entry, and for entries that share an apply slice."""
 _GROWING_METHODS: Final = frozenset({"PUT", "POST"})
+_V2_WRITES: Final = frozenset({V2Request, V2DirectoryUpdate})
 
 
 def growth_bytes(op: object) -> int:
@@ -47,7 +48,7 @@ def copied_values(op: object) -> int:
         return count
     if type(op) is m.PutRequest:
         return op.ignore_value
-    return type(op) is V2Request  # events and failed comparisons contain the previous value
+    return type(op) in _V2_WRITES  # events and failed comparisons contain the previous value
 
 
 def count_operations(op: object) -> int:

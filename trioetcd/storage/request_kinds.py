@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from trioetcd.api import messages as m
 from trioetcd.storage import internal_ops as ops
-from trioetcd.storage.v2.request import V2Request
+from trioetcd.storage.v2.request import V2DirectoryUpdate, V2Request
 
 NEWEST_OF_FIRST_RELEASE: Final = 51
 
@@ -68,6 +68,8 @@ KINDS: Final[dict[type, Kind]] = {
     ops.LearnerLimitSet: Kind(70, Gate.ALL_MEMBERS, passes_fence=True, passes_standby=True),
     # Only the first v2 write is gated, so that a member that is down does not block later ones.
     V2Request: Kind(60, Gate.PROPOSER, passes_fence=True, passes_standby=False),
+    # Likewise, only the first one waits for every member. None is proposed while a member is known to lack it.
+    V2DirectoryUpdate: Kind(73, Gate.PROPOSER, passes_fence=True, passes_standby=False),
     # Not gated, because a member that is down must not block a promotion. One that is too old to be part of a standby
     # stops at this entry, which is safer than letting it serve.
     ops.StandbyUpdated: Kind(71, Gate.PROPOSER, passes_fence=True, passes_standby=True),

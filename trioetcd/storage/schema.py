@@ -15,6 +15,7 @@
     v       n and the number of a node, 8 bytes    msgpack: the node (v2/tree.py)
             e and the index of an event, 8 bytes   msgpack: the event (v2/events.py)
             s                                      msgpack: the v2 store's counters and checksum (v2/store.py)
+            u                                      nothing; present once a directory was updated (v2/store.py)
 
 Integers are big-endian so that keys sort numerically. IDs are unsigned; lease IDs are stored modulo 2**64.
 """
@@ -37,6 +38,7 @@ V2_PREFIX: Final = b"v"
 V2_NODE_PREFIX: Final = V2_PREFIX + b"n"
 V2_EVENT_PREFIX: Final = V2_PREFIX + b"e"
 V2_STATE: Final = V2_PREFIX + b"s"
+V2_DIRECTORY_UPDATED: Final = V2_PREFIX + b"u"
 
 POSITION: Final = META_PREFIX + b"applied"
 """The index, term and configuration of the last applied entry, written with every batch.

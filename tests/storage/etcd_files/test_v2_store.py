@@ -105,6 +105,19 @@ def test_one_logged_sync_expires_all_nodes_that_are_due() -> None:
     assert not has_keys(machine.v2)
 
 
+@pytest.mark.parametrize(("term", "is_renewed"), [(0, True), (1, False)], ids=["etcd 3.4", "etcd 3.5"])
+def test_the_renewal_of_a_directory_is_replayed_only_if_etcd_accepted_it(term: int, is_renewed: bool) -> None:
+    """Both releases log the request, and only 3.5 stores a term in its database."""
+    machine = StateMachine.open(engine=MemoryEngine())
+    machine.apply([Committed(1, term, None)])
+    directory = node(7, children={"k": node(7, "v")}, end="2026-01-01T00:00:00Z")
+    renewal = V2Request("PUT", b"/1/d", prev_exist=True, expiration=2**62, refresh=True)
+    entries = [logged(2, renewal), logged(3, V2Request("SYNC", b"/", time=2**61))]
+    replay(machine, entries, V2Snapshot(1, state_with({"d": directory})))
+    assert has_keys(machine.v2) == is_renewed
+    assert machine.v2.index == 8  # the renewal, or the expiry
+
+
 def test_membership_changes_advance_the_v2_index_only_if_etcd_accepted_them() -> None:
     def change(kind: int, member: int, **context: object) -> RaftConfChange:
         return RaftConfChange(kind, json.dumps(context).encode(), member)

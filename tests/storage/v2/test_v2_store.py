@@ -14,7 +14,7 @@ from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.schema import V2_EVENT_PREFIX, V2_NODE_PREFIX, prefix_end
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 from trioetcd.storage.v2.events import HISTORY_MAX, Event
-from trioetcd.storage.v2.request import V2Request
+from trioetcd.storage.v2.request import V2DirectoryUpdate, V2Request
 from trioetcd.storage.v2.store import V2Store
 from trioetcd.storage.v2.tree import Directory
 
@@ -78,12 +78,17 @@ def any_request(chance: random.Random) -> V2Request:
     )
 
 
+def any_directory_update(chance: random.Random) -> V2DirectoryUpdate:
+    other = any_request(chance)
+    return V2DirectoryUpdate(other.path, other.expiration, START, refresh=chance.random() < 0.5)
+
+
 @pytest.mark.parametrize("seed", range(5))
 def test_the_store_survives_a_restart(seed: int, engine: MemoryEngine, machine: StateMachine) -> None:
     chance = random.Random(seed)
     for step in range(400):
         request = sync(chance.randint(1, 50)) if step % 40 == 39 else any_request(chance)
-        do(machine, request)
+        do(machine, request, any_directory_update(chance))
         if step % 50 == 49:
             again = StateMachine.open(engine=engine)
             assert whole(again.v2) == whole(machine.v2)
@@ -96,6 +101,14 @@ def test_the_store_survives_a_restart(seed: int, engine: MemoryEngine, machine: 
     assert records(engine, V2_NODE_PREFIX) == files(machine.v2.tree.root) - 2, (
         "the engine must hold one record per v2 node, except for the two top-level directories"
     )
+
+
+def test_an_entry_of_an_earlier_release_never_updates_a_directory(machine: StateMachine) -> None:
+    do(machine, put("/d/k"), V2DirectoryUpdate(b"/1/d", START + SECOND, START))
+    before = machine.digest(), whole(machine.v2)
+    (refusal,) = do(machine, put("/d", "", prev_exist=True, refresh=True, expiration=START + 9 * SECOND))
+    assert (refusal.kind, refusal.cause) == (V2ErrorKind.RAFT_INTERNAL, b"nodePath /1/d : Not a file ()")
+    assert (machine.digest(), whole(machine.v2)) == before
 
 
 def test_the_state_hash_includes_the_v2_store_only_after_the_first_v2_write(machine: StateMachine) -> None:
@@ -130,8 +143,9 @@ def test_a_directory_listing_in_progress_does_not_see_later_writes(machine: Stat
     before = whole(machine.v2)
     pieces = listing(machine.v2)
     seen = [next(pieces)]
+    renewal = V2DirectoryUpdate(b"/1/4", START + SECOND, START)
     changes: list[Callable[[], object]] = [
-        lambda: do(machine, put("/6/6", "changed"), put("/5/new"), delete("/6/13")),
+        lambda: do(machine, put("/6/6", "changed"), put("/5/new"), delete("/6/13"), renewal),
         lambda: do(machine, delete("/5"), put("/5"), delete("/6")),
         lambda: do(machine, sync(), put("/6/13/x")),
     ]

@@ -198,7 +198,8 @@ class NodeEncoder:
             self._parts.append(_joined((*self._head(directory, path), indexes)))
 
     def _head(self, directory: Directory, path: bytes) -> tuple[str, ...]:
-        return _key(path), ',"dir":true', _expiry(directory.expires, ttl_seconds(directory.expires, self._now))
+        expires = self._view.expires(directory)
+        return _key(path), ',"dir":true', _expiry(expires, ttl_seconds(expires, self._now))
 
     def _file(self, path: bytes, file: File) -> str:
         left = ttl_seconds(file.expires, self._now)

@@ -19,7 +19,7 @@ from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import RaftRequest
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 from trioetcd.storage.v2.events import Event
-from trioetcd.storage.v2.request import V2Request
+from trioetcd.storage.v2.request import V2DirectoryUpdate, V2Request
 from trioetcd.storage.v2.store import V2Store
 from trioetcd.storage.v2.watchers import Watcher
 
@@ -66,13 +66,29 @@ class V2Keys:
             self._quota.check_alarm(request)
             if self._quota.is_nearly_full:
                 await self._quota.admit(request)
-            result = await self._proposals.submit(RaftRequest(request))
+            result = await self._submit(request)
         except ApiError as error:
             raise _internal(error) from error
         if isinstance(result, V2Error):
             raise V2Error(result.kind, result.cause, result.index)
         assert isinstance(result, Event), "a write returns an event or an error"
         return result
+
+    async def _submit(self, request: V2Request) -> object:
+        """Propose a write as the kind of entry that it needs, and return its result."""
+        if not request.is_update_without_value:
+            return await self._proposals.submit(RaftRequest(request))
+        if not self.store.is_directory(request.path):
+            result = await self._proposals.submit(RaftRequest(request))
+            if not (isinstance(result, V2Error) and result.kind is V2ErrorKind.RAFT_INTERNAL):
+                return result
+            # It is a directory after all, whose creation this member had not applied. The entry changed nothing.
+        if self._known.is_unsupported(V2DirectoryUpdate):
+            return await self._proposals.submit(RaftRequest(request))  # which every release refuses alike
+        if not self.store.has_updated_directory:
+            await self._known.check(V2DirectoryUpdate)
+        update = V2DirectoryUpdate(request.path, request.expiration, request.time, request.refresh)
+        return await self._proposals.submit(RaftRequest(update))
 
     async def wait_linearizable(self) -> None:
         """Return once a read of the local state is linearizable."""

@@ -27,7 +27,7 @@ from trioetcd.storage.auth.key_ranges import KeyRanges, Permitted
 from trioetcd.storage.auth.records import User
 from trioetcd.storage.auth.state import AuthState
 from trioetcd.storage.leases import Leases
-from trioetcd.storage.v2.request import V2Request
+from trioetcd.storage.v2.request import V2DirectoryUpdate, V2Request
 
 
 class AuthInfo(NamedTuple):
@@ -276,6 +276,7 @@ RULES: Final[dict[type, Callable[[Access, AuthInfo, Any], None]]] = {
     m.AuthRoleGrantPermissionRequest: _root,
     m.AuthRoleRevokePermissionRequest: _root,
     V2Request: _allow_v2,
+    V2DirectoryUpdate: _allow_v2,
     **{
         op: _allow_internal
         for op in vars(internal_ops).values()

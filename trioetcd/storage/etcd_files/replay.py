@@ -34,7 +34,7 @@ def replay(machine: StateMachine, entries: Sequence[RaftEntry], v2: V2Snapshot) 
 
     Configuration changes do not affect the members, because the new cluster has its own membership.
     """
-    replay_v2(machine.v2, v2, entries)
+    replay_v2(machine.v2, v2, entries, is_before_3_5=machine.applied.term == 0)  # see `state.position`
     applied = machine.applied.index
     for entry in entries:
         if entry.Index > applied:

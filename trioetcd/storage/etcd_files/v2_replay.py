@@ -27,8 +27,12 @@ _MEMBERS: Final = b"/0/members"
 _ATTRIBUTES: Final = re.compile(rb"/0/members/([0-9a-f]+)/attributes")
 
 
-def replay_v2(store: V2Store, snapshot: V2Snapshot, entries: Sequence[RaftEntry]) -> None:
-    """Load the snapshot into an empty store, and apply the entries that follow it."""
+def replay_v2(store: V2Store, snapshot: V2Snapshot, entries: Sequence[RaftEntry], *, is_before_3_5: bool) -> None:
+    """Load the snapshot into an empty store, and apply the entries that follow it.
+
+    etcd logs the update of a directory's TTL, and accepts it only before 3.5. It replays these entries at every start,
+    so their outcome is that of the release that last ran, which need not be the one that wrote them.
+    """
     restore_v2(store, snapshot)
     entries = [entry for entry in entries if entry.Index > snapshot.index]
     requests = [v2_request(entry.Data) for entry in entries]
@@ -41,17 +45,17 @@ def replay_v2(store: V2Store, snapshot: V2Snapshot, entries: Sequence[RaftEntry]
             for write in _writes_of(decode(RaftConfChange, entry.Data), _members(store)):
                 store.apply(write)
         elif request is not None:
-            _apply(store, request)
+            _apply(store, request, updates_directories=is_before_3_5)
 
 
-def _apply(store: V2Store, request: V2Request) -> None:
+def _apply(store: V2Store, request: V2Request, *, updates_directories: bool) -> None:
     if request.method == "SYNC":
         while store.is_due(request.time):  # etcd expires any number of nodes in one request
             store.apply(request)
     elif request.method in ("PUT", "POST", "DELETE"):  # etcd also logs quorum reads
         published = _ATTRIBUTES.fullmatch(request.path)
         if published is None or published[1] in _members(store):
-            store.apply(request)
+            store.apply(request, updates_directories=updates_directories)
 
 
 def _members(store: V2Store) -> dict[bytes, dict[str, Any]]:

@@ -33,3 +33,22 @@ class V2Request:
     recursive: bool = boolean(12)
     time: int = int64(15)
     refresh: bool = boolean(17)
+
+    @property
+    def is_update_without_value(self) -> bool:
+        """Whether this has the form of the only write that can change an existing directory."""
+        return self.method == "PUT" and bool(self.prev_exist) and not (self.value or self.prev_value or self.prev_index)
+
+
+@message("trioetcd.storage.V2DirectoryUpdate")
+class V2DirectoryUpdate:
+    """A PUT with `prevExist=true` and no value, which sets the TTL of a directory.
+
+    As a `V2Request` it fails on a directory, as in etcd 3.5. It must keep failing, because logs hold such entries and
+    members of 1.0.0 and earlier apply them that way. On any other path, the two kinds have the same effect.
+    """
+
+    path: bytes = bytes_(1)
+    expiration: int = int64(2)
+    time: int = int64(3)
+    refresh: bool = boolean(4)

@@ -14,11 +14,11 @@ import google_crc32c
 import msgpack
 
 from trioetcd.storage.engine import Reader
-from trioetcd.storage.schema import V2_STATE
+from trioetcd.storage.schema import V2_DIRECTORY_UPDATED, V2_STATE
 from trioetcd.storage.state_component import Component
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 from trioetcd.storage.v2.events import Event, History, NodeInfo, ttl_seconds
-from trioetcd.storage.v2.request import V2Request
+from trioetcd.storage.v2.request import V2DirectoryUpdate, V2Request
 from trioetcd.storage.v2.tree import NAMESPACES, Directory, File, Node, Tree, as_node
 from trioetcd.storage.v2.watchers import Watcher, Watchers
 from trioetcd.storage.writes import PendingWrites
@@ -61,7 +61,9 @@ class V2Store(Component):
         self._watchers = Watchers()
         self._now = 0
         self.counts: Counter[str] = Counter()
-        self.changes = {V2Request: self.apply}
+        # Shows that every member has supported `V2DirectoryUpdate`. Not hashed, because it changes no result.
+        self.has_updated_directory = engine.get(V2_DIRECTORY_UPDATED) is not None
+        self.changes = {V2Request: self.apply, V2DirectoryUpdate: self._apply_directory_update}
 
     @property
     def is_begun(self) -> bool:
@@ -70,14 +72,17 @@ class V2Store(Component):
 
     # -- apply
 
-    def apply(self, request: V2Request) -> Event | V2Error | None:
-        """Apply a request and return its event or error. Return None for SYNC."""
+    def apply(self, request: V2Request, *, updates_directories: bool = False) -> Event | V2Error | None:
+        """Apply a request and return its event or error. Return None for SYNC.
+
+        The update of a directory succeeds as in etcd 3.4 if `updates_directories` is set, and else fails as in 3.5.
+        """
         self._now = request.time
         self.tree.collect(_COLLECTED_PER_REQUEST)
         if request.method == "SYNC":
             self._expire(request.time)
             return None
-        action, change = self._change_of(request)
+        action, change = self._change_of(request, updates_directories=updates_directories)
         try:
             event = change()
         except V2Error as refusal:
@@ -86,7 +91,16 @@ class V2Store(Component):
         self.counts[f"{action}Success"] += 1
         return event
 
-    def _change_of(self, request: V2Request) -> tuple[str, Callable[[], Event]]:
+    def _apply_directory_update(self, update: V2DirectoryUpdate) -> Event | V2Error | None:
+        if not self.has_updated_directory:
+            self.has_updated_directory = True
+            self._writes.put(V2_DIRECTORY_UPDATED, b"")
+        request = V2Request(
+            "PUT", update.path, prev_exist=True, expiration=update.expiration, time=update.time, refresh=update.refresh
+        )
+        return self.apply(request, updates_directories=True)
+
+    def _change_of(self, request: V2Request, *, updates_directories: bool) -> tuple[str, Callable[[], Event]]:
         """Return the operation's name in etcd's statistics, and a function that performs it."""
         compares = request.prev_index > 0 or bool(request.prev_value)
         if request.method == "DELETE":
@@ -100,7 +114,7 @@ class V2Store(Component):
         if compares:
             return "compareAndSwap", lambda: self._compare_and_swap(request)
         if request.prev_exist:
-            return "update", lambda: self._update(request)
+            return "update", lambda: self._update(request, updates_directories=updates_directories)
         return "sets", lambda: self._set(request)
 
     def _set(self, request: V2Request) -> Event:
@@ -153,16 +167,20 @@ class V2Store(Component):
             directory = child
         return directory
 
-    def _update(self, request: V2Request) -> Event:
+    def _update(self, request: V2Request, *, updates_directories: bool) -> Event:
         path = clean(request.path)
         self._check_writable(path)
         place = self._find(path)
-        if not isinstance(place.node, File):
-            if request.value:
-                raise self._refuse(V2ErrorKind.NOT_FILE, path)
-            # etcd 3 wraps this error, so clients receive it with a different code.
+        if isinstance(place.node, File):
+            return self._write("update", path, place, place.node, request)
+        if request.value:
+            raise self._refuse(V2ErrorKind.NOT_FILE, path)
+        if not updates_directories:  # a regression of etcd 3.5 (etcd issue 13589)
             raise V2Error(V2ErrorKind.RAFT_INTERNAL, b"nodePath %b : Not a file ()" % path)
-        return self._write("update", path, place, place.node, request)
+        before = self._info(path, place.node)
+        self.tree.set_expiry(place.parent, place.node, request.expiration)
+        after = self._info(path, place.node)._replace(modified=self.index + 1)
+        return self._publish(Event("update", after, before, request.refresh))
 
     def _compare_and_swap(self, request: V2Request) -> Event:
         path = clean(request.path)
@@ -259,6 +277,12 @@ class V2Store(Component):
                 raise self._refuse(V2ErrorKind.KEY_NOT_FOUND, directory.path + b"/" + name)
             place = NodeLocation(directory, name, as_node(child))
         return place
+
+    def is_directory(self, path: bytes) -> bool:
+        try:
+            return isinstance(self.find(path), Directory)
+        except V2Error:
+            return False
 
     def _exists(self, path: bytes) -> bool:
         try:

@@ -6,7 +6,7 @@ Records are keyed by node number rather than path, so removing a directory delet
 become unreachable and `collect` deletes them incrementally, resuming after a restart.
 
 A `TreeView` is a point-in-time view of the tree. Files are immutable, so a view only needs to remember the children
-that were replaced after it was created.
+that were replaced after it was created, and the expiry times of the directories that were updated.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ Stored = tuple[int, int, int, int, bytes]
 
 
 class Directory:
-    """A directory node. Requests can change only its children."""
+    """A directory node. Requests can change only its children and its expiry time."""
 
     __slots__ = ("children", "created", "expires", "name", "number", "parent")
 
@@ -84,6 +84,7 @@ class TreeView:
     def __init__(self, views: set[TreeView]) -> None:
         self._views = views
         self._replaced: dict[int, dict[bytes, Directory | Stored | None]] = {}
+        self._expiries: dict[int, int] = {}
         views.add(self)
 
     def names(self, directory: Directory) -> list[bytes]:
@@ -100,6 +101,13 @@ class TreeView:
     def keep(self, directory: Directory, name: bytes, child: Directory | Stored | None) -> None:
         """Save the previous value of a child that is being added, replaced or removed."""
         self._replaced.setdefault(directory.number, {}).setdefault(name, child)
+
+    def expires(self, directory: Directory) -> int:
+        return self._expiries.get(directory.number, directory.expires)
+
+    def keep_expiry(self, directory: Directory) -> None:
+        """Save the expiry time of a directory that is being updated."""
+        self._expiries.setdefault(directory.number, directory.expires)
 
     def close(self) -> None:
         self._views.discard(self)
@@ -172,6 +180,17 @@ class Tree:
             self._expiries[expires, directory.number] = (parent, name)
         self._write(directory.number, parent, name, created, created, expires, None)
         return directory
+
+    def set_expiry(self, parent: Directory, directory: Directory, expires: int) -> None:
+        """Change when a directory expires. As in etcd, its modification index stays that of its creation."""
+        for view in self._views:
+            view.keep_expiry(directory)
+        if directory.expires:
+            del self._expiries[directory.expires, directory.number]
+        directory.expires = expires
+        if expires:
+            self._expiries[expires, directory.number] = (parent, directory.name)
+        self._write(directory.number, parent, directory.name, directory.created, directory.created, expires, None)
 
     def remove(self, directory: Directory, name: bytes) -> None:
         """Remove a file, or a directory and its contents."""
