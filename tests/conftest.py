@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 import tempfile
+import zlib
 from collections import defaultdict
 from collections.abc import Generator, Iterator
 from importlib.util import find_spec
@@ -40,7 +41,9 @@ def pytest_configure(config: pytest.Config) -> None:
     if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:  # as under nohup; a handler, unlike SIG_IGN, is not inherited
         signal.signal(signal.SIGHUP, lambda *_: None)
     config.addinivalue_line(
-        "markers", "slow(unless={}): runs in `make test-all` with a longer timeout, unless it has the given parameters"
+        "markers",
+        "slow(unless={}, quick_cases=0): runs in `make test-all` with a longer timeout, "
+        "except for the cases with the given parameters, or a sample of the given size",
     )
     os.environ[QUICK_VARIABLE] = "1" if config.option.quick else ""
     if find_spec("hypothesis"):  # The certificate matrix also runs in an environment without it.
@@ -113,7 +116,7 @@ def _collect_garbage() -> Iterator[None]:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    for item in filter(_is_slow, items):
+    for item in _find_slow(items):
         if config.option.quick:
             item.add_marker(pytest.mark.skip(reason=DEFERRED))
         elif not item.get_closest_marker("timeout"):
@@ -136,12 +139,26 @@ def _deselect(config: pytest.Config, items: list[pytest.Item], ids: set[str]) ->
     items[:] = [item for item in items if item.nodeid not in ids]
 
 
-def _is_slow(item: pytest.Item) -> bool:
-    return any(
-        "unless" not in mark.kwargs
-        or any(item.callspec.params[name] != value for name, value in mark.kwargs["unless"].items())
-        for mark in item.iter_markers("slow")
-    )
+def _find_slow(items: list[pytest.Item]) -> list[pytest.Item]:
+    """Each `slow` mark of a test can defer a case. A sample is taken from the cases that its other marks leave."""
+    slow = []
+    matrices: dict[tuple[str, int], list[pytest.Item]] = defaultdict(list)
+    for item in items:
+        marks = [mark.kwargs for mark in item.iter_markers("slow")]
+        if not all("quick_cases" in mark or _is_exempt(item, mark.get("unless")) for mark in marks):
+            slow.append(item)
+        elif counts := [mark["quick_cases"] for mark in marks if "quick_cases" in mark]:
+            matrices[item.nodeid.partition("[")[0], min(counts)].append(item)
+    for (function, count), cases in matrices.items():
+        # Functions start at different cases, so that together they use every value of a parameter that they share.
+        first = zlib.crc32(function.encode())
+        sample = {(first + number * len(cases) // count) % len(cases) for number in range(count)}
+        slow += (case for index, case in enumerate(cases) if index not in sample)
+    return slow
+
+
+def _is_exempt(item: pytest.Item, parameters: dict[str, object] | None) -> bool:
+    return parameters is not None and all(item.callspec.params[name] == value for name, value in parameters.items())
 
 
 def _start_long_files_first(items: list[pytest.Item]) -> None:

@@ -38,6 +38,10 @@ def test_slow(): pass
 @pytest.mark.slow(unless={"seed": 0})
 @pytest.mark.parametrize("seed", [0, 1])
 def test_seeded(seed): pass
+
+@pytest.mark.slow(quick_cases=2)
+@pytest.mark.parametrize("row", [0, 1, 2, 3, pytest.param(4, marks=pytest.mark.slow)])
+def test_matrix(row): pass
 """
 
 
@@ -55,10 +59,13 @@ def test_each_test_runs_in_either_the_quick_or_the_remaining_tier(tmp_path: Path
         return set(re.findall(r"PASSED .*::test_(\S+)", done.stdout)), done.stdout
 
     passed, output = run("--quick", ci="true")
-    assert passed == {"plain", "seeded[0]"}
-    assert "6 deferred" in output
+    matrix = {f"matrix[{row}]" for row in range(5)}
+    sample = passed & matrix
+    assert sample in ({"matrix[0]", "matrix[2]"}, {"matrix[1]", "matrix[3]"})
+    assert passed - sample == {"plain", "seeded[0]"}
+    assert "9 deferred" in output
     passed, output = run("--remaining")
-    assert passed == {"external", "fixture", "async", "slow", "seeded[1]"}
+    assert passed == {"external", "fixture", "async", "slow", "seeded[1]"} | (matrix - sample)
     assert "no-such-program is not installed" in output
     assert "FAILED" not in output
     _, output = run("--remaining", ci="true")

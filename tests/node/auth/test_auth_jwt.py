@@ -92,7 +92,8 @@ def signed(
 
 
 def token(claims: Claims, *, key: str = "rsa", method: str = "RS256", headers: dict[str, Any] | None = None) -> str:
-    return jwt.PyJWS().encode(json_text.dumps(claims), FILES[key], method, headers=headers)
+    """This runs during collection, so it uses the main RSA key directly: each load of a PEM file validates the key."""
+    return jwt.PyJWS().encode(json_text.dumps(claims), RSA if key == "rsa" else FILES[key], method, headers=headers)
 
 
 GOOD: Claims = {"username": "alice", "revision": 7, "exp": NOW + 10}
