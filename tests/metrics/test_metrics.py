@@ -5,6 +5,7 @@ import re
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from trioetcd import __version__
 from trioetcd.api.errors import Code
 from trioetcd.api.services import RPCS
 from trioetcd.metrics import (
@@ -61,6 +62,7 @@ def test_integers_are_printed_without_a_fraction(metrics: Metrics) -> None:
     lines = metrics.text().decode().splitlines()
     assert "etcd_server_has_leader 0" in lines
     assert 'etcd_cluster_version{cluster_version="3.5"} 1' in lines
+    lines.remove(f'trioetcd_build_info{{version="{__version__}"}} 1')  # its label is text
     assert [line for line in lines if line.endswith(".0") or '.0"} ' in line] == []
 
 
