@@ -142,6 +142,7 @@ def test_only_allowlisted_modules_import_library_internals() -> None:
     importers = {
         path.relative_to(SOURCE).as_posix()
         for path in SOURCE.rglob("*.py")
+        if any(map(internal.match, re.findall(r"\bfrom +\.*(\S+) +import\b", path.read_text())))  # parsing is slow
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.ImportFrom) and internal.match(node.module or "")
     }

@@ -46,6 +46,7 @@ def test_a_second_run_resumes_and_does_not_repeat_a_failure(run, capsys):
     assert "FAILED" in capsys.readouterr().out.splitlines()[-3]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("name", ["kubelet", "fuzz"])
 def test_a_check_that_the_machine_cannot_run_is_skipped_by_name(tmp_path, monkeypatch, capsys, name):
     monkeypatch.setattr(release, "checks", lambda _: {name: [name]})
@@ -56,6 +57,7 @@ def test_a_check_that_the_machine_cannot_run_is_skipped_by_name(tmp_path, monkey
     assert (tmp_path / f"{name}.log").read_text().startswith(f"SKIPPED {name}: ")
 
 
+@pytest.mark.slow
 def test_the_summary_separates_the_longest_name_from_its_outcome(tmp_path, capsys):
     assert release.run_checks(tmp_path, [], source="a", program=("true",))
     assert f"\n{max(release.checks(0), key=len)}  passed in " in capsys.readouterr().out

@@ -123,6 +123,7 @@ def garbled(random: Random, body: bytes) -> bytes:
     return body[:place] + other + body[place + random.choice([len(other), len(other), 0]) :]
 
 
+@pytest.mark.slow
 async def test_the_inline_fast_path_returns_the_same_responses_as_serving_requests_in_a_task(network: AnyPort) -> None:
     random = Random(0)
     requests = []

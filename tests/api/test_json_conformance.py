@@ -16,7 +16,7 @@ from tests.harness.servers import etcd_binary, lone_member, running
 from trioetcd.api import json_codec
 from trioetcd.api import messages as m
 
-pytestmark = [pytest.mark.conformance, pytest.mark.process]
+pytestmark = [pytest.mark.conformance, pytest.mark.process, pytest.mark.slow]
 
 OTHER_SPELLING = re.compile(
     r"json: cannot unmarshal number (\S*[.eE]\S*) into Go value of type (?:u?int64|protoreflect\.EnumNumber)"

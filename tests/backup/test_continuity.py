@@ -176,6 +176,7 @@ async def test_two_backups_that_start_together_on_an_empty_destination_have_one_
     assert archive.restore().startswith("Restored revision 7 ")
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.usefixtures("racing_starts")
 @pytest.mark.parametrize("is_wiped", [False, True], ids=["restored", "wiped"])
 @pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
@@ -309,6 +310,7 @@ async def test_a_second_backup_is_still_compared_after_the_first_ones_generation
         assert archive.restore().startswith("Restored revision 20 ")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
 async def test_a_damaged_identity_does_not_make_two_overlapping_backups_contradict_each_other(
     autojump_clock, archive, pair
@@ -331,6 +333,7 @@ async def test_a_damaged_identity_does_not_make_two_overlapping_backups_contradi
     assert archive.restore().startswith("Restored revision 11 ")
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.slow(unless={"is_running": False})
 @pytest.mark.parametrize("recovery", ["force", "restore"])
 @pytest.mark.parametrize("is_running", [False, True], ids=["restarted backup", "running backup"])
@@ -369,6 +372,7 @@ def test_operator_mistakes_are_detected_and_restarts_are_not_mistaken_for_them(s
     assert run_seed(seed)["restores"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
 async def test_an_upgrade_is_not_a_gap_although_the_earlier_release_did_not_publish_its_last_revision(
     autojump_clock: MockClock, archive: Backups, pair: Pair
@@ -400,6 +404,7 @@ async def test_retention_keeps_a_generation_that_outlasted_the_next_one(
     assert "Restored revision 8 from generation-000001" in archive.restore()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
 async def test_a_snapshot_from_a_lagging_member_is_not_a_replacement(
     autojump_clock: MockClock, archive: Backups, pair: Pair, monkeypatch: pytest.MonkeyPatch

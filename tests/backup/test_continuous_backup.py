@@ -80,6 +80,7 @@ def truncate(path: Path) -> None:
     path.write_bytes(path.read_bytes()[:-1])
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("damage", [Path.unlink, flip_a_bit, truncate])
 @pytest.mark.parametrize("index", [1, -1])
 async def test_verify_and_restore_fail_on_a_corrupt_segment_and_report_its_path(
@@ -98,6 +99,7 @@ async def test_verify_and_restore_fail_on_a_corrupt_segment_and_report_its_path(
     assert archive.restored_hash(f"--revision={last}") == machine_of(archive.pair.source).store.hash_kv(last).hash
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("damage", [Path.unlink, truncate])
 @pytest.mark.parametrize("name", ["snapshot.db", "manifest.json"])
 async def test_a_corrupt_generation_is_reported_and_the_backup_starts_a_new_generation(
@@ -113,6 +115,7 @@ async def test_a_corrupt_generation_is_reported_and_the_backup_starts_a_new_gene
     assert "revision 4 from generation-000002" in archive.restore()
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("torn_bytes", [5, 30])
 async def test_a_torn_record_after_a_crash_is_not_reported_as_corruption(
     autojump_clock: MockClock, archive: Backups, torn_bytes: int

@@ -219,6 +219,7 @@ async def test_damage_does_not_hide_a_generation_that_outlasted_the_newest(
     assert "Restored revision 3 " in archive.restore("--generation=2")
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("fault", ["missing", "forbidden"])
 async def test_retention_deletes_old_generations_despite_a_damaged_one(
     autojump_clock: MockClock, archive: Backups, fault: str

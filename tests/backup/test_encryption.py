@@ -63,6 +63,7 @@ async def test_the_age_of_a_backup_can_be_checked_without_the_private_key(
     assert "000002.changes.age is missing" in archive.verify(1, "--max-age=1h")
 
 
+@pytest.mark.slow
 async def test_the_backup_lags_the_source_by_at_most_about_one_upload_interval(
     autojump_clock: MockClock, archive: Backups
 ) -> None:
@@ -74,6 +75,7 @@ async def test_the_backup_lags_the_source_by_at_most_about_one_upload_interval(
         assert archive.generation(1).segment_count == 4
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("name", ["000001.changes.age", "000002.changes.age", "snapshot.db.age"])
 async def test_verify_and_restore_fail_on_a_truncated_file_and_report_its_path(
     autojump_clock: MockClock, archive: Backups, name: str

@@ -68,6 +68,7 @@ async def test_restore_by_time_is_refused_if_a_backward_clock_jump_makes_the_tim
         assert archive.restored_hash(f"--revision={revision}") == expected
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("writes", [0, 9])
 async def test_restore_requires_the_generation_flag_after_the_source_cluster_was_wiped(
     autojump_clock: MockClock, archive: Backups, pair: Pair, writes: int
@@ -142,6 +143,7 @@ async def test_a_slow_copy_of_a_backup_directory_is_restorable_despite_concurren
     assert archive.restored_hash() == machine_of(pair.source).store.hash_kv().hash
 
 
+@pytest.mark.slow
 async def test_verify_ignores_a_generation_that_retention_deletes_during_verification(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -165,6 +167,7 @@ async def test_verify_ignores_a_generation_that_retention_deletes_during_verific
     assert not after.exists()
 
 
+@pytest.mark.slow
 async def test_incremental_backup_continues_when_there_is_no_disk_space_for_a_snapshot(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -237,6 +240,7 @@ async def test_a_healthy_recording_continues_if_the_next_generation_cannot_follo
     assert "Restored revision 57 " in archive.restore()
 
 
+@pytest.mark.slow
 async def test_a_protected_generation_does_not_stop_the_backup_or_the_deletion_of_others(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:

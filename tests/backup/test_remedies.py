@@ -75,6 +75,7 @@ async def test_the_content_of_a_key_file_is_not_printed_if_it_is_passed_as_its_n
     assert "takes a file, not the key itself" in output
 
 
+@pytest.mark.slow
 async def test_a_backup_whose_key_was_rotated_is_verified_with_both_keys(
     autojump_clock: MockClock, archive: Backups
 ) -> None:
@@ -87,6 +88,7 @@ async def test_a_backup_whose_key_was_rotated_is_verified_with_both_keys(
     assert "The hash matches" in archive.verify(0, f"--identity={old}", "--restore")
 
 
+@pytest.mark.slow
 async def test_a_backup_continues_in_an_encrypted_destination_once_it_has_a_recipient(
     autojump_clock: MockClock, archive: Backups
 ) -> None:
@@ -102,6 +104,7 @@ async def test_a_backup_continues_in_an_encrypted_destination_once_it_has_a_reci
     assert "Restored revision 3 " in archive.restore("--revision=3")
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("remedy", ["stop that process", "its own directory"])
 async def test_a_second_backup_runs_after_the_first_or_in_another_directory(
     autojump_clock: MockClock, archive: Backups, pair: Pair, remedy: str
@@ -179,6 +182,7 @@ async def test_verify_passes_once_the_clock_of_a_running_backup_is_corrected(
     assert is_current(archive)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("package", "importer"), [("pyrage", "encryption"), ("obstore", "bucket")])
 async def test_the_extra_that_the_error_names_has_the_missing_package(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch, package: str, importer: str

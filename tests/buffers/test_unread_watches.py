@@ -133,6 +133,7 @@ async def test_an_unread_watch_does_not_hold_a_compaction_after_the_budget_was_f
             await client.compact(response.header.revision, physical=True)
 
 
+@pytest.mark.slow
 async def test_unread_watches_do_not_keep_a_full_store_from_being_compacted(autojump_clock):
     async with MemoryCluster(1, quota_backend_bytes=4_000_000, compact_when_full=True) as cluster:
         await open_unread_watches(cluster, 8)

@@ -25,6 +25,7 @@ SECRET = "hunter2"
 TLS_HANDSHAKE = b"\x16\x03"
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("scheme", "flags"),
     [("", "cacert"), ("", "cert key"), ("", "insecure-skip-tls-verify"), ("unixs://", "cacert cert key")],

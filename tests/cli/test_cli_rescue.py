@@ -67,6 +67,7 @@ def test_the_remedy_for_a_damaged_wal_rescues_an_intact_database(data, damage, c
     assert restored_keys(tmp_path / remedy[-1]) == KEYS
 
 
+@pytest.mark.slow
 def test_check_reports_a_damaged_segment_that_recovery_does_not_need_without_advising_a_salvage(tmp_path):
     data = tmp_path / "data"
     simulate(partial(write_member, snapshot_count=50), data, tmp_path / "half")
@@ -80,6 +81,7 @@ def test_check_reports_a_damaged_segment_that_recovery_does_not_need_without_adv
     assert restored_keys(tmp_path / "exported.snap") == KEYS
 
 
+@pytest.mark.slow
 def test_salvage_replays_the_wal_up_to_the_damage_and_reports_the_loss(lagging, tmp_path):
     flip(segments(lagging)[-2], 600)
     result = run("utl", "export", "--salvage", lagging, tmp_path / "rescued.snap")
@@ -90,6 +92,7 @@ def test_salvage_replays_the_wal_up_to_the_damage_and_reports_the_loss(lagging, 
     assert "--bump-revision" in result.output
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     "line", ["check {data} --wal-dir {wal}", "check --wal-dir {wal} {data}", "utl export --wal-dir {wal} {data} x"]
 )
@@ -131,6 +134,7 @@ def test_salvage_writes_no_file_if_nothing_is_consistent(data, tmp_path):
     assert not (tmp_path / "rescued.snap").exists()
 
 
+@pytest.mark.slow(quick_cases=10)
 @pytest.mark.parametrize("seed", range(60))
 def test_salvage_never_returns_an_entry_that_was_replaced(seed, tmp_path):
     """Leaders overwrite uncommitted entries and send snapshots, and damage hides any of that."""

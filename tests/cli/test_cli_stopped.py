@@ -62,6 +62,7 @@ def files_of(directory: Path) -> dict[str, bytes]:
     return {str(path): path.read_bytes() for path in directory.rglob("*") if path.is_file() and path.name != "lock"}
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_the_check_command_accepts_an_intact_data_dir_without_modifying_it(members: list[Path]) -> None:
     before = files_of(members[1])
     result = run("check", members[1])
@@ -74,6 +75,7 @@ def test_the_check_command_accepts_an_intact_data_dir_without_modifying_it(membe
     assert files_of(members[1]) == before
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_the_check_command_reports_corruption_in_both_the_wal_and_the_database(members: list[Path]) -> None:
     (log,) = (members[0] / "member" / "wal").glob("*.wal")
     data = bytearray(log.read_bytes())
@@ -106,6 +108,7 @@ def test_recover_warns_of_data_loss_when_only_a_minority_of_voters_survives(memb
     assert member_config(gather({"config-file": "m1.yaml"}, {}, read=lambda _: line)).force_new_cluster
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("command", [("recover",), ("utl", "wal", "dump")])
 def test_an_entry_from_a_newer_version_is_reported_without_a_traceback(
     members: list[Path], command: tuple[str, ...]

@@ -33,6 +33,7 @@ def test_a_refused_start_is_logged_at_level_fatal(tmp_path: Path) -> None:
     assert printed == f"trioetcd: {json.loads(event)['reason']}"
 
 
+@pytest.mark.slow
 def test_an_invalid_flag_is_not_logged_at_level_fatal(tmp_path: Path) -> None:
     """Bitnami's script deletes the data directory after a fatal line, which a typo does not justify."""
     server = lone_member("trioetcd", tmp_path, extra=["--election-timeout=200"])

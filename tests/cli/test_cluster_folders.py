@@ -214,6 +214,7 @@ def assert_uses_own_data(original, folder):
     assert contents(folder) == settled
 
 
+@pytest.mark.slow(quick_cases=4)
 @pytest.mark.slow(unless={"journey": "moved"})
 @pytest.mark.parametrize(
     ("change", "journey"),
@@ -225,6 +226,7 @@ def test_an_edited_folder_uses_its_own_data(change, journey, monkeypatch):
     assert_uses_own_data(original, JOURNEYS[journey](original))
 
 
+@pytest.mark.slow(quick_cases=4)
 @pytest.mark.slow(unless={"change": "log elsewhere"})
 @pytest.mark.parametrize("travel", [copy, move])
 @pytest.mark.parametrize("is_original", [True, False])
@@ -237,6 +239,7 @@ def test_a_folder_of_an_earlier_release_uses_its_own_data(change, is_original, t
     assert_uses_own_data(original, travel(original, "new"))
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("travel", [copy, move])
 @pytest.mark.parametrize("save", SAVES)
 def test_a_file_that_was_saved_in_another_style_is_corrected(save, travel):
@@ -277,6 +280,7 @@ def test_a_moved_folder_keeps_what_it_has_outside(place):
     assert segment(start(move(original, "new"))).read_text() == "data"
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("place", OUTSIDE)
 def test_a_copy_that_shares_something_outside_is_refused_until_it_has_its_own(place):
     OUTSIDE[place](original := created())
@@ -343,6 +347,7 @@ def test_a_folder_may_use_the_data_in_a_copy_of_itself():
     assert start(original).data_dir == fast / "m1"
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_older", [False, True])
 @pytest.mark.parametrize("move_out", [move_data, move_wal])
 def test_a_copy_may_keep_its_own_data_inside_the_original(move_out, is_older):

@@ -20,6 +20,7 @@ from trioetcd.testing.server import MemoryServer
 VALUE = b"x" * 200_000  # more than a pipe holds
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("line", "code"),
     [

@@ -11,6 +11,7 @@ from tests.cli.virtual_commands import open_world
 from trioetcd.api import messages as m
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("line", ["user add new", "user passwd root", "user passwd root --interactive=false"])
 async def test_an_empty_answer_to_the_password_prompt_is_refused(autojump_clock, line):
     """It usually comes from an unset variable."""
@@ -36,6 +37,7 @@ async def test_help_in_a_request_does_not_end_the_command_with_success(autojump_
         assert (result.exit_code, "unknown flag: --help" in result.stderr) == (3, True), result.output
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("line", "text"),
     [

@@ -75,6 +75,7 @@ def test_an_interrupted_command_cleans_up_and_exits_quietly(server: MemoryServer
         assert client.get_value("cleanup") == b"done"
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_a_watch_whose_output_nobody_reads(server: MemoryServer) -> None:
     with server.connect() as client:
         revision = client.put("w", "v" * 1_000_000).header.revision
@@ -103,6 +104,7 @@ def test_ctrl_c_in_a_pipeline_does_not_store_the_truncated_input(
         assert client.get_value("k") is None
 
 
+@pytest.mark.slow
 def test_ctrl_c_that_arrives_with_a_response_stops_an_import_before_it_waits_for_input(server: MemoryServer) -> None:
     script = """
 import signal, sys, trio

@@ -191,6 +191,7 @@ def test_import_reports_an_invalid_line_before_writing_any_key(server: Server, t
     assert run(server, "get", "wrong/", "--prefix") == ""
 
 
+@pytest.mark.slow
 def test_top_prints_one_table_and_exits_when_stdout_is_not_a_terminal(server: Server) -> None:
     head, row = run(server, "top", "--interval", "200ms").splitlines()
     assert head.split()[:3] == ["MEMBER", "ROLE", "TERM"]

@@ -214,6 +214,7 @@ def test_a_cleanup_continues_if_the_notice_cannot_be_written(server: MemoryServe
         assert process.wait(SECONDS_MAX) != 0
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("program", "words", "arguments", "warns"),
     [

@@ -141,6 +141,7 @@ async def test_two_overlapping_runs_both_succeed(autojump_clock, delay_seconds, 
         await assert_is_voter(cluster, old)
 
 
+@pytest.mark.slow
 async def test_a_run_that_was_interrupted_after_the_removal_is_finished_as_advised(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)
@@ -159,6 +160,7 @@ async def test_a_run_that_was_interrupted_after_the_removal_is_finished_as_advis
         await assert_is_voter(cluster, old)
 
 
+@pytest.mark.slow
 async def test_a_wrong_name_with_the_url_of_a_lost_member_is_not_reported_as_done(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)
@@ -287,6 +289,7 @@ async def replace_in_place(
     await replace_member.replace(invocation, old.name, [peer_url])
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("credentials", [None, ("root", "password")])
 @pytest.mark.parametrize("rejected", ["the member's certificate", "the client's certificate"])
 @pytest.mark.parametrize("has_closed_url", [False, True])

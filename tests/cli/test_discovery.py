@@ -242,6 +242,7 @@ async def test_a_waiting_member_forgets_a_registration_that_is_deleted(registry:
     assert sorted(one.name for one in found.initial_cluster) == ["m1", "m2", "m3"]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.process
 async def test_a_discovery_token_without_a_cluster_size_is_rejected(registry: Server) -> None:
     with pytest.raises(

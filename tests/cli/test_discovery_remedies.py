@@ -172,6 +172,7 @@ def test_the_cluster_size_is_set_with_the_suggested_command(registry: MemoryServ
     assert discovered(member_of(registry, "a token")) == ["m1"]
 
 
+@pytest.mark.slow
 def test_the_suggested_command_uses_the_certificates_and_the_user_of_the_discovery_flags() -> None:
     with MemoryServer(auth=True, tls="mutual") as registry:
         (user, password), tls = registry.credentials, registry.tls

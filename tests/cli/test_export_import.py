@@ -142,6 +142,7 @@ def test_commands_accept_a_negative_lease_id_as_they_print_it():
         assert run("get", "k") == ""
 
 
+@pytest.mark.slow
 async def test_many_leases_are_copied_under_a_low_rate_limit(autojump_clock: MockClock, tmp_path: Path):
     """A member refuses the calls that it cannot start within five seconds, so not all of a batch fit."""
     lines = [line for one in range(1, 31) for line in (LeaseLine(one, 600), KeyLine(b"%02d" % one, b"", one))]

@@ -157,6 +157,7 @@ async def test_forcing_a_member_through_its_configuration_file(autojump_clock, t
             await member.stop()
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("remedy", ["restore a backup", "trioetcd member replace"])
 async def test_a_directory_that_is_lost_while_the_member_runs(autojump_clock, tmp_path, remedy):
     async with cluster_on(tmp_path, 1 if "backup" in remedy else 3, Lines()) as cluster:
@@ -177,6 +178,7 @@ async def test_a_directory_that_is_lost_while_the_member_runs(autojump_clock, tm
         await assert_is_voter(cluster, member)
 
 
+@pytest.mark.slow
 async def test_repeating_a_restore_that_lacked_the_wal_directory(autojump_clock, tmp_path):
     async def restore(*flags):
         member.config.data_dir.rename(tmp_path / f"aside{len(flags)}")
@@ -211,6 +213,7 @@ def _unreadable_state(_):
     return stream + sha256(stream).digest()
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("file", ["former"], indirect=True)
 @pytest.mark.parametrize(
     ("damage", "remedy"),

@@ -110,6 +110,7 @@ def test_another_member_at_an_advertised_url_is_not_taken_for_its_owner(
     assert (down["role"], down["errors"]) == ("down", [f"{server.endpoints[0]} leads to member {up['id']}"])
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_listed", [True, False])
 def test_top_follows_membership_changes_while_it_can(monkeypatch: pytest.MonkeyPatch, is_listed: bool) -> None:
     with MemoryServer() as server:
@@ -151,6 +152,7 @@ def test_du_reports_the_history_that_it_does_not_list() -> None:
         assert CliRunner().invoke(main, du).stderr == ""
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("body", [b"<html><body>Sign in first</body></html>", b"\xff", b"etcd_server_id 1\n"])
 async def test_top_reports_a_page_that_is_not_metrics(autojump_clock, monkeypatch, body) -> None:
     page = SimpleNamespace(status=200, body=body)

@@ -184,6 +184,7 @@ def test_completion_scripts_from_older_releases_get_only_words_that_need_no_shel
     assert CliRunner().invoke(main, prog_name="trioetcd", env=environment).stdout.strip() == offered
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("line", ["du title/", "ls title/", "top --once --interval 10ms", "member list -w table"])
 def test_tables_escape_control_characters(endpoint: str, line: str) -> None:
     shown = ctl(endpoint, *line.split())

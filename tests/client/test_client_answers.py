@@ -32,6 +32,7 @@ REGRESSIONS = [
 ]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.slow(unless={"name": "Watch.__anext__: resuming"})
 @pytest.mark.parametrize(("name", "wire", "kind"), REGRESSIONS)
 def test_a_row_that_has_failed_before(name, wire, kind):

@@ -82,6 +82,7 @@ async def test_a_watch_logs_in_again_when_the_auth_token_has_expired(autojump_cl
         assert event.kv.value == b"1"
 
 
+@pytest.mark.slow
 async def test_a_watch_logs_in_again_when_the_jwt_has_an_old_auth_revision(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:
@@ -134,6 +135,7 @@ async def test_the_lock_and_election_rpcs_reject_callers_without_permission(auto
         assert (await client.call(m.LeaderRequest(name=b"a/e"))).kv.key == won.leader.key
 
 
+@pytest.mark.slow
 async def test_adding_a_user_without_a_name_is_not_taken_for_a_stale_token(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster, "rpw", name="root") as root:
         with trio.fail_after(1), pytest.raises(etcd.EtcdError, match="user name is empty"):

@@ -335,6 +335,7 @@ async def test_a_replacement_that_was_given_up_is_not_blamed_for_a_later_error(a
         await trio.sleep(1)
 
 
+@pytest.mark.slow(quick_cases=6)
 @pytest.mark.parametrize("transport", ["grpc"], indirect=True)
 @pytest.mark.parametrize("choice", ["auto", "grpc"])
 @pytest.mark.parametrize("first", ["slow", "fails"])
@@ -410,6 +411,7 @@ async def hang_up(stream):
         pass
 
 
+@pytest.mark.slow(quick_cases=4)
 @pytest.mark.parametrize("transport", ["json"], indirect=True)
 @pytest.mark.parametrize("choice", ["auto", "json"])
 @pytest.mark.parametrize("first", ["slow", "fails"])
@@ -504,6 +506,7 @@ async def test_the_client_returns_to_grpc_if_the_endpoint_has_no_gateway(
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("transport", ["grpc"], indirect=True)
 @pytest.mark.parametrize("is_frozen", [False, True])
 async def test_defragmentation_waits_only_briefly_for_a_probe(autojump_clock, transport, is_frozen):
@@ -525,6 +528,7 @@ async def test_defragmentation_waits_only_briefly_for_a_probe(autojump_clock, tr
                 await client.call(m.DefragmentRequest())
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("transport", ["grpc"], indirect=True)
 @pytest.mark.parametrize("fault", ["pause", "partition"])
 @pytest.mark.parametrize("has_quorum", [False, True])

@@ -40,6 +40,7 @@ def cluster() -> Iterator[MemoryServer]:
         yield server
 
 
+@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_keys_watches_and_recipes_work_in_the_trio_asyncio_and_blocking_clients(
     flavor: Flavor, etcd: MemoryServer
@@ -79,6 +80,7 @@ async def test_losing_a_lease_interrupts_a_call_that_is_blocked_inside_the_lease
         assert await client.queue("queue").get() == b"item"
 
 
+@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_put_in_the_context_of_a_revoked_lease_raises_a_lease_lost_error(
     flavor: Flavor, etcd: MemoryServer
@@ -109,6 +111,7 @@ async def test_a_lock_holder_cannot_write_after_a_process_pause_longer_than_the_
         assert lock.lost
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("block", TURNS)
 @for_each_client
 async def test_a_txn_guarded_by_a_lock_succeeds_only_while_the_lock_is_held(
@@ -189,6 +192,7 @@ def replace_cluster(etcd: MemoryServer) -> None:
         client.put("k/new", "1")
 
 
+@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_mirror_reloads_when_the_cluster_revision_goes_backwards(flavor: Flavor, etcd: MemoryServer) -> None:
     async with flavor.connect(etcd.endpoints) as client:
@@ -204,6 +208,7 @@ async def test_a_mirror_reloads_when_the_cluster_revision_goes_backwards(flavor:
             assert await mirror.wait_changed(since=6) == 2
 
 
+@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_watch_raises_a_compacted_error_when_the_cluster_revision_goes_backwards(
     flavor: Flavor, etcd: MemoryServer
@@ -233,6 +238,7 @@ def test_client_errors_can_be_pickled_between_processes(error: Exception) -> Non
     assert (type(copy), str(copy), vars(copy)) == (type(error), str(error), vars(error))
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("together", [False, True], ids=["backlog", "one-revision"])
 @for_each_client
 async def test_next_response_returns_the_events_that_iteration_has_buffered(

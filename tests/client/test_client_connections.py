@@ -105,6 +105,7 @@ def judge(cell: Cell) -> list[str]:
     return problems
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("name", REGRESSIONS)
 def test_a_cell_that_has_failed_before(name):
     cell = Cell(*name.split())

@@ -33,6 +33,7 @@ ENTRIES = {
 # -- the default deadline
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("fault", ["pause", "kill"])
 async def test_the_default_deadline_ends_every_call_that_is_not_a_wait(autojump_clock, fault):
     async def enter(make):
@@ -155,6 +156,7 @@ async def test_a_pending_renewal_leaves_a_member_with_the_first_call_that_times_
         assert (await client.lease_time_to_live(lease)).TTL >= 59
 
 
+@pytest.mark.slow
 async def test_timeouts_in_a_slow_cluster_do_not_keep_a_mirror_reloading(autojump_clock):
     async with on_a_follower("grpc") as (etcd, _, client), client.mirror("k") as mirror:
         for number in range(3):

@@ -57,7 +57,7 @@ run_together(first_calls, 2)
 
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 @pytest.mark.parametrize("flavor", FLAVORS)
-@pytest.mark.slow(unless={"flavor": "blocking", "transport": "grpc"})
+@pytest.mark.slow
 def test_threads_can_make_their_first_calls_concurrently(flavor, transport, pytestconfig):
     with MemoryServer() as etcd:
         command = [sys.executable, "-c", PRELUDE + CLIENTS, flavor, transport, etcd.endpoints[0]]

@@ -73,6 +73,7 @@ async def test_a_refused_http2_stream_is_retried_on_another_member_even_for_a_wr
     assert members == ["one", "two"]
 
 
+@pytest.mark.slow
 async def test_an_unread_watch_is_suspended_without_losing_events_or_blocking_other_watches(
     autojump_clock: MockClock,
 ) -> None:
@@ -264,6 +265,7 @@ async def test_messages_larger_than_the_flow_control_window_are_delivered(autoju
             await client.put("k", value * 4)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("size", [200_000, 1_000_000])
 async def test_a_large_write_succeeds_on_a_slow_link(autojump_clock: MockClock, size: int) -> None:
     async with VirtualEtcd(1).running() as cluster, cluster.connect() as client:

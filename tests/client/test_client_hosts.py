@@ -67,6 +67,7 @@ def in_client_thread(client, function):
 # -- finalizers and signal handlers
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("block", BLOCKS)
 def test_collecting_an_unfinished_block_in_the_client_thread_closes_the_block(etcd, block):
     def follow():
@@ -171,6 +172,7 @@ def test_a_lost_lock_fails_only_the_request_that_holds_it(etcd):
 # -- shutdown
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("ending", ["cancelled", "running", "scope"])
 def test_leaving_an_asyncio_client_revokes_the_leases_of_other_tasks(etcd, ending):
     async def campaign(client, elected):

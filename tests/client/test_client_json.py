@@ -70,7 +70,7 @@ async def test_the_client_abandons_an_unresponsive_server_but_waits_for_a_slow_s
             await client.put("k", "v")
 
 
-@pytest.mark.slow(unless={"transfer": "write"})
+@pytest.mark.slow
 @pytest.mark.parametrize("transfer", ["write", "read", "event"])
 async def test_a_large_transfer_succeeds_on_a_slow_link(autojump_clock: trio.testing.MockClock, transfer: str) -> None:
     value = bytes(1_000_000)

@@ -19,7 +19,7 @@ from trioetcd.testing.member import open_client
 pytestmark = pytest.mark.usefixtures("transport")
 
 
-@pytest.mark.slow(unless={"transport": "grpc"})
+@pytest.mark.slow
 async def test_a_lease_context_keeps_the_lease_alive_and_revokes_it_on_exit(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         async with cluster.client.lease(5) as lease:
@@ -32,7 +32,7 @@ async def test_a_lease_context_keeps_the_lease_alive_and_revokes_it_on_exit(auto
         assert (await cluster.client.leases()).leases == []
 
 
-@pytest.mark.slow(unless={"transport": "grpc"})
+@pytest.mark.slow
 async def test_a_lease_survives_leader_changes(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, cluster.client.lease(5) as lease:
         await cluster.client.put("k", "v", lease=lease.id)
@@ -215,6 +215,7 @@ async def test_cancelling_the_scope_around_a_client_still_revokes_the_leases_of_
         assert (await cluster.client.leases()).leases == []
 
 
+@pytest.mark.slow(quick_cases=1)
 async def test_low_level_lease_calls_and_member_list_work(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         client = cluster.client

@@ -154,6 +154,7 @@ async def outcome(call):
         return type(error)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.slow(unless={"member": "healthy"})
 @pytest.mark.parametrize("member", ["healthy", "frozen", "restarted"])
 @for_each_client
@@ -191,6 +192,7 @@ async def test_every_method_is_defined_in_every_state(flavor, etcd, delayed, mon
     assert found == TABLE
 
 
+@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_caller_whose_lock_was_lost_cannot_use_or_release_the_lock_of_its_successor(flavor, etcd):
     async def succeed():
@@ -227,6 +229,7 @@ def test_a_lost_lock_can_be_acquired_again_through_wait_for(etcd):
     asyncio.run(main())
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("fault", ["pause", "kill"])
 async def test_a_lock_can_be_acquired_again_after_an_outage_longer_than_its_ttl(autojump_clock, fault):
     async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:

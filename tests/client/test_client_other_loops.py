@@ -134,6 +134,7 @@ def test_a_mirror_does_not_keep_loops_that_were_dropped_without_closing(opened):
     asyncio.run(write())
 
 
+@pytest.mark.slow
 def test_an_idle_loop_queues_a_bounded_number_of_updates_and_then_catches_up(opened):
     client, mirror = opened
 

@@ -70,6 +70,7 @@ async def test_an_outage_is_logged_once_and_shows_in_the_time_since_contact(auto
             assert f"{cluster.members[0].client_url} is available again" in logged(caplog, logging.INFO)
 
 
+@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_watch_logs_an_outage_and_a_mirror_reports_it(flavor, etcd, caplog):
     async with flavor.connect(etcd.endpoints) as client, client.watch("k") as watch, client.mirror("k") as mirror:

@@ -104,6 +104,7 @@ signal.alarm(20)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_a_program_exits_cleanly_with_a_client_context_manager_still_open() -> None:
     with MemoryServer() as etcd:

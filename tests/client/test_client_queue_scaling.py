@@ -44,7 +44,7 @@ def traffic(monkeypatch):
     return counts
 
 
-@pytest.mark.slow(unless={"arrival": "backlog", "is_shared": False})
+@pytest.mark.slow
 @pytest.mark.parametrize(("arrival", "is_shared"), [("backlog", False), ("backlog", True), ("trickle", False)])
 async def test_many_workers_need_at_most_three_transactions_per_item(autojump_clock, traffic, arrival, is_shared):
     items, done = [b"%d" % number for number in range(200)], []
@@ -94,6 +94,7 @@ async def test_one_consumer_reads_only_the_head_of_a_backlog_and_keeps_its_order
         assert traffic["keys"] <= 60 * 5
 
 
+@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_an_item_that_always_fails_is_counted_and_set_aside(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
@@ -138,6 +139,7 @@ async def test_the_attempt_counter_does_not_outlive_its_item(autojump_clock, rem
         assert (await client.get("", prefix=True)).count == 0
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("nested", ["jobs/000000", "jobs/000001", "jobs/00000042"])
 async def test_a_nested_queue_with_a_numeric_name_is_not_counted_or_read_item_by_item(autojump_clock, traffic, nested):
     async with MemoryCluster(1) as cluster:

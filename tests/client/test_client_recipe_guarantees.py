@@ -88,6 +88,7 @@ def audit_with_threads(endpoints: list[str]) -> list[bytes]:
         return client.transact(lambda txn: [*pool.map(txn.get, "ab")])
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("compacts", [False, True], ids=["write", "write-and-compaction"])
 @pytest.mark.parametrize("audit", [audit_with_trio, audit_with_asyncio, audit_with_threads], ids=list(FLAVORS))
 def test_concurrent_reads_inside_an_stm_transaction_see_the_same_revision(
@@ -143,6 +144,7 @@ async def test_a_queue_ignores_unrelated_keys_under_its_prefix(flavor: Flavor, e
             assert await keys(client) == others
 
 
+@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_queue_needs_permission_only_for_its_own_prefix(flavor: Flavor) -> None:
     with MemoryServer(auth=True) as etcd, etcd.connect() as root:
@@ -163,6 +165,7 @@ async def test_a_queue_needs_permission_only_for_its_own_prefix(flavor: Flavor) 
         assert root.get("", prefix=True).count == 0
 
 
+@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_namespaced_client_skips_a_queue_item_claimed_outside_the_namespace(
     flavor: Flavor, etcd: MemoryServer
@@ -231,6 +234,7 @@ async def test_a_lock_timeout_limits_acquisition_but_not_how_long_the_lock_is_he
             assert await keys(client) == [lock.key]
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("timeout", [-1, float("nan")])
 @for_each_client
 async def test_an_invalid_lock_timeout_is_rejected(flavor: Flavor, etcd: MemoryServer, timeout: float) -> None:
@@ -256,6 +260,7 @@ async def test_locking_during_an_outage_raises_an_unavailable_error_instead_of_a
 # -- registrations
 
 
+@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_service_registration_needs_only_write_permission(flavor: Flavor) -> None:
     with MemoryServer(auth=True) as etcd, etcd.connect() as root:
@@ -269,6 +274,7 @@ async def test_a_service_registration_needs_only_write_permission(flavor: Flavor
             assert root.get_value("app/service") is None
 
 
+@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_service_registration_is_restored_after_another_instance_deletes_the_key(
     flavor: Flavor, etcd: MemoryServer

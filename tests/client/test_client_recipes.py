@@ -22,7 +22,7 @@ from trioetcd.testing.cluster import MemoryCluster
 pytestmark = pytest.mark.usefixtures("transport")
 
 
-@pytest.mark.slow(unless={"transport": "grpc"})
+@pytest.mark.slow
 async def test_a_read_write_lock_is_shared_by_readers_and_exclusive_for_writers(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         log: list[str] = []
@@ -46,6 +46,7 @@ async def test_a_read_write_lock_is_shared_by_readers_and_exclusive_for_writers(
         assert log[10:] == ["+w2", "-w2"]
 
 
+@pytest.mark.slow(quick_cases=1)
 async def test_a_barrier_blocks_waiters_until_the_holder_releases_the_barrier(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         barrier = cluster.client.barrier("b")
@@ -167,7 +168,7 @@ async def test_queue_get_returns_the_item_if_cancelled_after_removing_it(autojum
         assert (await cluster.client.get("q/", prefix=True)).count == 0
 
 
-@pytest.mark.slow(unless={"transport": "grpc"})
+@pytest.mark.slow
 async def test_a_service_registration_is_restored_after_its_lease_is_lost(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         client = cluster.client
@@ -236,6 +237,7 @@ async def test_a_service_registration_is_restored_after_a_nospace_alarm_is_clear
             assert await client.get_value("s") == b"here"
 
 
+@pytest.mark.slow(quick_cases=1)
 async def test_an_stm_transaction_is_retried_on_conflict(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         client = cluster.client
@@ -309,6 +311,7 @@ async def test_a_namespace_is_an_isolated_key_space(autojump_clock: MockClock) -
         assert [pair.key for pair in (await outside.get("", prefix=True)).kvs] == [b"ap", b"b"]
 
 
+@pytest.mark.slow(quick_cases=1)
 async def test_a_call_can_be_pinned_to_one_endpoint(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         for member in cluster.members:

@@ -155,6 +155,7 @@ class Task(pydantic.BaseModel):
     _cache: object = pydantic.PrivateAttr(default_factory=object)
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("item", [Path("a"), Task(path=Path("a")), deque([1])], ids=["Path", "model", "deque"])
 @pytest.mark.parametrize("is_subscripted", [False, True])
 def test_an_ignored_generic_field_may_hold_a_class_that_msgspec_does_not_know(item, is_subscripted):
@@ -201,6 +202,7 @@ RENEWALS = {
 }
 
 
+@pytest.mark.slow(quick_cases=4)
 @pytest.mark.parametrize("renewal", RENEWALS)
 @pytest.mark.parametrize("library", ["dataclass", "Struct", "model"])
 def test_an_ignored_field_that_the_class_sets_anew_is_stored_but_excuses_no_other(library, renewal):
@@ -385,6 +387,7 @@ def test_an_alias_is_stored_and_validated_like_its_target(alias, target):
                 read(msgspec.json.encode(shape(invalid)), aliased)
 
 
+@pytest.mark.slow(quick_cases=10)
 @for_each_alias
 @pytest.mark.parametrize("target", ["model", "strict model", "dataclass"])
 @pytest.mark.parametrize(

@@ -165,6 +165,7 @@ async def test_a_value_that_does_not_decode_is_reported_and_does_not_end_the_mir
             assert (mirror["k/late"], mirror.errors) == (Job("b"), {})
 
 
+@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_queue_item_that_does_not_decode_is_not_lost(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
@@ -359,6 +360,7 @@ def test_annotated_text_and_bytes_are_read_as_they_are_written(kind, value, inva
     assert "secret" not in str(raised.value)
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_the_stored_form_does_not_depend_on_whether_pydantic_was_imported():
     script = (
@@ -440,6 +442,7 @@ def test_bytes_that_only_a_model_holds_cause_no_warning(caplog):
     assert not caplog.records
 
 
+@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_typed_scan_continues_after_a_value_that_does_not_decode(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
@@ -452,6 +455,7 @@ async def test_a_typed_scan_continues_after_a_value_that_does_not_decode(flavor,
             client.scan("k", keys_only=True, value_type=int)
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_typed_values_do_not_import_pydantic():
     program = """

@@ -70,6 +70,7 @@ def crossings(monkeypatch):
     return calls
 
 
+@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_backlog_of_watch_responses_is_delivered_as_one_batch(flavor, etcd, crossings):
     async with flavor.connect(etcd.endpoints) as root:

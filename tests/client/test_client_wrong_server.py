@@ -62,6 +62,7 @@ async def test_no_call_accepts_a_web_servers_200(autojump_clock, body, credentia
     assert {way: outcome for way, outcome in outcomes.items() if outcome != "refused"} == {}
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("body", BODIES)
 async def test_only_two_rpcs_may_respond_with_an_empty_object(autojump_clock, body):
     unary = [kind for kind, method in METHODS.items() if not method.is_streamed]

@@ -16,8 +16,8 @@ from tests.conformance.wires import GRPC, JSON, NEWEST, Wire
 from tests.harness.servers import etcd_binary
 from tests.harness.tiers import require
 
-QUICK_ON_EVERY_WIRE = ("kv", "txn", "lease")
-"""In the other modules, `make test` runs each test over its first wire only."""
+QUICK_WIRES = {"kv": (JSON, GRPC), "txn": (GRPC,), "lease": (JSON,), "watch": (JSON,), "services": (JSON,)}
+"""The modules that `make test` runs, and their wires. Each module starts two servers for each wire."""
 
 
 class PairKeeper:
@@ -57,8 +57,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "wire" in metafunc.fixturenames:
         marker = metafunc.definition.get_closest_marker("wires")
         wires = [wire for wire in (JSON, GRPC, NEWEST) if marker is None or wire.name in marker.args]
-        if metafunc.definition.path.stem.removeprefix("test_conformance_") not in QUICK_ON_EVERY_WIRE:
-            wires = [pytest.param(wire, marks=() if wire is wires[0] else pytest.mark.slow) for wire in wires]
+        quick = QUICK_WIRES.get(metafunc.definition.path.stem.removeprefix("test_conformance_"), ())
+        wires = [pytest.param(wire, marks=() if wire in quick else pytest.mark.slow) for wire in wires]
         metafunc.parametrize("wire", wires, ids=lambda wire: wire.name, scope="module")
 
 

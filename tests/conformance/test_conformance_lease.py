@@ -111,6 +111,7 @@ def test_keys_attached_to_leases_match_etcd(check: Callable[[Case], None], case:
     check(case)
 
 
+@pytest.mark.slow(quick_cases=10)
 @pytest.mark.parametrize("case", LIFE, ids=lambda case: case.name)
 def test_the_lease_lifecycle_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

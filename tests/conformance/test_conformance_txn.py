@@ -196,6 +196,7 @@ def test_txn_comparisons_match_etcd(check: Callable[[Case], None], case: Case) -
     check(case)
 
 
+@pytest.mark.slow(quick_cases=10)
 @pytest.mark.parametrize("case", OPERATIONS, ids=lambda case: case.name)
 def test_txn_operations_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

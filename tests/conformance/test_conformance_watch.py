@@ -215,6 +215,7 @@ FRAGMENTS: tuple[Step, ...] = (
 EVERYWHERE = (*LIVE, *IDS, *CANCEL, *HISTORY, *PROGRESS_CASES)
 
 
+@pytest.mark.slow(quick_cases=20)
 @pytest.mark.parametrize("case", [*EVERYWHERE, *BAD, *ONE_BODY], ids=lambda case: case.name)
 def test_watch_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
@@ -224,6 +225,7 @@ def test_watch_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
 IN_ONE_BODY = [case for case in EVERYWHERE if not any(isinstance(step, Send | Finish) for step in case.steps)][::2]
 
 
+@pytest.mark.slow(quick_cases=10)
 @pytest.mark.wires("json")
 @pytest.mark.parametrize("case", IN_ONE_BODY, ids=lambda case: case.name)
 def test_watch_requests_sent_in_a_single_http_body_match_etcd(check: Callable[..., None], case: Case) -> None:
@@ -243,6 +245,7 @@ OVER_WEBSOCKET = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow(quick_cases=20)
 @pytest.mark.wires("json")
 @pytest.mark.parametrize("case", OVER_WEBSOCKET, ids=lambda case: case.name)
 def test_watch_over_websocket_matches_etcd(check: Callable[..., None], case: Case) -> None:
@@ -255,5 +258,6 @@ def test_compaction_during_a_watch_matches_etcd(check: Callable[[Case], None]) -
     check(case("compaction while watching", *steps, *past))
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_watch_fragmentation_matches_etcd(check: Callable[[Case], None]) -> None:
     check(case("four values of 700 kB", *FRAGMENTS))

@@ -32,6 +32,7 @@ from trioetcd.garbage import THRESHOLDS
 from trioetcd.storage.filesystem import DiskFailure
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("flavor", FLAVORS)
 def test_data_survives_an_exception_inside_the_embed_context_manager(flavor: str, tmp_path: Path) -> None:
     async def test() -> None:

@@ -54,6 +54,7 @@ def test_a_standalone_member_refuses_to_restart_as_part_of_another_cluster(
     FLAVORS[flavor].run(test)
 
 
+@pytest.mark.slow
 async def test_a_member_restarts_with_its_original_initial_cluster_after_force_new_cluster() -> None:
     shared = {"initial_cluster": peers("ab"), **FAST}
     async with embed("a", name="a", wait_ready=False, **shared) as a, embed("b", name="b", **shared) as b:
@@ -71,6 +72,7 @@ async def test_a_member_restarts_with_its_original_initial_cluster_after_force_n
         assert await a.get_value("k") == b"v"
 
 
+@pytest.mark.slow
 async def test_a_single_member_grows_into_a_cluster() -> None:
     async with embed("a") as a:
         await a.put("k", "v")

@@ -53,6 +53,7 @@ async def test_each_connections_writes_are_applied_in_order_however_its_input_is
             nursery.start_soon(flood, server, seed)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("protocol", ["grpc", "json"])
 @pytest.mark.parametrize("hangs_up", [False, True])
 async def test_a_write_that_waited_for_its_turn_is_dropped_if_its_client_has_hung_up(

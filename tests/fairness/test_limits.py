@@ -40,6 +40,7 @@ async def test_a_call_is_counted_once_with_its_bytes(autojump_clock, tmp_path, p
         assert client.connections == 0
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("protocol", ["grpc", "json"])
 async def test_calls_that_are_admitted_several_times_are_counted_once(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path, size=3) as world:
@@ -70,6 +71,7 @@ async def test_further_connections_are_refused_until_one_closes(autojump_clock, 
         assert await callers[2].put() == ""
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_further_watchers_are_refused_until_one_ends(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path, "default: {watchers: 2}") as world:
@@ -81,6 +83,7 @@ async def test_further_watchers_are_refused_until_one_ends(autojump_clock, tmp_p
         assert (await callers[3].watch())[0] == ""
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_a_watch_on_a_new_stream_is_one_call(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path, "default: {calls-per-second: 1}") as world:
@@ -105,6 +108,7 @@ async def test_a_refused_watcher_leaves_its_stream_open_and_a_loop_of_them_is_pa
         assert world.client("10.0.0.1").calls == {"Watch": 66}
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_a_watcher_that_is_refused_on_a_new_stream_each_time_is_paced(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path, "default: {watchers: 1}") as world:
@@ -136,6 +140,7 @@ async def test_canceled_compacted_and_invalid_watchers_do_not_count(autojump_clo
             assert (caller.response.canceled, world.client("10.0.0.1").watchers) == (True, 0)
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_blocking_ends_watches_and_refuses_new_ones(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path) as world:
@@ -221,6 +226,7 @@ async def test_a_token_that_is_not_applied_yet_does_not_hide_a_blocked_user(auto
         assert (sum(world.client("alice").calls.values()), world.client("10.0.0.1").calls) == (1, {})
 
 
+@pytest.mark.slow
 async def test_a_token_that_arrives_after_the_wait_does_not_hide_a_blocked_user(autojump_clock, tmp_path):
     async with limited(tmp_path, "users: {alice: {blocked: true}}", size=3) as world:
         leader = world.cluster.leader()
@@ -342,6 +348,7 @@ async def test_the_client_library_reports_a_block_without_retrying_in_a_loop(aut
         assert (blocked.refusals - revocations < 20, revocations < 60) == (True, True)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 async def test_the_librarys_watches_all_resume_despite_a_rate_limit(autojump_clock, tmp_path, transport):
     async with (

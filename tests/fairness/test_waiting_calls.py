@@ -59,6 +59,7 @@ async def keys(world) -> list[bytes]:
     return [kv.key for kv in sorted(found.kvs, key=lambda kv: kv.mod_revision)]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("protocol", [*UNARY, "v2"])
 async def test_a_loop_is_slowed_to_the_rate_and_never_fails(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path, "default: {calls-per-second: 5}") as world:
@@ -68,6 +69,7 @@ async def test_a_loop_is_slowed_to_the_rate_and_never_fails(autojump_clock, tmp_
         assert (world.writes, sum(world.client("10.0.0.1").calls.values())) == (16, 15)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("protocol", UNARY)
 async def test_a_clients_connections_take_turns(autojump_clock, tmp_path, protocol):
     async with exhausted(tmp_path, "grpc", 5) as (world, flood):
@@ -77,6 +79,7 @@ async def test_a_clients_connections_take_turns(autojump_clock, tmp_path, protoc
         assert (outcome, seconds) == ("", 0.4)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("protocol", MULTIPLEXED)
 @pytest.mark.parametrize("lifted", [False, True])
 async def test_a_connections_writes_start_in_order(autojump_clock, tmp_path, protocol, lifted):
@@ -232,6 +235,7 @@ async def test_a_release_proceeds_if_its_key_reaches_this_member_late(autojump_c
         assert await keys(world) == [HELD]
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("protocol", MULTIPLEXED)
 @pytest.mark.parametrize("name", RELEASES)
 async def test_a_release_follows_its_connections_earlier_writes(autojump_clock, tmp_path, protocol, name):
@@ -292,6 +296,7 @@ async def test_watchers_that_wait_together_do_not_exceed_the_limit_on_watchers(a
         assert sorted([await receive() for receive in streams]) == ["", REFUSED]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("protocol", ["grpc", "json"])
 async def test_waiting_calls_are_bounded_for_each_client_and_for_the_member(
     autojump_clock, tmp_path, monkeypatch, protocol

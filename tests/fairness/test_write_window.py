@@ -104,6 +104,7 @@ async def test_too_many_waiting_bytes_refuse_only_the_clients_that_have_writes_w
     assert (offer(proposals, connect(heavy), 3), offer(proposals, connect(Client("light")), 3)) == (0, 1)
 
 
+@pytest.mark.slow(quick_cases=9)
 @pytest.mark.parametrize("seed", range(20))
 async def test_every_write_is_applied_once_and_in_order_while_leaders_and_users_change(mock_clock, proposals, seed):
     random, term, log = Random(seed), 1, []

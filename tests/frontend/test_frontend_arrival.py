@@ -104,6 +104,7 @@ async def test_permissions(autojump_clock, calling):
         assert await caller.code(RENEW, {"ID": 1}, alice) is Code.OK
 
 
+@pytest.mark.slow(quick_cases=1)
 async def test_limits(autojump_clock, calling):
     async with calling(max_request_bytes=200, max_txn_ops=1) as caller:
         assert await caller.code(PUT, KEY | {"value": "YWFh" * 100}) is Code.INVALID_ARGUMENT
@@ -139,6 +140,7 @@ async def test_a_disconnect_cancels_the_call(autojump_clock, calling, path, mess
         assert (started, sum(handled), handled[Code.CANCELED]) == (3, 3, 1)
 
 
+@pytest.mark.slow(quick_cases=1)
 async def test_the_audit_log_has_one_record_per_write(autojump_clock, calling):
     async with calling(audit_log=Path("audit")) as caller:
         await set_up(caller.member)

@@ -130,6 +130,7 @@ async def test_the_proxy_cancels_a_write_whose_client_hangs_up(autojump_clock, w
     assert await is_applied(writer, hangs_up=hangs_up, is_proxied=True) is not hangs_up
 
 
+@pytest.mark.slow(quick_cases=1)
 async def test_a_client_that_half_closes_after_its_request_gets_the_response(autojump_clock, system):
     async with MemoryCluster(3) as cluster:
         follower = cluster.others(await cluster.wait_leader())[0]
@@ -154,6 +155,7 @@ LARGE_READS = {
 }
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("following", [b"", http(b"/v2/keys/k?wait=true", b"", method=b"GET")], ids=["last", "wait"])
 @pytest.mark.parametrize("read", LARGE_READS)
 async def test_a_slow_client_that_half_closes_gets_all_of_a_sliced_response(autojump_clock, system, read, following):

@@ -32,6 +32,7 @@ async def ask(
     return response
 
 
+@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize(
     ("host", "name"),
     [
@@ -65,6 +66,7 @@ async def test_the_host_whitelist_is_enforced(autojump_clock: MockClock, host: s
                 assert b"access-control-allow-origin" not in response.headers
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("host", ["stranger:2379", "ETCD", "[::2]:2379"])
 async def test_the_suggested_whitelist_admits_the_host(autojump_clock: MockClock, host: str) -> None:
     async with MemoryCluster(1, **SETTINGS) as cluster:
@@ -105,6 +107,7 @@ async def test_only_an_origin_that_is_listed_by_name_may_send_credentials(
                 assert b"access-control-allow-credentials" not in other.headers
 
 
+@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize(
     ("method", "path", "status"),
     [

@@ -19,6 +19,7 @@ from trioetcd.net.http11 import Request
 TEXT = b"text/plain; charset=utf-8"
 
 
+@pytest.mark.slow(quick_cases=5)
 @pytest.mark.parametrize(
     ("method", "target", "status", "body", "fields"),
     [

@@ -98,6 +98,7 @@ def use_labeled_families(server: Server) -> None:
     request(server, "POST", "/v3/maintenance/alarm", {"action": "ACTIVATE", "memberID": 10, "alarm": "NOSPACE"})
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_real_etcd_exports_each_of_our_metric_families_with_the_same_type(tmp_path: Path) -> None:
     ours, old = (lone_member(kind, tmp_path / kind, extra=["--enable-v2"]) for kind in ("trioetcd", "etcd"))

@@ -32,6 +32,7 @@ def keys_of(kvs: list[m.KeyValue]) -> list[bytes]:
     return [kv.key for kv in kvs]
 
 
+@pytest.mark.slow(quick_cases=1)
 async def test_large_ranges_are_served(autojump_clock: MockClock, client: Client) -> None:
     got = await client.get("k", prefix=True)
     assert keys_of(got.kvs) == KEYS
@@ -48,6 +49,7 @@ async def test_large_ranges_are_served(autojump_clock: MockClock, client: Client
         await client.get("k", prefix=True, revision=999)
 
 
+@pytest.mark.slow(quick_cases=1)
 async def test_large_read_only_transactions_are_served(autojump_clock: MockClock, client: Client) -> None:
     everything = get_op("k", prefix=True)
     for compare, succeeded in (([], True), ([mod_revision_of("k", prefix=True) > 1], True)):
@@ -57,6 +59,7 @@ async def test_large_read_only_transactions_are_served(autojump_clock: MockClock
         assert [keys_of(one.kvs) if one else None for one in found] == [KEYS, [b"k07"], KEYS]
 
 
+@pytest.mark.slow(quick_cases=1)
 async def test_large_write_responses_are_served(autojump_clock: MockClock, client: Client) -> None:
     everything = get_op("k", prefix=True)
     answer = await client.txn(success=[put_op("k99", "new"), everything, delete_op("k2", prefix=True), everything])
@@ -73,6 +76,7 @@ async def test_large_write_responses_are_served(autojump_clock: MockClock, clien
     assert (await client.get("k", prefix=True)).count == 0
 
 
+@pytest.mark.slow(quick_cases=1)
 async def test_a_write_transaction_that_reads_too_many_keys_is_rejected(
     autojump_clock: MockClock, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -85,6 +89,7 @@ async def test_a_write_transaction_that_reads_too_many_keys_is_rejected(
         assert (await client.txn(compare=compare, success=ops)).succeeded
 
 
+@pytest.mark.slow(quick_cases=1)
 async def test_a_write_transaction_that_returns_too_many_keys_is_rejected(
     autojump_clock: MockClock, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -97,6 +102,7 @@ async def test_a_write_transaction_that_returns_too_many_keys_is_rejected(
     assert (await client.delete("k", prefix=True, prev_kv=True)).deleted == 30
 
 
+@pytest.mark.slow(quick_cases=1)
 async def test_a_lease_with_too_many_keys_to_list_can_still_be_revoked(
     autojump_clock: MockClock, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

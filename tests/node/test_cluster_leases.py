@@ -103,6 +103,7 @@ async def test_a_leader_change_resets_the_ttl(autojump_clock: MockClock) -> None
         assert 10 <= since < 10 + ELECTION_SECONDS + SLACK_SECONDS
 
 
+@pytest.mark.slow
 async def test_checkpointed_leases_expire_despite_leader_changes(autojump_clock: MockClock) -> None:
     """Without checkpoints, the first lease would never expire, because each leader would reset its TTL."""
     async with MemoryCluster(3, lease_checkpoint_interval_seconds=5.0) as cluster:
@@ -125,6 +126,7 @@ async def test_checkpointed_leases_expire_despite_leader_changes(autojump_clock:
         assert not is_gone_somewhere(cluster, 8)
 
 
+@pytest.mark.slow
 async def test_a_keep_alive_clears_the_checkpointed_ttl(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, lease_checkpoint_interval_seconds=5.0) as cluster:
         leader = await cluster.wait_leader()
@@ -166,6 +168,7 @@ async def test_a_busy_clients_keep_alive_does_not_overtake_the_checkpoint_that_i
         assert not is_gone(cluster, 7)
 
 
+@pytest.mark.slow
 async def test_a_leader_with_a_stalled_disk_does_not_expire_a_lease_renewed_by_its_successor(
     autojump_clock: MockClock,
 ) -> None:
@@ -237,6 +240,7 @@ async def test_a_keep_alive_waits_for_the_next_leader(autojump_clock: MockClock)
         assert await keep_alive(asked, 7) == 60  # the old leader does not respond, but the next one does
 
 
+@pytest.mark.slow
 async def test_lease_expiry_is_suspended_while_the_cluster_has_no_quorum(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()

@@ -54,6 +54,7 @@ def others_than(cluster: MemoryCluster, member: MemoryMember) -> list[int]:
     return [number for number, one in enumerate(cluster.members) if one is not member]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("cut", [cut_both_ways, cut_from, cut_to])
 @pytest.mark.parametrize("seed", range(2))
 async def test_an_isolated_leader_never_serves_a_stale_read(autojump_clock: MockClock, cut: Cut, seed: int) -> None:
@@ -135,6 +136,7 @@ async def test_a_write_without_a_leader_fails_at_its_deadline(autojump_clock: Mo
         assert trio.current_time() - began == pytest.approx(REQUEST_SECONDS, abs=0.2)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_stalled", [False, True])
 async def test_a_write_to_a_deposed_leader_is_retried_or_times_out_with_a_leader_failure_error(
     autojump_clock, is_stalled
@@ -160,6 +162,7 @@ async def test_a_write_to_a_deposed_leader_is_retried_or_times_out_with_a_leader
         assert await read(old, b"key") == (None if is_stalled else b"value")
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_stalled", [False, True])
 async def test_a_write_lost_in_transit_is_retried_or_times_out_with_a_connection_lost_error(autojump_clock, is_stalled):
     async def lose_it():
@@ -185,6 +188,7 @@ async def test_a_write_lost_in_transit_is_retried_or_times_out_with_a_connection
         assert cluster.leader() is leader
 
 
+@pytest.mark.slow
 async def test_a_member_rejoining_after_a_partition_does_not_disrupt_the_cluster(
     autojump_clock: MockClock,
 ) -> None:

@@ -117,7 +117,7 @@ async def test_a_crash_loses_no_acknowledged_write(
 
 
 @pytest.mark.parametrize("mode", [CrashMode.DROP, CrashMode.TORN, CrashMode.ZEROED])
-@pytest.mark.slow(unless={"mode": CrashMode.TORN})
+@pytest.mark.slow
 async def test_acknowledged_writes_survive_a_crash_at_every_disk_operation(
     autojump_clock: MockClock, mode: CrashMode
 ) -> None:

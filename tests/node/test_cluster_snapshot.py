@@ -126,6 +126,7 @@ async def test_fsync_never_runs_on_the_event_loop_even_with_a_fast_disk(
         assert in_loop == []
 
 
+@pytest.mark.slow
 async def test_a_member_acknowledges_entries_while_a_received_snapshot_awaits_installation(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
@@ -148,6 +149,7 @@ async def test_a_member_acknowledges_entries_while_a_received_snapshot_awaits_in
         assert leader.is_leader
 
 
+@pytest.mark.slow
 async def test_the_log_in_memory_stays_within_the_memory_budget(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, memory_budget_bytes=1_200_000) as cluster:
         leader = await cluster.wait_leader()
@@ -266,6 +268,7 @@ async def test_a_member_recovers_from_a_crash_at_any_step_of_a_snapshot_installa
         await cluster.wait_converged()
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("mode", CrashMode)
 async def test_a_member_recovers_from_a_crash_after_a_snapshot_installation(
     autojump_clock: MockClock, mode: CrashMode
@@ -376,6 +379,7 @@ async def test_an_obsolete_received_snapshot_is_removed_when_the_next_arrives(au
         assert [name for name in names if name.startswith("db")] == ["db"]
 
 
+@pytest.mark.slow
 async def test_a_snapshot_reaches_a_member_whose_disk_pauses_for_longer_than_the_network_timeout(
     autojump_clock: MockClock, monkeypatch
 ) -> None:

@@ -26,6 +26,7 @@ async def test_writes_through_any_member_are_visible_on_all(autojump_clock: Mock
         assert len(hashes) == 1
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("mode", [CrashMode.DROP, CrashMode.ZEROED])
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_killed_leader_is_replaced_and_rejoins(autojump_clock: MockClock, mode: CrashMode, seed: int) -> None:

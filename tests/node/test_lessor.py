@@ -276,6 +276,7 @@ def test_revoked_leases_leave_no_state_behind(world: World) -> None:
     assert (status.granted, status.revoked, status.leases, status.expired) == (20_000, 20_000, 0, 0)
 
 
+@pytest.mark.slow
 def test_revoked_leases_leave_no_state_behind_a_lease_that_expires_earlier(world: World) -> None:
     world.grant(1, 3600)
     for number in range(2, 5000):

@@ -105,6 +105,7 @@ async def test_replacing_a_member_after_the_initial_corruption_check(autojump_cl
         await assert_is_voter(cluster, corrupt)
 
 
+@pytest.mark.slow
 async def test_replacing_a_member_whose_database_lacks_a_revision(autojump_clock):
     async with MemoryCluster(3) as cluster:
         member, leader = await follower_of(cluster)
@@ -251,6 +252,7 @@ async def test_keeping_the_history_of_a_minority(autojump_clock, tmp_path, kept)
 # -- unreachable members
 
 
+@pytest.mark.slow
 async def test_removing_a_member_that_may_not_support_a_request(autojump_clock):
     async with MemoryCluster(3, enable_v2=True, start=False) as cluster:
         first, second, _ = cluster.members
@@ -304,6 +306,7 @@ async def test_correcting_the_peer_url_that_a_peer_cannot_reach(autojump_clock):
 # -- join
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("name", "host", "remedy"),
     [
@@ -336,6 +339,7 @@ async def test_joining_again_immediately_after_a_failed_start(autojump_clock):
         await join(cluster, member, first)
 
 
+@pytest.mark.slow
 async def test_replacing_instead_of_joining(autojump_clock):
     async with MemoryCluster(3) as cluster:
         member, leader = await follower_of(cluster)
@@ -387,6 +391,7 @@ async def test_replacing_a_member_at_the_address_of_a_voter(autojump_clock, reme
         await assert_is_voter(cluster, new)
 
 
+@pytest.mark.slow
 async def test_replacing_the_only_voter_while_it_runs(autojump_clock):
     async with MemoryCluster(1) as cluster:
         (old,) = cluster.members
@@ -402,6 +407,7 @@ async def test_replacing_the_only_voter_while_it_runs(autojump_clock):
         await assert_is_voter(cluster, new)
 
 
+@pytest.mark.slow
 async def test_replacing_one_of_two_members_with_the_same_name(autojump_clock):
     async with MemoryCluster(3) as cluster:
         old, leader = await follower_of(cluster)

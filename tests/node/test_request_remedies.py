@@ -38,6 +38,7 @@ async def split(client, request):
         await client.call(m.TxnRequest(success=[op]))
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("limit", "value", "request_", "advice", "follow"),
     [
@@ -122,6 +123,7 @@ async def test_enabling_v2_auth_after_creating_root(autojump_clock):
 READ = {"kv": {"read": ["/open"], "write": []}}
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("kind", "created", "change"),
     [

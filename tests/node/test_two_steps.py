@@ -150,6 +150,7 @@ async def test_an_invalid_write_is_rejected_before_it_is_proposed(autojump_clock
 # -- calls that would block
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("who", ["root", "alice", "nobody", "forged"])
 async def test_begin_finish_handlers_enforce_the_same_permissions_as_async_handlers(
     autojump_clock: MockClock, who: str

@@ -118,6 +118,7 @@ def test_a_frame_over_the_size_limit_is_rejected_before_decoding(monkeypatch: py
         decode_frame(encode_frame([Message(MessageType.APP, entries=(Entry(1, 1, data=b"x" * 50),))]))
 
 
+@pytest.mark.slow
 @relaxed
 @given(messages)
 def test_the_message_size_estimate_is_at_least_a_third_of_the_encoded_size(message: Message) -> None:

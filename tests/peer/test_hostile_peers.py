@@ -160,6 +160,7 @@ async def test_a_stream_that_breaks_at_any_byte_reconnects(autojump_clock, clust
     assert await one.handler.wait_received(1) == [make.beat(5, to=1, from_=2)]
 
 
+@pytest.mark.slow(quick_cases=10)
 @pytest.mark.parametrize(
     ("size", "piece_bytes"),
     [*product([0, 1, 125, 126, 127], [1, 7, 65_536]), *product([65_535, 65_536, 300_000], [4_099, 65_536])],

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 
 from trioetcd.config.flags import BY_NAME
@@ -51,6 +52,7 @@ async def test_a_member_behind_a_firewall_logs_the_cause_and_still_sends(autojum
         await two.handler.wait_received(2)
 
 
+@pytest.mark.slow
 async def test_starting_and_restarting_peers_cause_no_warning_about_connecting(autojump_clock, cluster) -> None:
     _, two = await cluster.pair()
     for pause_seconds in (0.1, 3.9, 4, 20):

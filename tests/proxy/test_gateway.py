@@ -182,6 +182,7 @@ async def test_a_frozen_member_loses_its_connections_until_it_responds_again(aut
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("case", ["brief pause", "all frozen", "others down", "only new connections wait"])
 async def test_connections_stay_open_if_closing_them_would_not_help(case: str, autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
@@ -243,6 +244,7 @@ async def _nobody(_host: str, _port: int) -> trio.abc.HalfCloseableStream:
     raise OSError
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_the_gateway_command_starts_exits_on_sigterm_and_rejects_invalid_endpoints() -> None:
     (port,) = free_ports(1)

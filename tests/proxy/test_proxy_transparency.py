@@ -103,6 +103,7 @@ async def test_new_watches_get_all_events_after_the_cluster_is_restored_to_an_ol
             assert [response.header.revision for response in await drain(new)] == [3]
 
 
+@pytest.mark.slow
 async def test_keep_alives_on_one_stream_are_forwarded_concurrently(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxied(cluster, rtt=0.05) as proxy:
         leases = range(1, 501)
@@ -208,6 +209,7 @@ async def test_large_watch_responses_are_split_if_the_fragment_option_is_set(aut
             assert [(len(one.events), one.fragment) for one in await drain(stream)] == [(3, True), (2, False)]
 
 
+@pytest.mark.slow
 async def test_requests_with_require_leader_fail_while_the_cluster_has_no_leader(autojump_clock: MockClock) -> None:
     async with (
         MemoryCluster(2) as cluster,
@@ -341,6 +343,7 @@ async def test_a_progress_response_that_overtakes_events_does_not_discard_them(
         assert values(await drain(stream)) == [b"1"]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("request_", [m.RangeRequest(key=b"a"), m.PutRequest(key=b"a")], ids=["read", "write"])
 async def test_a_missing_leader_is_reported_while_the_other_members_are_down(
     autojump_clock: MockClock, request_: object
@@ -369,6 +372,7 @@ async def test_a_watch_that_outlasted_an_outage_still_leaves_a_partitioned_membe
         assert values(await drain(stream)) == [b"1"]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("count", [1, 3])
 async def test_keep_alives_leave_a_frozen_member(autojump_clock: MockClock, count: int) -> None:
     async with MemoryCluster(2) as cluster, proxied(cluster) as proxy:
@@ -382,6 +386,7 @@ async def test_keep_alives_leave_a_frozen_member(autojump_clock: MockClock, coun
             assert [(one.ID, one.TTL) for one in await drain(stream, 1.5)] == [(lease, 5) for lease in leases]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("delay", ["slow member", "busy proxy"])
 async def test_keep_alives_are_not_repeated_to_a_member_that_responds(autojump_clock: MockClock, delay: str) -> None:
     """Repeating them would add to the overload that delays them."""
@@ -411,6 +416,7 @@ async def renew_after(proxy: RawClient, lease: int, seconds: float = 0) -> None:
         assert (await stream.receive()).TTL == 60
 
 
+@pytest.mark.slow
 async def test_keep_alives_are_not_repeated_while_they_queue_behind_those_of_other_clients(
     autojump_clock: MockClock,
 ) -> None:
@@ -487,6 +493,7 @@ async def test_keep_alives_do_not_time_out_while_responses_arrive(autojump_clock
         assert trio.current_time() - sent_at > 30
 
 
+@pytest.mark.slow
 async def test_a_final_error_of_a_repeat_does_not_wait_for_the_frozen_member(autojump_clock: MockClock) -> None:
     async with MemoryCluster(2) as cluster, proxied(cluster) as proxy:
         await set_up(cluster.members[0])

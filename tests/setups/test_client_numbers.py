@@ -254,6 +254,7 @@ def test_parameter(server: MemoryServer, request: pytest.FixtureRequest, flavor:
     flavor.run(test)
 
 
+@pytest.mark.slow(quick_cases=4)
 @pytest.mark.parametrize("flavor", FLAVORS.values(), ids=list(FLAVORS))
 @pytest.mark.parametrize("name", CONNECT)
 def test_parameter_of_connect(server: MemoryServer, flavor: Flavor, name: str) -> None:

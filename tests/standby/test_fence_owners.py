@@ -57,6 +57,7 @@ async def test_no_command_of_a_twin_takes_the_fence_for_its_own(autojump_clock: 
         assert await writable(twin) == []
 
 
+@pytest.mark.slow
 async def test_a_twin_rejoins_the_promoted_standby(autojump_clock: MockClock, pair: Pair) -> None:
     async with open_sibling(pair, is_twin=True) as twin:
         async with twin.following():
@@ -68,6 +69,7 @@ async def test_a_twin_rejoins_the_promoted_standby(autojump_clock: MockClock, pa
         assert await writable(successor) == ["standby"]
 
 
+@pytest.mark.slow
 async def test_only_unfence_lifts_a_fence_of_0_5_0(autojump_clock: MockClock, pair: Pair) -> None:
     cluster_id = (await read_status(pair.standby_client)).header.cluster_id
     async with pair.following():
@@ -113,6 +115,7 @@ async def test_a_standby_that_was_forced_lifts_its_earlier_fence(
         assert await writable(pair) == ["standby"]
 
 
+@pytest.mark.slow
 async def test_a_forced_copy_leaves_a_later_fence_of_its_original(autojump_clock: MockClock, pair: Pair) -> None:
     async with open_sibling(pair, is_twin=True) as copy:
         async with pair.following():

@@ -33,6 +33,7 @@ async def force_with(pair: Pair, *urls: str) -> None:
         await pair.force(source=source, source_endpoints=urls)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("remedy", ["stop it", "use --fence-source"])
 async def test_forced_promotion_is_refused_while_the_source_is_writable(
     autojump_clock: MockClock, pair: Pair, remedy: str
@@ -107,6 +108,7 @@ async def test_forced_promotion_is_refused_if_the_source_times_out(autojump_cloc
     await pair.force(source=None)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("code", [Code.RESOURCE_EXHAUSTED, Code.UNAVAILABLE, Code.INTERNAL])
 async def test_forced_promotion_is_refused_if_the_source_returns_an_error(
     autojump_clock: MockClock, pair: Pair, code: Code
@@ -223,6 +225,7 @@ async def test_forced_promotion_counts_members_that_were_added_later(autojump_cl
     await force_with(pair, *(member.client_url for member in pair.source.members))
 
 
+@pytest.mark.slow
 async def test_forced_promotion_recognizes_an_endpoint_that_only_the_replicator_has_used(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:
@@ -245,6 +248,7 @@ async def test_forced_promotion_is_refused_while_changes_arrive_by_another_route
     assert await writable(pair) == ["source"]
 
 
+@pytest.mark.slow
 async def test_a_running_learner_does_not_keep_the_source_from_counting_as_lost(
     autojump_clock: MockClock, pair: Pair
 ) -> None:

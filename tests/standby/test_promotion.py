@@ -20,6 +20,7 @@ from trioetcd.standby.session import NotStandby, StandbySession
 from trioetcd.storage.changes import Changes, Put, Revision
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("hash_seconds", [10, -1], ids=["hash before opening", "hash after opening"])
 async def test_all_changes_committed_before_the_source_is_fenced_reach_the_standby(
     autojump_clock: MockClock, pair: Pair, hash_seconds: float
@@ -44,6 +45,7 @@ async def test_all_changes_committed_before_the_source_is_fenced_reach_the_stand
         await unfence(**pair.arguments)
 
 
+@pytest.mark.slow
 async def test_lease_timers_start_at_promotion(autojump_clock: MockClock, pair: Pair) -> None:
     async with pair.following():
         await pair.source_client.put("leased", "v", lease=(await pair.source_client.lease_grant(10)).ID)
@@ -55,6 +57,7 @@ async def test_lease_timers_start_at_promotion(autojump_clock: MockClock, pair: 
     assert await pair.standby_client.get_value("leased") is None
 
 
+@pytest.mark.slow
 async def test_the_source_is_unfenced_if_the_switch_script_times_out(autojump_clock: MockClock, pair: Pair) -> None:
     async with pair.following():
         await trio.sleep(1)
@@ -63,6 +66,7 @@ async def test_the_source_is_unfenced_if_the_switch_script_times_out(autojump_cl
         assert await writable(pair) == ["source"]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("code", [Code.INTERNAL, Code.UNKNOWN])
 async def test_the_source_is_unfenced_despite_an_unexplained_error(
     autojump_clock: MockClock, pair: Pair, code: Code
@@ -98,6 +102,7 @@ async def test_promotion_fails_before_fencing_the_source_if_the_standby_data_has
     assert await writable(pair) == ["source"]
 
 
+@pytest.mark.slow
 async def test_a_delayed_request_to_make_the_standby_writable_is_rejected_after_a_promotion_rollback(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -125,6 +130,7 @@ async def test_promotion_succeeds_if_the_response_to_enabling_standby_writes_is_
     assert await writable(pair) == ["standby"]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("winner", ["source", "standby"])
 async def test_the_source_stays_fenced_if_the_promotion_outcome_is_unknown(
     autojump_clock: MockClock, pair: Pair, winner: str
@@ -137,6 +143,7 @@ async def test_the_source_stays_fenced_if_the_promotion_outcome_is_unknown(
     assert await writable(pair) == [winner]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("winner", ["source", "standby"])
 async def test_exactly_one_cluster_is_writable_after_a_promotion_races_with_unfence_or_promote(
     autojump_clock: MockClock, pair: Pair, winner: str

@@ -38,6 +38,7 @@ from trioetcd.storage.identity.history import History, cut, decode_history, enco
 NEXT = Changes(revisions=[Revision(3, [Put(b"next", b"v", 0, 3, 1)])])
 
 
+@pytest.mark.slow
 async def test_revisions_leases_and_compactions_are_copied(autojump_clock: MockClock, pair: Pair) -> None:
     random, client = Random(1), pair.source_client
     async with pair.following():
@@ -119,6 +120,7 @@ async def test_a_large_deletion_is_replicated_as_a_single_revision(autojump_cloc
             assert [len(await watch.next_revision_events()) for _ in range(3)] == [350, 950, 1]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("bump", [0, 1000])
 async def test_a_source_compacted_at_its_latest_revision_can_be_replicated(
     autojump_clock: MockClock, pair: Pair, bump: int
@@ -132,6 +134,7 @@ async def test_a_source_compacted_at_its_latest_revision_can_be_replicated(
     assert (await pair.promote()).verified_revision == 3 + bump
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("token", "values", "message"),
     [
@@ -232,6 +235,7 @@ async def test_a_second_replicator_takes_over_only_after_the_first_stops(autojum
         await pair.promote()  # ends the spare replicator
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("side", ["source", "standby"])
 async def test_the_standby_catches_up_on_a_large_revision_over_a_slow_link(
     autojump_clock: MockClock, pair: Pair, side: str

@@ -179,6 +179,7 @@ async def test_the_old_source_rejoins_as_a_standby_and_fails_back_after_a_fenced
     assert await pair.source_client.get_value("leased") == b"v"
 
 
+@pytest.mark.slow
 async def test_rejoin_after_a_forced_promotion_needs_confirmation_to_discard_unreplicated_writes(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -212,6 +213,7 @@ async def test_rejoin_needs_confirmation_if_a_user_was_added_after_fencing(
         await pair.reversed().rejoin(may_discard=True)
 
 
+@pytest.mark.slow
 async def test_rejoin_fails_rather_than_discard_a_concurrent_write_to_the_old_source(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -229,6 +231,7 @@ async def test_rejoin_fails_rather_than_discard_a_concurrent_write_to_the_old_so
     await pair.reversed().rejoin(may_discard=True)  # the clients have stopped
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_promoted", [False, True])
 async def test_rejoin_with_swapped_endpoints_does_not_demote_the_writable_cluster(
     autojump_clock: MockClock, pair: Pair, is_promoted: bool
@@ -262,6 +265,7 @@ async def test_rejoin_on_a_slow_disk_recognizes_its_own_repeated_requests(
         assert (await read_status(back.standby_client)).active
 
 
+@pytest.mark.slow
 async def test_rejoin_resends_a_lost_demotion_that_follows_a_lost_response(
     autojump_clock: MockClock, pair: Pair
 ) -> None:

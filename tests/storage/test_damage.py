@@ -61,6 +61,7 @@ def test_a_member_with_a_bit_flip_or_a_truncated_file_serves_all_data_or_reports
         assert fault_of(directory, damage, tmp_path / "copy") is None, damage
 
 
+@pytest.mark.slow
 def test_a_manifest_torn_by_a_crash_is_recovered_without_data_loss(tmp_path: Path) -> None:
     """The tables and logs that an edit drops still exist until it is durable, so a torn edit loses nothing."""
     engine = LevelEngine.open(tmp_path / "db", create=True)

@@ -257,6 +257,7 @@ assert value_in_use(folder) == b"7"
 """
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_a_snapshot_can_be_installed_on_overlayfs(tmp_path: Path) -> None:
     """The active directories are in the lower overlayfs layer, as when a container image includes a data directory."""

@@ -192,6 +192,7 @@ def test_prev_kvs_of_a_large_deletion_are_read_in_steps() -> None:
     assert [kv.key for kv in result.prev_kvs] == [b"%04d" % number for number in range(300)]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("request_", [m.DeleteRangeRequest(key=b"0001", range_end=b"\0"), m.LeaseRevokeRequest(ID=1)])
 def test_a_large_deletion_is_visible_immediately(request_: Any) -> None:
     member = Member(SMALL)

@@ -72,6 +72,7 @@ def test_proposals_round_trip(proposal: Proposal) -> None:
     assert join_proposal(proposal.id, [encode_request(one) for one in proposal.requests]) == data
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(proposals, st.data())
 def test_a_corrupt_proposal_either_decodes_or_raises_a_malformed_proposal_error(

@@ -60,6 +60,7 @@ def test_adding_a_lease_never_makes_a_large_allocation() -> None:
     assert (len(table), table.find(1)) == (250, None)
 
 
+@pytest.mark.slow
 def test_attaching_a_key_to_a_lease_never_makes_a_large_allocation() -> None:
     leases = StateMachine.open(engine=MemoryEngine()).leases
     leases.grant(1, 10)

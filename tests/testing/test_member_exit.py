@@ -18,6 +18,7 @@ async def read(client: Client) -> None:
         await client.get("k")
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("ending", ["stop", "cancel", "kill"])
 def test_the_client_of_an_exiting_member_stays_open_until_the_member_has_stopped(ending: str, seed: int) -> None:

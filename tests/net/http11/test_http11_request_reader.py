@@ -46,6 +46,7 @@ def written(target: str, body: bytes | list[bytes]) -> bytes:
     return head + b"Transfer-Encoding: chunked\r\n\r\n" + chunks + b"0\r\n\r\n"
 
 
+@pytest.mark.slow
 @given(sent=requests, cuts=st.sets(st.integers(1, 600), max_size=8))
 def test_requests_are_parsed_identically_however_input_is_split(
     sent: list[tuple[str, bytes | list[bytes]]], cuts: set[int]

@@ -229,6 +229,7 @@ def test_floods_of_control_frames_or_empty_data_frames_are_rate_limited(chore: b
     assert goaway_code(server) == E.ENHANCE_YOUR_CALM
 
 
+@pytest.mark.slow
 def test_the_header_cache_is_bounded() -> None:
     heads = HeaderBlockCache()
     for number in range(5000):

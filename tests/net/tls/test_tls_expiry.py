@@ -128,6 +128,7 @@ async def test_the_record_of_closed_connections_is_bounded(tmp_path: Path) -> No
     assert names(presented) == ["later"]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("kind", "subject"), [("certificate", "a certificate"), ("crl", "a CRL"), ("presented", "a peer's certificate")]
 )

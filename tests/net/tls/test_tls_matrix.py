@@ -98,6 +98,7 @@ async def test_mutual_peer_tls_accepts_every_certificate_valid_for_client_server
                 assert await rejection(client.secure(ours, host="localhost")) == "", case.name
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("name", "parts"),
     [
@@ -135,6 +136,7 @@ async def test_a_client_certificate_from_a_ca_impersonating_a_trusted_ca_gets_a_
         client.decrypt(server.take_output())
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("index", range(3))
 def test_a_byte_by_byte_tls_handshake_succeeds_when_several_trusted_cas_share_a_subject(
     tmp_path: Path, index: int

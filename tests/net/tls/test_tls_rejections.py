@@ -55,6 +55,7 @@ def url(
         yield secure
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("line", ["put k v", "watch k", "put k v --insecure-skip-tls-verify"])
 def test_the_cli_reports_that_the_server_rejected_the_client_certificate(
     url: str, authority: Authority, rejected: dict[str, KeyPair], line: str

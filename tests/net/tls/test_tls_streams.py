@@ -55,6 +55,7 @@ async def receive_exactly(stream: trio.abc.Stream, size: int) -> bytes:
     return data
 
 
+@pytest.mark.slow(quick_cases=4)
 @pytest.mark.parametrize("size", [1, 2, 16_384, 65_536, 65_537, 3_000_000])
 async def test_data_arrives_intact_through_a_small_socket_send_buffer(
     authority: Authority, size: int, connector: SecureConnector

@@ -293,6 +293,7 @@ def test_an_empty_key_file_is_refused_as_such(
         signed(method, private, public)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("newline", "encoding"), [("\r", "ascii"), ("\r\n", "utf-16"), ("\r\n", "utf-8-sig")])
 def test_keys_are_read_as_editors_save_them(newline: str, encoding: str, monkeypatch: pytest.MonkeyPatch) -> None:
     token = jwt.PyJWS().encode(json_text.dumps(GOOD), FILES["rsa"], "RS256")

@@ -68,6 +68,7 @@ async def test_a_client_certificate_identifies_the_user_only_when_no_token_is_se
             await ask(member, PUT_A, context=alice._replace(token="nobody's.1"))
 
 
+@pytest.mark.slow
 async def test_a_restart_invalidates_tokens_but_keeps_permissions(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, bcrypt_cost=4) as cluster:
         await set_up(cluster.members[0])
@@ -82,6 +83,7 @@ async def test_a_restart_invalidates_tokens_but_keeps_permissions(autojump_clock
         assert await outcomes(cluster, None) == [[EMPTY] * 4] * 3
 
 
+@pytest.mark.slow
 async def test_a_restarted_member_accepts_a_new_token_whose_entry_replaced_an_uncommitted_one(
     autojump_clock: MockClock,
 ) -> None:
@@ -105,6 +107,7 @@ async def test_a_restarted_member_accepts_a_new_token_whose_entry_replaced_an_un
         assert await outcome(deposed, READ_A, before) == BAD_TOKEN
 
 
+@pytest.mark.slow
 async def test_installing_a_snapshot_updates_users_and_revokes_stale_tokens(autojump_clock: MockClock) -> None:
     settings = {"snapshot_count": 5, "snapshot_catchup_entries": 2, "bcrypt_cost": 4}
     async with MemoryCluster(3, **settings) as cluster:
@@ -129,6 +132,7 @@ async def test_installing_a_snapshot_updates_users_and_revokes_stale_tokens(auto
         assert await outcomes(cluster, bob) == [[None, DENIED, None, DENIED]] * 3
 
 
+@pytest.mark.slow
 async def test_role_changes_and_user_deletion_apply_to_existing_tokens(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, bcrypt_cost=4) as cluster:
         first, second, third = cluster.members
@@ -158,6 +162,7 @@ async def test_an_unused_token_expires(autojump_clock: MockClock) -> None:
         assert await outcome(member, READ_A, alice) == BAD_TOKEN
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("waiting", [m.LockRequest, m.CampaignRequest])
 async def test_a_lock_waiter_acquires_the_lock_even_if_its_token_expires_while_waiting(
     autojump_clock: MockClock, waiting: type[m.LockRequest | m.CampaignRequest]

@@ -50,6 +50,7 @@ async def test_a_new_member_serves_clients_only_once_it_has_a_quorum(autojump_cl
         assert (await ask(cluster, first, "/health"))[0] == 200
 
 
+@pytest.mark.slow
 async def test_a_member_restarted_without_a_quorum_serves_serializable_reads(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         await cluster.client.put("key", "value")

@@ -58,6 +58,7 @@ async def test_the_driver_writes_entries_to_the_wal_and_the_applier_applies_them
     assert tasks == {"wal": {"RaftDriver"}, "apply": {"Applier"}}
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("size", [1, 3])
 async def test_writes_that_arrive_during_an_fsync_share_the_next_fsync(autojump_clock, size):
     async with MemoryCluster(size, disk_seconds=0.05) as cluster:
@@ -122,6 +123,7 @@ async def test_a_write_waits_for_the_first_election(autojump_clock):
         await waiter.wait()
 
 
+@pytest.mark.slow
 async def test_writes_submitted_during_a_leadership_transfer_all_succeed(autojump_clock):
     async with MemoryCluster(3, disk_seconds=0.005) as cluster:
         leader = await cluster.wait_leader()
@@ -137,6 +139,7 @@ async def test_writes_submitted_during_a_leadership_transfer_all_succeed(autojum
         assert (await leader.client.get("k")).kvs[0].version == len(waiters)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("stalled", ["candidate", "voters"])
 async def test_no_election_is_won_before_the_votes_are_durable(autojump_clock, stalled):
     async with MemoryCluster(3) as cluster:
@@ -155,6 +158,7 @@ async def test_no_election_is_won_before_the_votes_are_durable(autojump_clock, s
         assert (has_won_early, candidate.is_leader) == (False, True)
 
 
+@pytest.mark.slow
 async def test_writes_are_rejected_while_too_many_committed_entries_are_unapplied(autojump_clock, monkeypatch):
     monkeypatch.setattr(proposals, "UNAPPLIED_ENTRIES_MAX", 2)
     async with MemoryCluster(3) as cluster:

@@ -163,6 +163,7 @@ async def test_a_follower_that_wrongly_presumes_the_leader_dead_does_not_depose_
         assert leader.parts.leadership.term == follower.parts.leadership.term == term
 
 
+@pytest.mark.slow
 async def test_refused_connections_make_a_follower_presume_a_live_leader_dead_at_most_once_per_term(
     autojump_clock: MockClock,
 ) -> None:
@@ -213,6 +214,7 @@ async def test_repeated_reports_of_a_dead_leader_do_not_restart_a_campaign(
     assert min(b - a for a, b in pairwise(campaigns)) >= JITTER_HEARTBEATS[0] * HEARTBEAT_SECONDS
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("seed", range(3))
 async def test_an_election_completes_on_slow_disks(autojump_clock: MockClock, seed: int) -> None:
     async with MemoryCluster(3, seed=seed, disk_seconds=0.15) as cluster:
@@ -222,6 +224,7 @@ async def test_an_election_completes_on_slow_disks(autojump_clock: MockClock, se
         assert trio.current_time() - begin < ELECTION_SECONDS
 
 
+@pytest.mark.slow
 async def test_five_members_fail_over_quickly_when_the_leader_and_a_follower_die(autojump_clock: MockClock) -> None:
     async with MemoryCluster(5) as cluster:
         old = await cluster.wait_leader()
@@ -281,6 +284,7 @@ async def test_a_quick_leader_restart_does_not_delay_the_election(
         assert trio.current_time() - begin < 2.5 * ELECTION_SECONDS
 
 
+@pytest.mark.slow
 async def test_a_lease_does_not_expire_early_after_a_fast_failover(autojump_clock: MockClock) -> None:
     """Lease safety must not depend on an election timeout passing between two leaders."""
     async with MemoryCluster(3) as cluster:

@@ -94,6 +94,7 @@ async def test_requests_to_followers_succeed_while_the_leader_is_replaced(autoju
         assert {key: await version_of(follower, key) for key in acknowledged} == acknowledged
 
 
+@pytest.mark.slow
 async def test_a_deposed_leader_forwards_the_writes_that_it_could_not_commit(autojump_clock):
     async with settled_cluster() as (cluster, leader, follower):
         async with trio.open_nursery() as nursery:
@@ -106,6 +107,7 @@ async def test_a_deposed_leader_forwards_the_writes_that_it_could_not_commit(aut
         assert await version_of(follower, "key") == 1
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("has_later_write", [False, True])
 async def test_a_delayed_forwarded_proposal_is_resent_and_applied_only_once(
     autojump_clock, monkeypatch, has_later_write
@@ -134,6 +136,7 @@ async def test_a_duplicate_forwarded_proposal_is_applied_once(autojump_clock, mo
         assert await version_of(follower, "key") == 1
 
 
+@pytest.mark.slow
 async def test_a_reelected_leader_drops_a_proposal_forwarded_in_an_earlier_term(autojump_clock, monkeypatch):
     async with settled_cluster() as (cluster, leader, follower):
         withheld = intercept_forwards(monkeypatch, leader, 1)
@@ -147,6 +150,7 @@ async def test_a_reelected_leader_drops_a_proposal_forwarded_in_an_earlier_term(
         assert await version_of(follower, "key") == 1
 
 
+@pytest.mark.slow
 async def test_a_follower_that_restarts_with_its_clock_set_back_can_still_forward_writes(autojump_clock):
     async with settled_cluster() as (_, _, follower):
         await follower.client.put("key", "value")
@@ -158,6 +162,7 @@ async def test_a_follower_that_restarts_with_its_clock_set_back_can_still_forwar
         assert await version_of(follower, "key") == 2
 
 
+@pytest.mark.slow
 async def test_a_pending_write_is_not_reproposed_if_a_received_snapshot_may_already_contain_it(autojump_clock):
     async def write():
         with pytest.raises(EtcdError, match="request timed out"):
@@ -200,6 +205,7 @@ async def test_a_pending_login_is_reproposed_even_if_a_received_snapshot_may_alr
         assert follower.parts.tokens.find(tokens[0], 0).username == "root"
 
 
+@pytest.mark.slow
 async def test_a_membership_change_resumes_as_soon_as_there_is_a_new_leader(autojump_clock, monkeypatch):
     async with settled_cluster() as (cluster, leader, follower):
         intercept_forwards(monkeypatch, leader, 1)

@@ -28,6 +28,7 @@ async def grant(member, ttl):
     return await member.services.lease.lease_grant(m.LeaseGrantRequest(TTL=ttl), ANYONE)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("slow", ["all", "leader", "follower"])
 @pytest.mark.parametrize("fsync_seconds", [0.001, 0.003, 0.01, 0.1])
 @pytest.mark.slow(unless={"fsync_seconds": 0.1})
@@ -68,6 +69,7 @@ async def test_steady_writes_do_not_starve_other_requests(autojump_clock, fsync_
         assert leader.is_leader
 
 
+@pytest.mark.slow
 async def test_a_follower_with_a_stalled_disk_renews_leases_while_its_puts_and_gets_time_out(autojump_clock):
     async def times_out(call):
         with trio.fail_after(follower.config.request_timeout_seconds + 0.2), pytest.raises(ApiError):
@@ -95,6 +97,7 @@ async def test_a_follower_with_a_stalled_disk_renews_leases_while_its_puts_and_g
         await cluster.wait_converged()
 
 
+@pytest.mark.slow
 async def test_a_leader_with_a_stalled_disk_transfers_leadership(autojump_clock):
     async with MemoryCluster(3) as cluster:
         old = await cluster.wait_leader()
@@ -116,6 +119,7 @@ async def test_a_leader_with_a_stalled_disk_transfers_leadership(autojump_clock)
         await cluster.wait_converged()
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("size", [1, 3])
 async def test_a_stall_of_every_disk_causes_no_election(autojump_clock, size):
     async with MemoryCluster(size) as cluster:
@@ -134,6 +138,7 @@ async def test_a_stall_of_every_disk_causes_no_election(autojump_clock, size):
         assert (await put(leader)).header.raft_term == term
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("removed", ["leader", "follower"])
 async def test_an_acknowledged_membership_change_survives_a_power_loss(autojump_clock, removed):
     async with MemoryCluster(2) as cluster:
@@ -150,6 +155,7 @@ async def test_an_acknowledged_membership_change_survives_a_power_loss(autojump_
         await put(survivor)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("size", "fsync_seconds"), [(1, 2.5), (3, 1.1)])
 async def test_a_candidate_does_not_time_out_during_its_own_fsync(autojump_clock, size, fsync_seconds):
     async with MemoryCluster(size, disk_seconds=fsync_seconds, start=False) as cluster:

@@ -61,6 +61,7 @@ async def test_the_alarm_of_a_member_that_is_down_is_disarmed_unless_there_is_a_
         assert await remaining_alarms(leader) == ([down.id] if reason else [])
 
 
+@pytest.mark.slow
 async def test_members_that_have_never_reached_the_one_that_is_down_disarm_its_alarm(autojump_clock):
     async with MemoryCluster(3, quota_backend_bytes=QUOTA, bcrypt_cost=4) as cluster:
         *others, down = cluster.members
@@ -119,6 +120,7 @@ async def test_an_alarm_raised_manually_just_after_an_automatic_disarm_stays_act
         assert await remaining_alarms(member) == [member.id]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("event", ["startup", "restart", "exceeded quota"])
 async def test_a_manually_raised_alarm_is_not_disarmed_automatically(autojump_clock, event):
     async with MemoryCluster(1, quota_backend_bytes=QUOTA, snapshot_count=1) as cluster:

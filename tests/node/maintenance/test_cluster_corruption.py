@@ -23,6 +23,7 @@ from trioetcd.node.maintenance import corruption, hashing
 from trioetcd.testing.cluster import MemoryCluster
 
 
+@pytest.mark.slow
 async def test_the_leader_detects_a_diverged_member_and_writes_stop(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, corrupt_check_interval_seconds=8.0) as cluster:
         for number in range(5):
@@ -59,6 +60,7 @@ async def test_the_compact_hash_check_detects_a_diverged_member_after_a_compacti
         assert (await cluster.client.call(m.AlarmRequest())).alarms == expected
 
 
+@pytest.mark.slow
 async def test_a_diverged_member_does_not_start(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         await cluster.client.put("k", "value")
@@ -73,6 +75,7 @@ async def test_a_diverged_member_does_not_start(autojump_clock: MockClock) -> No
             await odd.start()
 
 
+@pytest.mark.slow
 async def test_unreachable_peers_do_not_fail_the_initial_corruption_check(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, initial_corrupt_check=True) as cluster:
         await cluster.client.put("k", "value")
@@ -225,6 +228,7 @@ async def test_the_compact_hash_check_is_repeated_until_it_can_name_the_corrupt_
         assert await blamed(leader) == {0, leader.id}
 
 
+@pytest.mark.slow
 async def test_the_timeout_for_peer_hashes_grows_with_the_election_timeout(autojump_clock, monkeypatch):
     slow_hashing(monkeypatch, peer_handler, 15)
     settings = {"heartbeat_interval_ms": 500, "election_timeout_ms": 5000, "corrupt_check_interval_seconds": 8.0}

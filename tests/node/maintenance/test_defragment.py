@@ -80,6 +80,7 @@ async def test_defragmentation_frees_compacted_history(
         assert again.store.hash_kv(3001) == hashed
 
 
+@pytest.mark.slow
 async def test_defragmentation_does_not_wait_for_a_compaction_that_starts_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

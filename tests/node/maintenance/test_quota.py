@@ -167,6 +167,7 @@ def in_transactions(op: m.RequestOp, depth: int) -> m.TxnRequest:
     return txn if depth == 1 else in_transactions(m.RequestOp(request_txn=txn), depth - 1)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("depth", [1, 2, 5])
 async def test_puts_in_nested_transactions_cannot_bypass_the_quota(autojump_clock: object, depth: int) -> None:
     async with MemoryCluster(1, quota_backend_bytes=300_000) as cluster:
@@ -239,6 +240,7 @@ async def test_the_quota_is_not_enforced_while_space_usage_is_being_recomputed_a
     assert machine.raised == []
 
 
+@pytest.mark.slow
 async def test_an_over_quota_database_from_an_earlier_release_is_allowed_to_grow_by_half_the_quota(
     autojump_clock: object,
 ) -> None:

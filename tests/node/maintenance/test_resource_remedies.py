@@ -28,6 +28,7 @@ from trioetcd.storage.schema import META_QUOTA_CREDIT
 from trioetcd.testing.cluster import MemoryCluster
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("number", "remedy"),
     [

@@ -101,6 +101,7 @@ def metrics_of(member):
     return member.view.metrics_text().decode()
 
 
+@pytest.mark.slow
 async def test_low_disk_space_is_logged_and_exported(autojump_clock):
     log, required = Lines(), disk_monitor.DATABASE_RESERVE_BYTES + 4_000_000
     async with MemoryCluster(1, log=log.logger) as cluster:

@@ -137,6 +137,7 @@ async def test_every_member_in_turn_replaces_itself(autojump_clock, state, snaps
             assert member.parts.machine.members.is_removed(former)
 
 
+@pytest.mark.slow
 async def test_a_member_with_a_wal_directory_replaces_itself(autojump_clock):
     async with healing_cluster() as cluster:
         member = follower(cluster)
@@ -146,6 +147,7 @@ async def test_a_member_with_a_wal_directory_replaces_itself(autojump_clock):
         await assert_is_voter(cluster, member)
 
 
+@pytest.mark.slow
 async def test_clients_never_meet_the_learner(autojump_clock):
     async with healing_cluster(disk_seconds=0.05) as cluster:
         await lose_disk(member := follower(cluster))
@@ -154,6 +156,7 @@ async def test_clients_never_meet_the_learner(autojump_clock):
             await member.client.put("the first request", "succeeds")
 
 
+@pytest.mark.slow
 async def test_a_member_whose_usual_command_is_join_replaces_itself(autojump_clock):
     async with healing_cluster() as cluster:
         await lose_disk(member := follower(cluster))
@@ -435,6 +438,7 @@ async def test_a_member_that_the_operator_removed_stays_removed(autojump_clock, 
         await join(cluster, member, leader)
 
 
+@pytest.mark.slow
 async def test_a_vacancy_ends_when_the_operator_fills_it(autojump_clock):
     async with healing_cluster() as cluster:
         leader, member = cluster.leader(), follower(cluster)
@@ -523,6 +527,7 @@ async def test_an_empty_member_with_a_stale_name_leaves_a_twin_cluster_alone(aut
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_a_refused_join_does_not_remove_the_former_self(autojump_clock):
     async with healing_cluster() as cluster:
         leader = cluster.leader()
@@ -532,6 +537,7 @@ async def test_a_refused_join_does_not_remove_the_former_self(autojump_clock):
         assert listed(leader) == before
 
 
+@pytest.mark.slow
 async def test_a_join_that_fails_to_start_leaves_a_learner_that_it_did_not_add(autojump_clock):
     async with healing_cluster() as cluster:
         added = await cluster.call_member_add(is_learner=True)
@@ -541,6 +547,7 @@ async def test_a_join_that_fails_to_start_leaves_a_learner_that_it_did_not_add(a
         assert cluster.leader().parts.machine.members.knows(added.member.ID)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("when", ["before the start", "while it asks its peers"])
 async def test_a_process_that_cannot_listen_removes_nobody(autojump_clock, monkeypatch, when):
     async with healing_cluster() as cluster:
@@ -702,6 +709,7 @@ async def test_the_peers_need_the_flag_too(autojump_clock, remedy):
         await assert_is_voter(cluster, member)
 
 
+@pytest.mark.slow
 async def test_a_member_without_the_flag_is_not_replaced(autojump_clock):
     async with healing_cluster() as cluster:
         await lose_disk(member := follower(cluster))

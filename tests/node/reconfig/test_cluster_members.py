@@ -39,6 +39,7 @@ async def listed(member: MemoryMember) -> list[tuple[str, bool]]:
     return sorted((one.name, one.isLearner) for one in answer.members)
 
 
+@pytest.mark.slow
 async def test_a_cluster_grows_from_one_member_to_three_without_losing_data(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         await cluster.client.put("before", "1")
@@ -156,6 +157,7 @@ async def test_a_learner_that_lags_is_not_promoted(autojump_clock: MockClock) ->
         await cluster.promote_member(learner)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("through", ["leader", "follower"])
 async def test_a_learner_that_never_started_is_not_promoted_before_the_leader_has_applied_its_addition(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, through: str
@@ -183,6 +185,7 @@ async def test_a_learner_does_not_count_toward_quorum(autojump_clock: MockClock)
         await cluster.wait_converged()
 
 
+@pytest.mark.slow
 async def test_a_removed_follower_exits_and_cannot_restart(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -202,6 +205,7 @@ async def test_a_removed_follower_exits_and_cannot_restart(autojump_clock: MockC
         assert await listed(other) == sorted([(leader.name, False), (other.name, False)])
 
 
+@pytest.mark.slow
 async def test_a_member_with_an_empty_log_learns_of_its_removal(autojump_clock: MockClock) -> None:
     """No peer connects to the member, so it must fetch the member list and dial its peers, as when it joined."""
     async with MemoryCluster(2) as cluster:
@@ -220,6 +224,7 @@ async def test_a_member_with_an_empty_log_learns_of_its_removal(autojump_clock: 
             await member.wait_ended()
 
 
+@pytest.mark.slow
 async def test_a_follower_that_was_down_learns_of_its_removal(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -253,6 +258,7 @@ async def test_the_cluster_survives_removing_its_leader(autojump_clock: MockCloc
             await leader.start()
 
 
+@pytest.mark.slow
 async def test_a_removed_member_can_be_replaced(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -399,6 +405,7 @@ async def test_an_unknown_member_cannot_join(autojump_clock: MockClock) -> None:
             await member.start()
 
 
+@pytest.mark.slow
 async def test_a_member_joins_while_another_new_member_has_no_log(autojump_clock: MockClock) -> None:
     """The quorum needs the joining member, so the other one has no entries yet. Neither may wait for the other."""
     async with MemoryCluster(1) as cluster:
@@ -419,6 +426,7 @@ async def test_a_member_joins_while_another_new_member_has_no_log(autojump_clock
         await cluster.wait_converged()
 
 
+@pytest.mark.slow
 async def test_a_member_joins_although_the_first_peer_it_contacts_has_a_stale_member_list(
     autojump_clock: MockClock,
 ) -> None:
@@ -440,6 +448,7 @@ async def test_a_member_joins_although_the_first_peer_it_contacts_has_a_stale_me
         await cluster.wait_converged()
 
 
+@pytest.mark.slow
 async def test_a_member_that_lost_its_disk_cannot_rejoin_with_its_old_id(autojump_clock: MockClock) -> None:
     """The member has no record of its earlier votes and acknowledgements."""
     async with MemoryCluster(1) as cluster:

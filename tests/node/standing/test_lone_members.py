@@ -56,6 +56,7 @@ async def assert_is_stopped_or_reported(cluster, member, *, has_written):
         assert foreign_peers(others[-1]) == 1
 
 
+@pytest.mark.slow
 async def test_a_member_that_was_restored_without_flags_does_not_start_beside_its_cluster(autojump_clock, tmp_path):
     async with MemoryCluster(3) as cluster:
         member, leader = await follower_of(cluster)
@@ -72,6 +73,7 @@ async def test_a_member_that_was_restored_without_flags_does_not_start_beside_it
         await assert_is_voter(cluster, member)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_written", [False, True])
 @pytest.mark.parametrize("release", [None, pytest.param("0.7.0", marks=pytest.mark.slow)])
 async def test_a_member_that_was_restored_without_flags_stops_unless_it_has_a_write(
@@ -163,6 +165,7 @@ async def test_members_that_were_all_restored_without_flags_stay_one_cluster_aft
         assert [await is_serving(one) for one in cluster.members] == [True, False, False]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_forced", [False, True])
 async def test_a_restore_without_flags_serves_at_an_address_that_the_cluster_does_not_list(
     autojump_clock, tmp_path, is_forced
@@ -175,6 +178,7 @@ async def test_a_restore_without_flags_serves_at_an_address_that_the_cluster_doe
         assert [await is_serving(one) for one in cluster.members] == [True] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_written", [False, True])
 @pytest.mark.parametrize("release", [None, pytest.param("0.7.0", marks=pytest.mark.slow)])
 async def test_a_joined_member_that_serves_an_empty_volume_stops_unless_it_has_a_write(
@@ -191,6 +195,7 @@ async def test_a_joined_member_that_serves_an_empty_volume_stops_unless_it_has_a
             await assert_is_stopped_or_reported(cluster, member, has_written=has_written)
 
 
+@pytest.mark.slow
 async def test_a_lone_founder_is_not_told_that_a_restart_replaces_it(autojump_clock):
     """Its flags name no peer that it could ask."""
     async with MemoryCluster(1, auto_replace=True) as cluster:

@@ -105,6 +105,7 @@ async def test_founders_that_elected_a_leader_on_empty_disks_replace_themselves(
             assert not is_marked(member)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("age_seconds", "is_stopped"), [(GUARD_SECONDS - 600, True), (GUARD_SECONDS, False)])
 async def test_a_forced_cluster_guards_a_former_address_for_a_week(autojump_clock, age_seconds, is_stopped):
     async with MemoryCluster(1) as cluster:
@@ -156,6 +157,7 @@ async def test_the_hash_of_a_twin_is_no_sign_of_corruption(autojump_clock, setti
         await restarted.client.put("key", "no alarm")
 
 
+@pytest.mark.slow
 async def test_a_member_whose_own_name_has_just_been_corrected_is_no_copy_of_itself(autojump_clock, monkeypatch):
     async with MemoryCluster(3, seed=1) as cluster, MemoryCluster(3, seed=2) as twin:
         member, dial = cluster.members[0], cluster.network.dial
@@ -268,6 +270,7 @@ async def test_directories_that_the_previous_release_recorded_still_count(autoju
             await write(others[0])
 
 
+@pytest.mark.slow
 async def test_the_previous_release_reads_the_lineage_of_a_member_that_this_one_forced(autojump_clock):
     with running_releases(releases := {}):
         async with MemoryCluster(3) as cluster:

@@ -45,6 +45,7 @@ async def leave_vacancy(cluster, member, registered):
     return leader
 
 
+@pytest.mark.slow
 async def test_a_force_with_capitals_in_the_url_stops_the_former_members(autojump_clock):
     async with MemoryCluster(3) as cluster:
         with name_server(cluster, ADDRESSES):
@@ -57,6 +58,7 @@ async def test_a_force_with_capitals_in_the_url_stops_the_former_members(autojum
             assert [await is_serving(one) for one in cluster.members] == [True, False, False]
 
 
+@pytest.mark.slow
 async def test_a_force_with_capitals_in_the_url_is_refused_beside_a_quorum(autojump_clock):
     async with MemoryCluster(3) as cluster:
         with name_server(cluster, ADDRESSES):
@@ -67,6 +69,7 @@ async def test_a_force_with_capitals_in_the_url_is_refused_beside_a_quorum(autoj
             assert "would create a second cluster" in str(failure_of(member))
 
 
+@pytest.mark.slow
 async def test_a_force_without_a_peer_url_in_the_flags_asks_the_member_at_the_default_one(autojump_clock):
     async with MemoryCluster(2) as cluster:
         with name_server(cluster, {"127.0.0.1": "10.0.0.1"}):

@@ -92,6 +92,7 @@ async def test_an_initial_cluster_that_does_not_match_the_member_name_or_peer_ur
         await check(cluster, own)
 
 
+@pytest.mark.slow
 async def test_the_initial_cluster_flags_are_ignored_after_the_first_start(autojump_clock: MockClock) -> None:
     """Unit files keep their original flags while the membership changes."""
     async with MemoryCluster(3, snapshot_count=5) as cluster:

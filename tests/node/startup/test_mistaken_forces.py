@@ -82,6 +82,7 @@ async def test_a_quorum_that_is_registered_by_name_prevents_the_force_of_a_resto
             assert [await is_serving(one) for one in cluster.others(member)] == [True, True]
 
 
+@pytest.mark.slow
 async def test_a_learner_does_not_count_toward_the_majority_that_prevents_a_force(autojump_clock):
     async with MemoryCluster(3) as cluster:
         forced, lost, _ = cluster.members
@@ -95,6 +96,7 @@ async def test_a_learner_does_not_count_toward_the_majority_that_prevents_a_forc
         assert await is_serving(forced)
 
 
+@pytest.mark.slow
 async def test_a_slow_name_server_does_not_hide_a_quorum_from_a_force(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)
@@ -106,6 +108,7 @@ async def test_a_slow_name_server_does_not_hide_a_quorum_from_a_force(autojump_c
         assert REFUSED in str(failure_of(member))
 
 
+@pytest.mark.slow
 async def test_members_meet_through_a_slow_name_server(autojump_clock):
     async with MemoryCluster(3) as cluster:
         survivor, former, _ = cluster.members
@@ -118,6 +121,7 @@ async def test_members_meet_through_a_slow_name_server(autojump_clock):
         assert "was started with --force-new-cluster" in str(failure_of(former))
 
 
+@pytest.mark.slow
 async def test_a_copy_finds_its_original_through_a_slow_name_server(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)
@@ -140,6 +144,7 @@ async def test_the_first_start_of_a_founder_uses_the_flag_up(autojump_clock):
         assert len(cluster.running) == 3
 
 
+@pytest.mark.slow
 async def test_a_signal_ends_the_wait_for_the_peers_and_nothing_is_forced(autojump_clock):
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await write_witness(cluster)

@@ -137,6 +137,7 @@ async def test_a_copy_of_a_running_member_stops(autojump_clock, logs, is_origina
         await write(original)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_restored", [False, True])
 async def test_a_second_process_with_the_flags_of_a_member_stops_before_the_first_election(
     autojump_clock, tmp_path, is_restored
@@ -161,6 +162,7 @@ async def test_a_second_process_with_the_flags_of_a_member_stops_before_the_firs
         await write(original)
 
 
+@pytest.mark.slow
 async def test_a_directory_with_the_name_and_address_of_another_member_is_refused(autojump_clock):
     async with MemoryCluster(3) as cluster:
         first, second, _ = cluster.members
@@ -206,6 +208,7 @@ async def test_a_member_moves_to_a_new_address(autojump_clock, logs, is_register
         await write(member)
 
 
+@pytest.mark.slow
 async def test_a_cluster_forced_at_a_new_address_can_be_joined(autojump_clock):
     async with MemoryCluster(3) as cluster:
         survivor = cluster.members[0]

@@ -145,6 +145,7 @@ async def test_a_directory_that_lost_only_its_id_file_keeps_its_identity(autojum
         assert member.filesystem.content(ID_FILE) == before
 
 
+@pytest.mark.slow
 async def test_reports_from_a_wrong_directory_do_not_cut_off_the_real_member(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)
@@ -188,6 +189,7 @@ async def test_members_upgrade_and_roll_back_one_by_one_and_then_know_every_dire
             assert cluster.members[0].parts.machine.applied.index == index  # nobody keeps announcing
 
 
+@pytest.mark.slow
 async def test_a_restarting_member_knows_its_peers_before_they_can_connect(autojump_clock, monkeypatch):
     answers = OwnAddress._answers
 
@@ -267,6 +269,7 @@ async def test_the_side_without_a_write_of_its_own_yields_when_they_meet(autojum
             assert conflict_metric(former) == b"0"
 
 
+@pytest.mark.slow
 async def test_a_side_that_accepts_its_first_write_while_it_questions_the_other_does_not_yield(
     autojump_clock, monkeypatch
 ):
@@ -301,6 +304,7 @@ async def test_a_side_that_accepts_its_first_write_while_it_questions_the_other_
         assert await conflicts_of(former)
 
 
+@pytest.mark.slow
 async def test_a_quorum_of_empty_members_does_not_prevent_forcing_the_member_with_the_data(autojump_clock):
     async with MemoryCluster(3) as cluster:
         intact, *empty = cluster.members
@@ -316,6 +320,7 @@ async def test_a_quorum_of_empty_members_does_not_prevent_forcing_the_member_wit
         assert await count_keys(intact) == 1
 
 
+@pytest.mark.slow
 async def test_a_member_that_is_forced_with_another_directory_id_can_be_joined(autojump_clock):
     async with MemoryCluster(3) as cluster:
         survivor = cluster.members[0]
@@ -330,6 +335,7 @@ async def test_a_member_that_is_forced_with_another_directory_id_can_be_joined(a
         await assert_is_voter(cluster, added)
 
 
+@pytest.mark.slow
 async def test_a_forced_member_ignores_a_restored_copy_that_got_the_address_of_a_former_one(autojump_clock, tmp_path):
     async with MemoryCluster(3) as cluster:
         survivor, restored, _ = cluster.members
@@ -392,6 +398,7 @@ async def test_a_copy_that_is_forced_at_a_new_address_leaves_its_former_peers_al
         assert [await count_keys(one) for one in (*cluster.members, copy)] == [1, 1, 1, 6]
 
 
+@pytest.mark.slow
 async def test_of_two_forced_copies_of_one_directory_only_one_keeps_serving(autojump_clock):
     async with MemoryCluster(3) as cluster:
         first, second, _ = cluster.members

@@ -156,6 +156,7 @@ async def test_joining_after_a_removal(autojump_clock, is_wiped):
         await join(cluster, member, leader)
 
 
+@pytest.mark.slow
 async def test_joining_instead_of_copying(autojump_clock):
     async with MemoryCluster(3) as cluster:
         original, leader = await follower_of(cluster)
@@ -225,6 +226,7 @@ async def test_waiting_for_a_running_restore(autojump_clock):
         await assert_is_voter(cluster, member)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("remedy", ["restore both from the same backup", "give it its own directory"])
 async def test_returning_to_files_that_belong_together(autojump_clock, remedy):
     async with MemoryCluster(3) as cluster:
@@ -270,6 +272,7 @@ async def test_a_separate_wal_directory_is_moved_aside_too(autojump_clock, tmp_p
             await join(cluster, member, leader, is_wiped=False)
 
 
+@pytest.mark.slow
 async def test_moving_a_member_instead_of_copying_it(autojump_clock):
     logs = Logs()
     async with logs.cluster() as cluster:
@@ -302,6 +305,7 @@ async def test_starting_the_version_that_wrote_the_directory(autojump_clock):
             await assert_is_voter(cluster, member)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("obstacle", "remedy"),
     [
@@ -382,6 +386,7 @@ async def test_advertising_the_url_in_the_initial_cluster(autojump_clock):
         await write(member)
 
 
+@pytest.mark.slow
 async def test_forcing_a_member_that_was_not_removed(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)

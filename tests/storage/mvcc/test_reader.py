@@ -90,6 +90,7 @@ def model(machine: StateMachine, request: m.RangeRequest) -> m.RangeResponse:
     return m.RangeResponse(None, kvs[: request.limit] if more else kvs, more, count)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("followed_max", [0, 10_000])
 @pytest.mark.parametrize("seed", range(8))
 @pytest.mark.slow(unless={"seed": 0})
