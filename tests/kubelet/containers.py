@@ -40,7 +40,7 @@ def build_images(node: Node, downloads: Downloads) -> None:
     """Build the image as the manual says, on a stand-in for its base, and install its program on the node."""
     for name in ("trioetcd", "contrib"):
         shutil.copytree(REPOSITORY / name, node.path(f"/source/{name}"), ignore=shutil.ignore_patterns("__pycache__"))
-    for name in ("LICENSE", "README.md", "constraints.txt", "pyproject.toml"):
+    for name in ("LICENSE", "NOTICE", "README.md", "constraints.txt", "pyproject.toml"):
         shutil.copy(REPOSITORY / name, node.path("/source"))
     node.write("/etc/containers/containers.conf", _PODMAN.format(files=resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
     node.write("/usr/local/bin/docker", _DOCKER)
