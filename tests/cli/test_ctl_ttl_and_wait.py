@@ -33,6 +33,8 @@ async def test_a_key_with_a_ttl_expires(autojump_clock):
     [
         ("put k v --ttl 0", 1, '"--ttl"'),
         ("put k v --ttl -1", 1, '"--ttl"'),
+        ("put k v --ttl 1500ms", 1, "whole number of seconds"),
+        ("put k v --ttl 1d", 1, "such as 600 or 10m"),
         ("put k v --ttl 9 --lease 1f", 128, "--lease"),
         ("put k v --ttl 9 --lease 0", 128, "--lease"),
         ("put k v --ttl 9 --ignore-lease", 128, "--ignore-lease"),
@@ -48,6 +50,16 @@ async def test_a_refused_put_leaves_no_lease(autojump_clock, line, code, message
         result = await world.run(line)
         assert (result.exit_code, message in result.stderr) == (code, True), result.output
         assert (await world.root.get_value("k"), await leases(world)) == (None, [])
+
+
+@pytest.mark.parametrize(("ttl", "seconds"), [("10s", 10), ("1.1h", 3960)])
+async def test_a_ttl_may_be_a_duration(autojump_clock, ttl, seconds):
+    async with open_world() as world:
+        await world.succeed(f"put k v --ttl {ttl}")
+        async with world.running(f"lock l --ttl {ttl}"):
+            await trio.sleep(1)
+            granted = [(await world.root.lease_time_to_live(one)).grantedTTL for one in await leases(world)]
+    assert granted == [seconds, seconds]
 
 
 async def test_a_transaction_takes_a_lease_instead_of_a_ttl(autojump_clock):
@@ -84,7 +96,7 @@ async def test_a_put_that_exceeds_the_quota_keeps_its_key(autojump_clock, monkey
         assert await world.root.get_value("k") == b"v"
 
 
-@pytest.mark.parametrize(("wait", "seconds"), [("0", 0), ("1m", 60)])
+@pytest.mark.parametrize(("wait", "seconds"), [("0", 0), ("1m", 60), ("30", 30)])
 async def test_lock_gives_up_without_a_trace(autojump_clock, wait, seconds):
     async with open_world() as world, world.root.lock("l") as held:
         started = trio.current_time()

@@ -90,7 +90,7 @@ def test_all_errors_are_reported_together() -> None:
         {"ETCD_HEARTBEAT_INTERVAL": "x", "TRIOETCD_PRE_VOTE": "maybe", "ETCD_NAME": "a"},
     )
     assert settings.problems == (
-        "ETCD_HEARTBEAT_INTERVAL: 'x' is not a 64-bit integer",
+        "ETCD_HEARTBEAT_INTERVAL: 'x' is not a 64-bit integer; expected a plain number of milliseconds",
         "TRIOETCD_PRE_VOTE: 'maybe' is neither true nor false",
         "--snapshot-count: 'many' is not a 64-bit integer",
         "--discovery=http://x is not supported; remove it. " + FLAGS["discovery"].help,

@@ -3,7 +3,8 @@ from __future__ import annotations
 import pytest
 
 from trioetcd.config import ConfigError
-from trioetcd.config.values import boolean, duration_seconds, integer
+from trioetcd.config.flags import FLAGS
+from trioetcd.config.values import boolean, duration_seconds, integer, parse
 
 
 @pytest.mark.parametrize(
@@ -41,3 +42,18 @@ def test_only_decimal_64_bit_integers_are_accepted() -> None:
     for text in ("", "1_000", " 1", "1.0", "0x10", "9223372036854775808", "\u0661"):
         with pytest.raises(ConfigError, match="64-bit integer"):
             integer(text)
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "ending"),
+    [
+        ("election-timeout", "1s", "number of milliseconds"),
+        ("heartbeat-interval", "100ms", "number of milliseconds"),
+        ("quota-backend-bytes", "8GB", "number of bytes"),
+        ("auth-token-ttl", "5m", "number of seconds"),
+        ("snapshot-count", "10k", "64-bit integer"),
+    ],
+)
+def test_the_error_for_a_number_with_a_unit_names_the_expected_one(name, text, ending):
+    with pytest.raises(ConfigError, match=f"{ending}$"):
+        parse(FLAGS[name], text)

@@ -14,6 +14,7 @@ from trioetcd.config.url import parse_urls
 from trioetcd.go_values import BOOLEANS
 
 _INTEGER: Final = re.compile(r"[+-]?[0-9]{1,99}")  # Python refuses to convert thousands of digits
+_UNIT: Final = re.compile(r"\b(milliseconds|seconds|years|bytes)\b")
 _QUOTES: Final = ('""', "''", "“”", "„“", "\N{LEFT SINGLE QUOTATION MARK}\N{RIGHT SINGLE QUOTATION MARK}")
 
 
@@ -46,11 +47,18 @@ def expanded(path: str) -> str:
         raise ConfigError(f"{path!r}: there is no home directory for `~`; use an absolute path") from error
 
 
-def integer(text: str) -> int:
-    """Parse a signed 64-bit decimal integer."""
+def integer(text: str, *, unit: str | None = None) -> int:
+    """Parse a signed 64-bit decimal integer. The error names the `unit`, because people often type one."""
     if not _INTEGER.fullmatch(text) or not -(2**63) <= int(text) < 2**63:
-        raise ConfigError(f"{text!r} is not a 64-bit integer")
+        hint = f"; expected a plain number of {unit}" if unit else ""
+        raise ConfigError(f"{text!r} is not a 64-bit integer{hint}")
     return int(text)
+
+
+def _unit_of(flag: Flag) -> str | None:
+    """Return the unit that a flag's name or help text gives."""
+    found = _UNIT.search(f"{flag.name} {flag.help}".lower())
+    return found[0] if found else None
 
 
 def boolean(text: str) -> bool:
@@ -77,7 +85,7 @@ def parse(flag: Flag, text: str) -> Any:
         raise ConfigError(f"{text!r} is not one of {', '.join(flag.choices)}")
     match flag.kind:
         case Kind.INTEGER:
-            return integer(text)
+            return integer(text, unit=_unit_of(flag))
         case Kind.BOOLEAN:
             return boolean(text)
         case Kind.DURATION:

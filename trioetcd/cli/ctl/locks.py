@@ -15,7 +15,7 @@ from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, printing
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.locked_command import run_locked
-from trioetcd.cli.ctl.settings import Duration
+from trioetcd.cli.ctl.seconds import Seconds, WholeSeconds
 from trioetcd.client import LeaseLost, LockTimeout
 from trioetcd.client.blocks import background
 
@@ -38,10 +38,14 @@ async def _until_signal(hold: Callable[[], Awaitable[None]]) -> None:
 
 @command(needs="lock takes a lock name argument and an optional command to execute", before_command=1)
 @click.option(
-    "--ttl", type=int, default=10, show_default=True, help="Seconds until the lock expires if this process dies."
+    "--ttl",
+    type=WholeSeconds(),
+    default=10,
+    show_default=True,
+    help="Seconds until the lock expires if this process dies.",
 )
 @click.option(
-    "--wait", type=Duration(), help="Give up after this time, such as 30s, or 0 not to wait. The default is no limit."
+    "--wait", type=Seconds(), help="Give up after this time, such as 30s, or 0 not to wait. The default is no limit."
 )
 @click.argument("name")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
