@@ -20,6 +20,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from contextlib import closing, nullcontext
+from dataclasses import replace
 from typing import Final, cast
 
 import trio
@@ -33,7 +34,7 @@ from trioetcd.node.maintenance.corruption import refuse_corrupt_start
 from trioetcd.node.monitoring.member_view import MemberView
 from trioetcd.node.standing.reports import Yielded
 from trioetcd.node.standing.statement import Statement
-from trioetcd.node.startup.decision import Decision, Refusal, Replacing
+from trioetcd.node.startup.decision import Action, Decision, Refusal, Replacing
 from trioetcd.node.startup.directory import DataDirectory, Recovered, open_directory
 from trioetcd.node.startup.joining import peer_urls_to_query
 from trioetcd.node.startup.log_end import is_unused
@@ -73,6 +74,8 @@ async def run_member(
     closes its files.
     """
     await check_environment(config, environment)
+    if config.initial_root_password is not None:
+        config = replace(config, initial_root_password=await environment.probe(config.initial_root_password.load))
     with open_directory(config, environment) as directory:
         if (recovered := await _start(environment, directory, stop)) is None:
             return
@@ -107,6 +110,8 @@ async def _start(environment: Environment, directory: DataDirectory, stop: trio.
     config, peers, decision = decided
     if isinstance(decision, Refusal):
         directory.refuse(decision)
+    if decision is Action.FOUND and config.initial_root_password is not None:
+        config.initial_root_password.require()
     if not isinstance(decision, Replacing):
         return directory.recover(decision).with_members_from(peers)
     from trioetcd.join.auto_replace import replace_former_self  # noqa: PLC0415 # it loads the client
@@ -259,11 +264,14 @@ class _Tree:
         """
         task_status.started(self._member.view)
         is_servable = await self._wait_servable(stop)
-        served = self._member.front_end.make_listeners(listeners, http_listeners)
+        # Before root is set up, even draining would serve the clients that have connected without a login.
+        is_pending = self._member.founding.is_pending
+        served = [] if is_pending else self._member.front_end.make_listeners(listeners, http_listeners)
         async with trio.open_nursery() as clients:
             for listener in served:
                 await self._supervisor.start(clients, Role.ESSENTIAL, listener.run)
             if is_servable:
+                self._supervisor.start_soon(clients, Role.ADVISORY, self._member.founding.warn)
                 self._log.info("ready to serve client requests", urls=join_urls(self._config.listen_client_urls))
                 self._environment.notify("READY=1")
             await self._wait_for_end(stop)

@@ -12,6 +12,7 @@ from trioetcd.config.version import MIN_CLUSTER_VERSION, SERVER_VERSION
 from trioetcd.frontend.clients import ClientFrontEnd
 from trioetcd.metrics import Durations, Metrics
 from trioetcd.net.sockets import BusyPoll, EpollReader
+from trioetcd.node.auth.founding import Founding
 from trioetcd.node.background.auto_compaction import AutoCompactor
 from trioetcd.node.background.certificates import CertificateMonitor
 from trioetcd.node.background.directories import DirectoryMonitor
@@ -127,10 +128,21 @@ class Assembly:
             wall_seconds=environment.wall_seconds,
             log=environment.log,
         )
+        self.founding = Founding(
+            config=config,
+            machine=recovered.machine,
+            raw_node=components.raw_node,
+            flush=components.driver.flush,
+            wait_applied=components.applier.wait_applied,
+            passwords=components.passwords,
+            is_v2_open=lambda: config.enable_v2 and not self._v2.auth.is_enabled,
+            log=environment.log,
+        )
         self.publisher = Publisher(
             proposals=components.proposals,
             machine=recovered.machine,
             wait_applied=components.applier.wait_applied,
+            finish_founding=self.founding.finish,
             member_id=recovered.member_id,
             name=config.name,
             client_urls=[str(url) for url in config.advertise_client_urls],

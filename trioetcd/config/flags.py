@@ -255,6 +255,12 @@ OPERATION: Final = (
 )
 
 AUTH: Final = (
+    Flag(
+        "initial-root-password-file",
+        "",
+        "File with root's password. A new cluster then requires a login from the start. Every founder needs it.",
+        Kind.PATH,
+    ),
     Flag("auth-token", "simple", "Token type: simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=10m."),
     Flag("auth-token-ttl", "300", "Seconds after which an unused simple token expires.", Kind.INTEGER),
     Flag("bcrypt-cost", "10", "Password hashing cost, from 4 to 31. Each step doubles the work.", Kind.INTEGER),

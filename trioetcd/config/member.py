@@ -16,6 +16,7 @@ from trioetcd.config.errors import Problems
 from trioetcd.config.flags import FLAGS
 from trioetcd.config.layout import Layout
 from trioetcd.config.log_rotation import Rotation
+from trioetcd.config.root_password import RootPassword
 from trioetcd.config.sources import BCRYPT_COST_MAX, BCRYPT_COST_MIN, PROGRESS_INTERVAL_SECONDS_MIN, REQUEST_BYTES_MAX
 from trioetcd.config.tls import CLEAR_TEXT, CLEAR_TEXT_PEERS, TlsConfig
 from trioetcd.config.tracing import TracingConfig
@@ -135,6 +136,10 @@ class MemberConfig:
     watch_progress_notify_interval_seconds: float = PROGRESS_INTERVAL_SECONDS_DEFAULT
     lease_checkpoint_interval_seconds: float | None = None
     """The interval at which the leader records the remaining TTL of long leases; None disables checkpoints."""
+    initial_root_password: RootPassword | None = None
+    """The password with which a new cluster enables authentication."""
+    ignored_root_variable: str = ""
+    """A variable that would set that password in the image. The member warns about it if authentication is off."""
     auth_token: TokenConfig = SIMPLE
     auth_token_ttl_seconds: int = _flag("auth-token-ttl")
     """The idle time after which a simple token expires; 0 means the default."""
@@ -191,7 +196,17 @@ class MemberConfig:
             found.append("--json-cert-auth has no effect without --client-cert-auth; add that, or remove it")
         if self.peer_tls.own is not None and peers:
             found.append(f"{','.join(peers)} does not use TLS, so peer certificates are ignored")
+        if self.initial_root_password is not None and (exposed := self._open_peer_urls):
+            found.append(
+                f"{','.join(exposed)} requires no peer certificate, so anyone who can connect to it can read and "
+                "change all data without root's password; use https peer URLs with --peer-trusted-ca-file"
+            )
         return tuple(found)
+
+    @property
+    def _open_peer_urls(self) -> list[str]:
+        verifies = self.peer_tls.requires_certificate
+        return [str(url) for url in self.listen_peer_urls if not (url.is_loopback or (url.is_secure and verifies))]
 
     @property
     def urls_with_client_tls(self) -> tuple[Url, ...]:

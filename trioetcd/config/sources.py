@@ -13,11 +13,12 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from trioetcd.config import root_password
 from trioetcd.config.errors import ConfigError, Problems
 from trioetcd.config.feature_gates import flags_of_gates
 from trioetcd.config.flag import Flag, Kind, Support
 from trioetcd.config.flags import BY_NAME, FLAGS
-from trioetcd.config.image import IN_IMAGE, PACKAGED_DEFAULTS, packaged_defaults
+from trioetcd.config.image import IN_IMAGE, PACKAGED_DEFAULTS, is_in_image, packaged_defaults
 from trioetcd.config.passwords import hide_in_value
 from trioetcd.config.unserved import REFUSED_EVERYWHERE
 from trioetcd.config.values import as_typed, is_default, parse
@@ -29,6 +30,7 @@ REQUEST_BYTES_MAX: Final = 30_000_000
 BCRYPT_COST_MIN: Final = 4
 BCRYPT_COST_MAX: Final = 31
 _DEFAULT: Final = "default"
+_WITHOUT_FLAG: Final = (IN_IMAGE, PACKAGED_DEFAULTS, *root_password.VARIABLES)
 
 _REPLACED: Final[dict[str, tuple[Callable[[Any], bool], str | None, str]]] = {
     "experimental-watch-progress-notify-interval": (
@@ -79,6 +81,8 @@ class Settings:
     is_command_line_misread: bool = False
     """True if an unparsable value came from the command line."""
     is_from_file: bool = False
+    initial_root_password: root_password.RootPassword | None = None
+    ignored_root_variable: str = ""
 
     def text(self, name: str) -> str:
         return self.values[name].text
@@ -135,6 +139,10 @@ def look_up(
     problems.found += _refused(values)
     warnings += _ignored(values)
     _replace_unusable(values, warnings)
+    root_variables = {name: environment[name] for name in root_password.VARIABLES if environment.get(name)}
+    in_image, password = is_in_image(environment), None
+    with problems.gather(root_password.FILE_VARIABLE):
+        password = _root_password(values, root_variables if in_image else {}, warnings)
     served = {name: values[name] for name, flag in FLAGS.items() if flag.support is Support.SERVED}
     return Settings(
         values=served,
@@ -143,7 +151,24 @@ def look_up(
         misread=frozenset(misread),
         is_command_line_misread=is_command_line_misread,
         is_from_file=bool(files),
+        initial_root_password=password,
+        ignored_root_variable="" if in_image else next(iter(root_variables), ""),
     )
+
+
+def _root_password(
+    values: dict[str, Setting], variables: Mapping[str, str], warnings: list[str]
+) -> root_password.RootPassword | None:
+    """The flag takes precedence over the image's variables. A path from a variable is stored in `values`."""
+    flag, names = FLAGS[root_password.FLAG], list(variables)
+    if not values[flag.name].text and (path := variables.get(root_password.FILE_VARIABLE)):
+        values[flag.name] = Setting(as_typed(flag, path), names.pop(0))
+    path, origin = values[flag.name]
+    if path:
+        warnings += [f"{origin} overrides {name}" for name in names]
+        return root_password.RootPassword(origin=f"{origin}={path}", path=Path(path))
+    text = variables.get(root_password.VARIABLE)
+    return None if text is None else root_password.RootPassword(origin=root_password.VARIABLE, text=text)
 
 
 def _of_command_line(flags: Mapping[str, str]) -> Iterable[tuple[Flag, Setting]]:
@@ -160,7 +185,7 @@ def _of_environment(environment: Mapping[str, str], warnings: list[str]) -> Iter
             if (flag := by_variable.get(name)) is not None:
                 if text:
                     found.append((flag, Setting(text, variable)))
-            elif variable not in (IN_IMAGE, PACKAGED_DEFAULTS) and not _OF_KUBERNETES.fullmatch(name):
+            elif variable not in _WITHOUT_FLAG and not _OF_KUBERNETES.fullmatch(name):
                 served = [one for one, flag in by_variable.items() if flag.support is Support.SERVED]
                 suggestion = "".join(f"; did you mean {prefix}{one}?" for one in get_close_matches(name, served, n=1))
                 warnings.append(f"the environment variable {variable} matches no flag and has no effect{suggestion}")

@@ -138,6 +138,11 @@ class TlsConfig:
         """True if a server certificate is configured or will be generated."""
         return self.own is not None or self.is_automatic
 
+    @property
+    def requires_certificate(self) -> bool:
+        """True if an https listener accepts only connections with a certificate that it can verify."""
+        return self.trusted_ca is not None or self.client_cert_auth
+
 
 CLEAR_TEXT: Final = TlsConfig()
 CLEAR_TEXT_PEERS: Final = TlsConfig(checks_address=True)

@@ -16,6 +16,8 @@ from trioetcd.config.client_limits import parse_limits, read_limits_file
 from trioetcd.config.flag import Flag
 from trioetcd.config.flags import SECTIONS
 from trioetcd.config.passwords import hide_in_value
+from trioetcd.config.root_password import FLAG as ROOT_PASSWORD_FLAG
+from trioetcd.config.root_password import explain_ignored
 from trioetcd.config.sources import Settings, look_up
 from trioetcd.production.first_start import has_log
 
@@ -27,6 +29,8 @@ def write_configuration(flags: Mapping[str, str], environment: Mapping[str, str]
     """Print the configuration, warnings and errors, and return the exit code."""
     settings = look_up(flags, environment)
     warnings, problems = settings.warnings, tuple[str, ...]()
+    if settings.ignored_root_variable:
+        warnings += (explain_ignored(settings.ignored_root_variable),)
     try:
         config = member_config(settings, has_log=has_log)
         warnings += config.warnings
@@ -57,3 +61,5 @@ def _lines(rows: tuple[Flag, ...], settings: Settings) -> Iterator[str]:
             text = f"{settings.text('name')}.trioetcd"
         written = text if _PLAIN.fullmatch(text) else json.dumps(text, ensure_ascii=False)
         yield f"{flag.names[-1]}: {written}  # {origin}"
+        if flag.name == ROOT_PASSWORD_FLAG and not text and (password := settings.initial_root_password) is not None:
+            yield f"# root's initial password is secret  # {password.origin}"

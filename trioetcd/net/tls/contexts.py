@@ -29,8 +29,7 @@ _NO_EXECUTABLE_MEMORY: Final = (
 
 def server_context(config: TlsConfig, *, protocols: Sequence[str], read: ReadFile) -> Context:
     assert config.own is not None, "a listener needs a certificate"
-    verifies = config.trusted_ca is not None or config.client_cert_auth
-    return _context(config, config.own, protocols, read, verifies=verifies)
+    return _context(config, config.own, protocols, read, verifies=config.requires_certificate)
 
 
 def client_context(config: TlsConfig, *, protocols: Sequence[str] = (), read: ReadFile) -> Context:

@@ -33,6 +33,7 @@ class Publisher:
         proposals: Proposals,
         machine: StateMachine,
         wait_applied: Callable[[int], Awaitable[None]],
+        finish_founding: Callable[[], Awaitable[None]],
         member_id: int,
         name: str,
         client_urls: Sequence[str],
@@ -42,6 +43,7 @@ class Publisher:
         self._proposals = proposals
         self._machine = machine
         self._wait_applied = wait_applied
+        self._finish_founding = finish_founding
         self._member_id = member_id
         self._attributes = MemberAttributes(member_id=member_id, name=name, client_urls=list(client_urls))
         self._timeout_seconds = ELECTION_TIMEOUTS * election_timeout_seconds
@@ -51,6 +53,7 @@ class Publisher:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Publish, retrying until it succeeds, then wait for the cluster version and the record of the directory."""
         task_status.started()
+        await self._finish_founding()  # first, because a member that was published once may serve without a quorum
         await self._publish()
         machine = self._machine
         while machine.members.cluster_version is None or self._member_id not in machine.lineage.record.directories:

@@ -8,10 +8,11 @@ from typing import Final, NamedTuple
 from trioetcd.node.standing.statement import Statement
 from trioetcd.raft import decode_conf_change
 from trioetcd.raft.types import Entry, EntryType
+from trioetcd.storage.auth.root_setup import is_root_setup
 from trioetcd.storage.identity.claims import BLANK, BOOTSTRAP_TERM, claim_of
 from trioetcd.storage.identity.compatibility import CHANGE_START, decode_change
 from trioetcd.storage.identity.lineage import Lineage, LineageStore
-from trioetcd.storage.internal_ops import ClusterVersionSet, MemberAttributes
+from trioetcd.storage.internal_ops import ClusterVersionSet, MemberAttributes, TokenGranted
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import Member, Membership
 from trioetcd.storage.requests import decode_proposal
@@ -19,6 +20,7 @@ from trioetcd.storage.wal import WalContents
 from trioetcd.storage.writes import PendingWrites
 
 _CHANGES: Final = frozenset({EntryType.CONF_CHANGE, EntryType.CONF_CHANGE_V2})
+_BOOKKEEPING: Final = (MemberAttributes, ClusterVersionSet, TokenGranted)
 
 
 class LogEnd(NamedTuple):
@@ -51,13 +53,15 @@ class LogEnd(NamedTuple):
 
 
 def is_unused(entries: Iterable[Entry]) -> bool:
-    """Return whether a whole log has only what members propose by themselves, and no change by a client."""
+    """Return whether a whole log has only logins and what members propose by themselves, and no client's change."""
 
     def is_bookkeeping(entry: Entry) -> bool:
         if entry.type in _CHANGES:
             return entry.term == BOOTSTRAP_TERM
-        requests = decode_proposal(entry.data).requests if entry.data else ()
-        return all(isinstance(request.op, MemberAttributes | ClusterVersionSet) for request in requests)
+        if not entry.data:
+            return True
+        proposal = decode_proposal(entry.data)
+        return all(isinstance(one.op, _BOOKKEEPING) for one in proposal.requests) or is_root_setup(proposal)
 
     return all(map(is_bookkeeping, entries))
 

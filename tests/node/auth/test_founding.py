@@ -1,0 +1,343 @@
+"""The cases of `node/auth/DESIGN.md`, other than crashes."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from tests.harness.earlier_members import running_releases
+from tests.harness.mistakes import (
+    configure,
+    failure_of,
+    kill_all,
+    read_snapshot,
+    restore_pairs,
+    save_snapshot,
+    start_together,
+    try_start,
+)
+from tests.node.auth.founders import (
+    PASSWORD,
+    SET_UP_REVISION,
+    accepts,
+    as_root,
+    is_open,
+    knocking,
+    with_file,
+    with_password,
+)
+from tests.node.startup.observing import Logs
+from tests.standby.rig import start_standby
+from trioetcd.api import messages as m
+from trioetcd.config import StartRefused
+from trioetcd.node.startup.log_end import is_unused
+from trioetcd.raft.types import Entry, EntryType
+from trioetcd.storage.auth.root_setup import root_setup
+from trioetcd.storage.requests import encode_proposal
+from trioetcd.testing.cluster import MemoryCluster
+
+IS_OFF = "authentication is off"
+DIFFERS = "root's password is not the one in"
+SETTING_UP = "creating the user root"
+
+
+def warnings_of(logs, member):
+    return [line["event"] for line in logs.of(member, "") if line["log_level"] == "warning"]
+
+
+async def assert_unchanged(logs, member):
+    await trio.sleep(5)
+    auth = member.parts.machine.auth
+    assert (auth.enabled, auth.user_list().users) == (False, [])
+    assert (await member.client.get("key", serializable=True)).count == 0
+    assert logs.of(member, IS_OFF)
+
+
+# -- a new cluster
+
+
+@pytest.mark.parametrize("size", [1, 3])
+async def test_a_new_cluster_requires_a_login_from_its_first_request(autojump_clock, size):
+    logs = Logs()
+    async with logs.cluster(size, start=False, **with_password()) as cluster, knocking(cluster) as start:
+        await start(*cluster.members)
+        for member in cluster.members:
+            async with as_root(cluster, member) as root:
+                await root.put("key", "value")
+                assert (await root.call(m.AuthUserGetRequest(name="root"))).roles == ["root"]
+                assert (await root.call(m.AuthRoleListRequest())).roles == ["root"]
+            assert member.parts.machine.auth.revision == SET_UP_REVISION
+            assert warnings_of(logs, member) == []
+        assert PASSWORD not in f"{logs.entries} {cluster.members[0].config}"
+
+
+async def test_a_quorum_of_founders_is_enough_and_a_late_one_changes_nothing(autojump_clock):
+    logs = Logs()
+    async with logs.cluster(start=False, **with_password()) as cluster:
+        *first, late = cluster.members
+        await start_together(*first, settle_seconds=5)
+        async with as_root(cluster, first[0]) as root:
+            await root.call(m.AuthDisableRequest())
+        await first[0].client.call(m.AuthUserDeleteRequest(name="root"))
+        await late.start()
+        await assert_unchanged(logs, late)
+
+
+async def test_founders_with_different_passwords_end_with_one_and_the_others_warn(autojump_clock):
+    logs = Logs()
+    async with logs.cluster(start=False) as cluster:
+        for member in cluster.members:
+            configure(member, **with_password(f"of {member.name}"))
+        await start_together(*cluster.members, settle_seconds=5)
+        accepted = [await accepts(one, f"of {one.name}") for one in cluster.members]
+        assert accepted.count(True) == 1
+        assert [not logs.of(one, DIFFERS) for one in cluster.members] == accepted
+
+
+@pytest.mark.parametrize("when", ["hashing", "appended"])
+async def test_the_setup_of_a_deposed_leader_does_not_undo_auth_disable(autojump_clock, when):
+    logs = Logs()
+    async with logs.cluster(start=False, disk_seconds=0.01, **with_password()) as cluster:
+        for member in cluster.members:
+            member.thread_seconds = 0.5  # for the hash
+        await cluster.start_all()
+        first = await cluster.wait_leader()
+        await trio.sleep(0.2)
+        first.thread_seconds = 0
+        cluster.isolate(first)
+        if when == "hashing":
+            first.stall_disk()
+        await trio.sleep(10)
+        assert bool(logs.of(first, SETTING_UP)) == (when == "appended")
+        async with as_root(cluster, cluster.others(first)[0]) as root:
+            await root.call(m.AuthDisableRequest())
+        cluster.heal()
+        await trio.sleep(3)
+        first.release_disk()
+        await trio.sleep(10)
+        await cluster.wait_converged()
+        assert await is_open(first)
+        assert first.parts.machine.auth.revision == SET_UP_REVISION + 1
+
+
+async def test_a_founder_that_is_stopped_while_it_waits_serves_no_client(autojump_clock):
+    async with MemoryCluster(3, start=False, **with_password()) as cluster, knocking(cluster) as start:
+        member = cluster.members[0]
+        member.disk_seconds = 0.01
+        await start(member)
+        await trio.sleep(2)
+        await member.stop()
+        await trio.sleep(1)
+
+
+async def test_a_founder_that_is_forced_before_it_has_served_sets_up_root(autojump_clock):
+    async with MemoryCluster(3, start=False, **with_password()) as cluster, knocking(cluster) as start:
+        member = cluster.members[0]
+        await start(member)
+        await member.kill()
+        configure(member, force_new_cluster=True)
+        await start(member)
+        assert await accepts(member, PASSWORD)
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_a_founder_without_the_flag_leaves_the_others_protected_or_warning(autojump_clock, seed):
+    logs = Logs()
+    async with logs.cluster(start=False, seed=seed) as cluster:
+        for member in cluster.members[1:]:
+            configure(member, **with_password())
+        await start_together(*cluster.members, settle_seconds=5)
+        for member in cluster.members[1:]:
+            assert await is_open(member) == bool(logs.of(member, IS_OFF))
+
+
+@pytest.mark.slow
+async def test_a_late_founder_of_an_earlier_release_applies_the_setup(autojump_clock):
+    with running_releases({"m2": "1.0.0"}):
+        async with MemoryCluster(3, start=False, **with_password()) as cluster:
+            *first, earlier = cluster.members
+            await start_together(*first)
+            await earlier.start()
+            assert not await is_open(earlier)
+            assert await accepts(earlier, PASSWORD)
+            await cluster.wait_converged()
+
+
+# -- an existing cluster, which is empty so that only its past protects it
+
+
+@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("is_forced", [False, True])
+async def test_a_restart_or_a_force_changes_nothing(autojump_clock, size, is_forced):
+    logs = Logs()
+    async with logs.cluster(size) as cluster:
+        await trio.sleep(1)
+        await kill_all(cluster)
+        started = cluster.members[:1] if is_forced else cluster.members
+        for member in started:
+            configure(member, force_new_cluster=is_forced, **with_password())
+        await start_together(*started, settle_seconds=0)
+        await assert_unchanged(logs, started[0])
+
+
+@pytest.mark.slow
+async def test_a_member_that_joins_or_replaces_its_disk_changes_nothing_and_needs_no_file(autojump_clock, tmp_path):
+    logs = Logs()
+    async with logs.cluster(auto_replace=True) as cluster:
+        added = cluster.new_member(await cluster.call_member_add())
+        configure(added, **with_password())
+        await added.start()
+        await assert_unchanged(logs, added)
+        replaced = cluster.members[0]
+        await replaced.kill()
+        replaced.wipe()
+        configure(replaced, **with_file(tmp_path / "gone"))
+        await replaced.start()
+        await trio.sleep(10)
+        await assert_unchanged(logs, replaced)
+
+
+@pytest.mark.parametrize("kind", ["restore", "conversion", "standby"])
+async def test_restored_data_is_not_changed(autojump_clock, tmp_path, kind):
+    async with MemoryCluster(1) as source:
+        snapshot = await save_snapshot(source.members[0], tmp_path)
+    logs = Logs()
+    async with logs.cluster(1, start=False, **with_password()) as cluster:
+        (member,) = cluster.members
+        if kind == "standby":
+            await start_standby(cluster, snapshot)
+        else:
+            restore_pairs(member, read_snapshot(snapshot), member.config, is_etcdutl=kind == "conversion")
+            await member.start()
+        await assert_unchanged(logs, member)
+
+
+async def test_a_changed_password_and_auth_disable_survive_a_restart(autojump_clock):
+    logs = Logs()
+    async with logs.cluster(1, **with_password()) as cluster:
+        (member,) = cluster.members
+        async with as_root(cluster, member) as root:
+            await root.call(m.AuthUserChangePasswordRequest(name="root", password="changed"))
+        await member.kill()
+        await member.start()
+        assert [await accepts(member, one) for one in (PASSWORD, "changed")] == [False, True]
+        assert logs.of(member, DIFFERS)
+        async with as_root(cluster, member, "changed") as root:
+            await root.call(m.AuthDisableRequest())
+        await member.kill()
+        await member.start()
+        assert await is_open(member)
+        assert logs.of(member, IS_OFF)
+
+
+# -- the file
+
+
+async def test_a_first_start_without_a_usable_password_creates_nothing(autojump_clock, tmp_path):
+    async with MemoryCluster(1, start=False, **with_file(tmp_path / "missing")) as cluster:
+        (member,), operations = cluster.members, []
+        member.before_operation = operations.append
+        with pytest.raises(StartRefused, match=r"needs root's password, but THE-FLAG=.*missing cannot be read"):
+            await member.start()
+        assert operations == []
+
+
+@pytest.mark.slow
+async def test_the_file_is_needed_only_until_the_founding_is_finished(autojump_clock, tmp_path):
+    file = tmp_path / "password"
+    async with MemoryCluster(3, start=False, **with_file(file)) as cluster, knocking(cluster) as start:
+        file.write_text(f"{PASSWORD}\n")
+        for member in cluster.members:
+            await member.start()
+            await member.kill()
+        file.unlink()
+        await start(*cluster.members)
+        await trio.sleep(10)
+        failures = [str(failure_of(one)) for one in cluster.members if one.is_down]
+        assert len(failures) == 2
+        assert all("needs root's password" in one for one in failures)
+        file.write_text(f"{PASSWORD}\n")
+        await kill_all(cluster)
+        await start(*cluster.members)
+        assert [await accepts(one, PASSWORD) for one in cluster.members] == [True] * 3
+        await kill_all(cluster)
+        file.unlink()
+        await start(*cluster.members)
+        assert [await accepts(one, PASSWORD) for one in cluster.members] == [True] * 3
+
+
+async def test_a_lone_member_that_leads_before_it_has_replayed_its_log_needs_no_file(autojump_clock, tmp_path):
+    (file := tmp_path / "password").write_text(PASSWORD)
+    async with MemoryCluster(1, disk_seconds=0.01, **with_file(file)) as cluster:
+        (member,) = cluster.members
+        assert await accepts(member, PASSWORD)
+        await member.kill()
+        file.unlink()
+        await member.start()
+        assert await accepts(member, PASSWORD)
+
+
+# -- other warnings
+
+
+@pytest.mark.parametrize("enable_v2", [False, True])
+async def test_an_open_v2_api_is_reported(autojump_clock, enable_v2):
+    logs = Logs()
+    async with logs.cluster(1, enable_v2=enable_v2, **with_password()) as cluster:
+        await trio.sleep(1)
+        assert bool(logs.of(cluster.members[0], "the v2 API has its own users")) == enable_v2
+
+
+async def test_an_ignored_variable_is_reported_only_while_authentication_is_off(autojump_clock):
+    logs = Logs()
+    async with logs.cluster(1, ignored_root_variable="ETCD_ROOT_PASSWORD", bcrypt_cost=4) as cluster:
+        (member,) = cluster.members
+        await assert_unchanged(logs, member)
+        (warning,) = warnings_of(logs, member)
+        assert "ETCD_ROOT_PASSWORD has no effect" in warning
+        assert "--initial-root-password-file" in warning
+        for request in root_setup(b"").requests:
+            await member.client.call(request.op)
+        await member.stop()
+        await member.start()
+        await trio.sleep(5)
+        assert len(logs.of(member, IS_OFF)) == 1
+
+
+# -- wiped founders
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_added_user", [False, True])
+async def test_wiped_founders_replace_themselves_unless_a_client_has_changed_users(autojump_clock, has_added_user):
+    async with MemoryCluster(3, auto_replace=True, **with_password()) as cluster:
+        empty = cluster.members[:2]
+        async with as_root(cluster, cluster.members[2]) as root:
+            await cluster.add_member(through=root)
+            await cluster.add_member(through=root)
+            await root.put("key", "value")
+        await kill_all(cluster)
+        for member in empty:
+            member.wipe()
+        await start_together(*empty)
+        async with as_root(cluster, empty[0]) as root:
+            assert await root.get_value("key") is None
+            if has_added_user:
+                await root.call(m.AuthUserAddRequest(name="ada", password="x"))
+        await start_together(*cluster.members[2:], settle_seconds=20)
+        for member in empty:
+            assert ("Restart it, and it replaces its former self" in str(failure_of(member))) != has_added_user
+            await try_start(member)
+            await trio.sleep(10)
+        for member in empty:
+            if has_added_user:
+                assert "This member keeps its data" in str(failure_of(member))
+            else:
+                async with as_root(cluster, member) as root:
+                    assert await root.get_value("key") == b"value"
+
+
+@pytest.mark.parametrize("proposal_id", [0, 7])
+def test_the_same_requests_count_as_use_if_a_client_sent_them(proposal_id):
+    entry = Entry(2, 4, EntryType.NORMAL, encode_proposal(root_setup(b"hash")._replace(id=proposal_id)))
+    assert is_unused([entry]) == (proposal_id == 0)

@@ -1,0 +1,50 @@
+"""Root's initial password, and where it comes from."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Final, Self
+
+from trioetcd.config.errors import ConfigError, StartRefused
+from trioetcd.config.new_passwords import checked_password, read_password_file
+
+FLAG: Final = "initial-root-password-file"
+VARIABLE: Final = "ETCD_ROOT_PASSWORD"
+FILE_VARIABLE: Final = "ETCD_ROOT_PASSWORD_FILE"
+VARIABLES: Final = (FILE_VARIABLE, VARIABLE)
+"""The variables of Bitnami's image, in its order of precedence."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RootPassword:
+    """A password in a file or in a variable. `origin` names the flag or the variable, with any path.
+
+    Most starts do not need the password, so `load` only records a problem, and `require` raises it.
+    """
+
+    origin: str
+    path: Path | None = None
+    text: str = field(default="", repr=False)
+    problem: str | None = None
+
+    def load(self) -> Self:
+        """Return a copy that has the password in `text`, or else a `problem`. This blocks while it reads the file."""
+        try:
+            if self.path is not None:
+                return replace(self, text=read_password_file(self.path, self.origin))
+            text = self.text.removeprefix("\N{BYTE ORDER MARK}").rstrip("\r\n")  # a Secret is often made from a file
+            return replace(self, text=checked_password(text, self.origin))
+        except ConfigError as error:
+            return replace(self, text="", problem=str(error))
+
+    def require(self) -> str:
+        """Return the loaded password, or raise `StartRefused`."""
+        if self.problem is not None:
+            raise StartRefused(f"a new cluster needs root's password, but {self.problem}")
+        return self.text
+
+
+def explain_ignored(variable: str) -> str:
+    """Outside the image, Bitnami's scripts may be running this program, and they enable authentication themselves."""
+    return f"{variable} has no effect outside the container image; found a cluster with --{FLAG} instead"

@@ -1,0 +1,114 @@
+"""Enables authentication before a new cluster serves its first request. DESIGN.md has the cases and the reasons."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from trioetcd.config import MemberConfig
+from trioetcd.config.root_password import RootPassword, explain_ignored
+from trioetcd.log import Logger
+from trioetcd.node.auth.passwords import Passwords
+from trioetcd.raft import ProposalDropped, RawNode
+from trioetcd.raft.types import StateType
+from trioetcd.storage.auth.records import ROOT_USER
+from trioetcd.storage.auth.root_setup import root_setup
+from trioetcd.storage.auth.state import FIRST_REVISION
+from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.requests import encode_proposal
+
+_RETRY_SECONDS: Final = 0.5
+_EMPTY_REVISION: Final = 1
+_HOW_TO_ENABLE: Final = "To require a login now, run `trioetcd user add root` and `trioetcd auth enable`"
+
+
+def is_new(machine: StateMachine) -> bool:
+    """Return whether the applied state is that of a cluster which no client can have seen."""
+    return (
+        not any(one.client_urls for one in machine.members.members())
+        and not machine.lineage.record.seed
+        and machine.store.revision == _EMPTY_REVISION
+        and machine.auth.revision == FIRST_REVISION
+    )
+
+
+class Founding:
+    """A member's part in setting up root. The password in `config` must have been loaded."""
+
+    def __init__(
+        self,
+        *,
+        config: MemberConfig,
+        machine: StateMachine,
+        raw_node: RawNode,
+        flush: Callable[[], None],
+        wait_applied: Callable[[int], Awaitable[None]],
+        passwords: Passwords,
+        is_v2_open: Callable[[], bool],
+        log: Logger,
+    ) -> None:
+        self._password = config.initial_root_password
+        self._ignored_variable = config.ignored_root_variable
+        self._machine = machine
+        self._raw_node = raw_node
+        self._flush = flush
+        self._wait_applied = wait_applied
+        self._passwords = passwords
+        self._is_v2_open = is_v2_open
+        self._log = log
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether this member may neither publish itself nor serve a client yet."""
+        return self._password is not None and is_new(self._machine)
+
+    async def finish(self) -> None:
+        """Return once the founding is no longer pending. Raises `StartRefused` if it needs an unusable password."""
+        entry = None
+        while self._password is not None and self.is_pending:
+            if self._leads_with_applied_log():
+                if entry is None:
+                    entry = encode_proposal(root_setup(await self._passwords.hash(self._password.require())))
+                    continue  # the checks and the append must be one step
+                with suppress(ProposalDropped):  # during a leadership transfer, which may fail
+                    self._raw_node.propose(entry)  # `Proposals` could forward it, or repeat it in a later term
+                    self._log.info("creating the user root, and enabling authentication", source=self._password.origin)
+                self._flush()
+            with trio.move_on_after(_RETRY_SECONDS):
+                await self._wait_applied(self._machine.applied.index + 1)
+
+    def _leads_with_applied_log(self) -> bool:
+        is_leader = self._raw_node.basic_status().soft_state.state is StateType.LEADER
+        return is_leader and self._raw_node.last_index == self._machine.applied.index
+
+    async def warn(self) -> None:
+        """Warn if the store is less protected than the settings suggest. Call this when the member begins to serve."""
+        is_enabled = self._machine.auth.enabled
+        if self._password is not None:
+            if self._is_v2_open():
+                self._log.warning(
+                    "the v2 API has its own users, and is open to every client: enable its authentication, or remove "
+                    "--enable-v2"
+                )
+            if is_enabled:
+                await self._compare(self._password)
+            else:
+                self._log.warning(
+                    f"authentication is off: {self._password.origin} applies only to a new cluster, and every founder "
+                    f"needs it. {_HOW_TO_ENABLE}"
+                )
+        elif self._ignored_variable and not is_enabled:
+            self._log.warning(f"authentication is off: {explain_ignored(self._ignored_variable)}. {_HOW_TO_ENABLE}")
+
+    async def _compare(self, password: RootPassword) -> None:
+        root = self._machine.auth.find_user(ROOT_USER)
+        if password.problem is not None:
+            self._log.info("the initial root password is no longer needed", unusable=password.problem)
+        elif root is not None and not await self._passwords.matches(password.text, root.password_hash):
+            self._log.warning(
+                f"root's password is not the one in {password.origin}: it was changed, or another founder set it; "
+                "to change it, run `trioetcd user passwd root`"
+            )
