@@ -76,7 +76,9 @@ def follow_until_the_program_runs(reader: Session, steps: Iterator[str], *, inst
         reader.run(next(steps))
     status = reader.run(next(steps))
     assert [row["IS LEADER"] for row in rows(status)].count("true") == 1
-    assert "Authentication Enabled" in reader.run(next(steps))
+    assert "Authentication Status: true" in reader.run("trioetcd auth status")
+    reader.run(next(steps))
+    assert reader.run("trioetcd user list").split() == ["app", "backup", "root"]
     assert reader.run(next(steps)) == PROGRAM_OUTPUT
     return status
 
