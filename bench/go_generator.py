@@ -61,6 +61,7 @@ class GoGenerator:
         seconds: float,
         log_path: Path,
         turns: int = 1,
+        value_bytes: int = 0,
     ) -> None:
         self._servers = servers
         self._log_path = log_path
@@ -68,7 +69,7 @@ class GoGenerator:
         flags = [f"-endpoints={endpoints}", f"-objects={objects}", f"-duration={seconds / turns:f}s", f"-turns={turns}"]
         with log_path.open("wb") as log:
             self._process = subprocess.Popen(
-                [program("workloads"), *flags],
+                [program("workloads"), *flags, f"-value-bytes={value_bytes}"],
                 env=os.environ | certificates.variables,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,

@@ -11,6 +11,7 @@ from pathlib import Path
 from bench.clusters import KINDS
 from bench.floods.report import SCENARIOS as FLOOD_SCENARIOS
 from bench.go_generator import LINES, LOADS, STANDARD_LINES
+from bench.lists.shapes import SHAPES
 from bench.work.traffic import LINES as WORK_LINES
 
 SCENARIOS = ("kill", "freeze", "partition", "restart", *LOADS, *FLOOD_SCENARIOS)
@@ -55,10 +56,20 @@ def parse_arguments(benchmarks: Sequence[tuple[str, str]], arguments: Sequence[s
     given = vars(parser.parse_args(arguments))
     names = [name for name, _ in benchmarks]
     given["benchmarks"] = tuple(given["benchmarks"] or names)
-    lines = WORK_LINES if given["benchmarks"] == ("work",) else LINES
+    lines = {("work",): WORK_LINES, ("lists",): SHAPES}.get(given["benchmarks"], LINES)
     known = {"benchmarks": names, "lines": lines, "scenarios": SCENARIOS}
-    given["lines"] = given["lines"] or (lines if lines is WORK_LINES else STANDARD_LINES)
-    with_revisions = {"workloads", "work", "stress", "flood-rates", "clients", "load", "maintenance", "standby"}
+    given["lines"] = given["lines"] or (STANDARD_LINES if lines is LINES else lines)
+    with_revisions = {
+        "workloads",
+        "lists",
+        "work",
+        "stress",
+        "flood-rates",
+        "clients",
+        "load",
+        "maintenance",
+        "standby",
+    }
     if not with_revisions.issuperset(given["benchmarks"]):
         known["servers"] = KINDS
     if given["fsync_ms"] and given["benchmarks"] != ("workloads",):
@@ -100,9 +111,10 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
     add(
         "--lines",
         type=_names,
-        help=f"any of {', '.join(LINES)} (default: all but compact); for `work`: {', '.join(WORK_LINES)}",
+        help=f"any of {', '.join(LINES)} (default: all but compact); for `work`: {', '.join(WORK_LINES)}; "
+        f"for `lists`: {', '.join(SHAPES)}",
     )
-    add("--turns", type=int, default=3, help="alternating turns per measurement, also for `flood-rates` (default: 3)")
+    add("--turns", type=int, default=3, help="turns per measurement, also for `lists`, `flood-rates` (default: 3)")
     add("--objects", type=int, default=20_000, help="number of objects (default: 20,000)")
     add("--fsync-ms", type=float, default=0.0, help="latency to add to every fsync; requires strace")
     add(
@@ -125,7 +137,7 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
         "--scale",
         type=float,
         default=1.0,
-        help="size factor for stress, rewrite, capacity, maintenance, burst, standby, restore and browse",
+        help="size factor for lists, stress, rewrite, capacity, maintenance, burst, standby, restore and browse",
     )
     add("--soak-minutes", type=float, help="run `rewrite` for this long, with live data at 70%% of the quota")
     return parser

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from bench import burst, capacity, clients, fixtures, load, maintenance, restore, rewrite, standby, stress, workloads
 from bench.floods import report as floods
+from bench.lists import report as lists
 from bench.options import Options
 from bench.work import report as work
 
@@ -24,6 +25,7 @@ BENCHMARKS = (
     Benchmark(
         "workloads", "Kubernetes, registry and lock traffic over gRPC with TLS", workloads.measure, workloads.page
     ),
+    Benchmark("lists", "reading a prefix, in several sizes and ways", lists.measure, lists.page),
     Benchmark("work", "bytecodes and system calls per request, counted instead of timed", work.measure, work.page),
     Benchmark("stress", "a bystander's latency and errors during failures and overload", stress.measure, stress.page),
     Benchmark("flood-rates", "the `heavy` floods of `stress`, each alone", stress.measure_rates, floods.rates_page),

@@ -1,0 +1,1 @@
+"""The `lists` benchmark: reading a prefix."""

@@ -1,0 +1,99 @@
+"""Reading a prefix with etcd's Go client, from one member with mutual TLS.
+
+Each store gets a fresh member of every server, and these alternate in turns as in `bench/workloads.py`.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+from bench.clusters import secured_cluster
+from bench.go_generator import GoGenerator
+from bench.lists.shapes import AFTER_RESTART, AFTER_WRITES, LARGE_SHAPES, SHAPES, STANDARD_SHAPES, Shape, Store
+from bench.measure import BenchError, precise_cpu_seconds, status_bytes, wait_until_idle
+from bench.options import Options
+from bench.tables import Figures, Samples, comparisons, number_text
+from bench.workloads import Subject
+from tests.harness.servers import running
+
+COLUMNS = {"rate": "keys/s", "cpu_us": "CPU µs/key", "anon_mb": "anonymous MB"}
+
+
+def measure(options: Options) -> dict[str, Any]:
+    lines = [line for line in options.lines if line in SHAPES] or [*SHAPES]
+    samples: Samples = {name: {line: [] for line in lines} for name in options.kinds}
+    for number in range(options.rounds):
+        for store, lines_of_store in itertools.groupby(lines, lambda line: SHAPES[line].store):
+            with ExitStack() as stack:
+                order = options.kinds[::-1] if number % 2 else options.kinds
+                subjects = [stack.enter_context(start(name, store, options)) for name in order]
+                for line in lines_of_store:
+                    _run_line(line, subjects, options.turns, samples)
+    settings = {"seconds": options.seconds, "rounds": options.rounds, "turns": options.turns, "scale": options.scale}
+    return {"settings": settings, "samples": samples}
+
+
+@contextmanager
+def start(name: str, store: Store, options: Options) -> Iterator[Subject]:
+    """Start a member and fill it."""
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-lists-")))
+        servers, certificates = secured_cluster(name, 1, folder)
+        stack.enter_context(running(*servers))
+        generator = GoGenerator(
+            servers,
+            certificates,
+            objects=math.ceil(store.keys * options.scale),
+            value_bytes=store.value_bytes,
+            seconds=options.seconds,
+            turns=options.turns,
+            log_path=folder / "generator.log",
+        )
+        stack.enter_context(closing(generator))
+        generator.exchange("fill 0")
+        generator.run()
+        wait_until_idle([servers[0].pid])
+        yield Subject(name, servers, generator)
+
+
+def _run_line(line: str, subjects: list[Subject], turns: int, samples: Samples) -> None:
+    for turn in range(turns):
+        for subject in subjects[::-1] if turn % 2 else subjects:
+            try:
+                figures = measure_turn(subject, SHAPES[line])
+            except BenchError as error:
+                raise BenchError(f"{line} on {subject.name}: {error}") from error
+            samples[subject.name][line].append(figures)
+            progress = ", ".join(f"{name} {number_text(value)}" for name, value in figures.items())
+            print(f"turn {turn + 1}  {subject.name:8}  {line:13}  {progress}", flush=True)
+
+
+def measure_turn(subject: Subject, shape: Shape) -> Figures:
+    (server,), generator = subject.servers, subject.generator
+    if shape.workload == AFTER_RESTART:
+        server.stop()
+        server.spawn()
+        server.wait_ready()
+    generator.exchange(f"{shape.workload} {shape.page_keys}")
+    if shape.workload in (AFTER_RESTART, AFTER_WRITES):
+        wait_until_idle([server.pid])
+    cpu_seconds = precise_cpu_seconds(server.pid)
+    sample = generator.run()
+    return {
+        "rate": sample.rate,
+        "cpu_us": (precise_cpu_seconds(server.pid) - cpu_seconds) / sample.operations * 1e6,
+        "anon_mb": status_bytes(server.pid, "RssAnon") / 1e6,
+    }
+
+
+def page(result: dict[str, Any]) -> str:
+    samples = result["samples"]
+    lines = next(iter(samples.values()))
+    groups = ({line: (line, "1") for line in lines if line in shapes} for shapes in (STANDARD_SHAPES, LARGE_SHAPES))
+    return "\n\n".join(comparisons(samples, labels, COLUMNS) for labels in groups if labels)
