@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import cycle
 from random import Random
 from typing import Any
 
@@ -17,17 +18,19 @@ from trioetcd.slicing import run_to_completion
 
 
 class Stored:
-    """Yields key-value pairs three at a time."""
+    """Yields key-value pairs a few at a time. As with a cache, the slices differ between passes."""
 
     def __init__(self, kvs: list[m.KeyValue]) -> None:
         self._kvs = kvs
+        self._sizes = cycle([3, 2, 5])
 
     def __len__(self) -> int:
         return len(self._kvs)
 
     def slices(self, _: Encoding | None = None) -> Iterator[list[m.KeyValue]]:
-        for start in range(0, len(self._kvs), 3):
-            yield self._kvs[start : start + 3]
+        size = next(self._sizes)
+        for start in range(0, len(self._kvs), size):
+            yield self._kvs[start : start + size]
 
 
 HEADER = m.ResponseHeader(1, 2, 3, 4)
@@ -68,6 +71,8 @@ def test_incremental_encoding_matches_the_full_encoding(seed: int, monkeypatch: 
     assert b"".join(json_slices(sliced)) == json_codec.encode(whole)
     expected = proto_codec.encode(whole)
     size, pieces = run_to_completion(proto_slices(sliced, len(expected)))
+    assert (size, b"".join(pieces)) == (len(expected), expected)
+    size, pieces = run_to_completion(proto_slices(sliced, len(expected), may_keep_end=lambda: True))
     assert (size, b"".join(pieces)) == (len(expected), expected)
     with pytest.raises(ApiError, match="larger than max"):
         run_to_completion(proto_slices(sliced, size - 1))

@@ -5,7 +5,8 @@ Such a response has a `SlicedKvs` in place of its key-value pairs. The concatena
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections import deque
+from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import replace
 from itertools import chain
 from typing import Any, Final, Protocol
@@ -94,12 +95,17 @@ def _op_with_placeholders(op: m.ResponseOp, large: list[SlicedKvs]) -> m.Respons
 # -- protobuf
 
 
-def proto_slices(response: object, bytes_max: int) -> Generator[None, None, tuple[int, Iterator[bytes]]]:
+def proto_slices(
+    response: object, bytes_max: int, may_keep_end: Callable[[], bool] = lambda: False
+) -> Generator[None, None, tuple[int, Iterator[bytes]]]:
     """Measure a response in slices, because gRPC sends the length first. Return the size and the encoded chunks.
+
+    A response of more than `KEPT_BYTES_MAX` calls `may_keep_end` once, and keeps either that much of its end or none of
+    its pairs. Keeping the end saves more than keeping the start, which is the part that a cache has room for.
 
     Raises RESOURCE_EXHAUSTED as soon as the size exceeds `bytes_max`.
     """
-    layout = _Layout(bytes_max)
+    layout = _Layout(bytes_max, may_keep_end)
     yield from layout.add(response)
     return layout.size_bytes, _coalesce(chain.from_iterable(layout.parts))
 
@@ -119,11 +125,36 @@ def _coalesce(slices: Iterable[bytes]) -> Iterator[bytes]:
         yield bytes(small)
 
 
+class _MeasuredKvs:
+    """The pairs of one response. The first `dropped_count` must be encoded again, and the others are in `kept`."""
+
+    def __init__(self, response: object) -> None:
+        self._response = response
+        self.dropped_count = 0
+        self.kept: Final[deque[tuple[int, bytes]]] = deque()
+
+    def drop_first(self) -> int:
+        """Drop the first chunk that is kept, and return its size."""
+        count, chunk = self.kept.popleft()
+        self.dropped_count += count
+        return len(chunk)
+
+    def __iter__(self) -> Iterator[bytes]:
+        for _, chunk in _encode_kvs(self._response, self.dropped_count):
+            yield chunk
+        while self.kept:
+            yield self.kept.popleft()[1]
+
+
 class _Layout:
     """The parts of a protobuf encoding, some of them lazy, and their total size."""
 
-    def __init__(self, bytes_max: int) -> None:
+    def __init__(self, bytes_max: int, may_keep_end: Callable[[], bool]) -> None:
         self._bytes_max = bytes_max
+        self._may_keep_end = may_keep_end
+        self._owners: deque[_MeasuredKvs] = deque()  # of each chunk that is kept, in order
+        self._kept_bytes = 0
+        self._kept_bytes_max: int | None = None  # decided when the size exceeds `KEPT_BYTES_MAX`
         self.size_bytes = 0
         self.parts: list[Iterable[bytes]] = []
 
@@ -155,13 +186,21 @@ class _Layout:
         self.parts.append([self._count(proto_codec.encode(message))])
 
     def _add_kvs(self, response: object) -> Iterator[None]:
-        kept: list[bytes] = []
-        for chunk in _encode_kvs(response):
-            kept.append(self._count(chunk))
+        measured = _MeasuredKvs(response)
+        self.parts.append(measured)
+        for count, chunk in _encode_kvs(response):
+            measured.kept.append((count, self._count(chunk)))
+            self._owners.append(measured)
+            self._kept_bytes += len(chunk)
             if self.size_bytes > KEPT_BYTES_MAX:
-                kept.clear()
+                self._drop_excess()
             yield
-        self.parts.append(kept or _encode_kvs(response))
+
+    def _drop_excess(self) -> None:
+        if self._kept_bytes_max is None:
+            self._kept_bytes_max = KEPT_BYTES_MAX if self._may_keep_end() else 0
+        while self._kept_bytes > self._kept_bytes_max:
+            self._kept_bytes -= self._owners.popleft().drop_first()
 
     def _count(self, chunk: bytes) -> bytes:
         self.size_bytes += len(chunk)
@@ -171,14 +210,17 @@ class _Layout:
         return chunk
 
 
-def _encode_kvs(response: object) -> Iterator[bytes]:
+def _encode_kvs(response: object, count: int | None = None) -> Iterator[tuple[int, bytes]]:
+    """Encode a response's first `count` pairs, or all. Yield the number of pairs in each chunk, and the chunk."""
     kvs: SlicedKvs = getattr(response, _FIELDS[type(response)])
-    if isinstance(response, m.DeleteRangeResponse):
-        for part in kvs.slices():
-            yield proto_codec.encode(m.DeleteRangeResponse(prev_kvs=part))
-    else:  # `PutResponse.prev_kv` has the same field number as `RangeResponse.kvs`
-        for part in kvs.slices(Encoding.PROTOBUF):
-            yield proto_codec.encode(m.RangeResponse(kvs=part))
+    is_deletion = isinstance(response, m.DeleteRangeResponse)
+    slices, left = kvs.slices(None if is_deletion else Encoding.PROTOBUF), len(kvs) if count is None else count
+    while left:
+        part = next(slices)[:left]  # the bounds of slices depend on what is cached, so they differ between passes
+        left -= len(part)
+        # `PutResponse.prev_kv` has the same field number as `RangeResponse.kvs`.
+        message = m.DeleteRangeResponse(prev_kvs=part) if is_deletion else m.RangeResponse(kvs=part)
+        yield len(part), proto_codec.encode(message)
 
 
 def _tag_of(message: object) -> bytes:

@@ -36,6 +36,8 @@ streams, so without this limit all requests would be buffered almost entirely be
 class SharedMemory(Protocol):
     is_memory_short: bool
     """True while all clients together have too much unread output. Only clients with none are served then."""
+    keeper: object | None
+    """The one call that may keep the end of a response that is too large to keep entirely (`proto_slices`)."""
 
 
 class Backpressure:
@@ -72,6 +74,16 @@ class Backpressure:
     def large_responses(self) -> trio.Lock:
         """Held while encoding a large response, so that concurrent responses cannot exceed the output limit."""
         return trio.Lock()
+
+    def may_keep_end(self, call: object) -> bool:
+        """Return whether `call` may keep the end of its response, which it may then do until `release_end`."""
+        if self._memory.keeper is None:
+            self._memory.keeper = call
+        return self._memory.keeper is call
+
+    def release_end(self, call: object) -> None:
+        if self._memory.keeper is call:
+            self._memory.keeper = None
 
     async def wait_capacity(self) -> None:
         """Wait until the output limits allow another large response. The caller must hold `large_responses`."""

@@ -114,15 +114,25 @@ def _respond(rpc: UnaryRpc, session: GrpcSession, stream: Stream, data: bytes, c
 async def _respond_any(
     rpc: UnaryRpc, session: GrpcSession, stream: Stream, response: object, call: TaskCall, client: Client
 ) -> None:
-    """Send a response. A large response waits until the client has read enough earlier output."""
     if not is_sliced(response):
         _respond(rpc, session, stream, encode(response), client)
         return
+    try:
+        await _respond_sliced(rpc, session, stream, response, call, client)
+    finally:
+        session.backpressure.release_end(call)
+
+
+async def _respond_sliced(
+    rpc: UnaryRpc, session: GrpcSession, stream: Stream, response: object, call: TaskCall, client: Client
+) -> None:
+    """Send a large response, once the client has read enough earlier output."""
     backpressure = session.backpressure
+    may_keep_end = partial(backpressure.may_keep_end, call)
     async with backpressure.large_responses:
         await backpressure.wait_capacity()
         try:
-            size, slices = await run_slices(proto_slices(response, _SENT_BYTES_MAX))
+            size, slices = await run_slices(proto_slices(response, _SENT_BYTES_MAX, may_keep_end))
         except EngineClosed as error:
             raise ApiError(
                 Code.UNAVAILABLE, "etcdserver: a snapshot was installed while reading the response"
