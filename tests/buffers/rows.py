@@ -53,7 +53,7 @@ V2_QUEUE = "Events queued for a v2 watch"
 PIECE = "The piece of a large watch response that is being sent"
 
 ROWS = {
-    BUDGET: Row(lambda config: config.memory_budget_bytes),
+    BUDGET: Row(lambda config: config.memory_budget_bytes, ("storage/mvcc/cache.py", "storage/mvcc/list_cache.py")),
     TRANSFER_LOG: Row(
         lambda config: constant("node.consensus.snapshotting._TRANSFER_LOG_FACTOR") * config.raft_log_bytes
     ),
@@ -103,7 +103,7 @@ ROWS = {
         "frontend.stream_calls._REQUESTS_AHEAD_MAX", ("frontend/stream_calls.py",)
     ),
     "The keys of a response being built": Row("storage.mvcc.reader.HELD_BYTES_MAX"),
-    "The encoded part of a large gRPC response": Row("api.large_responses.KEPT_BYTES_MAX"),
+    "The encoded part of a large gRPC response": Row("api.large_responses.KEPT_BYTES_MAX", ("api/large_responses.py",)),
     WATCH_QUEUE: Row(
         "storage.mvcc.watch_stream.BYTES_MAX", ("storage/mvcc/watch_stream.py", "node/service/concurrency.py")
     ),

@@ -307,6 +307,13 @@ BUGS = [
         "(True, '')",
         "standby",
     ),
+    Bug(
+        "cached-lists-survive-a-resync",
+        "machine",
+        "store.retire()",
+        "self.store.cache.lists = store.cache.lists; del store.compaction_hashes",
+        "standby",
+    ),
     # The LevelDB engine
     Bug(
         "view-holds-a-leveldb-snapshot",

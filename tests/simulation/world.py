@@ -97,6 +97,8 @@ LIMITS = {
     "trioetcd.storage.containers.SortedKeys.PART_KEYS": [4],
     "trioetcd.storage.machine._FLUSH_SLICE_KEYS": [2],
     "trioetcd.storage.mvcc.cache._OVERHEAD_BYTES": [4 << 20],  # leaves space for only a few records
+    "trioetcd.storage.mvcc.list_cache._ENTRY_BYTES": [1 << 20, 3 << 20],  # and for only one or two lists
+    "trioetcd.storage.mvcc.reader._FEW_KEYS": [0, 1],
     "trioetcd.storage.mvcc.compaction._DELETIONS_PER_WRITE": [3],
     COMPACTION_SLICE: [(2,)],
     "trioetcd.storage.mvcc.hash._HASHES_KEPT": [1],

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import compress, takewhile
 from operator import itemgetter, not_
 from typing import Any, Final, TypeVar
@@ -27,6 +28,7 @@ from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.schema import Encoding
 from trioetcd.slicing import Allowance, Slices, Unfinished, first_slice
 from trioetcd.storage.containers import untracked
+from trioetcd.storage.mvcc.cache import RecordCache
 from trioetcd.storage.mvcc.compaction import Compaction
 from trioetcd.storage.mvcc.encodings import ENCODERS
 from trioetcd.storage.mvcc.records import decode_record, read_head, without_value
@@ -42,6 +44,8 @@ _POINTER_BYTES: Final = 8
 HELD_KEYS_MAX: Final = HELD_BYTES_MAX // _POINTER_BYTES
 _SCAN_AHEAD: Final = 16
 """Keys scanned beyond a limit, since some may not have existed at the position."""
+_FEW_KEYS: Final = 8
+"""Up to this many keys are cached one by one. A list has a higher fixed cost, and a much lower cost per key."""
 _FIRST: Final = itemgetter(0)
 _SECOND: Final = itemgetter(1)
 
@@ -292,7 +296,11 @@ class Reader:
     def _load_now(self, revs: list[int], request: m.RangeRequest, encoding: Encoding | None) -> list[Any] | None:
         """Load key-value pairs if they fit into the first slice, and return None otherwise."""
         store, allowance = self._store, self._allowance
-        if revs and (self._view is not None or len(revs) > allowance.records):
+        if revs and self._view is not None:
+            return None
+        if len(revs) > _FEW_KEYS and encoding is not None:
+            return self._load_list_now(revs, encoding, keys_only=request.keys_only)
+        if revs and len(revs) > allowance.records:
             return None
         load = self._load_head if request.keys_only else store.cache.load
         loaded: list[bytes] = []
@@ -305,6 +313,23 @@ class Reader:
         allowance.records -= len(revs)
         return loaded if encoding is not None else [*map(decode_record, loaded)]
 
+    def _load_list_now(self, revs: list[int], encoding: Encoding, *, keys_only: bool) -> list[bytes] | None:
+        allowance, encode = self._allowance, ENCODERS[encoding]
+
+        def read(missing: Sequence[int]) -> list[bytes]:
+            found: list[bytes] = []
+            for rev in missing if len(missing) <= allowance.records else ():
+                if allowance.size_bytes <= 0:
+                    break
+                found.append(encode(without_value(self._head(rev)) if keys_only else self._record(rev)))
+            return found
+
+        bytes_max = allowance.size_bytes
+        kvs = self._store.cache.load_list((encoding, keys_only), revs, read, bytes_max, needs_all=True)
+        allowance.keys -= len(revs)  # a hit takes less time than a lookup in the index
+        allowance.size_bytes = min(allowance.size_bytes, bytes_max - sum(map(len, kvs)))
+        return kvs or None
+
     def _load_head(self, rev: int, encoding: Encoding | None) -> bytes:
         record = self._store.heads.get(rev) or self._store.cache.load(rev)
         head = without_value(record)
@@ -315,7 +340,7 @@ class Reader:
         self._allowance.records -= 1
         while self._view is None or self._allowance.is_spent:
             yield from self._pause()
-        return StoredKvs(revs, self._view, self._store.heads if request.keys_only else None)
+        return StoredKvs(revs, self._view, self._store.cache, self._store.heads if request.keys_only else None)
 
 
 def _needed(request: m.RangeRequest) -> int | None:
@@ -332,12 +357,16 @@ def _needed(request: m.RangeRequest) -> int | None:
 class StoredKvs(Sequence[m.KeyValue]):
     """The key-value pairs of a large response, loaded on demand. Encoders accept it in place of a list.
 
-    Given the store's `heads`, it omits the values.
+    `view` and `cache` are those of one store, even after another has replaced it. Given its `heads`, the values are
+    omitted.
     """
 
-    def __init__(self, revs: Sequence[int], view: RecordView, heads: Mapping[int, bytes] | None) -> None:
+    def __init__(
+        self, revs: Sequence[int], view: RecordView, cache: RecordCache, heads: Mapping[int, bytes] | None
+    ) -> None:
         self._revs = revs
         self._view = view
+        self._cache = cache
         self._heads = heads
 
     def __len__(self) -> int:
@@ -345,20 +374,29 @@ class StoredKvs(Sequence[m.KeyValue]):
 
     def __getitem__(self, index: Any) -> Any:
         revs = self._revs[index] if isinstance(index, slice) else [self._revs[index]]
-        kvs = [kv for part in StoredKvs(revs, self._view, self._heads).slices() for kv in part]
+        kvs = [kv for part in StoredKvs(revs, self._view, self._cache, self._heads).slices() for kv in part]
         return kvs if isinstance(index, slice) else kvs[0]
 
     def slices(self, encoding: Encoding | None = None) -> Iterator[list[Any]]:
         """Yield the pairs one slice at a time. With an `encoding` they may be `EncodedKv`."""
-        convert: Callable[[bytes], Any] = decode_record if encoding is None else ENCODERS[encoding]
-        size, start = self._view.slice_size, 0
-        while revs := self._revs[start : start + size.records]:
-            if self._heads is None:
-                kvs = self._view.read(revs, size.size_bytes, convert)
+        read = partial(self._read, decode_record if encoding is None else ENCODERS[encoding])
+        revs, size, start = self._revs, self._view.slice_size, 0
+        while start < len(revs):
+            if encoding is None or len(revs) <= _FEW_KEYS:
+                kvs = read(revs[start : start + size.records])
             else:
-                kvs = [*map(convert, self._read_heads(revs))]
+                form = encoding, self._heads is not None
+                count = size.keys if self._cache.lists.has(form, revs[start]) else size.records
+                kvs = self._cache.load_list(form, revs[start : start + count], read, size.size_bytes)
             start += len(kvs)
             yield kvs
+
+    def _read(self, convert: Callable[[bytes], Any], revs: Sequence[int]) -> list[Any]:
+        """Convert the records of as many leading revisions as one slice can read."""
+        size = self._view.slice_size
+        if self._heads is None:
+            return self._view.read(revs[: size.records], size.size_bytes, convert)
+        return [*map(convert, self._read_heads(revs[: size.records]))]
 
     def _read_heads(self, revs: Sequence[int]) -> list[bytes]:
         """Return the heads of as many leading revisions as one slice can read."""

@@ -21,6 +21,7 @@ class MvccStore(Versions):
     def retire(self) -> None:
         """Break the store's only reference cycle, once it has been replaced. Reads in progress are unaffected."""
         del self.compaction_hashes
+        self.cache.clear()  # a stalled response would keep it in memory
 
     def compact(self, main: int) -> None:
         """Schedule a compaction. `compaction_hashes.run_slice` must finish before `compaction.run_slice` runs."""
