@@ -272,7 +272,9 @@ class _Tree:
                 await self._supervisor.start(clients, Role.ESSENTIAL, listener.run)
             if is_servable:
                 self._supervisor.start_soon(clients, Role.ADVISORY, self._member.founding.warn)
-                self._log.info("ready to serve client requests", urls=join_urls(self._config.listen_client_urls))
+                urls = join_urls(self._config.listen_client_urls)
+                # Testcontainers for Node waits for the status, which etcd logs for its gRPC health service.
+                self._log.info("ready to serve client requests", urls=urls, status="SERVING")
                 self._environment.notify("READY=1")
             await self._wait_for_end(stop)
             self._environment.notify("STOPPING=1")

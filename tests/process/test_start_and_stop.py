@@ -279,3 +279,7 @@ def test_the_startup_log_identifies_the_member_and_contains_the_same_ready_messa
     log = server.log_path.read_text()
     for words in ("etcd-version", "member-id", "cluster-id", str(server.data_dir), "ready to serve client requests"):
         assert words in log, f"expected {words!r} in the startup log"
+    (ready,) = (
+        line for line in log.splitlines() if '"status":"SERVING"' in line
+    )  # Testcontainers for Node waits for it
+    assert "ready to serve client requests" in ready
