@@ -10,6 +10,7 @@ from typing import Final
 
 import click
 
+from trioetcd.cli.member.image_volumes import with_mounted_volume
 from trioetcd.config import ConfigError
 from trioetcd.config.build import member_config
 from trioetcd.config.client_limits import parse_limits, read_limits_file
@@ -27,7 +28,7 @@ _PLAIN: Final = re.compile(r"(?!(null|Null|NULL)$)[A-Za-z0-9/._][A-Za-z0-9/._:=+
 
 def write_configuration(flags: Mapping[str, str], environment: Mapping[str, str]) -> int:
     """Print the configuration, warnings and errors, and return the exit code."""
-    settings = look_up(flags, environment)
+    settings = with_mounted_volume(look_up(flags, environment), environment)
     warnings, problems = settings.warnings, tuple[str, ...]()
     if settings.ignored_root_variable:
         warnings += (explain_ignored(settings.ignored_root_variable),)

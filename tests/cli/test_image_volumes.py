@@ -1,0 +1,126 @@
+"""The choice of the data directory in the image. `tests/process/test_mounted_volumes.py` has real mounts and data."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Collection
+from pathlib import Path
+
+import pytest
+
+from tests.process.container_files import image_variables
+from trioetcd.cli.member.image_volumes import with_mounted_volume
+from trioetcd.config import ConfigError
+from trioetcd.config.build import member_config
+from trioetcd.config.sources import Settings, look_up
+
+DEFAULT = "/var/lib/trioetcd"
+BITNAMI = "/bitnami/etcd/data"
+
+
+def chosen(
+    *mounts: str, files: Collection[str] = (), flags=None, file: bytes = b"", variables=None, **more
+) -> Settings:
+    table = "".join(f"36 35 98:0 /source {point} rw - ext4 /dev/sda rw\n" for point in ("/", DEFAULT, *mounts))
+    environment = image_variables() | (variables or {})
+    settings = look_up(flags or {}, environment, read=lambda _: file)
+    seams = {"read": lambda _: table.encode(), "exists": lambda path: str(path) in files}
+    return with_mounted_volume(settings, environment, **seams | more)
+
+
+def directory(settings: Settings) -> str:
+    return str(member_config(settings).data_dir)
+
+
+def denied(path: Path):
+    raise OSError(errno.EACCES, os.strerror(errno.EACCES), str(path))
+
+
+@pytest.mark.parametrize(
+    ("mounts", "expected"),
+    [
+        ([], DEFAULT),
+        (["/bitnami/etcd-data", "/bitnami/etcd/conf", "/etcd-data", "/other.etcd", "/var/lib"], DEFAULT),
+        (["/bitnami"], BITNAMI),
+        (["/bitnami/etcd"], BITNAMI),
+        ([BITNAMI], BITNAMI),
+        (["/bitnami/etcd", BITNAMI], BITNAMI),
+        (["/default.etcd"], "/default.etcd"),
+        (["/var/lib/etcd"], "/var/lib/etcd/default.etcd"),
+        (["/var/lib/etcd/default.etcd"], "/var/lib/etcd/default.etcd"),
+    ],
+)
+def test_a_mount_for_another_image_gets_the_data(mounts: list[str], expected: str) -> None:
+    settings = chosen(*mounts)
+    assert (directory(settings), settings.warnings) == (expected, ())
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        {"flags": {"name": "a {b}"}},
+        {"variables": {"ETCD_NAME": "a {b}"}},
+        {"flags": {"config-file": "file"}, "file": b"name: 'a {b}'"},
+    ],
+)
+def test_the_name_selects_etcds_directory(source: dict) -> None:
+    assert directory(chosen(r"/a\040{b}.etcd", "/default.etcd", **source)) == "/a {b}.etcd"
+
+
+@pytest.mark.parametrize("path", [DEFAULT, f"{DEFAULT}/", "/data"])
+def test_a_directory_that_the_user_sets_wins_even_if_it_is_the_default(path: str) -> None:
+    for source in (
+        {"flags": {"data-dir": path}},
+        {"variables": {"ETCD_DATA_DIR": path}},
+        {"variables": {"TRIOETCD_DATA_DIR": path}},
+        {"flags": {"config-file": "file"}, "file": f"data-dir: {path}".encode()},
+    ):
+        settings = chosen("/bitnami/etcd", "/default.etcd", exists=denied, **source)
+        assert directory(settings) == path.rstrip("/")
+        assert not any("mount" in warning for warning in settings.warnings)
+
+
+@pytest.mark.parametrize("name", ["member", "trioetcd-converted", "restore-in-progress"])
+@pytest.mark.parametrize("mounts", [["/bitnami/etcd"], ["/bitnami/etcd", "/default.etcd"]])
+def test_existing_data_wins_with_a_warning(mounts: list[str], name: str) -> None:
+    settings = chosen(*mounts, files=[f"{DEFAULT}/{name}"])
+    (warning,) = settings.warnings
+    assert directory(settings) == DEFAULT
+    assert all(f"the mount at {point}" in warning for point in mounts)
+
+
+def test_existing_data_wins_if_a_configuration_file_leaves_the_directory_out() -> None:
+    files = [str(Path("default.trioetcd/member").absolute())]
+    assert (
+        directory(chosen(BITNAMI, files=files, flags={"config-file": "file"}, file=b"name: default"))
+        == "default.trioetcd"
+    )
+
+
+def test_a_saved_snapshot_does_not_count_as_data() -> None:
+    assert directory(chosen(BITNAMI, files=[DEFAULT, f"{DEFAULT}/backup.snap"])) == BITNAMI
+
+
+def test_several_mounts_are_refused_with_the_choices() -> None:
+    with pytest.raises(
+        ConfigError, match=f"/bitnami/etcd and /default.etcd .* {BITNAMI} or /default.etcd or {DEFAULT}"
+    ):
+        directory(chosen("/bitnami/etcd", "/default.etcd"))
+
+
+def test_an_unreadable_default_is_not_taken_for_an_empty_one() -> None:
+    with pytest.raises(ConfigError, match=f"cannot tell whether {DEFAULT} or the mount .* Permission denied"):
+        directory(chosen(BITNAMI, exists=denied))
+    assert directory(chosen(exists=denied)) == DEFAULT
+
+
+def test_an_unreadable_mount_table_is_reported() -> None:
+    settings = chosen(read=denied)
+    assert directory(settings) == DEFAULT
+    assert settings.warnings == ("cannot read /proc/self/mountinfo to look for a data volume: Permission denied",)
+
+
+def test_mounts_change_nothing_outside_the_image() -> None:
+    settings = look_up({}, {})
+    assert with_mounted_volume(settings, {}, read=denied, exists=denied) == settings
