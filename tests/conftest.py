@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Generator, Iterator
 from importlib.util import find_spec
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -20,6 +21,7 @@ from tests.long_tests import find_long
 from trioetcd.testing.simulation import seeded_scheduler
 
 _PASSED_KEY = "trioetcd/passed-in-quick-run"
+_SLOW_COUNT = pytest.StashKey[int]()
 _SLOW_TIMEOUT_SECONDS = 600
 _UMASK = 0o022
 
@@ -116,11 +118,11 @@ def _collect_garbage() -> Iterator[None]:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    for item in _find_slow(items):
-        if config.option.quick:
-            item.add_marker(pytest.mark.skip(reason=DEFERRED))
-        elif not item.get_closest_marker("timeout"):
-            item.add_marker(pytest.mark.timeout(_SLOW_TIMEOUT_SECONDS))
+    slow = set(_find_slow(items))
+    if not config.option.quick:
+        for item in slow:
+            if not item.get_closest_marker("timeout"):
+                item.add_marker(pytest.mark.timeout(_SLOW_TIMEOUT_SECONDS))
     if config.option.long:
         ids = {item.nodeid for item in items}
         long, outdated = find_long(ids)
@@ -130,8 +132,20 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if config.option.remaining:
         # Only a recorded pass deselects a test, so no test can fall between the two runs.
         _deselect(config, items, set(config.cache.get(_PASSED_KEY, [])))
+    if config.option.quick:
+        # Skipping them instead would cost 2 ms each, and there are about ten thousand.
+        config.stash[_SLOW_COUNT] = sum(item in slow for item in items)
+        items[:] = [item for item in items if item not in slow]
     if hasattr(config, "workerinput"):
+        config.workeroutput["slow_count"] = config.stash.get(_SLOW_COUNT, 0)
         _start_long_files_first(items)
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_testnodedown(node: Any) -> None:
+    """Only xdist's workers collect tests, and each collects all of them. A worker that crashed has no output."""
+    if "slow_count" in (output := getattr(node, "workeroutput", {})):
+        node.config.stash[_SLOW_COUNT] = output["slow_count"]
 
 
 def _deselect(config: pytest.Config, items: list[pytest.Item], ids: set[str]) -> None:
@@ -218,6 +232,8 @@ def pytest_report_teststatus(report: pytest.TestReport) -> tuple[str, str, str] 
 
 
 def pytest_terminal_summary(config: pytest.Config, terminalreporter: pytest.TerminalReporter) -> None:
+    if deferred := config.stash.get(_SLOW_COUNT, 0) + len(terminalreporter.stats.pop("deferred", [])):
+        terminalreporter.write_line(f"{deferred} deferred to `make test-all`")
     is_worker = hasattr(config, "workerinput")  # An xdist worker sees only its own share.
     if config.option.quick and not is_worker and hasattr(config, "cache"):
         config.cache.set(_PASSED_KEY, [report.nodeid for report in terminalreporter.stats.get("passed", [])])
