@@ -6,8 +6,9 @@ import json
 from contextlib import suppress
 from functools import cache
 from itertools import count
+from pathlib import Path
 from random import Random
-from unittest.mock import Mock, patch
+from unittest.mock import patch
 
 import bcrypt
 import pytest
@@ -25,7 +26,9 @@ from trioetcd.cli.ctl.documents import read_document
 from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.storage.auth.changes import CHANGES
 from trioetcd.storage.auth.state import AuthState
+from trioetcd.storage.auth.store import NoTokenStore
 from trioetcd.storage.engine import MemoryEngine
+from trioetcd.storage.writes import PendingWrites
 
 _matches = cache(bcrypt.checkpw)
 
@@ -117,17 +120,27 @@ def accounts_of(state: AuthState) -> Accounts:
     return accounts
 
 
+def execute(state: AuthState, request: object) -> None:
+    CHANGES[type(request)](state, NoTokenStore(), request)
+
+
+def random_case(random: Random, folder: Path) -> tuple[AuthState, dict, Accounts]:
+    """Return a state, a file, and the state that the file describes."""
+    state = AuthState(engine=(engine := MemoryEngine()), writes=PendingWrites(engine))
+    for request in random_history(random):
+        execute(state, request)
+    (path := folder / "file.json").write_text(json.dumps(file := random_file(random)))
+    parsed = parse_accounts(read_document(path))
+    return state, file, Accounts(parsed.roles, {name: frozenset(user.roles) for name, user in parsed.users.items()})
+
+
 @pytest.mark.slow(unless={"first_seed": 0})
 @pytest.mark.parametrize("first_seed", range(0, 1000, 100))
 def test_every_step_of_a_plan_is_safe(tmp_path, first_seed):
     """Without a cluster, this covers many more states. A hash is the password itself here."""
     for seed in range(first_seed, first_seed + 100):
-        random, state = Random(seed), AuthState(engine=MemoryEngine(), writes=Mock())
-        for request in random_history(random):
-            CHANGES[type(request)](state, Mock(), request)
-        (path := tmp_path / "file.json").write_text(json.dumps(file := random_file(random)))
-        parsed, old = parse_accounts(read_document(path)), accounts_of(state)
-        new = Accounts(parsed.roles, {name: frozenset(user.roles) for name, user in parsed.users.items()})
+        state, file, new = random_case(random := Random(seed), tmp_path)
+        old = accounts_of(state)
         updated = {name for name in new.users if name in old.users and random.random() < 0.3}
         passwords = dict.fromkeys(new.users.keys() - old.users.keys() | updated, "new")
 
@@ -135,7 +148,7 @@ def test_every_step_of_a_plan_is_safe(tmp_path, first_seed):
         for change in plan(old, new, passwords, None):
             if isinstance(request := change.request, m.AuthUserChangePasswordRequest):
                 has_new = has_new | {request.name}
-            CHANGES[type(request)](state, Mock(), request)
+            execute(state, request)
             steps.append((has_new, {name: rights(state, name) for name in USERS}))
         assert (contents(state), has_new) == (contents_after(file, ({}, {}), prunes=True), updated), seed
         for has_new, seen in steps:
@@ -144,3 +157,28 @@ def test_every_step_of_a_plan_is_safe(tmp_path, first_seed):
                 allowed = last if name in has_new else first[name] if name in updated else first[name] | last
                 assert seen[name] <= allowed, seed
         assert plan(accounts_of(state), new, {}, None) == [], seed
+
+
+@pytest.mark.parametrize("changed", ["permissions", "memberships"])
+def test_a_change_of_one_kind_interrupts_no_access_that_both_states_give(tmp_path, changed):
+    checked = 0
+    for seed in range(150):
+        state, _, listed = random_case(Random(seed), tmp_path)
+        old = accounts_of(state)
+        if changed == "permissions":
+            new = Accounts(old.roles | listed.roles, old.users)
+        else:
+            new = Accounts(listed.roles | old.roles, listed.users)
+        requests = [
+            change.request for change in plan(old, new, dict.fromkeys(new.users.keys() - old.users.keys(), ""), None)
+        ]
+        revoked = {(one.role, one.key, one.range_end) for one in requests if hasattr(one, "range_end")}
+        if any((one.name, one.perm.key, one.perm.range_end) in revoked for one in requests if hasattr(one, "perm")):
+            continue  # the manual's exception: a permission is revoked and granted again
+        seen = [{name: rights(state, name) for name in USERS}]
+        for request in requests:
+            execute(state, request)
+            seen.append({name: rights(state, name) for name in USERS})
+        assert all(seen[0][name] & seen[-1][name] <= now[name] for now in seen for name in USERS), seed
+        checked += 1
+    assert checked > 100

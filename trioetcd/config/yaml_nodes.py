@@ -91,6 +91,8 @@ def _with_spaces_as_separators(text: str) -> str:
 
 def _syntax_error(error: Exception) -> str:
     """Describe an error without PyYAML's excerpts from the file, which may contain a password."""
+    if isinstance(error, RecursionError):
+        return "it is nested too deeply"
     if not isinstance(error, yaml.MarkedYAMLError):
         return " ".join(str(error).split())
     return "; ".join(

@@ -87,7 +87,7 @@ def read_document(file: Path) -> Document:
         raise Refusal(f"{origin} is larger than the limit of {FILE_BYTES_MAX >> 20} MiB", Exit.INVALID_INPUT)
     with as_invalid_input(), garbage.paused():
         text = decode_text(content, origin)
-        root = _compose_json(text) if _is_json(text) else compose_text(text, origin)
+        root = _compose_json(text) if _is_json(text) else _compose_yaml(text, origin)
         return Document(origin, Value(1, None) if root is None else _Expansion(origin).value(root, _line_of(root), 0))
 
 
@@ -97,6 +97,16 @@ def _is_json(text: str) -> bool:
     except (ValueError, RecursionError):
         return False
     return True
+
+
+def _compose_yaml(text: str, origin: str) -> yaml.Node | None:
+    try:
+        return compose_text(text, origin)
+    except ConfigError as error:
+        if (place := text.find(_NO_BREAK_SPACE)) < 0:
+            raise
+        line = text.count("\n", 0, place) + 1
+        raise ConfigError(f"{error}; the cause may be the no-break space (U+00A0) in line {line}") from None
 
 
 def _compose_json(text: str) -> yaml.Node:
@@ -165,8 +175,8 @@ class _Expansion:
 
     def _scalar(self, node: yaml.ScalarNode, line: int) -> bytes:
         text: str = node.value
-        # In text that was copied from a web page, these stand for indentation, or for the space after a colon.
-        if not node.style and (text.startswith(_NO_BREAK_SPACE) or f":{_NO_BREAK_SPACE}" in text):
+        # In text that was copied from a web page, these stand for the spaces around a name or a value.
+        if not node.style and (text != text.strip(_NO_BREAK_SPACE) or f":{_NO_BREAK_SPACE}" in text):
             raise _error(self._origin, line, "replace the no-break space (U+00A0) with a space, or quote the text")
         try:
             # PyYAML leaves the halves of an escaped surrogate pair apart.

@@ -1,4 +1,4 @@
-"""The `export` and `import` commands, which copy keys to and from JSON lines."""
+"""The `export` and `import` commands, which copy keys to and from files."""
 
 from __future__ import annotations
 
@@ -7,19 +7,21 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import nullcontext
 from dataclasses import replace
+from itertools import chain, repeat
 from pathlib import Path
-from typing import IO, Final
+from typing import Final
 
 import click
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.cli.ctl.arguments import command
+from trioetcd.cli.ctl.arguments import OneOf, command
 from trioetcd.cli.ctl.command import Invocation, printing, unbounded
-from trioetcd.cli.ctl.exits import Exit, Refusal
-from trioetcd.cli.ctl.json_lines import KeyLine, LeaseLine, LineError, key_line, lease_line, read_line
+from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
+from trioetcd.cli.ctl.json_lines import ACCEPTED_FORMATS, KeyLine, LeaseLine, LineError, key_line, lease_line, read_line
+from trioetcd.cli.ctl.key_dump import DUMP_CHARACTERS_MAX, Dump, is_dump, read_dump
 from trioetcd.cli.ctl.progress import Progress
-from trioetcd.cli.ctl.stdin import blocking_input
+from trioetcd.cli.ctl.text_input import open_text
 from trioetcd.cli.file_argument import FileArgument
 from trioetcd.cli.input_file import InputFile
 from trioetcd.cli.output_file import output_file
@@ -27,6 +29,7 @@ from trioetcd.cli.process.interrupts import raise_if_interrupted
 from trioetcd.client import Client, LeaseNotFound, put_op
 from trioetcd.client.batches import call_for_each, grant_missing, write_in_parts
 
+_BLANK: Final = "\ufeff \t\r\n"
 _OPS_MAX: Final = 100
 _BATCH_BYTES_MAX: Final = 500_000
 """The batch limits. By default, etcd accepts 128 operations and 1.5 MiB per transaction."""
@@ -117,22 +120,74 @@ async def _granted_ttls(client: Client, lease_ids: Iterable[int]) -> dict[int, i
 
 @command("import")
 @click.argument("file", type=InputFile(exists=True, dir_okay=False, allow_dash=True), default="-")
+@click.option(
+    "--format",
+    "file_format",
+    type=OneOf("unsupported input format {}", ("auto", "map")),
+    default="auto",
+    help="With map, FILE is a YAML or JSON mapping.",
+)
+@click.option("--prefix", default="", help="With --format map, put the keys under this prefix.")
 @unbounded
-async def import_(call: Invocation, file: Path) -> None:
-    """Import keys and leases from FILE, or standard input, in the format of `export`.
+async def import_(call: Invocation, file: Path, file_format: str, prefix: str) -> None:
+    """Import keys from FILE, or standard input.
+
+    By default, FILE is the output of `export`, with its leases, or of `etcdctl get --prefix -w json`. The latter has no
+    TTLs, so its leased keys are skipped.
+
+    With --format map, FILE is a YAML or JSON mapping. Nested names are joined with a slash, values are stored as they
+    are typed, and only the keys that differ are written.
 
     FILE is validated before anything is written. Existing keys are overwritten, so an import can be repeated.
     """
-    if str(file) == "-":
-        blocking_input()
+    if file_format == "map":
+        await _import_map(call.client, file, os.fsencode(prefix))
+    elif prefix:
+        raise bad_arguments("--prefix needs --format map; the other formats contain complete keys")
     else:
-        with file.open(encoding="utf-8-sig") as text:
-            for _ in _numbered(text):
-                pass
+        await _import_recognized(call.client, file)
+
+
+async def _import_map(client: Client, file: Path, prefix: bytes) -> None:
+    from trioetcd.cli.ctl.documents import read_document  # noqa: PLC0415 # keeps the other formats fast
+    from trioetcd.cli.ctl.key_map import differing, keys_of  # noqa: PLC0415
+
+    keys = keys_of(read_document(file), prefix)
+    await _import_counted(client, changed := await differing(client, keys))
+    if unchanged := len(keys) - len(changed):
+        click.echo(f"{unchanged:,} keys were already up to date", err=True)
+
+
+async def _import_recognized(client: Client, file: Path) -> None:
+    with open_text(file) as text:
+        blank = 0
+        while (first := text.readline(DUMP_CHARACTERS_MAX + 1)) and not first.strip(_BLANK):
+            blank += 1
+        if is_dump(first):
+            await _import_dump(client, read_dump(first, text))
+            return
+        lines = _numbered(chain(repeat("", blank), [first], text))
+        if str(file) == "-":
+            await _import_counted(client, lines)
+            return
+        for _ in lines:
+            pass
+    with open_text(file) as text:
+        await _import_counted(client, _numbered(text))
+
+
+async def _import_dump(client: Client, dump: Dump) -> None:
+    await _import_counted(client, dump.keys)
+    if dump.leased:
+        click.echo(f"skipped {dump.leased:,} keys with a lease, because the dump has no TTLs", err=True)
+    if dump.omitted:
+        click.echo(f"Warning: the dump was filtered, and lacks {dump.omitted:,} keys of its range", err=True)
+
+
+async def _import_counted(client: Client, lines: Iterable[LeaseLine | KeyLine]) -> None:
     count = _Count("imported")
     try:
-        with click.open_file(file, encoding="utf-8-sig") as source:
-            await _import(call.client, _numbered(source), count)
+        await _import(client, lines, count)
     finally:
         count.end()
 
@@ -169,17 +224,16 @@ async def _import(client: Client, lines: Iterable[LeaseLine | KeyLine], count: _
     await flush()
 
 
-def _numbered(text: IO[str]) -> Iterator[LeaseLine | KeyLine]:
+def _numbered(text: Iterable[str]) -> Iterator[LeaseLine | KeyLine]:
     """Yield the parsed lines. Errors include the line number."""
-    try:
-        for number, line in enumerate(text, start=1):
-            if line.strip("\ufeff \t\r\n"):
-                try:
-                    yield read_line(line.lstrip("\ufeff"))
-                except LineError as error:
-                    raise Refusal(f"line {number}: {error}", Exit.INVALID_INPUT) from error
-    except UnicodeDecodeError as error:
-        raise Refusal(f"the input is not UTF-8: {error.reason}; save it as UTF-8", Exit.INVALID_INPUT) from error
+    hint = f"; {ACCEPTED_FORMATS}"  # until a valid line has shown the format
+    for number, line in enumerate(text, start=1):
+        if line.strip(_BLANK):
+            try:
+                yield read_line(line.lstrip("\ufeff"))
+            except LineError as error:
+                raise Refusal(f"line {number}: {error}{hint}", Exit.INVALID_INPUT) from error
+            hint = ""
 
 
 async def _grant_all(client: Client, leases: Iterable[LeaseLine]) -> None:

@@ -16,6 +16,9 @@ from trioetcd.api import messages as m
 from trioetcd.api.go_compat.text import lease_text, signed_lease_id
 from trioetcd.cli.ctl.output.terminal import escape_line
 
+ACCEPTED_FORMATS: Final = (
+    "expected the output of `export` or of `etcdctl get --prefix -w json`, or a YAML or JSON mapping with --format map"
+)
 _KEY_FIELDS: Final = frozenset(("key", "key_base64", "value", "value_base64", "lease"))
 _LEASE_FIELDS: Final = frozenset(("lease", "ttl"))
 
@@ -61,7 +64,7 @@ def read_line(text: str) -> LeaseLine | KeyLine:
     """Parse a line. Raises `LineError` if it is invalid."""
     try:
         fields = json.loads(text)
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise LineError(f"invalid JSON: {error}") from error
     if not isinstance(fields, dict):
         raise LineError("expected a JSON object")

@@ -1,0 +1,106 @@
+"""The reader of the YAML and JSON files that `auth apply` and `import --format map` take."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from trioetcd.cli.ctl import documents
+from trioetcd.cli.ctl.documents import DEPTH_MAX, FILE_BYTES_MAX, Value, read_document
+from trioetcd.cli.ctl.exits import Refusal
+
+
+@pytest.fixture
+def read(tmp_path: Path):
+    def read(content: str | bytes) -> Value:
+        (file := tmp_path / "file").write_bytes(content.encode() if isinstance(content, str) else content)
+        return read_document(file).root
+
+    return read
+
+
+def plain(value: Value) -> object:
+    if isinstance(value.data, dict):
+        return {name.decode(): plain(one) for name, one in value.data.items()}
+    return value.data.decode() if isinstance(value.data, bytes) else value.data
+
+
+@pytest.mark.parametrize(
+    "text", ["no", "1.10", "010", "1e3", "0x1F", "1_000", "12:30", "2001-01-01", "=", "1\xa0km", "YQ=="]
+)
+def test_scalars_stay_as_typed(read, text: str):
+    assert plain(read(f"{text}: {text}")) == {text: text}
+
+
+def test_json_that_pyyaml_rejects_or_alters_is_read_exactly(read):
+    mapping = {"x" * 2000: '\x7f \x85 \u2028 \xa0 😀 \\" \n', "<<": "null", "\xa0": {}}
+    for options in ({}, {"ensure_ascii": False}, {"indent": "\t", "separators": (",", "\n:")}):
+        assert plain(read(json.dumps(mapping, **options))) == mapping
+    assert plain(read('{"a":1.10,"b":-0,"c":1E3,"d":true}')) == {"a": "1.10", "b": "-0", "c": "1E3", "d": "true"}
+    assert plain(read('a: "\\ud83d\\ude00"')) == {"a": "😀"}
+
+
+@pytest.mark.parametrize("text", ["a: |\n  é\n  x\nb:\n  - {c: d}\n", '{\n"a": "é",\n"b": [\n{"c": 1}]}\n'])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le"])
+def test_a_bom_crlf_or_utf16_changes_neither_values_nor_lines(read, text: str, encoding: str):
+    assert read(f"\ufeff{text}".replace("\n", "\r\n").encode(encoding)) == read(text)
+
+
+def test_merges_follow_the_yaml_specification(read):
+    merged = plain(read("a: &a {x: 1, y: 1}\nb: &b {y: 2, z: 2}\nc: {x: 3, <<: [*a, *b]}"))["c"]
+    assert merged == {"x": "3", "y": "1", "z": "2"}
+
+
+@pytest.mark.parametrize(
+    ("content", "problem"),
+    [
+        ('\n{"a": 1, "a": 2}', "line 2: 'a' is already in line 2"),
+        ("a: 1\n'a': 2", "line 2: 'a' is already in line 1"),
+        ("a: 1\nb: {{ template }}", "line 2: a name must be text"),
+        ("a: 1\nb: !vault hunter2", "line 2: only the tags"),
+        ("a: 1\nb: !!binary hunter2", "line 2: the text after !!binary"),
+        ('a: 1\nb: "\\ud83d"', "line 2: a .u escape"),
+        ("a:\n\xa0\xa0b: 1", "line 2: replace the no-break space"),
+        ("a: 1\nb\xa0: 1", "line 2: replace the no-break space"),
+        ("a:\xa01\nb: 1", "no-break space .* in line 1"),
+        ("a: 1\n---\nb: 2", "another document in line 2"),
+        (b"a: 1\nb: \xe9", r"not valid UTF-8 \(line 2\)"),
+        ("a: &a {b: *a}", "an alias contains itself"),
+        ("a: &a {<<: *a}", "merges a mapping into itself"),
+        pytest.param("#" * (FILE_BYTES_MAX + 1), "limit of 8 MiB", id="large"),
+    ],
+)
+def test_an_ambiguous_or_broken_file_is_refused(read, content: str | bytes, problem: str):
+    with pytest.raises(Refusal, match=problem) as caught:
+        read(content)
+    assert "hunter2" not in str(caught.value)
+
+
+@pytest.mark.parametrize("name", ["a", '"a"'])
+def test_nesting_is_limited(read, name: str):
+    def nested(depth: int) -> str:
+        return f"{{{name}: " * depth + "1" + "}" * depth
+
+    assert read(nested(DEPTH_MAX)).kind == "a mapping"
+    for depth, problem in ((DEPTH_MAX + 1, "limit of 64 levels"), (20_000, "limit of 64 levels|nested too deeply")):
+        with pytest.raises(Refusal, match=problem):
+            read(nested(depth))
+
+
+@pytest.mark.parametrize(
+    ("first", "doubled", "limit"),
+    [
+        ("{}", "{a: *N, b: *N}", "1,000 values"),
+        ("{}", "{<<: [*N, *N]}", "1,000 values"),
+        ("x" * 999, "[*N, *N]", "MiB"),
+    ],
+    ids=["aliases", "merges", "text"],
+)
+def test_aliases_cannot_expand_without_bound(read, monkeypatch, first: str, doubled: str, limit: str):
+    monkeypatch.setattr(documents, "VALUES_MAX", 1000)
+    monkeypatch.setattr(documents, "EXPANDED_BYTES_MAX", 100_000)
+    lines = [f"n0: &n0 {first}", *(f"n{n + 1}: &n{n + 1} {doubled.replace('N', f'n{n}')}" for n in range(50))]
+    with pytest.raises(Refusal, match=f"aliases expanded, the file exceeds the limit of .*{limit}"):
+        read("\n".join(lines))

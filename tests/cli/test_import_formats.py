@@ -1,0 +1,155 @@
+"""`import` of etcdctl's dumps and of mappings."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+from tests.harness.programs import program
+from tests.harness.tiers import require
+from trioetcd.cli import main
+from trioetcd.cli.ctl import key_dump, key_map
+from trioetcd.testing.server import MemoryServer
+
+DUMP = {"header": {"revision": 3}, "kvs": [{"key": "YQ==", "value": "/wA=", "version": 1}, {"key": "Yg=="}], "count": 2}
+
+
+@pytest.fixture
+def server() -> Iterator[MemoryServer]:
+    with MemoryServer(max_txn_ops=10) as server:
+        yield server
+
+
+def run(server: MemoryServer, line: str, stdin: str | bytes = "", *, code: int = 0) -> Result:
+    words = [*shlex.split(line), f"--endpoints={server.endpoints[0]}"]
+    result = CliRunner().invoke(main, words, input=stdin, catch_exceptions=False)
+    assert result.exit_code == code, result.output
+    return result
+
+
+def take_keys(server: MemoryServer) -> dict[bytes, bytes]:
+    with server.connect() as client:
+        return {pair.key: pair.value for pair in client.delete("", prefix=True, prev_kv=True).prev_kvs}
+
+
+@pytest.mark.parametrize("dumper", ["own", pytest.param("etcdctl", marks=pytest.mark.slow)])
+def test_a_dump_is_imported_without_its_leased_keys_and_only_if_it_is_complete(server: MemoryServer, dumper: str):
+    def dump(*options: str) -> bytes:
+        words = ["get", "", "--prefix", "-w", "json", *options]
+        if dumper == "own":
+            return run(server, shlex.join(words)).stdout_bytes
+        require("go")
+        command = [program("etcdctl"), *words, f"--endpoints={server.endpoints[0]}"]
+        return subprocess.run(command, capture_output=True, check=True).stdout
+
+    assert run(server, "import", dump()).output == "imported 0 keys\n"
+    keys = {b"a": b"YQ==", b"empty": b"", b"\xff": b"\0\xfe"}
+    with server.connect() as client:
+        for key, value in keys.items():
+            client.put(key, value)
+        client.put("leased", "v", lease=client.lease_grant(600))
+    complete, limited, bare, filtered = dump(), dump("--limit=2"), dump("--keys-only"), dump("--max-mod-rev=2")
+    take_keys(server)
+    assert "without --limit" in run(server, "import", limited, code=3).stderr
+    assert "without --keys-only" in run(server, "import", bare, code=3).stderr
+    assert take_keys(server) == {}
+    assert "lacks 3 keys" in run(server, "import", filtered).stderr
+    assert run(server, "import", complete).output.startswith("imported 3 keys\nskipped 1 keys with a lease")
+    assert take_keys(server) == keys
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ("", json.dumps(DUMP)),
+        ("", json.dumps(DUMP, indent=2, sort_keys=True)),
+        ("", '\n{"key": "a", "value_base64": "/wA="}\n{"key": "b", "value": ""}'),
+        ("--format map", "a: !!binary |\n  /w\n  A=\nb: ''"),
+    ],
+    ids=["dump", "dump after jq", "export", "map"],
+)
+def test_the_encoding_and_line_endings_do_not_matter(server: MemoryServer, tmp_path: Path, options: str, text: str):
+    for encoding in ("utf-8", "utf-16-le", "utf-16-be"):
+        (file := tmp_path / "keys").write_bytes(f"\ufeff{text}\n".replace("\n", "\r\n").encode(encoding))
+        for argument in ("-", shlex.quote(str(file))):
+            run(server, f"import {argument} {options}", file.read_bytes())
+            assert take_keys(server) == {b"a": b"\xff\0", b"b": b""}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "a: b\n",
+        "a\nb\n",
+        '{"a": "YQ=="}',
+        '{\n  "a": "b"\n}',
+        '[{"key": "YQ==", "value": "YQ=="}]',
+        '{"key": "YQ==", "value": "YQ==", "version": 1}',
+        '{"header": {}, "members": []}',
+        '{"kvs": [{"key": "a", "value": "not base64"}]}',
+        json.dumps(DUMP)[:-20],
+        f"{json.dumps(DUMP)}\n{json.dumps(DUMP)}\n",
+        pytest.param("[" * 100_000, id="deep"),
+        pytest.param('{"header": {"a": ' + "[" * 100_000, id="deep dump"),
+    ],
+)
+def test_other_input_gets_the_accepted_formats(server: MemoryServer, text: str):
+    error = run(server, "import", text, code=3).stderr
+    assert [name in error for name in ("`export`", "etcdctl get --prefix -w json", "--format map")] == [True] * 3
+    assert take_keys(server) == {}
+
+
+def test_the_size_of_a_dump_and_of_the_joined_keys_is_limited(server: MemoryServer, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(key_dump, "DUMP_CHARACTERS_MAX", 50)
+    monkeypatch.setattr(key_map, "EXPANDED_BYTES_MAX", 50)
+    assert "larger than the limit" in run(server, "import", json.dumps(DUMP, indent=1), code=3).stderr
+    assert "exceed the limit" in run(server, "import --format map", f"{'x' * 30}: {{a: 1, b: 2}}", code=3).stderr
+
+
+@pytest.mark.parametrize(("prefix", "start"), [("", b""), ("app", b"app/"), ("app/", b"app/"), ("/", b"/")])
+def test_names_are_joined_under_the_prefix(server: MemoryServer, prefix: str, start: bytes):
+    run(server, f"import --format map --prefix={prefix}", "db: {host: a, pool: {size: 010}, none: {}}\ntls: no")
+    assert take_keys(server) == {start + b"db/host": b"a", start + b"db/pool/size": b"010", start + b"tls": b"no"}
+
+
+def test_a_prefix_is_refused_for_the_other_formats(server: MemoryServer):
+    assert "needs --format map" in run(server, "import --prefix a", json.dumps(DUMP), code=128).stderr
+
+
+def test_only_the_keys_that_differ_are_written(server: MemoryServer):
+    mapping = {f"k{number:02}": "" for number in range(25)}
+    run(server, "import --format map", json.dumps(mapping))
+    with server.connect() as client:
+        client.put("k01", "other")
+        client.put("k02", "", lease=client.lease_grant(600))
+        client.put("unlisted", "")
+        revision = client.delete("k03").header.revision
+        for output in ("imported 3 keys\n22 keys were", "imported 0 keys\n25 keys were"):
+            assert run(server, "import --format map", json.dumps(mapping)).output.startswith(output)
+        now = client.get("", prefix=True)
+    assert (now.count, now.header.revision) == (26, revision + 1)
+    assert [(one.key, one.value, one.lease) for one in now.kvs if one.mod_revision > revision] == [
+        (key, b"", 0) for key in (b"k01", b"k02", b"k03")
+    ]
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ("a: 1\nb:\n  - c\n", "line 2: the value of 'b' is a list"),
+        ("a: 1\nb:\n  c:\nd: 1", "line 3: the value of 'b/c' is null"),
+        ('{"a": 1,\n"b": null}', "line 2: the value of 'b' is null"),
+        ("a/b: 1\na:\n  b: 2", "line 3: 'a/b' is already in line 1"),
+        ("a: 1\n'': 2", "line 2: the key is empty"),
+        ("\n- a", "line 2: --format map needs a YAML or JSON mapping"),
+    ],
+)
+def test_a_mapping_is_validated_before_the_first_write(server: MemoryServer, text: str, problem: str):
+    assert problem in run(server, "import --format map", text, code=3).stderr
+    assert take_keys(server) == {}
