@@ -46,6 +46,7 @@ async def assert_repaired(archive: Backups, seconds_max: float = 120) -> None:
     assert (archive.status().gaps, archive.status().problem) == (1, "")
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.slow(unless={"name": ""})
 @pytest.mark.parametrize(
     ("name", "fault"),
@@ -70,6 +71,7 @@ async def test_a_backup_that_loses_an_object_takes_a_new_snapshot_within_two_min
         await assert_repaired(archive)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.slow(unless={"name": ""})
 @pytest.mark.parametrize(
     ("name", "fault"),
@@ -91,6 +93,7 @@ async def test_a_backup_of_etcd_recovers_when_it_loses_the_file_that_it_appends_
                 await archive.job().run()
 
 
+@pytest.mark.slow
 async def test_a_backup_is_unhealthy_until_the_new_snapshot_is_saved(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -39,7 +39,7 @@ async def running(archive, exits, name, **options):
         yield
 
 
-@pytest.mark.slow(unless={"snapshot_seconds": 20})
+@pytest.mark.slow
 @pytest.mark.parametrize("snapshot_seconds", [1000, 20], ids=["idle", "due for a snapshot"])
 async def test_the_older_backup_exits_and_no_object_is_overwritten(autojump_clock, archive, snapshot_seconds):
     exits = {}

@@ -133,6 +133,7 @@ def test_make_mirror_takes_either_prefix_flag(monkeypatch: pytest.MonkeyPatch, f
         assert run(f"{line} {flag}").stderr == "Error: copied\n"
 
 
+@pytest.mark.slow
 def test_a_used_prefix_is_deleted_only_in_the_checked_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(datascale._SCALES, "s", datascale._SCALES["s"]._replace(keys=1, clients=1))
     succeeds("put 'a prefix/k' v")

@@ -125,6 +125,7 @@ async def test_a_majority_that_lacks_the_writes_of_a_marked_member_is_not_called
         assert await count_of(await start_forced(cluster, advice), "between") == 10
 
 
+@pytest.mark.slow
 async def test_members_serve_again_once_wrong_marks_are_removed(autojump_clock, tmp_path):
     async with cluster_on(tmp_path, 3, Lines()) as cluster:
         await write_witness(cluster)

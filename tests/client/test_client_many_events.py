@@ -72,6 +72,7 @@ async def test_a_watch_delivers_ten_thousand_events(autojump_clock: MockClock) -
             faults.cancel_scope.cancel()
 
 
+@pytest.mark.slow(quick_cases=1)
 async def test_a_reconnecting_watch_raises_a_compacted_error_instead_of_skipping_events(
     autojump_clock: MockClock,
 ) -> None:

@@ -34,6 +34,7 @@ async def set_aside(client: Client, numbers: range) -> None:
             claim.set_aside("failed")
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("age", [1, 100])
 async def test_an_item_that_is_set_aside_follows_the_imported_ones(autojump_clock: object, age: int) -> None:
     async with MemoryCluster(1) as old:

@@ -190,6 +190,6 @@ def check_ends(events: Sequence[m.Event]) -> None:
 
 
 @pytest.mark.parametrize("seed", [0, 5, 8, 11])
-@pytest.mark.slow(unless={"seed": 8})
+@pytest.mark.slow
 def test_lease_guarantees_hold_under_random_faults(seed: int) -> None:
     simulate(run_tenants, seed, (None, 1.0)[seed % 2], seed=seed)

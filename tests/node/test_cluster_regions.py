@@ -75,7 +75,7 @@ async def replace_leader(cluster, traffic):
     assert re.search(rb"^etcd_network_snapshot_receive_success\S* [1-9]", new.view.metrics_text(), re.MULTILINE)
 
 
-@pytest.mark.slow(unless={"size": 3, "rtt_ms": 150})
+@pytest.mark.slow
 @pytest.mark.parametrize("rtt_ms", [50, 150])
 @pytest.mark.parametrize("size", [3, 5])
 def test_restarts_and_leader_replacement_succeed_under_load_across_regions(size, rtt_ms):
@@ -105,6 +105,7 @@ async def operate(size, rtt_ms):
         await cluster.wait_converged()
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("route", "round_trips"), [("leader", 1), ("follower", 2)])
 async def test_a_request_takes_one_round_trip_via_the_leader_and_two_via_a_follower(
     autojump_clock: MockClock, route, round_trips

@@ -161,6 +161,7 @@ def last_segment(server: Server) -> Path:
     return max((server.data_dir / "member" / "wal").glob("*.wal"))
 
 
+@pytest.mark.slow
 def test_startup_fails_if_the_client_port_is_in_use(server: Server) -> None:
     with socket.create_server(("127.0.0.1", server.client_port)):
         assert_refused(server, str(server.client_port))
@@ -190,11 +191,13 @@ def test_startup_fails_if_the_data_directory_cannot_be_created(server: Server) -
     assert_refused(server, f"{server.data_dir} cannot be used", "File exists", "choose a --data-dir")
 
 
+@pytest.mark.slow
 def test_startup_fails_with_contradictory_flags(server: Server) -> None:
     server.command = [*server.command, "--heartbeat-interval=500", "--election-timeout=1000"]
     assert_refused(server, "election-timeout")
 
 
+@pytest.mark.slow
 def test_startup_fails_if_the_member_name_is_not_in_the_initial_cluster(server: Server) -> None:
     server.command = [*server.command, "--name=somebody"]
     assert_refused(server, "somebody")

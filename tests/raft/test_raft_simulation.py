@@ -100,6 +100,7 @@ def test_the_same_seed_produces_an_identical_run_in_another_process() -> None:
     assert f"seed 11: {outcome.steps} steps, fingerprint {outcome.fingerprint & (2**64 - 1):016x}" in outputs.pop()
 
 
+@pytest.mark.slow
 def test_the_simulator_cli_reports_a_failure_and_how_to_reproduce_it(copy: Path) -> None:
     with planted(BUG_NAMED["core-forget-vote"], copy):
         output = _simulate("--seeds", "3", "--jobs", "1", root=copy, status=1)

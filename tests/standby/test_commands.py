@@ -96,6 +96,7 @@ def test_status_shows_that_an_interrupted_promotion_had_no_effect(clusters: Clus
     assert "Promoted" in clusters.run("promote SOURCE --fence-source")
 
 
+@pytest.mark.slow
 def test_the_sources_own_certificate_does_not_turn_verification_back_on() -> None:
     with MemoryServer(tls="mutual") as source, MemoryServer(2) as standby:
         with source.connect() as client:
@@ -106,6 +107,7 @@ def test_the_sources_own_certificate_does_not_turn_verification_back_on() -> Non
         )
 
 
+@pytest.mark.slow
 def test_empty_source_endpoints_do_not_skip_the_check_of_a_forced_promotion(clusters: Clusters) -> None:
     """That is what the documented command passes if `$SOURCE` is not set."""
     assert "--source-endpoints is empty" in clusters.run("promote --force --source-endpoints=", fails=True)

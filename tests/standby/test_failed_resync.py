@@ -182,7 +182,7 @@ async def test_a_member_that_cannot_build_catches_up_from_a_snapshot_of_the_lead
     await standby.wait_converged(timeout_seconds=120)
 
 
-@pytest.mark.slow(unless={"seed": 0})
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_members_reach_the_same_decision_through_crashes_and_failing_disks(
     autojump_clock: MockClock, behind: Pair, seed: int
@@ -233,6 +233,7 @@ async def leave_spare(member: MemoryMember, spare_bytes: int) -> None:
     await trio.sleep(3)
 
 
+@pytest.mark.slow
 async def test_install_is_refused_if_a_member_has_lost_its_space(autojump_clock: MockClock, behind: Pair) -> None:
     """This also protects the standby from a replicator of 0.4.0, which checks nothing."""
     session = await StandbySession.claim(behind.standby_client)

@@ -27,6 +27,7 @@ async def promoted(tmp_path: Path) -> AsyncIterator[MemoryCluster]:
         yield pair.standby
 
 
+@pytest.mark.slow
 async def test_wiped_members_refuse_to_start_as_a_new_cluster(
     autojump_clock: MockClock, promoted: MemoryCluster
 ) -> None:

@@ -59,6 +59,7 @@ async def test_a_source_that_lost_data_and_left_no_trace_does_not_erase_the_stan
             await pair.source_client.put("k", "v")
 
 
+@pytest.mark.slow
 async def test_a_source_that_is_wiped_just_before_the_download_does_not_erase_the_standby(
     autojump_clock: MockClock, pair: Pair
 ) -> None:

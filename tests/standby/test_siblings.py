@@ -129,6 +129,7 @@ async def test_the_report_ends_when_the_siblings_promotion_is_rolled_back(
         assert not (await read_status(second.standby_client)).error
 
 
+@pytest.mark.slow(quick_cases=1)
 async def test_only_one_of_two_concurrent_forced_promotions_from_a_corrupt_source_succeeds(
     autojump_clock: MockClock, family: Family
 ) -> None:
@@ -187,6 +188,7 @@ async def test_a_standby_that_is_ahead_of_its_promoted_sibling_needs_confirmatio
         pass
 
 
+@pytest.mark.slow
 async def test_a_sibling_that_was_promoted_from_etcd_and_has_compacted_is_followed_if_it_is_trusted(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -203,6 +205,7 @@ async def test_a_sibling_that_was_promoted_from_etcd_and_has_compacted_is_follow
                 pass
 
 
+@pytest.mark.slow
 async def test_a_standby_resyncs_after_wrong_endpoints_are_corrected(autojump_clock: MockClock, pair: Pair) -> None:
     async with pair.following():
         await pair.source_client.put("k", "v")

@@ -24,6 +24,7 @@ async def test_idle_followers_learn_the_new_commit_index_after_a_short_delay(aut
         assert trio.current_time() - begin == pytest.approx(COMMIT_NOTICE_DELAY_SECONDS)
 
 
+@pytest.mark.slow
 async def test_a_follower_that_forwarded_a_write_learns_of_the_commit_immediately(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()

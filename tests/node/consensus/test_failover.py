@@ -47,6 +47,7 @@ async def test_calls_that_require_a_leader_fail_immediately_after_a_long_time_wi
                 await call(follower, "Watch")
 
 
+@pytest.mark.slow
 async def test_a_stopping_leader_serves_clients_until_it_has_a_successor(autojump_clock):
     async with MemoryCluster(3, disk_seconds=0.05) as cluster, trio.open_nursery() as nursery:
         leader = await cluster.wait_leader()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 
 from trioetcd.api import messages as m
@@ -46,6 +47,7 @@ async def test_a_sole_voter_never_reads_an_older_value_than_a_learner_has_return
         assert await voter.client.get_value("key") == b"new"
 
 
+@pytest.mark.slow
 async def test_a_single_member_first_applies_the_entries_that_a_removed_learner_may_have_seen(
     autojump_clock, monkeypatch
 ):

@@ -97,6 +97,7 @@ async def test_a_full_write_buffer_pauses_the_applier_while_serializable_reads_c
         await cluster.wait_converged()
 
 
+@pytest.mark.slow
 async def test_reads_are_served_at_every_step_of_installing_a_snapshot(autojump_clock: MockClock) -> None:
     async with one_far_behind() as (cluster, behind):
         last = (await cluster.wait_leader()).parts.applier.applied_index

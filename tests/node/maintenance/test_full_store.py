@@ -107,6 +107,7 @@ async def test_history_is_kept_while_live_data_fills_the_quota(autojump_clock: o
         await write(cluster, ["hot"] * 20)
 
 
+@pytest.mark.slow
 async def test_deletions_that_the_last_compaction_kept_are_not_taken_for_live_data(autojump_clock: object) -> None:
     async with MemoryCluster(1, quota_backend_bytes=QUOTA, compact_when_full=True) as cluster:
         for number in range(30):
@@ -116,6 +117,7 @@ async def test_deletions_that_the_last_compaction_kept_are_not_taken_for_live_da
         await write(cluster, [*live_keys(60), *["hot"] * 30])
 
 
+@pytest.mark.slow
 async def test_an_operators_alarm_compacts_nothing(autojump_clock: object) -> None:
     async with MemoryCluster(1, quota_backend_bytes=QUOTA, compact_when_full=True) as cluster:
         await write(cluster, ["hot"] * 85)

@@ -151,6 +151,7 @@ async def test_a_leader_that_finds_damage_hands_over_and_exits(tmp_path, autojum
             await assert_is_voter(cluster, leader)
 
 
+@pytest.mark.slow
 async def test_damage_that_is_found_while_opening_a_snapshot_stops_the_leader(tmp_path, autojump_clock, monkeypatch):
     damage = EngineDamage(tmp_path, "the block with the applied index is damaged")
     async with cluster_on(tmp_path, 3, Lines(), snapshot_count=5, snapshot_catchup_entries=1) as cluster:

@@ -24,6 +24,7 @@ async def cluster_id_of(cluster):
     return (await cluster.client.member_list()).header.cluster_id
 
 
+@pytest.mark.slow
 async def test_clusters_in_different_namespaces_share_no_id(autojump_clock):
     ids = set()
     for namespace in ("production", "staging"):

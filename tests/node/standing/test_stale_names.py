@@ -172,6 +172,7 @@ def test_the_check_finds_the_faults_of_the_previous_release(case):
     assert "has stopped" in run_case(case, "0.6.0")[0]
 
 
+@pytest.mark.slow
 async def test_a_member_that_never_had_a_leader_exits_at_its_namesake_and_starts_once_its_name_is_right(autojump_clock):
     async with MemoryCluster(3, seed=1) as first, MemoryCluster(3, seed=2, start=False) as second:
         member = second.members[0]

@@ -95,6 +95,7 @@ async def test_a_removed_member_that_has_started_alone_since(autojump_clock, aut
         await join(cluster, member, leader)
 
 
+@pytest.mark.slow
 async def test_a_restart_without_the_peer_url_does_not_advise_the_default(autojump_clock):
     async with MemoryCluster(3) as cluster:
         survivor, former, _ = cluster.members
