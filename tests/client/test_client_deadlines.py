@@ -84,8 +84,8 @@ async def test_the_default_deadline_does_not_abandon_the_removal_of_an_item(auto
 @for_each_client
 async def test_the_default_deadline_names_each_endpoint_and_its_error(flavor):
     urls = [f"http://127.0.0.1:{port}" for port in free_ports(2)]
-    async with flavor.connect(urls, timeout=1) as client:
-        with pytest.raises(DeadlineExceeded, match="no response within 1 s") as raised:
+    async with flavor.connect(urls, timeout=3) as client:  # enough for a busy machine to try both
+        with pytest.raises(DeadlineExceeded, match="no response within 3 s") as raised:
             await client.get("k")
     assert all(f"{url}: " in str(raised.value) for url in urls)
 

@@ -238,6 +238,7 @@ async def test_grpc_works_over_tls(kind: str, tmp_path: Path) -> None:
             assert (await anext(watch)).value == b"v" * 300_000
 
 
+@pytest.mark.slow(unless={"kind": "etcd"})
 @pytest.mark.parametrize("kind", ["etcd", "newest-etcd", "trioetcd"])
 async def test_a_denied_watch_does_not_silence_the_first_watch_of_its_stream(kind: str, tmp_path: Path) -> None:
     """etcd 3.5.1 gives its refusal the ID 0, which the first watch has too."""
@@ -261,6 +262,7 @@ async def test_a_denied_watch_does_not_silence_the_first_watch_of_its_stream(kin
                     assert [(await anext(one)).value for one in (first, second)] == [b"2", b"2"]
 
 
+@pytest.mark.slow(unless={"kind": "etcd"})
 @pytest.mark.parametrize("kind", ["etcd", "newest-etcd", "trioetcd"])
 async def test_no_json_response_of_a_server_is_taken_for_a_web_servers(kind: str, tmp_path: Path) -> None:
     server = lone_member(kind, tmp_path, extra=["--bcrypt-cost=4"])

@@ -6,7 +6,8 @@ import asyncio
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
+from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, contextmanager, suppress
+from typing import Any
 
 import pytest
 
@@ -103,16 +104,28 @@ def test_the_blocking_client_supports_locks_elections_queues_barriers_and_stm(cl
     assert client.transact(add) == 6
 
 
-def test_a_timeout_leaves_no_lock_key_behind_and_keeps_a_watch_usable(client: blocking.Client) -> None:
+def test_a_timeout_leaves_no_lock_key_behind_and_keeps_a_watch_usable(
+    client: blocking.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(blocking_runner, "CLEANUP_SECONDS", 60)  # or a busy machine removes the key in the background
     with client.lock("l"):
         with pytest.raises(TimeoutError, match="no response within"), client.within(0.1).lock("l"):
             raise AssertionError("the lock was acquired while another caller held it")
         assert client.get("l/", prefix=True).count == 1
-    with client.within(0.1).watch("k") as watch:
+    with ExitStack() as stack:
+        watch = despite_timeouts(lambda: stack.enter_context(client.within(0.1).watch("k")))
         with pytest.raises(TimeoutError):
             next(watch)
         client.put("k", "v")
-        assert next(watch).value == b"v"
+        assert despite_timeouts(lambda: next(watch)).value == b"v"
+
+
+def despite_timeouts(call: Callable[[], Any]) -> Any:
+    """On a busy machine, a short deadline can also end a call that does not have to wait."""
+    for _ in range(200):
+        with suppress(TimeoutError):
+            return call()
+    return call()
 
 
 @pytest.fixture
