@@ -30,3 +30,8 @@ def install(folder: Path, *requirements: str | Path, python: str | Path = sys.ex
     uv("venv", "--no-project", "--python", python, folder / ".venv")
     uv("pip", "install", "--python", folder / ".venv", *requirements)
     return folder / ".venv/bin/python"
+
+
+def simulating(platform: str) -> dict[str, str]:
+    """Return the variables with which a Python process hides from trioetcd the APIs that a platform lacks."""
+    return {"SIMULATED_PLATFORM": platform, "PYTHONPATH": str(Path(__file__).with_name("simulated"))}

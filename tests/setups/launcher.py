@@ -133,15 +133,15 @@ class Launcher:
 
 
 @contextmanager
-def launching(folder: Path) -> Iterator[Launcher]:
-    """`folder` receives the output of the processes."""
+def launching(folder: Path, **variables: str) -> Iterator[Launcher]:
+    """`folder` receives the output of the processes. `variables` are set before Python starts."""
     with subprocess.Popen(
         [sys.executable, "-m", __name__],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
         cwd=Path(__file__).parents[2],
-        env={name: os.environ[name] for name in _INHERITED if name in os.environ},
+        env={name: os.environ[name] for name in _INHERITED if name in os.environ} | variables,
     ) as helper:
         yield Launcher(helper, folder)
 

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import ssl
-import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from trioetcd.cli.input_file import memory_file, rereadable
+from trioetcd.cli.input_file import rereadable
 
 if TYPE_CHECKING:
     from trioetcd.client import Tls
@@ -31,16 +30,13 @@ def client_tls(
     context.verify_mode = ssl.CERT_NONE
     if cert:
         from trioetcd.config.tls import NamedFile  # noqa: PLC0415 # as above
-        from trioetcd.net.tls.files import BadFile, read_certificates, read_key  # noqa: PLC0415 # as above
+        from trioetcd.net.tls.files import BadFile, as_file, read_certificates, read_key  # noqa: PLC0415 # as above
 
         try:
             chain = read_certificates(NamedFile("--cert", Path(cert)), Path.read_bytes)
             pem = "".join([*chain, read_key(NamedFile("--key", Path(key)), Path.read_bytes)])
-            if sys.platform == "win32":  # an open temporary file cannot be opened again
-                context.load_cert_chain(cert, key)
-            else:
-                with memory_file(pem.encode()) as path:
-                    context.load_cert_chain(path)
+            with as_file(pem.encode()) as path:
+                context.load_cert_chain(path)
         except (BadFile, ssl.SSLError, OSError) as error:
             raise ValueError(f"--cert {cert} and --key {key} cannot be used: {error}") from error
     return context

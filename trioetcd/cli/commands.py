@@ -19,7 +19,7 @@ from trioetcd import garbage
 from trioetcd.cli.ctl.exits import Exit
 from trioetcd.cli.leading import take_leading
 from trioetcd.cli.process.cleanup import keep_exit_codes, obey_signals_as_first_process
-from trioetcd.cli.process.streams import open_closed_streams
+from trioetcd.cli.process.streams import open_closed_streams, write_utf_8
 from trioetcd.cli.tokens import scan
 
 
@@ -101,6 +101,7 @@ class Commands(click.Group):
     ) -> Any:
         """Behave as `etcd` or `etcdutl` when invoked through a link with that name."""
         open_closed_streams()
+        write_utf_8()
         obey_signals_as_first_process()
         keep_exit_codes()
         args = sys.argv[1:] if args is None else args

@@ -55,22 +55,16 @@ def rereadable(path: Path, *, in_memory: bool = False) -> Path:
     return copies[path]
 
 
-@contextmanager
-def memory_file(content: bytes) -> Iterator[Path]:
-    """Yield a path with this content, for a library that accepts only paths. On Linux it stays off the disk."""
-    with _scratch_file(in_memory=True) as file:
-        file.write(content)
-        file.flush()
-        yield _path_of(file)
-
-
 def _path_of(file: IO[bytes]) -> Path:
     return Path(f"/proc/self/fd/{file.fileno()}" if sys.platform == "linux" else file.name)
 
 
-def _scratch_file(*, in_memory: bool) -> IO[bytes]:
-    if sys.platform != "linux":
-        return tempfile.NamedTemporaryFile()
-    if in_memory and hasattr(os, "memfd_create"):
-        return os.fdopen(os.memfd_create("pipe"), "wb")
-    return tempfile.TemporaryFile()
+@contextmanager
+def _scratch_file(*, in_memory: bool) -> Iterator[IO[bytes]]:
+    if sys.platform != "linux":  # Windows cannot open a `NamedTemporaryFile` a second time
+        with tempfile.TemporaryDirectory() as folder, Path(folder, "pipe").open("wb") as file:
+            yield file
+    else:
+        has_memory_files = in_memory and hasattr(os, "memfd_create")
+        with os.fdopen(os.memfd_create("pipe"), "wb") if has_memory_files else tempfile.TemporaryFile() as file:
+            yield file

@@ -22,7 +22,7 @@ class Journal:
     """A connection to the journal. The constructor raises `OSError` if the journal is unavailable."""
 
     def __init__(self, path: str = SOCKET) -> None:
-        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         try:
             self._socket.connect(path)
         except OSError:

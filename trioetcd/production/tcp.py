@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 from collections.abc import Sequence
 from typing import Any, Final
@@ -65,6 +66,8 @@ class TcpNetwork:
 
 async def _listen(url: Url, *, shares_ports: bool) -> Sequence[Listener]:
     if url.is_path:
+        if not hasattr(socket, "AF_UNIX"):
+            raise OSError(errno.EAFNOSUPPORT, "Python has no Unix sockets on Windows; use a TCP address")
         return [UnixListener(url.host, backlog=_BACKLOG)]
     if (url.is_unspecified or not url.host) and socket.has_dualstack_ipv6():
         # Trio would open one socket per address family, which gives two different ports for port 0.

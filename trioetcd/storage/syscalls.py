@@ -17,6 +17,12 @@ UNSUPPORTED_ERRNOS: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EN
 """The errors with which different file systems and C libraries report that they lack an operation."""
 
 
+def require_unix() -> None:
+    """Raise `OSError` on Windows, which lacks positioned reads and writes, and `flock`."""
+    if sys.platform == "win32":
+        raise OSError(errno.ENOSYS, "this needs Unix file APIs; on Windows, use WSL or a container")
+
+
 def sync_all(descriptor: int) -> None:
     """Make a file or directory durable, including its metadata."""
     if sys.platform == "darwin":
@@ -66,8 +72,7 @@ def lock_nowait(descriptor: int, *, shared: bool = False) -> None:
 
     A file system without locks always causes ENOLCK, whichever error it reports.
     """
-    if sys.platform == "win32":
-        raise OSError(errno.ENOSYS, "data directories are not supported on Windows")
+    require_unix()
     try:
         fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
     except OSError as error:

@@ -5,6 +5,8 @@ import ctypes
 import fcntl
 import os
 import re
+import sys
+import tempfile
 import types
 
 PLATFORM = os.environ["SIMULATED_PLATFORM"]
@@ -48,6 +50,13 @@ def list_directory(path):
     return os.listdir(path)  # noqa: PTH208 # the function that this replaces
 
 
+def exclusive_temporary_file(*args, **options):
+    """Windows cannot open such a file a second time while it is open."""
+    file = tempfile.NamedTemporaryFile(*args, **options)  # noqa: SIM115 # the caller closes it
+    file.name += ".in-use"
+    return file
+
+
 REPLACED = {
     "sys.platform": PLATFORM,
     "ctypes.CDLL": load_libc,
@@ -55,6 +64,11 @@ REPLACED = {
     "fcntl.fcntl": full_fsync,
     "os.listdir": list_directory,
 }
+if PLATFORM == "win32":
+    REPLACED["tempfile.NamedTemporaryFile"] = exclusive_temporary_file
+    REPLACED["os.fsdecode"] = lambda name: name.decode("utf-8", "surrogatepass") if isinstance(name, bytes) else name
+    for stream in (sys.stdin, sys.stdout, sys.stderr):  # pipes and files use the ANSI code page
+        stream.reconfigure(encoding="cp1252", errors=stream.errors)
 
 
 class Restricted:
@@ -73,7 +87,7 @@ def restricted_import(name, *args, _import=builtins.__import__, **kwargs):
     if is_ours and is_hidden(name):
         raise ModuleNotFoundError(f"No module named {name!r}", name=name)
     module = _import(name, *args, **kwargs)
-    is_restricted = name in ("ctypes", "fcntl", "os", "select", "signal", "socket", "sys", "time")
+    is_restricted = name in ("ctypes", "fcntl", "os", "select", "signal", "socket", "sys", "tempfile", "time")
     return Restricted(module) if is_ours and is_restricted else module
 
 

@@ -13,7 +13,7 @@ from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, printing
 from trioetcd.cli.ctl.folders import entry_of
 from trioetcd.cli.ctl.json_lines import bytes_field
-from trioetcd.cli.ctl.output.terminal import escape_line
+from trioetcd.cli.ctl.output.terminal import decode_key, escape_line
 from trioetcd.client import EtcdError
 
 _HISTORY_BYTES_MIN: Final = 64 << 10  # above the size of an empty store
@@ -64,5 +64,5 @@ def _print(call: Invocation, sizes: Counter[bytes], counts: Counter[bytes]) -> N
         click.echo(json.dumps({"bytes": sizes.total(), "keys": counts.total(), "prefixes": groups}))
         return
     for group, size in sizes.most_common():
-        click.echo(f"{size:>14,} {counts[group]:>10,}  {escape_line(os.fsdecode(group))}")
+        click.echo(f"{size:>14,} {counts[group]:>10,}  {escape_line(decode_key(group))}")
     click.echo(f"{sizes.total():>14,} {counts.total():>10,}  all")

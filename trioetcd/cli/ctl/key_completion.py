@@ -13,6 +13,7 @@ from trioetcd.api import messages as m
 from trioetcd.cli.ctl.command import open_client, with_discovered
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.folders import Listing
+from trioetcd.cli.ctl.output.terminal import decode_key
 from trioetcd.cli.ctl.settings import OPTIONS, Settings, take_settings
 from trioetcd.client import Client, EtcdError
 
@@ -29,7 +30,7 @@ def complete_key(context: click.Context, _: click.Parameter, begun: str) -> list
     async def read(client: Client) -> None:
         listing = Listing(client.call, os.fsencode(begun), serializable=True)
         while len(names) < _ENTRIES_MAX and (entries := await listing.next_page()):
-            names.extend(os.fsdecode(entry.name) for entry in entries)
+            names.extend(decode_key(entry.name) for entry in entries)
 
     _run(context, read)
     return _candidates(names)
@@ -41,7 +42,7 @@ def complete_value(context: click.Context, _: click.Parameter, begun: str) -> li
 
     async def read(client: Client) -> None:
         request = m.RangeRequest(key=os.fsencode(context.params.get("key") or ""), serializable=True)
-        values.extend(os.fsdecode(pair.value) for pair in (await client.call(request)).kvs)
+        values.extend(decode_key(pair.value) for pair in (await client.call(request)).kvs)
 
     _run(context, read)
     return _candidates(value for value in values if value.startswith(begun))

@@ -12,7 +12,7 @@ from trioetcd.cli.ctl.command import Invocation, printing
 from trioetcd.cli.ctl.folders import Listing
 from trioetcd.cli.ctl.json_lines import bytes_field
 from trioetcd.cli.ctl.key_completion import complete_key
-from trioetcd.cli.ctl.output.terminal import escape_line
+from trioetcd.cli.ctl.output.terminal import decode_key, escape_line
 
 
 @command("ls", needs="ls takes at most one prefix")
@@ -29,6 +29,6 @@ async def list_level(call: Invocation, prefix: str) -> None:
         if call.settings.write_out == "json":
             as_json += (bytes_field("prefix" if one.is_folder else "key", one.name) for one in entries)
         else:
-            click.echo("\n".join(escape_line(os.fsdecode(one.name)) for one in entries))
+            click.echo("\n".join(escape_line(decode_key(one.name)) for one in entries))
     if call.settings.write_out == "json":
         click.echo(json.dumps({"revision": listing.revision, "entries": as_json}))

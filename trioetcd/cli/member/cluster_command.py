@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 from typing import Any, Final
 
@@ -35,6 +36,8 @@ def cluster(context: click.Context, /, size: int, folder: Path, **parameters: An
 
     Flags of `trioetcd serve` are applied to every member: trioetcd cluster 3 --enable-ui
     """
+    if sys.platform == "win32":
+        raise click.ClickException("members need LevelDB and Unix file APIs; on Windows, use WSL or a container")
     from trioetcd.cli.member.local_cluster import run_cluster  # noqa: PLC0415 # keeps --help fast
 
     context.exit(run_cluster(size, folder, given_flags(parameters)))

@@ -19,6 +19,14 @@ def open_closed_streams() -> None:
             setattr(sys, name, stream)
 
 
+def write_utf_8() -> None:
+    """On Windows, Python encodes a pipe or a file in the ANSI code page, which lacks most characters."""
+    if sys.platform == "win32":
+        for stream in (sys.stdout, sys.stderr):
+            if isinstance(stream, io.TextIOWrapper):
+                stream.reconfigure(encoding="utf-8", errors="backslashreplace")
+
+
 @contextmanager
 def complete_output() -> Iterator[None]:
     """Make each write to standard output complete or raise. The block must flush what it writes.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
@@ -236,6 +237,8 @@ async def promote(call: Invocation, *, fence_source: bool, force: bool, switch: 
         return
     if options["ignore_fence"]:
         raise bad_arguments("--ignore-fence requires --force")
+    if switch and sys.platform == "win32":
+        raise bad_arguments("--switch needs a Unix shell and process groups; on Windows, run this command in WSL")
     _warn_unused("--fence-source", "bump_revision")
     runtime, settings = real_runtime(), _source_settings(call, options)
     script = Switch(switch, runtime.log)

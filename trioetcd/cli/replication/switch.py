@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
@@ -74,7 +75,7 @@ class Switch:
 @asynccontextmanager
 async def until_hangup() -> AsyncIterator[None]:
     """Cancel the block on SIGHUP, unless `nohup` has disabled it. A closing terminal often sends it more than once."""
-    if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+    if sys.platform == "win32" or signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
         yield
         return
 

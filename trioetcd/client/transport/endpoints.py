@@ -104,6 +104,8 @@ def parse_endpoint(text: str, *, scheme: str = "http") -> Endpoint:
     url = text if "://" in text else f"{scheme}://{text}"
     kind, _, path = url.partition("://")
     if kind in _SCHEMES_OF_PATHS and path:
+        if not hasattr(socket, "AF_UNIX"):
+            raise ValueError(f"{text!r} cannot be used: Python has no Unix sockets on Windows; use a TCP endpoint")
         return Endpoint(url, path, 0, _SCHEMES_OF_PATHS[kind])
     expected = "expected http://HOST:PORT, https://HOST:PORT or HOST:PORT"
     if query := re.search("[?#]", text):  # it may contain a password

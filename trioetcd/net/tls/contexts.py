@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import os
-import tempfile
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from typing import Final
 
 from OpenSSL import SSL, crypto
 
 from trioetcd.config.tls import CIPHER_SUITES, KeyPair, NamedFile, TlsConfig
-from trioetcd.net.tls.files import BadFile, ReadFile, read_certificates, read_key
+from trioetcd.net.tls.files import BadFile, ReadFile, as_file, read_certificates, read_key
 from trioetcd.net.tls.openssl import Context, reason_of
 from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.net.tls.verification import Trust, weakness
@@ -72,7 +69,7 @@ def _set_versions_and_ciphers(context: SSL.Context, config: TlsConfig) -> None:
 
 def _load_key_pair(context: SSL.Context, pair: KeyPair, read: ReadFile) -> None:
     content = read_key(pair.key, read) + "".join(read_certificates(pair.certificate, read))
-    with _as_file(content.encode("ascii")) as path:
+    with as_file(content.encode("ascii")) as path:
         try:
             context.use_privatekey_file(path)
         except SSL.Error as error:
@@ -96,20 +93,3 @@ def _load_certificates(file: NamedFile, read: ReadFile) -> list[crypto.X509]:
         return [crypto.load_certificate(crypto.FILETYPE_PEM, pem.encode()) for pem in read_certificates(file, read)]
     except crypto.Error as error:
         raise BadFile(f"{file} cannot be used: it contains a malformed certificate ({reason_of(error)})") from error
-
-
-@contextmanager
-def _as_file(content: bytes) -> Iterator[str]:
-    """Provide a path for OpenSSL to read. The content includes a private key, so it stays in memory if possible."""
-    if hasattr(os, "memfd_create"):
-        fd = os.memfd_create("certificate")
-        try:
-            os.write(fd, content)
-            yield f"/proc/self/fd/{fd}"
-        finally:
-            os.close(fd)
-    else:
-        with tempfile.NamedTemporaryFile() as file:
-            file.write(content)
-            file.flush()
-            yield file.name

@@ -8,9 +8,12 @@ Errors name the file, its content and, where possible, the command that converts
 from __future__ import annotations
 
 import codecs
+import os
 import re
 import shlex
+import tempfile
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -179,3 +182,20 @@ def _quoted(file: NamedFile) -> str:
 def _names(blocks: list[tuple[str, str]]) -> str:
     """Describe a file's content, for error messages."""
     return " and ".join(dict.fromkeys(label for label, _ in blocks))
+
+
+@contextmanager
+def as_file(content: bytes) -> Iterator[str]:
+    """Provide a path for OpenSSL to read. The content includes a private key, so it stays in memory if possible."""
+    if hasattr(os, "memfd_create"):
+        fd = os.memfd_create("certificate")
+        try:
+            os.write(fd, content)
+            yield f"/proc/self/fd/{fd}"
+        finally:
+            os.close(fd)
+    else:
+        # Windows cannot open a `NamedTemporaryFile` a second time. Only the owner can enter this directory.
+        with tempfile.TemporaryDirectory() as folder:
+            (path := Path(folder, "certificate")).write_bytes(content)
+            yield str(path)

@@ -26,6 +26,7 @@ from trioetcd.storage.etcd_files.bolt_format import (
     BoltDamage,
     fnv_1a,
 )
+from trioetcd.storage.syscalls import require_unix
 
 _PAGE_BYTES_ALLOWED: Final = frozenset(1 << bits for bits in range(9, 17))
 """bbolt uses the page size of the machine that created the file, typically 4, 16 or 64 KiB."""
@@ -44,6 +45,7 @@ class BoltReader:
     """Reads a bbolt file, which must not be modified while open. Can be used as a context manager."""
 
     def __init__(self, path: Path) -> None:
+        require_unix()
         self._path = path
         self._opened = path.open("rb", buffering=0)
         self._file = self._opened.fileno()

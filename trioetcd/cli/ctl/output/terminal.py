@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import re
+import sys
 from typing import Final
 
 # Control characters, Unicode line separators, bidirectional overrides, and the surrogates that stand for invalid UTF-8.
 _CONTROLS: Final = r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\udc80-\udcff]"
 _IN_LINE: Final = re.compile(_CONTROLS)
 _IN_TEXT: Final = re.compile(rf"(?!\t|\r?\n){_CONTROLS}")
+
+
+def decode_key(key: bytes) -> str:
+    """Decode as `os.fsdecode` does on Unix. On Windows, that function rejects invalid UTF-8."""
+    return key.decode(sys.getfilesystemencoding(), "surrogateescape")
 
 
 def escape_line(text: str) -> str:
