@@ -1,17 +1,18 @@
 # Every target uses .venv, built from pyproject.toml with the versions pinned in constraints.txt.
 # Prefer the system Python: distributions build it with profile-guided optimization, and builds from version managers
 # run a member 10 to 20% slower.
-PYTHONS := /usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11
-# A Python expression: whether the LevelDB binding has a wheel for this interpreter. See pyproject.toml.
-HAS_WHEEL := not sysconfig.get_config_var("Py_GIL_DISABLED") and ((3, 12) <= sys.version_info < (3, 15) \
-	or sys.version_info[:2] == (3, 11) and sysconfig.get_platform() == "linux-x86_64")
-PYTHON ?= $(shell for python in $(PYTHONS); do \
-	$$python -c 'import ensurepip, sys, sysconfig; sys.exit(not ($(HAS_WHEEL)))' 2>/dev/null && echo $$python && exit; \
-	done; echo python3)
+PYTHONS := /usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11 python3.15
 # To keep several versions of Python side by side: make test PYTHON=python3.14 VENV=.venv/3.14
 VENV := .venv
 BIN := $(VENV)/bin
-PIP := $(BIN)/python -m pip --quiet --disable-pip-version-check
+SETUP := scripts/environment.py $(VENV)
+# An existing environment keeps its interpreter. A new one prefers an interpreter with a wheel of the LevelDB binding.
+FIND_PYTHON = $(shell test -x $(BIN)/python && echo $(BIN)/python && exit; \
+	for need in wheel venv version; do for python in $(PYTHONS); do \
+	$$python $(SETUP) has $$need 2>/dev/null && echo $$python && exit; \
+	done; done; echo python3)
+# Searches once, at the first use, which follows the removal in `make clean serve`.
+PYTHON ?= $(eval PYTHON := $(FIND_PYTHON))$(PYTHON)
 # Many tests wait for subprocesses, so three workers suit two cores.
 # tests/conftest.py orders the files. Without cached bytecode, every worker would rewrite every module's assertions.
 # The hash seed fixes the order of sets, which would otherwise vary the runs of tests on virtual time.
@@ -19,7 +20,7 @@ PYTEST := PYTHONHASHSEED=0 PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q -
 	--no-loadscope-reorder $(PYTEST_ARGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help serve smoke test test-all lint format check simulate mutants bench docs clean can-serve
+.PHONY: help serve smoke test test-all lint format generate check simulate mutants bench docs clean has-python can-serve
 
 # The targets share one environment, so they must not install at the same time.
 .NOTPARALLEL:
@@ -27,7 +28,7 @@ PYTEST := PYTHONHASHSEED=0 PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q -
 help: ## List the targets.
 	@grep -E '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
 
-serve: can-serve $(VENV)/ready ## Run one member on 127.0.0.1:2379, with its data in default.trioetcd.
+serve: $(VENV)/ready-to-serve ## Run one member on 127.0.0.1:2379, with its data in default.trioetcd.
 	$(BIN)/trioetcd serve
 
 smoke: $(VENV)/ready-to-develop ## Run the core tests of every layer, in about a minute.
@@ -50,6 +51,11 @@ format: $(VENV)/group-format ## Format the code and apply automatic lint fixes.
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
+generate: $(VENV)/ready-to-develop ## Regenerate the flag reference, the table of identity rules and the client wrappers.
+	$(BIN)/python -m tests.config.flag_tables
+	$(BIN)/python -m tests.node.standing.rule_table
+	$(BIN)/python -m tests.client.wrappers
+
 check: lint test ## Run lint and test. Do this before each commit.
 
 simulate: $(VENV)/ready-to-develop ## Simulate clusters under random faults for a minute. See docs/TESTING.md.
@@ -64,34 +70,37 @@ bench: $(VENV)/ready-to-develop $(VENV)/group-bench ## Compare trioetcd with etc
 docs: $(VENV)/group-docs ## Build the documentation in site/ and check its links.
 	$(BIN)/mkdocs build
 
-clean: ## Remove .venv. Data directories are kept.
+clean: ## Remove .venv, if make created it. Data directories are kept.
+	@for folder in $(VENV) $(VENV)/*; do test ! -d "$$folder/bin" || test -e "$$folder/created-by-make" || \
+		{ echo "$$folder is kept, because nothing shows that make created it. If it is not needed, remove it yourself."; exit 1; }; \
+	done
 	rm -rf $(VENV)
 
-# Fails before anything is installed. A binding that was built by hand counts too.
-can-serve:
-	@python=$$(test -x $(BIN)/python && echo $(BIN)/python || echo $(PYTHON)); \
-	$$python -c 'import importlib.util, sys, sysconfig; sys.exit(not ($(HAS_WHEEL) or importlib.util.find_spec("plyvel")))' || \
-		{ echo "$$python cannot run a member: the LevelDB binding needs Python 3.12 to 3.14, or 3.11 on Linux x86-64."; \
-		echo "Install one of those, and run: make clean serve PYTHON=/path/to/python3.14"; exit 1; }
-
-$(VENV)/created:
+# These two checks fail before anything is installed.
+has-python:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
-		{ echo "Python 3.11 or newer is required, but $(PYTHON) is older. Try: make PYTHON=/path/to/python3.12 $(MAKECMDGOALS)"; exit 1; }
-	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	touch $@
+		{ echo "Python 3.11 or newer is required, but $(PYTHON) is older or missing. Try: make PYTHON=/path/to/python3.14 $(MAKECMDGOALS)"; exit 1; }
+	@$(PYTHON) $(SETUP) check-interpreter
+
+can-serve: has-python
+	@$(PYTHON) $(SETUP) check-leveldb
 
 # Runtime dependencies.
-$(VENV)/ready: pyproject.toml constraints.txt | $(VENV)/created
-	$(PIP) install --constraint constraints.txt --editable .
+$(VENV)/ready: pyproject.toml constraints.txt | has-python
+	$(PYTHON) $(SETUP) install --editable .
 	$(BIN)/python -m compileall -q trioetcd  # Saves 0.25 s per start when PYTHONDONTWRITEBYTECODE is set
 	touch $@
 
 # One dependency group of pyproject.toml. Groups require pip 25.1.
-$(VENV)/group-%: pyproject.toml constraints.txt | $(VENV)/created
-	$(PIP) install "pip>=25.1"
-	$(PIP) install --constraint constraints.txt --group $*
+$(VENV)/group-%: pyproject.toml constraints.txt | has-python
+	$(PYTHON) $(SETUP) install "pip>=25.1"
+	$(PYTHON) $(SETUP) install --group $*
 	touch $@
 
+$(VENV)/ready-to-serve: can-serve $(VENV)/ready
+	@$(PYTHON) $(SETUP) build-leveldb
+	@touch $@
+
 # Some tests run the linters.
-$(VENV)/ready-to-develop: $(VENV)/ready $(VENV)/group-test $(VENV)/group-lint
-	touch $@
+$(VENV)/ready-to-develop: $(VENV)/ready-to-serve $(VENV)/group-test $(VENV)/group-lint
+	@touch $@

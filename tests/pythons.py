@@ -7,6 +7,7 @@ An interpreter that is not installed comes from conda-forge.
 from __future__ import annotations
 
 import argparse
+import shlex
 import subprocess
 import sys
 
@@ -14,8 +15,8 @@ from tests.harness import installs
 from tests.harness.servers import REPOSITORY
 from tests.harness.tiers import SKIPPED_EXIT_CODE, Unavailable
 
-VERSIONS = ("3.11", "3.12", "3.13", "3.14")
-"""The versions that can run a member."""
+VERSIONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
+"""The supported versions. On 3.15, `make` builds the LevelDB binding, which needs a C++ compiler and the headers."""
 
 
 def main():
@@ -31,7 +32,7 @@ def main():
     if arguments.path:
         print(python)
         return 0
-    command = ["make", "test", f"PYTHON={python}", f"VENV=.venv/{arguments.version}"]
+    command = ["make", "test", f"PYTHON={shlex.quote(python)}", f"VENV=.venv/{arguments.version}"]
     return subprocess.run(command, cwd=REPOSITORY, check=False).returncode
 
 

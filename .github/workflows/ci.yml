@@ -12,7 +12,7 @@ jobs:
   check:
     runs-on: ubuntu-latest
     container:
-      image: golang:1.26-bookworm # Debian as root, where .ci/run can install the programs that tests need
+      image: golang:1.26-bookworm # Debian as root, where .ci/run can install programs and change the user
       options: --privileged # some tests create network namespaces and mount small disks
     timeout-minutes: 90
     steps:
@@ -32,7 +32,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
@@ -41,6 +41,8 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: ${{ matrix.python }}
+      - if: matrix.python == '3.15' # no LevelDB binding has a wheel for it, so make builds one
+        run: sudo apt-get update && sudo apt-get install --yes g++ libleveldb-dev
       - run: make test PYTHON=python${{ matrix.python }}
         env:
           CI: "" # as on a user's machine, a test that needs root is skipped

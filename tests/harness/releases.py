@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from importlib.util import find_spec
 from io import BytesIO
 from pathlib import Path
 from zipfile import ZipFile
@@ -24,6 +25,7 @@ RELEASES = {
 }
 PREVIOUS = [*RELEASES][-1]
 
+_NEED_ORJSON = ("0.1.0", "0.2.0", "0.3.0")
 _MAIN = "import runpy, sys; sys.path.insert(0, {tree!r}); runpy.run_module('trioetcd', run_name='__main__')"
 
 
@@ -36,8 +38,10 @@ def releases_since(first: str) -> list[str]:
 def extract_earlier_version(folder: Path, version: str) -> Path:
     """Extract the package at a release or any git revision into `folder`, and return `folder`.
 
-    Raises `Unavailable` if the commit is missing, as it is in a shallow clone.
+    Raises `Unavailable` if the commit is missing, as it is in a shallow clone, or if the release cannot run here.
     """
+    if version in _NEED_ORJSON and find_spec("orjson") is None:
+        raise Unavailable(f"{version} needs orjson, which has no wheel for this version of Python")
     command = ["git", "-C", str(REPOSITORY), "archive", "--format=zip", RELEASES.get(version, version), "trioetcd"]
     try:
         archive = subprocess.run(command, check=True, capture_output=True).stdout

@@ -131,7 +131,6 @@ def test_the_model_based_storage_test_passes_with_the_plyvel_next_package(wheel:
 def test_the_client_installs_and_runs_on_the_newest_python_without_a_compiler(
     wheel: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """PyYAML has no wheel for this version, but falls back to pure Python."""
     base = installs.python(NEWEST_PYTHON)
     for compiler in ("CC", "CXX", "RUSTC"):
         monkeypatch.setenv(compiler, "false")
@@ -157,6 +156,13 @@ def test_the_client_installs_and_runs_on_the_newest_python_without_a_compiler(
 )
 def test_installing_needs_no_compiler(platform: str, leveldb_since: str | None, version: str) -> None:
     target = (f"--python-platform={platform}", f"--python-version={version}", "--python", sys.executable)
-    wheels = ["--only-binary=:all:", *(["--no-binary=pyyaml"] if version == NEWEST_PYTHON else [])]
-    resolved = uv("pip", "compile", *wheels, *target, *PINNED, ROOT / "pyproject.toml")
+    resolved = uv("pip", "compile", "--only-binary=:all:", *target, *PINNED, ROOT / "pyproject.toml")
     assert ("\nplyvel" in resolved) == (leveldb_since is not None and leveldb_since <= version <= NEWEST_WITH_LEVELDB)
+
+
+@pytest.mark.parametrize("version", ["3.11", NEWEST_WITH_LEVELDB, NEWEST_PYTHON])
+def test_the_dependencies_of_make_test_need_no_compiler(version: str) -> None:
+    target = ("--python-platform=x86_64-manylinux_2_28", f"--python-version={version}", "--python", sys.executable)
+    groups = (f"--group={ROOT}/pyproject.toml:{name}" for name in ("test", "lint"))
+    pure_python = (f"--no-binary={name}" for name in ("python-etcd", "etcd3-py", "ydiff"))
+    assert "\npytest==" in uv("pip", "compile", "--only-binary=:all:", *pure_python, *target, *PINNED, *groups)
