@@ -18,8 +18,9 @@ from tests.harness.servers import REPOSITORY
 from tests.harness.work import Counts
 
 SAMPLE = """
+import os
 import pytest
-from tests.harness.tiers import require
+from tests.harness.tiers import Unavailable, require
 
 @pytest.fixture(scope="module")
 def shell(): return require("sh")
@@ -28,6 +29,9 @@ def test_plain(): pass
 def test_external(): require("sh")
 def test_fixture(shell): pass
 def test_missing(): require("no-such-program")
+
+def test_privileged():
+    if not os.environ["IS_ROOT"]: raise Unavailable("needs root")
 
 @pytest.mark.trio
 async def test_async(): require("sh")
@@ -51,9 +55,9 @@ def test_each_test_runs_in_either_the_quick_or_the_remaining_tier(tmp_path: Path
     (tmp_path / "test_sample.py").write_text(SAMPLE)
     (tmp_path / "pytest.ini").touch()
 
-    def run(tier: str, ci: str = "") -> tuple[set[str], str]:
+    def run(tier: str, ci: str = "", is_root: str = "yes") -> tuple[set[str], str]:
         command = [sys.executable, "-m", "pytest", "-rpsf", "--numprocesses=1", tier, tmp_path]
-        environment = os.environ | {"CI": ci}
+        environment = os.environ | {"CI": ci, "IS_ROOT": is_root}
         done = subprocess.run(command, cwd=REPOSITORY, env=environment, capture_output=True, text=True, check=False)
         assert done.returncode == ("FAILED" in done.stdout), done.stdout
         return set(re.findall(r"PASSED .*::test_(\S+)", done.stdout)), done.stdout
@@ -62,10 +66,11 @@ def test_each_test_runs_in_either_the_quick_or_the_remaining_tier(tmp_path: Path
     matrix = {f"matrix[{row}]" for row in range(5)}
     sample = passed & matrix
     assert sample in ({"matrix[0]", "matrix[2]"}, {"matrix[1]", "matrix[3]"})
-    assert passed - sample == {"plain", "seeded[0]"}
+    assert passed - sample == {"plain", "privileged", "seeded[0]"}
     assert "9 deferred" in output
+    assert run("--quick", is_root="")[0] == passed - {"privileged"}  # as in .ci/test-as-user
     passed, output = run("--remaining")
-    assert passed == {"external", "fixture", "async", "slow", "seeded[1]"} | (matrix - sample)
+    assert passed == {"privileged", "external", "fixture", "async", "slow", "seeded[1]"} | (matrix - sample)
     assert "no-such-program is not installed" in output
     assert "FAILED" not in output
     _, output = run("--remaining", ci="true")
