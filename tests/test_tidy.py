@@ -132,19 +132,10 @@ HIDES_ERRORS = re.compile(
     re.VERBOSE,
 )
 MAY_HIDE_ERRORS = {
-    "presence.py": "uses the strict form of realpath",
-    "cli/process/descendants.py": "only looks at /proc",
-    "node/background/file_descriptors.py": "only looks at /proc",
+    ("cli/process/descendants.py", ".resolve()"),  # in /proc
+    ("node/background/file_descriptors.py", "os.path.isdir"),  # in /proc
+    ("storage/engine/closed_copy.py", "os.access"),  # only chooses among temporary directories
 }
-NOT_YET_CONVERTED = """
-backup/stores/directory.py cli/backup/restoring.py cli/backup/stopping.py cli/cert/commands.py cli/cert/directory.py
-cli/files/etcd_files.py cli/files/hash_kv.py cli/files/recover.py cli/files/stopped.py cli/member/cluster_folder.py
-cli/member/local_cluster.py cli/output_file.py migration/importing.py migration/in_place.py node/startup/restore.py
-production/unix_socket.py storage/engine/closed_copy.py storage/engine/folder.py storage/engine/leveldb.py
-storage/engine/leveldb_check.py storage/engine/leveldb_files.py storage/engine/leveldb_log.py
-storage/engine/leveldb_table.py storage/engine/staged_values.py storage/engine/transfer.py
-storage/etcd_files/source.py storage/filesystem.py
-""".split()  # noqa: SIM905 # a list that only shrinks
 
 # Randomness is injected with `Random` as a type and with `Random(seed)`.
 ALLOWED = frozenset({"random.Random"})
@@ -205,13 +196,12 @@ def test_the_allowlist_for_restricted_functions_has_no_unused_entries(package: l
 
 def test_no_query_about_a_file_takes_an_error_for_absence(package: list[Module]) -> None:
     found = {
-        module.path.relative_to(PACKAGE).as_posix(): f"line {line} uses {name}: use trioetcd.presence instead"
+        (module.path.relative_to(PACKAGE).as_posix(), name)
         for module in package
-        for name, line in module.uses
+        for name, _ in module.uses
         if HIDES_ERRORS.fullmatch(name)
     }
-    assert {path: use for path, use in found.items() if path not in (*MAY_HIDE_ERRORS, *NOT_YET_CONVERTED)} == {}
-    assert MAY_HIDE_ERRORS.keys() - found.keys() == set()
+    assert found == MAY_HIDE_ERRORS, "use trioetcd.presence instead"
 
 
 def test_the_scanner_tells_queries_that_hide_errors_from_safe_ones() -> None:

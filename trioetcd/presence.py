@@ -4,13 +4,15 @@ Only ENOENT and ENOTDIR mean that a file is absent. Any other error, such as EIO
 `OSError`, because a caller that took it for absence would create, overwrite or skip data.
 
 The standard library's queries cannot be used for that reason, and `tests/test_tidy.py` rejects them. `os.path.exists`,
-`glob`, `os.walk` and a non-strict `resolve` hide errors in every version of Python, and the methods of `Path` hide all
+`glob`, `os.walk` and `resolve` hide errors in every version of Python, and the methods of `Path` hide all
 of them since 3.14.
 """
 
 from __future__ import annotations
 
+import errno
 import os
+import re
 import stat
 from collections.abc import Callable
 from fnmatch import fnmatchcase
@@ -18,6 +20,7 @@ from pathlib import Path
 from typing import Final
 
 _ABSENT: Final = (FileNotFoundError, NotADirectoryError)
+_LINK_DEPTH_MAX: Final = 40  # as in Linux
 
 
 def status_of(path: Path, *, follow_symlinks: bool = True) -> os.stat_result | None:
@@ -54,7 +57,7 @@ def is_mount(path: Path) -> bool:
     status = status_of(path, follow_symlinks=False)
     if status is None or stat.S_ISLNK(status.st_mode):
         return False
-    parent = real_path(path).parent.stat()
+    parent = _without_links(path / "..").stat()
     return status.st_dev != parent.st_dev or status.st_ino == parent.st_ino
 
 
@@ -71,19 +74,38 @@ def matching(directory: Path, pattern: str) -> list[Path]:
     return [directory / name for name in names_in(directory) if fnmatchcase(name, pattern)]
 
 
+def files_in(directory: Path, *, own: re.Pattern[str]) -> list[Path]:
+    """Return the regular files in a directory, which must exist.
+
+    An entry that cannot be examined is an error only if its name matches `own`. Any other belongs to someone else, like
+    a link into a directory that this user may not enter, and is left out.
+    """
+    files = []
+    for path in sorted(directory.iterdir()):
+        try:
+            if is_file(path):
+                files.append(path)
+        except OSError:
+            if own.fullmatch(path.name):
+                raise
+    return files
+
+
 def real_path(path: Path) -> Path:
     """Return the absolute path without symbolic links. The file and its parents need not exist."""
-    try:
-        return Path(os.path.realpath(path, strict=True))
-    except _ABSENT:
-        path = path.absolute()
-        if path.parent == path:
-            raise
-    parent = real_path(path.parent)
-    if path.name == "..":
-        return parent.parent
-    path = parent / path.name
-    return real_path(parent / path.readlink()) if is_symlink(path) else path
+    return Path(os.path.normpath(_without_links(path).absolute()))
+
+
+def _without_links(path: Path, depth: int = 0) -> Path:
+    """A relative path stays relative, because this user may not be allowed to enter the working directory's parents."""
+    if depth > _LINK_DEPTH_MAX:
+        raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), str(path))
+    found = Path()
+    for part in path.parts:
+        found = Path(os.path.normpath(found / part))
+        if part != ".." and is_symlink(found):
+            found = _without_links(found.parent / found.readlink(), depth + 1)
+    return found
 
 
 def _has_type(status: os.stat_result | None, is_type: Callable[[int], bool]) -> bool:

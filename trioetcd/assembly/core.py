@@ -251,6 +251,7 @@ class AssembledComponents(Components):
     def _make_snapshotter(self, durations: Durations) -> Snapshotter:
         return Snapshotter(
             engine_folder=self._environment.engine_folder,
+            database=self._config.layout.database,
             files=self._recovered.snapshot_files,
             wal_writer=self.wal_writer,
             raft_log=self._recovered.raft_log,

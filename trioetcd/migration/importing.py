@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from pathlib import Path
+from typing import Final
 
+from trioetcd import presence
 from trioetcd.config import MemberConfig
 from trioetcd.config.layout import MEMBER
 from trioetcd.log import Logger
@@ -20,6 +24,9 @@ from trioetcd.storage.etcd_files.state import engine_pairs
 from trioetcd.storage.etcd_files.v2_store import has_keys
 from trioetcd.storage.filesystem import LOCK_FILE, OsFileSystem
 from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.wal import newest
+
+_WAL_NAME: Final = re.compile(rf".*\.(wal|tmp|broken)|{newest.NAME}")
 
 Progress = Callable[[Iterable[bytes], int], Iterable[bytes]]
 """Passes a stream through, and may show how far it has got. The second argument estimates its size in bytes."""
@@ -80,16 +87,20 @@ def create_member(
     )
 
 
+def wal_files(directory: Path) -> list[Path]:
+    """Return the regular files in a WAL directory, ours or etcd's. A volume also has entries such as `lost+found`."""
+    return presence.files_in(directory, own=_WAL_NAME) if presence.is_directory(directory) else []
+
+
 @contextmanager
 def _remove_on_failure(config: MemberConfig) -> Iterator[None]:
     try:
         yield
     except BaseException:
-        wal_files = [path for path in config.wal_directory.glob("*") if path.is_file()]
         names = MEMBER, ETCD_GUARD, OWNER_FILE, UNFINISHED_OWNER_FILE, RESTORING, LOCK_FILE
         own = [config.data_dir / name for name in names]
-        for path in (*wal_files, *own):
-            if path.is_dir():
+        for path in (*wal_files(config.wal_directory), *own):
+            if presence.is_directory(path):
                 shutil.rmtree(path)
             else:
                 path.unlink(missing_ok=True)

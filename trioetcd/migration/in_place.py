@@ -23,11 +23,12 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
+from trioetcd import presence
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.config.advice import advise
 from trioetcd.config.layout import MEMBER, Layout
 from trioetcd.log import Logger
-from trioetcd.migration.importing import Progress, import_source
+from trioetcd.migration.importing import Progress, import_source, wal_files
 from trioetcd.node.startup.ownership import CONVERTED, OWNER_FILE, lock_out_etcd, lock_wal, needs_conversion
 from trioetcd.node.startup.restore import Identity
 from trioetcd.storage.etcd_files.membership import members_of, never_had_leader
@@ -50,7 +51,7 @@ def convert(config: MemberConfig, filesystem: FileSystem, log: Logger, *, progre
         if not needs_conversion(filesystem, data_dir):  # another process got the lock first
             return
         wal_dir = _separate_wal_dir(config)
-        if not (data_dir / CONVERTED).exists():
+        if not presence.exists(data_dir / CONVERTED):
             started_ns = _last_etcd_start_ns(data_dir)
             source = locked.enter_context(open_source(data_dir, wal_directory=wal_dir))
             if wal_dir is not None:  # `data_dir` may be a copy, and the original's etcd may still write there
@@ -65,14 +66,14 @@ def convert(config: MemberConfig, filesystem: FileSystem, log: Logger, *, progre
 
 
 def _separate_wal_dir(config: MemberConfig) -> Path | None:
-    layout = Layout(config.data_dir.resolve())
+    given, layout = Layout(config.data_dir), Layout(presence.real_path(config.data_dir))
     member = layout.member
     sources = [str(config.data_dir), *([f"--source-wal-dir={config.wal_dir}"] if config.wal_dir else [])]
     remedy = f"use `trioetcd utl import {shlex.join(sources)}` with {_IMPORT_FLAGS}"
-    for path in (member, layout.wal, layout.snapshots):
-        if path.is_symlink() or path.is_mount():
+    for path in (given.member, given.wal, given.snapshots):
+        if presence.is_symlink(path) or presence.is_mount(path):
             raise StartRefused(f"{path} is a symlink or mount point; {remedy}")
-    wal_dir = config.wal_directory.resolve()
+    wal_dir = presence.real_path(config.wal_directory)
     if wal_dir == layout.wal:
         return None
     if wal_dir.is_relative_to(member):
@@ -91,7 +92,7 @@ def _build(source: Source, config: MemberConfig, wal_dir: Path | None, log: Logg
     identity = _identity(source, config)
     log.info("converting etcd's data directory", data_dir=str(data_dir), size_bytes=source.database.size_bytes)
     for leftover in (staged.data_dir, staged.wal_directory):
-        if leftover.exists():
+        if presence.exists(leftover):
             shutil.rmtree(leftover)
     import_source(source, staged, log, progress=progress, identity=identity)
 
@@ -121,33 +122,32 @@ def _swap(data_dir: Path, wal_dir: Path | None, filesystem: FileSystem) -> Path:
     """Swap the old and new files, and return the directory of the old ones. Every step is idempotent."""
     work = data_dir / CONVERTED
     wal_work = wal_dir and wal_dir / _CONVERTING
-    if not (Layout(work).member).exists():
+    if not presence.exists(Layout(work).member):
         # Old and new WAL files have the same names. Moving `member` records that all old ones are out of the way.
         if wal_work:
             _move_files(filesystem, wal_work.parent, wal_work)
         _move(filesystem, Layout(data_dir).member, Layout(work).member)
-    if wal_work and wal_work.exists():
+    if wal_work and presence.exists(wal_work):
         _move_files(filesystem, wal_work / _NEW, wal_work.parent)
         _keep_as_original(filesystem, wal_work)
     for name in (MEMBER, OWNER_FILE):
-        if (work / _NEW / name).exists():
+        if presence.exists(work / _NEW / name):
             _move(filesystem, work / _NEW / name, data_dir / name)
     return _keep_as_original(filesystem, work)
 
 
 def _keep_as_original(filesystem: FileSystem, work: Path) -> Path:
-    if (work / _NEW).exists():
+    if presence.exists(work / _NEW):
         shutil.rmtree(work / _NEW)
     candidates = (work.with_name(f"{_ORIGINAL}.{number}" if number else _ORIGINAL) for number in count())
-    original = next(path for path in candidates if not path.exists())
+    original = next(path for path in candidates if not presence.exists(path))
     _move(filesystem, work, original)
     return original
 
 
 def _move_files(filesystem: FileSystem, source: Path, target: Path) -> None:
-    for name in filesystem.list_directory(source):
-        if (source / name).is_file():
-            _move(filesystem, source / name, target / name)
+    for file in wal_files(source):
+        _move(filesystem, file, target / file.name)
 
 
 def _move(filesystem: FileSystem, source: Path, target: Path) -> None:

@@ -4,13 +4,25 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from trioetcd.config import StartRefused
+from trioetcd.config.advice import advise
+
 
 def has_log(wal_directory: Path) -> bool:
-    """Return whether the directory contains a WAL, which means that the member has run before."""
-    from trioetcd.storage.filesystem import OsFileSystem  # noqa: PLC0415 # invalid flags are reported without it
+    """Return whether the directory contains a WAL, which means that the member has run before.
+
+    Raises `StartRefused` if that is unknown. A new member that was taken for an old one would skip its discovery and
+    the checks of its flags, and found a cluster of its own.
+    """
+    from trioetcd.storage.filesystem import OsFileSystem, how_to_fix  # noqa: PLC0415 # invalid flags do not need it
     from trioetcd.storage.wal import WalDamage, WriteAheadLog  # noqa: PLC0415 # as above
 
     try:
         return WriteAheadLog.exists(OsFileSystem(), wal_directory)
-    except (WalDamage, OSError):
+    except WalDamage:
         return True  # the start will report the problem
+    except OSError as error:
+        hint = how_to_fix(error.errno, wal_directory) or "check the disk"
+        raise StartRefused(
+            advise("cannot read {path}: {cause}[; ]{hint}", path=wal_directory, cause=error.strerror, hint=hint)
+        ) from error

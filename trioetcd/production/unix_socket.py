@@ -11,6 +11,8 @@ from typing import Final
 
 import trio
 
+from trioetcd import presence
+
 PATH_BYTES_MAX: Final = 107
 """Linux allows 108 bytes, including the trailing NUL. Python's own error for a longer path has no errno."""
 
@@ -50,7 +52,7 @@ class UnixListener(trio.abc.Listener[trio.SocketStream]):
 
 
 def _remove_stale(path: Path) -> None:
-    if not path.is_socket():
+    if not presence.is_socket(path):
         return
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.setblocking(False)

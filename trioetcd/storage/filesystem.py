@@ -23,6 +23,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
+from trioetcd import presence
 from trioetcd.config import how_to_replace
 from trioetcd.config.advice import advise
 from trioetcd.storage import syscalls
@@ -53,7 +54,7 @@ def how_to_free_space(path: Path) -> str:
     """Return the advice shown to an operator when the disk is full. A lack of inodes has the same error number."""
     folder, is_inodes = shlex.quote(str(path.parent)), False
     with suppress(OSError):  # the original error matters more
-        is_inodes = lacks_inodes(next((one for one in path.parents if one.exists()), path))
+        is_inodes = lacks_inodes(next((one for one in path.parents if presence.exists(one)), path))
     remedy = "free some space on its disk (`df -h {folder}` shows it)"
     if is_inodes:
         remedy = "delete some files from its disk, which has run out of inodes (`df -i {folder}` shows them)"
@@ -318,7 +319,7 @@ class OsFileSystem:
     file_class: type[OsFile] = OsFile
 
     def make_directory(self, path: Path, /) -> None:
-        if path.is_dir():
+        if presence.is_directory(path):
             try:
                 with os.scandir(path) as entries:
                     is_empty = next(entries, None) is None
@@ -340,10 +341,10 @@ class OsFileSystem:
         return self.file_class(os.open(path, os.O_RDWR | os.O_CLOEXEC))
 
     def exists(self, path: Path, /) -> bool:
-        return path.exists()
+        return presence.exists(path)
 
     def list_directory(self, path: Path, /) -> list[str]:
-        return sorted(entry.name for entry in path.iterdir()) if path.is_dir() else []
+        return presence.names_in(path)
 
     def rename(self, source: Path, target: Path, /) -> None:
         source.replace(target)
@@ -374,7 +375,8 @@ class OsFileSystem:
             raise DiskFailure(path, "creating", error) from error
         try:
             is_taken = not _try_lock(descriptor)
-            writer = find_writer(list(path.glob("*.wal")))  # etcd and releases before 0.8.0 do not take this lock
+            # etcd and releases before 0.8.0 do not take this lock.
+            writer = find_writer(presence.matching(path, "*.wal"))
             if is_taken or writer is not None:
                 raise DirectoryInUse(path, writer or "")
             yield
@@ -394,7 +396,10 @@ class OsFileSystem:
         return status.f_favail if status.f_files else None  # Btrfs reports zeros
 
     def identify(self, path: Path, /) -> FileIdentity | None:
-        """Return the identity of a file or directory, or None if it does not exist."""
+        """Return the identity of a file or directory, or None if it does not exist.
+
+        ESTALE counts as that, because it is how NFS reports a deleted directory, and the answer stops the member.
+        """
         try:
             status = path.stat()
         except OSError as error:

@@ -164,7 +164,7 @@ class StateMachine:
     def _load(self, base: Engine, scanned: Scanned | None = None) -> None:
         self._engine = engine = BufferedEngine(base)
         self._writes = PendingWrites(engine)
-        self.applied = self.written = _load_position(engine)
+        self.applied = self.written = load_position(engine)
         if engine.get(FORMER_POSITION) is not None:
             self._writes.delete(FORMER_POSITION)
         self._conf_state_bytes: bytes = msgpack.packb(self.applied.conf_state)
@@ -521,7 +521,7 @@ class StateMachine:
         """Return a view of the engine for a snapshot, without compacted history. The caller closes it."""
         view = self.store.compaction.obsolete.hide_from(self._engine.view())
         try:
-            return _load_position(view), view
+            return load_position(view), view
         except BaseException:
             view.close()
             raise
@@ -610,7 +610,7 @@ def _is_refused_by_standby(op: object) -> bool:
     return not (KINDS[type(op)].passes_standby or is_v2_expiry)
 
 
-def _load_position(engine: Reader) -> AppliedPosition:
+def load_position(engine: Reader) -> AppliedPosition:
     raw = engine.get(POSITION) or engine.get(FORMER_POSITION)
     if raw is None:
         return AppliedPosition()

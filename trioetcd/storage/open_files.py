@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Collection
-from contextlib import suppress
 from pathlib import Path
+
+from trioetcd import presence
 
 
 def find_writer(paths: Collection[Path]) -> str | None:
@@ -18,11 +19,16 @@ def find_writer(paths: Collection[Path]) -> str | None:
     for process in filter(str.isdigit, _names_in("/proc") if by_name else ()):
         for descriptor in _names_in(f"/proc/{process}/fd"):
             link = f"/proc/{process}/fd/{descriptor}"
-            with suppress(OSError):  # the file has been closed since
+            try:
                 # The name comes first, because `stat` on another process's file can hang on a dead network mount.
                 path = by_name.get(os.readlink(link).rpartition("/")[2])  # noqa: PTH115 # a host may have a million
-                if path is not None and path.samefile(link) and os.lstat(link).st_mode & stat.S_IWUSR:
-                    return process
+                if path is None or not os.lstat(link).st_mode & stat.S_IWUSR:
+                    continue
+                written = Path(link).stat()
+            except OSError:  # the file has been closed since
+                continue
+            if (own := presence.status_of(path)) is not None and os.path.samestat(own, written):
+                return process
     return None
 
 

@@ -170,7 +170,7 @@ class MachineScenario(Scenario):
         self.defragmenter = defragment.Defragmenter(
             wait_compacted=self.compactor.wait_compacted, clock=clock, observe=lambda _: None, **shared
         )
-        unused = dict.fromkeys(["files", "wal_writer", "raft_log", "snapshot_count", "catchup_entries"])
+        unused = dict.fromkeys(["database", "files", "wal_writer", "raft_log", "snapshot_count", "catchup_entries"])
         self.snapshotter = Snapshotter(
             engine_folder=self.folder, log_bytes_max=0, durations=Durations(), **unused, **shared
         )

@@ -11,6 +11,7 @@ from io import BufferedIOBase
 from pathlib import Path
 from typing import Final
 
+from trioetcd import presence
 from trioetcd.backup.stores import Piece
 from trioetcd.storage.filesystem import LOCK_FILE, TEMPORARY_SUFFIX, OsFile, OsFileSystem, replace_file
 
@@ -61,21 +62,22 @@ class Directory:
 
     @contextmanager
     def staging(self) -> Iterator[BufferedIOBase]:
-        if self._locks is not None and not (self._path / LOCK_FILE).exists():  # it was deleted with the backup
+        if self._locks is not None and not presence.exists(self._path / LOCK_FILE):  # deleted with the backup
             _FS.make_directory(self._path)
             self._locks.enter_context(_FS.lock(self._path))
+        self._clear_scratch()
         try:
             _FS.make_directory(self._scratch)
             _FS.create(self._staged).close()
             with self._staged.open("r+b") as file:
                 yield file
-        finally:
-            self._clear_scratch()
+        finally:  # a saved snapshot must not count as failed, so it is the next one that reports any remains
+            shutil.rmtree(self._scratch, ignore_errors=True)
 
     def put(self, name: str, staged: BufferedIOBase) -> None:
         path = self._path / name
         _FS.make_directory(path.parent)
-        if self._staged.exists():  # an earlier attempt may have failed after the rename
+        if presence.exists(self._staged):  # an earlier attempt may have failed after the rename
             staged.flush()
             OsFile(staged.fileno()).sync()
             self._staged.rename(path)
@@ -98,5 +100,5 @@ class Directory:
                 self._locks = None
 
     def _clear_scratch(self) -> None:
-        if self._scratch.exists():
+        if presence.exists(self._scratch):
             shutil.rmtree(self._scratch)

@@ -11,6 +11,7 @@ from typing import Final
 
 import click
 
+from trioetcd import presence
 from trioetcd.backup import restore as rebuilding
 from trioetcd.backup.archive import BackupError, format_time
 from trioetcd.backup.continuity import overlapping
@@ -72,17 +73,18 @@ def restore(
     """
     target = target_of(revision, time_ms)
     require_new(file)
-    scratch = None if file.exists() or is_stdout(file) else file.parent  # a pipe has no usable directory
+    is_piped = is_stdout(file)
+    scratch = None if is_piped or presence.exists(file) else file.parent  # a pipe has no usable directory
     with output_file(file) as output:  # once for all attempts, because a pipe's reader stops when it is closed
 
         def write(point: Point) -> tuple[Point, int]:
             return point, _write_snapshot(point, output, scratch=scratch)
 
         point, synced_ms = with_chosen(archive, target, write, number=generation, warn=console.warn)
-    console.echo(f"Restored revision {point.revision} from {point.generation.name} to {file}.", err=is_stdout(file))
+    console.echo(f"Restored revision {point.revision} from {point.generation.name} to {file}.", err=is_piped)
     if revision is None:
         since = format_time(synced_ms) if synced_ms else "the generation's snapshot began"
-        console.echo(f"It includes every write committed before {since}.", err=is_stdout(file))
+        console.echo(f"It includes every write committed before {since}.", err=is_piped)
 
 
 def _write_snapshot(point: Point, output: BufferedIOBase, *, scratch: Path | None, hash_at: Place | None = None) -> int:

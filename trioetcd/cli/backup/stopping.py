@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import trio
 
+from trioetcd import presence
 from trioetcd.client.blocks import background
 
 GRACE_SECONDS: Final = 5.0
@@ -65,5 +66,5 @@ def scratch_directory(parent: Path | None) -> Iterator[Path]:
         finally:
             shutil.rmtree(path)
     finally:
-        if path.exists():
+        if presence.exists(path):
             shutil.rmtree(path)

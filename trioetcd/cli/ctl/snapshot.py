@@ -136,8 +136,8 @@ async def _save(
 ) -> T:
     """Save a snapshot of a member that has passed `check`, and return the result of that."""
     location = store.locate(name)
-    is_piped = is_stdout(Path(location))
     with _refusing(location):
+        is_piped = isinstance(store, Directory) and is_stdout(Path(location))
         async with _output(store, name) as output:
             if encrypt is None:
                 checked, version = await _receive(call, output, check)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import click
 
+from trioetcd import presence
 from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.new_member import new_member
 from trioetcd.cli.files.stopped import stopped_member, suggesting_salvage
@@ -54,13 +55,13 @@ def import_files(
     with ExitStack() as stack:
         sources = {}
         for path in paths:
-            if path.is_dir() and owner_of(OsFileSystem(), path) == OWN_NAME:
+            if presence.is_directory(path) and owner_of(OsFileSystem(), path) == OWN_NAME:
                 raise click.ClickException(f"{path} belongs to trioetcd, not etcd: use `trioetcd utl export`")
             opened = open_source(path, wal_directory=wal_directory, check_hash=not skip_hash_check)
             sources[path] = stack.enter_context(opened)
         _require_one_history(sources)
         path, source = max(sources.items(), key=lambda item: item[1].last_entry)
-        if path.is_dir():
+        if presence.is_directory(path):
             log.info("importing the most up-to-date data directory", path=str(path), last_index=source.last_entry[1])
             given, members = len({one.log.member_id for one in sources.values()}), len(members_of(source))
             if 2 * given <= members and not never_had_leader(source):
@@ -75,7 +76,7 @@ def import_files(
 
 
 def _check_sources(paths: Sequence[Path], wal_directory: Path | None) -> None:
-    if len(paths) > 1 and (wal_directory is not None or any(path.is_file() for path in paths)):
+    if len(paths) > 1 and (wal_directory is not None or any(map(presence.is_file, paths))):
         raise click.ClickException("multiple sources must all be data directories, each with its WAL in member/wal")
 
 
@@ -121,9 +122,9 @@ def export_files(paths: Sequence[Path], target: Path, *, wal_directory: Path | N
 def salvage_files(paths: Sequence[Path], target: Path, *, wal_directory: Path | None) -> None:
     """Write an etcd snapshot of the last consistent state in a damaged data directory, and report what it may lack."""
     require_new(target)
-    if len(paths) > 1 or paths[0].is_file():
+    if len(paths) > 1 or presence.is_file(paths[0]):
         raise click.ClickException("--salvage takes one data directory: salvage each, and use the highest revision")
-    member = stopped_member(paths[0], wal_directory)
+    member, echo = stopped_member(paths[0], wal_directory), partial(click.echo, err=is_stdout(target))
     with member.held(), member.open_salvaged_state() as (machine, log), output_file(target) as file:
         write_snapshot(_retained_pairs(machine), file)
         saved = f"Saved the state after entry {log.last_index}, at revision {machine.store.revision}."
@@ -131,7 +132,6 @@ def salvage_files(paths: Sequence[Path], target: Path, *, wal_directory: Path | 
         click.echo(f"Warning: {fault}", err=True)
     if wal_directory is None and not log.segments:
         click.echo("Warning: no WAL was found. If the member ran with --wal-dir, repeat this with that flag.", err=True)
-    echo = partial(click.echo, err=is_stdout(target))
     if log.is_complete:
         echo(f"{saved} That is the end of this member's WAL.")
         return
@@ -163,7 +163,7 @@ def write_snapshot(pairs: Iterable[tuple[bytes, bytes]], file: BufferedIOBase) -
 @contextmanager
 def _pairs(source: Path, *, wal_directory: Path | None, check_hash: bool) -> Iterator[Iterable[tuple[bytes, bytes]]]:
     """Provide the engine's key-value pairs from a stopped member or a snapshot."""
-    if source.is_dir():
+    if presence.is_directory(source):
         member = stopped_member(source, wal_directory)
         with member.held(), suggesting_salvage(member), member.open_newest_state() as machine:
             yield _retained_pairs(machine)

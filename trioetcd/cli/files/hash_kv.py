@@ -10,6 +10,7 @@ from typing import Final
 
 import click
 
+from trioetcd import presence
 from trioetcd.api.errors import ApiError
 from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.output import Row, show
@@ -49,11 +50,11 @@ def hash_files(source: Path, *, revision: int, write_out: str, wait_seconds: flo
 @contextmanager
 def _opened(source: Path) -> Iterator[StateMachine]:
     """Open the state of a snapshot, or of a stopped trioetcd or etcd member."""
-    if source.is_dir() and owner_of(OsFileSystem(), source) == OWN_NAME:
+    if presence.is_directory(source) and owner_of(OsFileSystem(), source) == OWN_NAME:
         member = stopped_member(source)
         with member.held(), member.open_state() as machine:
             yield machine
-    elif source.is_file() and is_former(source):
+    elif presence.is_file(source) and is_former(source):
         stream_bytes = summarize(source, check_hash=False).stream_bytes
         yield StateMachine.open(engine=ReadOnlyEngine(partial(read_pairs, source, stream_bytes)))
     else:

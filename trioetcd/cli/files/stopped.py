@@ -10,6 +10,7 @@ from pathlib import Path
 
 import click
 
+from trioetcd import presence
 from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.files.errors import explained, in_use
 from trioetcd.cli.process.cleanup import exit_on_signals
@@ -41,7 +42,7 @@ def suggesting_salvage(member: StoppedMember, *, if_missing: str = "", if_damage
         yield
     except WalDamage as damage:
         problem = f"{damage}\n{if_damaged}"
-        if damage.file == (wal := Layout(member.data_dir).wal) and not wal.exists():
+        if damage.file == (wal := Layout(member.data_dir).wal) and not presence.exists(wal):
             remedy = if_missing or (
                 "link that directory and repeat this command:\n"
                 f"  ln -s WAL-DIR {shlex.quote(str(wal))}   # WAL-DIR must be an absolute path\n"
@@ -70,7 +71,7 @@ def check(directory: Path, wal_dir: Path | None) -> None:
     faults = []
     try:
         with member.held():
-            if wal_dir is None and not (wal := Layout(directory).wal).exists():
+            if wal_dir is None and not presence.exists(wal := Layout(directory).wal):
                 click.echo(
                     f"Warning: {wal} does not exist. If this member runs with --wal-dir, repeat this command with that "
                     "flag before you act on the result.",

@@ -14,13 +14,14 @@ from __future__ import annotations
 import errno
 import json
 import os
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import click
 
+from trioetcd import presence
 from trioetcd.cli.output_file import output_file
 from trioetcd.config import ConfigError
 from trioetcd.config.flag import Kind
@@ -30,10 +31,13 @@ from trioetcd.config.sources import Settings, gather, look_up
 from trioetcd.config.values import expanded
 from trioetcd.config.yaml_nodes import replace_scalars
 
+T = TypeVar("T")
+
 _LOCATION: Final = "trioetcd-location"
 _WRITTEN: Final = ("data-dir", "wal-dir", "log-outputs", "audit-log")
 _NOT_FILES: Final = ("", "default", "stderr", "stdout", "systemd/journal")
-_exists = os.path.exists  # unlike `Path.exists`, it accepts a directory that this user may not enter
+_OUT_OF_REACH: Final = frozenset({errno.EACCES, errno.EPERM, errno.ELOOP, errno.ENAMETOOLONG})
+"""The original of a copy may be another user's. The members cannot change data that this user has no way to reach."""
 
 
 def quoted(text: str) -> str:
@@ -88,7 +92,7 @@ def _recorded(folder: Path) -> Path | None:
 
 def _corrected(file: Path, recorded: Path | None, given: Collection[str]) -> bytes:
     content, stored = file.read_bytes(), _read(file)
-    formers = {one.resolve() for one in _former_locations(file, stored, recorded) if not _is_same(one, file.parent)}
+    formers = {_real(one) for one in _former_locations(file, stored, recorded) if not _is_same(one, file.parent)}
     kept = {stored.text(name) for name in given}  # by value, because other flags may name the same file
 
     def correct(name: str, text: str) -> str:
@@ -142,7 +146,7 @@ def _relocated(text: str, file: Path, formers: Collection[Path], *, is_written: 
     for parent in path.parents:
         if _is_same(parent, file.parent):
             break
-        if parent.resolve() in formers and ".." not in (inner := path.relative_to(parent)).parts:
+        if _real(parent) in formers and ".." not in (inner := path.relative_to(parent)).parts:
             own = file.parent / inner
             is_left_behind = not _exists(own) and (_exists(path) or (_exists(path.parent) and not _exists(own.parent)))
             is_in_use = is_written and _is_written_by(parent / file.name, path)
@@ -156,18 +160,19 @@ def _is_written_by(file: Path, path: Path) -> bool:
         return False
     paths = _paths(_read(file))
     written = [Path(text) for name in _WRITTEN for text in paths.get(name, [])]
-    return path.resolve() in [one.resolve() for one in (*written, file.with_suffix(""), file.with_suffix(".log"))]
+    return _real(path) in map(_real, (*written, file.with_suffix(""), file.with_suffix(".log")))
 
 
 def _refuse_shared(file: Path, own: Layout, other_file: Path) -> None:
     if not _exists(other_file) or _is_same(other_file.parent, file.parent):  # its former path may no longer lead here
         return
     other = _layout(_read(other_file))
-    shared = [file] if file.resolve() == other_file.resolve() else []
+    shared = [file] if _real(file) == _real(other_file) else []
     # A relative path depends on where the other cluster starts, and its next run corrects a path into this folder.
     if other.data_dir.is_absolute() and not any(_is_same(one, file.parent) for one in other.data_dir.parents):
         pairs = [(own.member, other.member), (own.database, other.database), (own.wal, other.wal)]
-        pairs += [(path, other.wal / path.name) for path in sorted(own.wal.glob("*"))]  # `cp -al` links the files
+        names = _within_reach(presence.names_in, own.wal) or []
+        pairs += [(own.wal / name, other.wal / name) for name in names]  # `cp -al` links the files
         shared += [ours for ours, theirs in pairs if _is_same(ours, theirs)]
     if shared:
         raise ConfigError(
@@ -197,3 +202,20 @@ def _as_read(text: str) -> str:
 
 def _is_same(one: Path, other: Path) -> bool:
     return _exists(one) and _exists(other) and one.samefile(other)
+
+
+def _exists(path: Path) -> bool:
+    return _within_reach(presence.exists, path) or False
+
+
+def _real(path: Path) -> Path:
+    return _within_reach(presence.real_path, path) or _real(path.parent) / path.name
+
+
+def _within_reach(query: Callable[[Path], T], path: Path) -> T | None:
+    try:
+        return query(path)
+    except OSError as error:
+        if error.errno not in _OUT_OF_REACH:
+            raise
+        return None

@@ -11,7 +11,7 @@ from typing import Final
 import click
 
 from trioetcd.cli.member.image_volumes import with_mounted_volume
-from trioetcd.config import ConfigError
+from trioetcd.config import ConfigError, StartRefused
 from trioetcd.config.build import member_config
 from trioetcd.config.client_limits import parse_limits, read_limits_file
 from trioetcd.config.flag import Flag
@@ -33,7 +33,7 @@ def write_configuration(flags: Mapping[str, str], environment: Mapping[str, str]
     if settings.ignored_root_variable:
         warnings += (explain_ignored(settings.ignored_root_variable),)
     try:
-        config = member_config(settings, has_log=has_log)
+        config = member_config(settings, has_log=_may_have_log)
         warnings += config.warnings
         if (path := config.client_limits_file) is not None:
             parse_limits(read_limits_file(path, Path.read_bytes), path)
@@ -48,6 +48,14 @@ def write_configuration(flags: Mapping[str, str], environment: Mapping[str, str]
     for problem in problems:
         click.echo(f"trioetcd: {problem}", err=True)
     return 1 if problems else 0
+
+
+def _may_have_log(wal_directory: Path) -> bool:
+    """This command may run as a user who cannot read the member's data."""
+    try:
+        return has_log(wal_directory)
+    except StartRefused:
+        return True
 
 
 def _lines(rows: tuple[Flag, ...], settings: Settings) -> Iterator[str]:

@@ -24,6 +24,7 @@ import click
 import trio
 
 import trioetcd
+from trioetcd import presence
 from trioetcd.cli.ctl.pages import UNREADABLE, fetch_page
 from trioetcd.cli.member.cluster_folder import quoted, refuse_comma, settle
 from trioetcd.cli.process.signals import STOP_SIGNALS
@@ -75,7 +76,7 @@ def configure(size: int, folder: Path, flags: Mapping[str, str], reserved: ExitS
         raise ConfigError(f"--{refused[0]} differs between members and cannot be set for the entire cluster")
     names = [f"m{number}" for number in range(1, size + 1)]
     files = [folder / f"{name}.yaml" for name in names]
-    found = sorted(folder.glob("m[1-9].yaml"))
+    found = presence.matching(folder, "m[1-9].yaml")
     for number, file in enumerate(found, start=1):
         if file != (expected := folder / f"m{number}.yaml"):
             raise ConfigError(f"{expected} is missing: put it back, or use another --folder")

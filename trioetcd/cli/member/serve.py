@@ -49,6 +49,7 @@ _START_ERRNOS: Final = frozenset(
     {
         *(errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.EACCES, errno.EPERM, errno.EROFS),
         *(errno.ENOSPC, errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG, errno.EMFILE, errno.ENFILE),
+        *(errno.EIO, errno.ESTALE, errno.ELOOP),
     }
 )
 
@@ -89,6 +90,8 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
         if settings.is_command_line_misread:
             return _refuse_command_line(error)
         return _refuse(*map(adapted, error.args))
+    except StartRefused as error:
+        return _refuse(adapted(message_of(error)))
     _log_start(log, config, replace(settings, warnings=(*settings.warnings, *title_warnings)))
     progress, failures = _Progress(), []
     try:
@@ -230,7 +233,8 @@ def _expected_failure(error: BaseException, config: MemberConfig, progress: _Pro
     if isinstance(error, (StartRefused, *STORAGE_FAILURES)):
         return [message_of(error)]
     if isinstance(error, OSError) and error.errno in _START_ERRNOS and not progress.up.is_set():
-        return [f"cannot start: {error.strerror or error}"]
+        place = f"{error.filename}: " if error.filename else ""
+        return [f"cannot start: {place}{error.strerror or error}"]
     return []
 
 

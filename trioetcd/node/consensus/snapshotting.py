@@ -13,8 +13,9 @@ a thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from functools import partial
+from pathlib import Path
 from typing import Final, TypeVar
 
 import trio
@@ -29,11 +30,12 @@ from trioetcd.parking import Signal
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import Message, Snapshot, SnapshotMetadata
 from trioetcd.slicing.scheduling import run_slices
-from trioetcd.storage.engine import View
+from trioetcd.storage.engine import Engine, EngineDamage, View
 from trioetcd.storage.engine.folder import EngineFolder, Receiver
 from trioetcd.storage.engine.transfer import write_pairs
-from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.machine import StateMachine, load_position
 from trioetcd.storage.mvcc.obsolete import convert_in_slices
+from trioetcd.storage.schema import META_STANDBY
 from trioetcd.storage.snapshots import SnapshotFiles
 
 _FEED_BYTES: Final = 1 << 20  # bytes to buffer before each write in a thread
@@ -121,6 +123,7 @@ class Snapshotter:
         self,
         *,
         engine_folder: EngineFolder,
+        database: Path,
         files: SnapshotFiles,
         wal_writer: WalWriter,
         raft_log: MemoryStorage,
@@ -135,6 +138,7 @@ class Snapshotter:
         log: Logger,
     ) -> None:
         self._engine_folder = engine_folder
+        self._database = database
         self._files = files
         self._wal_writer = wal_writer
         self._raft_log = raft_log
@@ -178,8 +182,10 @@ class Snapshotter:
             async with self._engine_lock:
                 if self.is_due:
                     self._record(await self._save())
-                # `StagedInstall` builds an engine for the applied index itself.
-                passed = self._machine.applied.index - self._machine.standby.status.is_installing
+                # The engine for the applied index may still be needed: `StagedInstall` builds it, and `install`
+                # advances that index before the swap. If the swap fails, the next start repeats it with that engine.
+                is_needed = self.is_installing or self._machine.standby.status.is_installing
+                passed = self._machine.applied.index - is_needed
                 await self._run_blocking(partial(self._engine_folder.discard_passed, passed))
 
     async def _save(self) -> SnapshotMetadata:
@@ -289,9 +295,23 @@ class Snapshotter:
                     )
                 on_loaded()
                 await self._run_blocking(partial(folder.swap_in, index))
-                machine.engine.base = await _call(self._run_blocking, partial(folder.open, create=False))
+                machine.engine.base = await _call(self._run_blocking, partial(self._reopen, index, copy))
             await self._run_blocking(copy.settle)
         await self._run_blocking(folder.discard_copy)
         self._log_bytes = 0
         self.is_installing = False
         self._log.info("applied snapshot", snapshot_index=index, revision=machine.store.revision)
+
+    def _reopen(self, index: int, copy: Engine) -> Engine:
+        """Open the engine after a swap. Raise `EngineDamage` unless it is the one from which the state was loaded.
+
+        Otherwise later entries would be applied to old data, and the result would look consistent after a restart.
+        """
+        with ExitStack() as undo:
+            engine = undo.enter_context(closing(self._engine_folder.open(create=False)))
+            if (found := load_position(engine).index) != index:
+                raise EngineDamage(self._database, f"it is at entry {found} after installing a snapshot at {index}")
+            if engine.get(META_STANDBY) != copy.get(META_STANDBY):  # a resync keeps the index
+                raise EngineDamage(self._database, f"it still has its old data after a resync at entry {index}")
+            undo.pop_all()
+        return engine

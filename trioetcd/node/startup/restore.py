@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 import msgpack
 
+from trioetcd import presence
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import Logger
 from trioetcd.node.startup.bootstrap import encode_identity
@@ -112,7 +113,8 @@ def restore(
 @contextmanager
 def _claim(config: MemberConfig, filesystem: FileSystem) -> Iterator[None]:
     with filesystem.lock(config.data_dir), ExitStack() as stack:
-        if not config.wal_directory.resolve().is_relative_to(config.data_dir.resolve()):  # which must stay empty
+        wal_directory, data_dir = map(presence.real_path, (config.wal_directory, config.data_dir))
+        if not wal_directory.is_relative_to(data_dir):  # which must stay empty
             lock_wal(filesystem, config.wal_directory, stack)
         require_empty(config, filesystem)  # another process may have used the directory before we got the lock
         yield

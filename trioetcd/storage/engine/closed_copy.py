@@ -11,6 +11,7 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Final
 
+from trioetcd import presence
 from trioetcd.storage.engine.errors import EngineDamage, EngineMissing
 from trioetcd.storage.engine.leveldb import LevelEngine
 from trioetcd.storage.engine.leveldb_check import manifest_of
@@ -61,7 +62,7 @@ def open_copy(path: Path, *, is_empty: bool = False) -> Iterator[LevelEngine]:
 def _open_at(copy: Path, original: Path | None) -> LevelEngine:
     try:
         if original is not None:
-            if not (original / CURRENT).is_file():
+            if not presence.is_file(original / CURRENT):
                 raise EngineMissing(original)
             refer_to_database(original, copy, [table_path(original, one) for one in manifest_of(original).table_sizes])
         return LevelEngine.open(copy, create=original is None)

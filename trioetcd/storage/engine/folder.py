@@ -27,6 +27,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final, Protocol
 
+from trioetcd import presence
 from trioetcd.config import how_to_replace
 from trioetcd.log import Logger
 from trioetcd.storage.engine.closed_copy import COPY_NAME, copy_and_open
@@ -126,7 +127,7 @@ class LevelEngineFolder:
 
     def has_received(self, index: int) -> bool:
         """Check for CURRENT, which exists at this path only while the engine is complete."""
-        return (self._received(index) / CURRENT).exists()
+        return presence.exists(self._received(index) / CURRENT)
 
     def open_received(self, index: int) -> Engine:
         return copy_and_open(self._received(index))
@@ -145,7 +146,7 @@ class LevelEngineFolder:
             raise DiskFailure(self._current, "installing a snapshot in", error) from error
 
     def _install(self, received: Path) -> None:
-        if self._current.is_symlink():
+        if presence.is_symlink(self._current):
             self._refill(received)
             return
         try:
@@ -157,7 +158,7 @@ class LevelEngineFolder:
 
     def _exchange(self, received: Path) -> None:
         """Install a received engine by renaming directories."""
-        if self._current.exists():
+        if presence.exists(self._current):
             shutil.rmtree(self._old, ignore_errors=True)
             self._filesystem.rename(self._current, self._old)
         self._filesystem.rename(received, self._current)
@@ -179,15 +180,15 @@ class LevelEngineFolder:
         self._filesystem.sync_directory(self._current)
 
     def discard_passed(self, index: int) -> None:
-        for path in self._directory.glob("db.snap-" + "?" * 16):
+        for path in presence.matching(self._directory, "db.snap-" + "?" * 16):
             if path <= self._received(index):
                 remove_engine(path)
 
     def discard_received(self) -> None:
-        for path in (*self._directory.glob("db.snap-*"), *self._directory.glob(self._old.name)):
-            if path.is_symlink():  # releases before 0.7.0 renamed a symlink like a directory
+        for path in (*presence.matching(self._directory, "db.snap-*"), self._old):
+            if presence.is_symlink(path):  # releases before 0.7.0 renamed a symlink like a directory
                 path.unlink()
-            else:
+            elif presence.exists(path):
                 shutil.rmtree(path)
 
     def _received(self, index: int) -> Path:
@@ -235,7 +236,7 @@ class _AtomicReceiver:
     def finish(self) -> None:
         self._receiver.finish()
         with self._naming:
-            if not self._path.exists():
+            if not presence.exists(self._path):
                 self._rename()
         remove_engine(self._part)
 

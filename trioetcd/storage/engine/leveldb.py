@@ -44,6 +44,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from trioetcd import presence
 from trioetcd.storage.engine.binding import plyvel, require_leveldb, text_of
 from trioetcd.storage.engine.errors import EngineDamage, EngineMissing, TidyingFailed
 from trioetcd.storage.engine.leveldb_check import check_tables, find_damaged_table, prepare_open
@@ -477,7 +478,7 @@ def _recover(path: Path, *, create: bool, write_buffer_bytes: int) -> tuple[Any,
 
 
 def _prepare_existing(path: Path) -> list[Cut]:
-    if not (path / CURRENT).is_file():
+    if not presence.is_file(path / CURRENT):
         raise EngineMissing(path)
     try:
         return prepare_open(path)

@@ -20,6 +20,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from trioetcd import presence
 from trioetcd.storage.engine.leveldb_format import Broken, Manifest, read_manifest
 from trioetcd.storage.engine.leveldb_log import Cut, LevelDamage, cut_broken_logs, cut_file
 from trioetcd.storage.engine.leveldb_splits import repeat_split_deletions
@@ -53,7 +54,7 @@ def prepare_open(directory: Path) -> list[Cut]:
 def manifest_of(directory: Path) -> Manifest:
     """Read the current manifest. Raises `LevelDamage` if it is missing or has no valid edits."""
     name = (directory / "CURRENT").read_text("ascii", "replace")
-    if not name.endswith("\n") or not (directory / name[:-1]).is_file():
+    if not name.endswith("\n") or not presence.is_file(directory / name[:-1]):
         raise LevelDamage(f"its CURRENT file names the manifest {name!r}, which does not exist")
     try:
         return read_manifest(directory / name[:-1])
@@ -65,10 +66,10 @@ def check_tables(directory: Path, tables: Mapping[int, int]) -> None:
     """Raise `LevelDamage` if a table is missing or has the wrong size. `tables` maps file numbers to sizes."""
     for number, size_bytes in tables.items():
         path = table_path(directory, number)
-        if not path.exists():
+        if (status := presence.status_of(path)) is None:
             raise LevelDamage(f"its table {path.name} is missing")
-        if (found_bytes := path.stat().st_size) != size_bytes:
-            raise LevelDamage(f"its table {path.name} has {found_bytes} bytes, expected {size_bytes}")
+        if status.st_size != size_bytes:
+            raise LevelDamage(f"its table {path.name} has {status.st_size} bytes, expected {size_bytes}")
 
 
 def find_damaged_table(directory: Path, key: bytes) -> str | None:
@@ -83,8 +84,11 @@ def find_damaged_table(directory: Path, key: bytes) -> str | None:
     left_bytes = _SEARCHED_BYTES_MAX
     for table in sorted(tables, key=lambda table: (table.largest < key, table.smallest)):
         left_bytes -= table.size_bytes
-        path = table_path(directory, table.number)
         if left_bytes < 0:
+            continue
+        try:
+            path = table_path(directory, table.number)
+        except OSError:  # the caller still reports the failed read
             continue
         try:
             fault = find_fault(path)

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import shutil
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from trioetcd import presence
 from trioetcd.storage.engine.errors import EngineMissing
 from trioetcd.storage.filesystem import DIRECTORY_MODE, FILE_MODE, OsFileSystem, restrict_mode
 
@@ -24,6 +26,7 @@ _TABLE_SUFFIXES: Final = (".ldb", ".sst")
 _LINKED_SUFFIXES: Final = (*_TABLE_SUFFIXES, STAGED_SUFFIX)
 _DATA_SUFFIXES: Final = (".log", *_TABLE_SUFFIXES)
 _NOT_COPIED: Final = frozenset(("LOCK", "LOG", "LOG.old"))
+_OWN_NAME: Final = re.compile(r"(CURRENT|LOCK|LOG|SYNCED|MANIFEST-\d+)(\.\w+)?|\d+\.\w+")
 _FIRST_MANIFEST: Final = b"MANIFEST-000001\n"  # LevelDB replaces it before the creation is complete
 
 
@@ -92,7 +95,7 @@ def try_link(source: Path, target: Path) -> bool:
 
 def prepare_new(path: Path) -> bool:
     """Prepare the directory for a new database, or return False if a database already exists."""
-    if (path / CURRENT).is_file() and (path / CURRENT).read_bytes() != _FIRST_MANIFEST:
+    if presence.is_file(path / CURRENT) and (path / CURRENT).read_bytes() != _FIRST_MANIFEST:
         return False
     OsFileSystem().make_directory(path)
     if any(file.suffix in _DATA_SUFFIXES and file.stat().st_size for file in _files_of(path)):
@@ -103,7 +106,7 @@ def prepare_new(path: Path) -> bool:
 
 def remove_engine(path: Path) -> None:
     """Durably remove a closed database and its directory, if it exists."""
-    if path.exists():
+    if presence.exists(path):
         empty_engine(path)
         shutil.rmtree(path)
         OsFileSystem().sync_directory(path.parent)
@@ -122,10 +125,10 @@ def restrict_modes(path: Path) -> None:
     restrict_mode(path, DIRECTORY_MODE)
     for file in _files_of(path):
         with suppress(FileNotFoundError):  # LevelDB removes files in its own thread.
-            if not file.is_symlink():
+            if not presence.is_symlink(file):
                 restrict_mode(file, FILE_MODE)
 
 
 def _files_of(path: Path) -> list[Path]:
     """List regular files only, because a mount point may contain `lost+found`."""
-    return [file for file in path.iterdir() if file.is_file()]
+    return presence.files_in(path, own=_OWN_NAME)

@@ -26,6 +26,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from trioetcd import presence
 from trioetcd.storage import syscalls
 from trioetcd.storage.engine.leveldb_format import BATCH_HEADER, DELETION, Broken, frame_payload, read_payloads
 from trioetcd.storage.filesystem import OsFileSystem, replace_file
@@ -140,7 +141,7 @@ def _sync_file(path: Path) -> None:
 
 def _read_synced(directory: Path) -> LogPosition:
     path = directory / _SYNCED_NAME
-    if not path.exists():
+    if not presence.exists(path):
         return LogPosition(0, 0)
     data = path.read_bytes()
     if len(data) != _SYNCED.size + 4 or struct.pack("<I", crc32c(0, data[: _SYNCED.size])) != data[_SYNCED.size :]:

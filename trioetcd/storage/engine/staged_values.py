@@ -26,6 +26,7 @@ from pathlib import Path
 from struct import Struct
 from typing import Final, Self
 
+from trioetcd import presence
 from trioetcd.storage.engine.errors import EngineDamage
 from trioetcd.storage.engine.leveldb_files import STAGED_SUFFIX
 from trioetcd.storage.engine.protocol import Batch, Reader, View
@@ -60,7 +61,8 @@ class StagedValues:
         self._filesystem = OsFileSystem()
         self._appending: int | None = None  # never an earlier run's file, which may be linked into a copy
         self.files: Mapping[int, _OpenFile] = {  # replaced on each change, so that readers can keep it
-            int(path.stem): _OpenFile(ReadOnlyFileSystem().open(path)) for path in directory.glob(f"*{STAGED_SUFFIX}")
+            int(path.stem): _OpenFile(ReadOnlyFileSystem().open(path))
+            for path in presence.matching(directory, f"*{STAGED_SUFFIX}")
         }
         self._numbers = count(max(self.files, default=0) + 1)
         self.is_in_use = False  # whether the database may contain a reference

@@ -27,6 +27,7 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
+from trioetcd import presence
 from trioetcd.storage.engine.errors import EngineDamage
 from trioetcd.storage.engine.leveldb import LevelEngine
 from trioetcd.storage.engine.leveldb_files import remove_engine, restrict_modes
@@ -170,7 +171,7 @@ class EngineReceiver:
     """Builds a `LevelEngine` from a stream at `path`, which must not exist. Call `finish` or `abort` when done."""
 
     def __init__(self, *, path: Path) -> None:
-        if path.exists():
+        if presence.exists(path):
             raise FileExistsError(f"cannot receive a snapshot because {path} already exists; remove it")
         self._path = path
         self._reader = TransferReader()

@@ -9,6 +9,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from trioetcd import presence
 from trioetcd.storage import syscalls
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
@@ -54,17 +55,17 @@ def open_source(path: Path, *, wal_directory: Path | None = None, check_hash: bo
     A snapshot's SHA-256 is verified unless `check_hash` is false. Raises `SourceRefused`, `BoltDamage`, `RaftLogDamage`
     or `OSError`.
     """
-    if path.is_dir():
-        file = next((path / one for one in _DATABASE_PATHS if (path / one).is_file()), None)
+    if presence.is_directory(path):
+        file = next((path / one for one in _DATABASE_PATHS if presence.is_file(path / one)), None)
         if file is None:
             raise SourceRefused(f"{path} has no member/snap/db: it is not an etcd data directory")
         with unused(file), BoltReader(file) as database:
             wal_directory = wal_directory or file.parent.parent / "wal"
             v2, applied = newest_snapshot(file.parent), position(database).index
-            if v2.index > applied and (received := file.with_name(f"{v2.index:016x}.snap.db")).exists():
+            if v2.index > applied and presence.exists(received := file.with_name(f"{v2.index:016x}.snap.db")):
                 raise SourceRefused(f"etcd stopped while installing {received}: start it once, or use another member")
             has_later = v2.index > 0 or begins_with_first_entry(wal_directory)  # a copy may lack the snapshot file
-            if not has_later and any(file.parent.glob("*.snap")):
+            if not has_later and presence.matching(file.parent, "*.snap"):
                 raise SourceRefused(
                     f"every .snap file in {file.parent} is damaged: use another member, or remove those files to "
                     "continue without the v2 keys"
