@@ -183,13 +183,12 @@ def test_restricted_functions_are_called_only_from_allowlisted_modules(package: 
 
 def test_the_allowlist_for_restricted_functions_has_no_unused_entries(package: list[Module]) -> None:
     """An exemption that is no longer needed must be deleted."""
-    used = {(str(module), name) for module in package for name, _ in module.uses}
+    used = {str(module): module.uses for module in package}
     idle = [
         f"{owner} does not use {ban.name}"
         for ban in BANS
         for owner in ban.owners
-        if not owner.endswith("/")
-        and not any(path == f"trioetcd/{owner}" and _matches(name, ban) for path, name in used)
+        if not owner.endswith("/") and not any(_matches(name, ban) for name, _ in used.get(f"trioetcd/{owner}", ()))
     ]
     assert idle == []
 
