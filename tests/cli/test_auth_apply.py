@@ -238,6 +238,13 @@ def test_a_user_can_lose_its_password_but_must_be_deleted_to_get_one(shell: Shel
     assert [shell.can_log_in(login) for login in ("web:first", "web:", "worker:first")] == [False, False, True]
 
 
+def test_the_caller_cannot_remove_the_password_on_which_its_login_depends(shell: Shell):
+    shell.secure()
+    text = "users: {root: {roles: [root], no-password: true}}"
+    assert "log in with its certificate, or as another user" in shell.apply(text, "--update-passwords", code=3).stderr
+    assert shell.apply(text, "--update-passwords --user ada:first").stdout == "user root: remove the password\n"
+
+
 @pytest.mark.parametrize("options", ["", "-w json"])
 def test_an_export_keeps_unusual_names_and_cannot_control_a_terminal(shell: Shell, options: str):
     names = [

@@ -43,23 +43,26 @@ async def apply(call: Invocation, path: Path, *, is_dry_run: bool, prunes: bool,
     folder = path.parent if presence.is_file(path) else Path()  # a pipe is in no useful folder
     with call.outside_timeout():
         passwords = _read_passwords(file, old, folder, updates=updates_passwords)
-    for name in sorted(passwords.keys() & old.users.keys()):
-        if is_enabled and await _has_password(call.client, file, name, passwords[name]):
-            del passwords[name]
-        elif not is_enabled and passwords[name]:
-            _warn(
-                f"authentication is off, so the password of {shown(name)} is not tested; a no-password user ignores it"
-            )
+    existing = sorted(passwords.keys() & old.users.keys())
+    if is_enabled:
+        for name in existing:
+            if await _has_password(call.client, file, name, passwords[name]):
+                del passwords[name]
+    elif any(passwords[name] for name in existing):
+        _warn("authentication is off, so passwords are not tested. They have no effect on a user added without one.")
+    if caller is not None and passwords.get(caller) == "" and (call.settings.credentials or call.settings.token):
+        problem = f"no-password could lock out {quote(caller)}; log in with its certificate, or as another user"
+        raise file.document.error(file.users[caller].line, problem)
 
     changes = plan(old, new, passwords, caller)
-    if is_dry_run:
-        for change in changes:
-            click.echo(change.text)
+    if not changes:
+        click.echo("no changes", err=True)
+    elif is_dry_run:
+        click.echo("\n".join(change.text for change in changes))
+        click.echo(f"would make {_count(len(changes))}", err=True)
     else:
         await _send(call.client, changes)
-    click.echo(
-        f"{'would make' if is_dry_run else 'made'} {_count(len(changes))}" if changes else "no changes", err=True
-    )
+        click.echo(f"made {_count(len(changes))}", err=True)
 
 
 def _wanted(file: AccountsFile, old: Accounts, *, prunes: bool) -> Accounts:
