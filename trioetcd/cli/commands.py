@@ -61,7 +61,7 @@ SECTIONS: Final[dict[str, dict[str, CommandSpec]]] = {
         "ls": CommandSpec(f"{_CTL}.ls", "list_level", "List the keys and folders under a prefix."),
         "du": CommandSpec(f"{_CTL}.du", "usage", "Show space usage by key prefix."),
         "export": CommandSpec(f"{_CTL}.export_import", "export", "Export keys and leases as JSON lines."),
-        "import": CommandSpec(f"{_CTL}.export_import", "import_", "Import keys and leases from JSON lines."),
+        "import": CommandSpec(f"{_CTL}.export_import", "import_", "Import keys from an export, a dump or a mapping."),
         "make-mirror": CommandSpec(f"{_CTL}.mirror", "make_mirror", "Mirror keys to another cluster."),
         "lock": CommandSpec(f"{_CTL}.locks", "lock", "Hold a lock while a command runs or until interrupted."),
         "elect": CommandSpec(f"{_CTL}.locks", "elect", "Campaign in or observe a leader election."),
