@@ -335,10 +335,10 @@ class OsFileSystem:
         self.sync_directory(path.parent)
 
     def create(self, path: Path, /) -> OsFile:
-        return self.file_class(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, FILE_MODE))
+        return self.file_class(_open_file(path, os.O_RDWR | os.O_CREAT | os.O_EXCL))
 
     def open(self, path: Path, /) -> OsFile:
-        return self.file_class(os.open(path, os.O_RDWR | os.O_CLOEXEC))
+        return self.file_class(_open_file(path, os.O_RDWR))
 
     def exists(self, path: Path, /) -> bool:
         return presence.exists(path)
@@ -409,6 +409,11 @@ class OsFileSystem:
         return FileIdentity(status.st_dev, status.st_ino)
 
 
+def _open_file(path: Path, flags: int) -> int:
+    syscalls.require_unix()
+    return os.open(path, flags | os.O_CLOEXEC, FILE_MODE)
+
+
 @contextmanager
 def lock_directory(path: Path) -> Iterator[None]:
     """Lock a data directory exclusively, or raise `DirectoryInUse`.
@@ -416,7 +421,7 @@ def lock_directory(path: Path) -> Iterator[None]:
     This takes an `flock` on a file containing the process ID. The kernel releases the lock when the process exits, so a
     leftover lock file is harmless.
     """
-    descriptor = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
+    descriptor = _open_file(path / LOCK_FILE, os.O_RDWR | os.O_CREAT)
     try:
         _lock(path, descriptor, shared=False)
         os.ftruncate(descriptor, 0)
@@ -456,7 +461,7 @@ class ReadOnlyFileSystem(OsFileSystem):
         """Do nothing, because a missing directory is listed as empty."""
 
     def open(self, path: Path, /) -> OsFile:
-        return OsFile(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
+        return OsFile(_open_file(path, os.O_RDONLY))
 
     @contextmanager
     def lock(self, path: Path, /) -> Iterator[None]:
