@@ -49,7 +49,7 @@ class Alarms:
             for number in range(TIGHT_QUOTA_BYTES // _FILLER_BYTES + 3):
                 put = self._workload.put(prefix + b"%d" % number)
                 put.value = put.value.ljust(_FILLER_BYTES, b".")
-                if not await self._clients.call(wrap(put), route):
+                if await self._clients.call(wrap(put), route) is None:
                     return
             kept = [key for key in self._model.states[-1] if key.startswith(prefix)]
             assert len(kept) <= number, f"the quota was not enforced: {member.name}"
@@ -102,7 +102,7 @@ class Alarms:
             route = self._clients.voter_route()
             assert await call(m.DeleteRangeRequest(key=b"absent"), route), "a deletion was refused during NOSPACE"
             for request in (m.LeaseGrantRequest(TTL=2), *(wrap(self._workload.put()) for wrap in _WRAPPERS)):
-                assert not await call(request, route), f"a write was accepted despite a NOSPACE alarm: {request}"
+                assert await call(request, route) is None, f"a write was accepted despite a NOSPACE alarm: {request}"
 
     async def _wait_cleared(self) -> None:
         await self.free_space()

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import warnings
 from enum import IntEnum
+from typing import Literal
 
 from trioetcd.api.messages.common import KeyValue, ResponseHeader
 from trioetcd.api.schema import MaybeNone, boolean, bytes_, enum, enumeration, int64, message, nested
@@ -192,12 +194,24 @@ class TxnRequest:
 class TxnResponse:
     """The result of a transaction. `succeeded` is true if all conditions held.
 
-    `responses` has one entry for each operation in the branch that ran.
+    `responses` has one entry for each operation in the branch that ran. Like every message, the response itself is
+    always true, so testing it for truth after a failed condition emits a `RuntimeWarning`.
     """
 
     header: ResponseHeader | MaybeNone = nested(1, lambda: ResponseHeader)
     succeeded: bool = boolean(2)
     responses: list[ResponseOp] = nested(3, lambda: ResponseOp, repeated=True)
+
+    def __bool__(self) -> Literal[True]:
+        # `if op.response_txn:` rightly tests which field is set. Only a nested response has a header without a cluster.
+        if not self.succeeded and (self.header is None or self.header.cluster_id):
+            warnings.warn(
+                "a transaction's response is true even though its comparison failed: test `.succeeded` instead, or "
+                "`is not None` to check for a response",
+                RuntimeWarning,
+                stacklevel=2,
+            )
+        return True
 
 
 @message("etcdserverpb.CompactionRequest")
