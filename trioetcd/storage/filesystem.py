@@ -88,6 +88,8 @@ def how_to_fix(number: int | None, path: Path) -> str | None:
         return advise(
             "check the kernel log for disk errors[, ]mount the file system read-write[, then ]start the member again"
         )
+    if number == errno.ENOLCK:
+        return advise("enable locks in the options of its mount[, ]or keep the data on a local disk")
     if number in (errno.EACCES, errno.EPERM):
         return how_to_grant_access()
     return None
@@ -449,7 +451,7 @@ def _try_lock(directory: int) -> bool:
     except BlockingIOError:
         return False
     except OSError as error:
-        if error.errno not in syscalls.UNSUPPORTED_ERRNOS | {errno.EBADF, errno.EISDIR, errno.ENOLCK}:
+        if error.errno not in (errno.EBADF, errno.EISDIR, errno.ENOLCK):
             raise
     return True
 
