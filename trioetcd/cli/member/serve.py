@@ -18,6 +18,7 @@ import trio
 from trioetcd import __version__
 from trioetcd.cli.commands import product_name
 from trioetcd.cli.ctl.output.terminal import escape_line
+from trioetcd.cli.member.image_volumes import with_mounted_volume
 from trioetcd.cli.member.pod_remedies import adapt_to_pod
 from trioetcd.cli.process import UMASK
 from trioetcd.cli.process.allocator import release_free_memory, tune_allocator
@@ -76,7 +77,10 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
     They are also logged at level `fatal`, which deployment scripts wait for. As in etcd, invalid flags are not: such a
     script takes that level as proof that the data directory is unusable.
     """
-    settings = look_up(flags, environment)
+    settings = with_mounted_volume(look_up(flags, environment), environment, data_dir_suffix=product_name())
+    may_infer = settings.is_given("initial-cluster") and not settings.is_given("initial-advertise-peer-urls")
+    if may_infer and run is run_production_member:  # `join` ignores --initial-cluster, even in a file
+        run = _run_with_own_entry
     adapted = partial(adapt_to_pod, name=settings.text("name"), environment=environment)
     try:
         config = member_config(settings, has_log=has_log, data_dir_suffix=product_name())
@@ -104,6 +108,19 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
             log.critical("the member exited with an error", reason="; ".join(map("\n".join, failures)))
         sink.flush()  # the log must precede the error message
     return _refuse(*chain(*failures)) if failures else 0
+
+
+async def _run_with_own_entry(
+    config: MemberConfig, *, log: Logger, stop: trio.Event, task_status: trio.TaskStatus[object]
+) -> None:
+    from trioetcd.cli.member.own_peer_urls import with_own_entry  # noqa: PLC0415 # rarely needed
+
+    async with trio.open_nursery() as lookups:
+        lookups.start_soon(cancel_at, stop, lookups.cancel_scope)
+        config = await with_own_entry(config, log=log)
+        lookups.cancel_scope.cancel()
+    if not stop.is_set():
+        await run_production_member(config, log=log, stop=stop, task_status=task_status)
 
 
 def _take_etcds_name() -> list[str]:
@@ -261,6 +278,7 @@ def _log_start(log: Logger, config: MemberConfig, settings: Settings) -> None:
         python_version=sys.version.split()[0],
         name=config.name,
         data_dir=str(config.data_dir),
+        data_dir_source=settings.values["data-dir"].origin,
         flags=settings.given(),
     )
 

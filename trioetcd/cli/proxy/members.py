@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
@@ -11,6 +10,7 @@ import trio
 
 from trioetcd.config import ConfigError, Url
 from trioetcd.net.sockets.resolver import addresses_of
+from trioetcd.production.names import is_of_this_host
 
 _LOOKUP_SECONDS: Final = 5.0
 
@@ -30,7 +30,7 @@ async def leads_to_listener(listen: tuple[str, int], url: Url) -> bool:
         with suppress(OSError), trio.move_on_after(_LOOKUP_SECONDS):  # the caller reports the endpoint as unreachable
             addresses = await addresses_of(url.host)
             if _is_everywhere(own):
-                return any(map(_is_of_this_host, addresses))
+                return any(map(is_of_this_host, addresses))
             return not set(addresses).isdisjoint(await addresses_of(own.host))
     return _is_own_address(own, url)
 
@@ -51,12 +51,3 @@ def _is_own_address(own: Url, url: Url) -> bool:
 
 def _is_everywhere(own: Url) -> bool:
     return own.is_unspecified or not own.host
-
-
-def _is_of_this_host(address: str) -> bool:
-    try:
-        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as probe:
-            probe.bind((address, 0))
-    except OSError:
-        return False
-    return True

@@ -43,12 +43,20 @@ async def _check_own_urls(config: MemberConfig, named: tuple[Url, ...], resolve:
     hosts = {url.host for url in (*named, *advertised) if not url.is_path}
     addresses = await resolve_hosts(hosts, resolve=resolve, log=log)
     if not same_urls(named, advertised, addresses=addresses):
-        unknown = sorted(hosts - addresses.keys())
-        raise ConfigError(
-            f"--initial-cluster has {config.name}={join_urls(named)} but "
-            f"--initial-advertise-peer-urls={join_urls(advertised)}; make them the same"
-            + (f" ({', '.join(unknown)} cannot be resolved)" if unknown else "")
-        )
+        raise own_urls_differ(config, named, addresses)
+
+
+def own_urls_differ(
+    config: MemberConfig, named: tuple[Url, ...], addresses: Mapping[str, frozenset[str]]
+) -> ConfigError:
+    """Return the error for a member that does not advertise `named`, its URLs in `--initial-cluster`."""
+    advertised = config.initial_advertise_peer_urls
+    unknown = sorted({url.host for url in (*named, *advertised) if not url.is_path} - addresses.keys())
+    return ConfigError(
+        f"--initial-cluster has {config.name}={join_urls(named)} but "
+        f"--initial-advertise-peer-urls={join_urls(advertised)}; make them the same"
+        + (f" ({', '.join(unknown)} cannot be resolved)" if unknown else "")
+    )
 
 
 async def resolve_hosts(hosts: Iterable[str], *, resolve: Resolve, log: Logger) -> Mapping[str, frozenset[str]]:

@@ -1,0 +1,81 @@
+"""Real members with the image's variables, and with volumes mounted in a private namespace."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.harness.releases import earlier_command, extract_earlier_version
+from tests.harness.servers import Server, cluster_of, lone_member, running, trioetcd_command
+from tests.harness.tiers import Unavailable, require
+from tests.kubelet.manual import blocks
+from tests.process.client import everything, put
+from tests.process.container_files import image_variables
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+_MOUNT = """set -e
+mount -t tmpfs tmpfs /var/lib
+for name in trioetcd etcd; do mkdir /var/lib/$name; mount --bind "$0/$name" /var/lib/$name; done
+exec "$@"
+"""
+
+
+def in_container(server: Server, command: list[str]) -> Server:
+    """Run `command` without --data-dir. The server's folders `trioetcd` and `etcd` are the volumes below /var/lib."""
+    for name in ("trioetcd", "etcd"):
+        (server.directory / name).mkdir(exist_ok=True)
+    variables = [f"{name}={value}" for name, value in image_variables().items() if "ETCD_" in name]
+    unshare = [require("unshare"), "--map-root-user", "--mount", "sh", "-c", _MOUNT, str(server.directory)]
+    if subprocess.run([*unshare, "true"], check=False).returncode:
+        raise Unavailable("this machine does not allow mounts in a user namespace")
+    server.wrapper = [*unshare, "env", *variables]
+    server.use_program(command)
+    server.command = [*(word for word in server.command if not word.startswith("--data-dir=")), "--log-level=info"]
+    return server
+
+
+def test_a_volume_that_etcd_wrote_keeps_its_keys_and_gets_the_new_ones(tmp_path: Path) -> None:
+    member = lone_member("etcd", tmp_path, extra=[f"--data-dir={tmp_path / 'etcd/m1.etcd'}"])
+    with running(member):
+        put(member, "old", "1")
+    with running(in_container(member, trioetcd_command())):
+        put(member, "new", "2")
+    assert list((tmp_path / "trioetcd").iterdir()) == []
+    assert '"data-dir-source":"the mount at /var/lib/etcd"' in member.log_path.read_text()
+    with running(member):
+        assert everything(member)[1].keys() == {"old", "new"}
+
+
+def test_a_volume_with_a_member_of_an_etcd_cluster_is_refused(tmp_path: Path) -> None:
+    members = cluster_of("etcd", tmp_path, count=2)
+    members[0].command = [*members[0].command, f"--data-dir={tmp_path / 'etcd/m1.etcd'}"]
+    with running(*members):
+        put(members[0], "old", "1")
+    assert in_container(members[0], trioetcd_command()).run_until_exit() == 1
+    assert "belongs to a cluster of 2 members" in members[0].exit_message()
+    assert list((tmp_path / "trioetcd").iterdir()) == []
+
+
+def test_data_that_an_earlier_image_wrote_beside_a_mount_is_used_until_it_is_moved(tmp_path: Path) -> None:
+    earlier = earlier_command(extract_earlier_version(tmp_path / "tree", "1.0.0"))
+    member = in_container(lone_member("trioetcd", tmp_path), earlier)
+    with running(member):
+        put(member, "old", "1")
+    with running(in_container(member, trioetcd_command())):
+        assert everything(member)[1].keys() == {"old"}
+    assert "is used instead of the mount at /var/lib/etcd" in member.log_path.read_text()
+    assert list((tmp_path / "etcd").iterdir()) == []
+
+    (tmp_path / "etcd/m1.etcd/member/snap").mkdir(parents=True)
+    (tmp_path / "etcd/m1.etcd/member/snap/db").write_text("etcd's older data")
+    (script,) = blocks("Replacing another image")
+    script = script.replace("/bitnami/etcd/data", "/var/lib/etcd/m1.etcd")
+    subprocess.run([*member.wrapper, "sh"], input=script, text=True, check=True)
+    assert (tmp_path / "etcd/m1.etcd/member.old/snap/db").exists()
+    member.log_path.unlink()
+    with running(in_container(member, trioetcd_command())):
+        assert everything(member)[1].keys() == {"old"}
+    assert "is used instead" not in member.log_path.read_text()
