@@ -309,14 +309,14 @@ def accounts(text: str) -> Accounts:
         ("A=x u=A", "A=X u=A", "A change x"),
         ("A=x u=A", "B=x u=B", "add B, B grant x, u grant B, u revoke A, delete A"),
         ("A=x B= u=AB", "A= B=x u=AB", "B grant x, A revoke x"),
-        ("A=x u=A v=", "A=y u= v=A", "A revoke x, u revoke A, A grant y, v grant A"),
+        ("A=x u=A v=", "A=y u= v=A", "A revoke x, v grant A, u revoke A, A grant y"),
         # u must join B before it leaves A, B must lose z before that, and A must gain y last.
         ("A=x B=xz u=A", "A=xy B=x u=B", "B revoke z, u grant B, u revoke A, A grant y"),
         # These steps form a cycle, so v loses y for a moment. u keeps x throughout.
         (
             "A=x B=y u=A v=B",
             "A=y B=x u=B v=A",
-            "B revoke y, u grant B, v revoke B, B grant x, A revoke x, u revoke A, A grant y, v grant A",
+            "B revoke y, u grant B, v revoke B, B grant x, A revoke x, v grant A, u revoke A, A grant y",
         ),
     ],
 )

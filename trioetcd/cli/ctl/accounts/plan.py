@@ -14,7 +14,7 @@ that cycle goes first. Rule 1 also holds across an interruption, because the nex
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping
 from functools import reduce
 from operator import or_
@@ -130,22 +130,27 @@ class _Schedule:
         self._pending = dict.fromkeys(sorted(steps, key=lambda step: step.is_removal))
 
     def steps(self) -> Iterator[_Step]:
+        """A step is examined again only when its obstacle is gone, because chains can be as long as the file."""
+        queue = deque(self._pending)
+        waiting: dict[_Step, list[_Step]] = defaultdict(list)
         while self._pending:
-            count = len(self._pending)
-            for step in [*self._pending]:
-                if self._obstacle(step) is None:
-                    yield self._take(step)
-            if len(self._pending) == count:
-                yield self._take(self._removal_on_a_cycle())
+            if not queue:
+                step = self._way_out()
+            elif (step := queue.popleft()) not in self._pending:
+                continue
+            elif (obstacle := self._obstacle(step)) is not None:
+                waiting[obstacle].append(step)
+                continue
+            yield self._take(step)
+            queue.extendleft(reversed(waiting.pop(step, [])))  # first, so that an interruption is short
 
-    def _removal_on_a_cycle(self) -> _Step:
-        """Every step has an obstacle, so following them leads into a cycle. Additions alone never form one."""
+    def _way_out(self) -> _Step:
+        """Follow the obstacles to a step that is free after all, or to a removal on a cycle. Every cycle has one."""
         seen: set[_Step] = set()
-        step: _Step | None = next(iter(self._pending))
-        while step is not None and not (step in seen and step.is_removal):
+        step = next(iter(self._pending))
+        while not (step in seen and step.is_removal) and (obstacle := self._obstacle(step)) is not None:
             seen.add(step)
-            step = self._obstacle(step)
-        assert step is not None
+            step = obstacle
         return step
 
     def _take(self, step: _Step) -> _Step:
