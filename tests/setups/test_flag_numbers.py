@@ -71,7 +71,7 @@ def test_every_numeric_flag_has_a_row() -> None:
     numeric = {
         flag.names[-1] for flag in FLAGS.values() if flag.kind in _NUMERIC and flag.support is not Support.REFUSED
     }
-    assert numeric - ROWS.keys() == set()
+    assert numeric - ROWS.keys() == set(), "add each new numeric flag to ROWS, with its outcome for each extreme value"
 
 
 @pytest.fixture(scope="module")

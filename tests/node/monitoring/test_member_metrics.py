@@ -85,8 +85,8 @@ async def test_a_mixed_workload_makes_every_metric_family_nonzero_apart_from_kno
             for family, is_filled in (await nonzero_by_family(cluster)).items():
                 seen[family] |= is_filled
         empty = {family for family, is_filled in seen.items() if not is_filled}
-        assert empty <= set(NOT_FILLED_HERE)
-        assert set(NOT_FILLED_HERE) <= set(seen)
+        assert empty <= set(NOT_FILLED_HERE), "raise the metric here, or name its own test in NOT_FILLED_HERE"
+        assert set(NOT_FILLED_HERE) <= set(seen), "remove the metrics that no longer exist from NOT_FILLED_HERE"
 
 
 async def fall_behind_and_catch_up(cluster: MemoryCluster, leader: MemoryMember, behind: MemoryMember) -> None:
