@@ -52,6 +52,11 @@ def succeeds(line: str, typed: str | bytes | None = None) -> str:
     [
         ("get", "get --help' for help", ["get --help"]),
         ("get k --prefx", "did you mean --prefix", ["get k --prefix"]),
+        ("delete k", "Did you mean 'del'?", ["del k"]),
+        ("set k v", "Did you mean 'put'?", ["put k v"]),
+        ("SET k v", "Did you mean 'put'?", ["put k v"]),
+        ("save", "Did you mean 'snapshot save'?", ["snapshot save --help"]),
+        ("wach", "Did you mean 'watch'?", ["watch --help"]),
         ("lease lst", "Did you mean 'list'?", ["lease list"]),
         ("put k -1", "put -- before a value that starts with a dash", ["put k -- -1"]),
         ("get k --prefix=maybe", "expected true or false", ["get k --prefix=true", "get k --prefix=false"]),

@@ -57,6 +57,7 @@ def test_the_cluster_command_serves_requests_and_stops_its_members_on_sigint_or_
         "--folder",
         str(folder),
         "--max-txn-ops=7",
+        "--enable-ui",
     ]
     environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
     process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=REPOSITORY, env=environment)
@@ -70,6 +71,7 @@ def test_the_cluster_command_serves_requests_and_stops_its_members_on_sigint_or_
         pids = [int(pid) for pid in re.findall(r"^m\d +(\d+) ", said, re.MULTILINE)]
         assert len(pids) == 2
         (endpoints,) = re.findall(r"^export ETCDCTL_ENDPOINTS=(.*)", said, re.MULTILINE)
+        assert f"\ndashboard: {endpoints.split(',')[0]}/ui\n" in said
         for words in (["put", "a", "b"], ["get", "a", "--print-value-only"]):
             result = CliRunner().invoke(main, [*words, "--endpoints", endpoints])
             assert result.exit_code == 0, result.output

@@ -91,6 +91,22 @@ SECTIONS: Final[dict[str, dict[str, CommandSpec]]] = {
 }
 _SPECS: Final = {name: spec for section in SECTIONS.values() for name, spec in section.items()}
 _ALIASES: Final = {"compact": "compaction"}
+_SYNONYMS: Final = {
+    **dict.fromkeys(("delete", "remove", "rm", "rmdir", "unset"), "del"),
+    **dict.fromkeys(("set", "write", "create", "update", "mk"), "put"),
+    **dict.fromkeys(("read", "cat", "show"), "get"),
+    **dict.fromkeys(("list", "keys", "dir", "scan"), "ls"),
+    **dict.fromkeys(("server", "start", "run", "agent"), "serve"),
+    **dict.fromkeys(("ping", "health", "cluster-health"), "endpoint health"),
+    **dict.fromkeys(("status", "info"), "endpoint status"),
+    "subscribe": "watch",
+    "dump": "export",
+    "load": "import",
+    "members": "member list",
+    "save": "snapshot save",
+    "restore": "snapshot restore",
+}
+"""The usual verbs of other tools. The command with the most similar spelling would often do something else."""
 
 
 class Commands(click.Group):
@@ -163,7 +179,11 @@ class Commands(click.Group):
         """Resolve the command, suggesting a similar name if it is unknown."""
         name = args[0]
         if self.get_command(ctx, name) is None:
-            suggestion = get_close_matches(name, self.list_commands(ctx), n=1) or self._of_groups(ctx, name)
+            suggestion = (
+                [_SYNONYMS[name.lower()]]
+                if name.lower() in _SYNONYMS
+                else get_close_matches(name, self.list_commands(ctx), n=1) or self._of_groups(ctx, name)
+            )
             ctx.fail(f"No such command {name!r}.{f' Did you mean {suggestion[0]!r}?' if suggestion else ''}")
         return super().resolve_command(ctx, args)
 

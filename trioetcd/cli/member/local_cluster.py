@@ -57,6 +57,7 @@ class _Member(NamedTuple):
     file: Path
     client_url: str
     log: str
+    has_ui: bool
 
 
 def run_cluster(size: int, folder: Path, flags: Mapping[str, str]) -> int:
@@ -123,7 +124,7 @@ def _write_files(files: Mapping[str, Path], folder: Path, flags: Mapping[str, st
 
 def _read_member(file: Path) -> _Member:
     config = member_config(gather({"config-file": str(file)}, {}))
-    return _Member(config.name, file, str(config.listen_client_urls[0]), ",".join(config.log.outputs))
+    return _Member(config.name, file, str(config.listen_client_urls[0]), ",".join(config.log.outputs), config.enable_ui)
 
 
 def _free_ports(count: int, reserved: ExitStack) -> Sequence[tuple[int, int]]:
@@ -252,6 +253,8 @@ async def _report_ready(members: Sequence[_Member], processes: Mapping[str, trio
         click.echo(f"{member.name:<8}{pid:<9}{member.client_url:<28}{member.log}")
     if startup.cancelled_caught:
         click.echo(f"some members are not ready after {START_SECONDS:g} s; check their logs")
+    if dashboards := [f"{member.client_url}/ui" for member in members if member.has_ui]:
+        click.echo(f"\ndashboard: {dashboards[0]}")
     click.echo(
         f"\nexport ETCDCTL_ENDPOINTS={','.join(member.client_url for member in members)}\nCtrl+C stops all members"
     )
