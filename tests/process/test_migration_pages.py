@@ -15,7 +15,7 @@ from tests.harness.kubernetes import KubeApiServer
 from tests.harness.programs import program
 from tests.harness.servers import Server, cluster_of, command_of, free_ports, running
 from tests.process.client import ALL_KEYS, text
-from tests.process.page import Page
+from tests.process.page import REPOSITORY, Page
 from tests.process.writer import Writer
 from tests.third_party.kubernetes_load import LIFECYCLE, WRITERS, Load
 from trioetcd.client import blocking
@@ -139,5 +139,15 @@ def test_the_documented_commands_copy_keys_between_clusters(page: Page) -> None:
     with MemoryServer() as old, MemoryServer() as new, old.connect() as source, new.connect() as target:
         source.put("a", "b")
         page.environment.update(OLD=old.endpoints[0], NEW=new.endpoints[0])
-        page.run(*page.blocks("Copying keys"))
+        export, dump, mapping = page.blocks("Copying keys")
+        page.run(export)
         assert target.get("a").kvs[0].value == b"b"
+
+        source.put("a", "c")
+        page.run(f'etcdctl() {{ trioetcd "$@"; }}\n{dump}')
+        assert target.get_value("a") == b"c"
+
+        section = (REPOSITORY / "docs" / "MIGRATION.md").read_text().partition("## Copying keys")[2]
+        (page.folder / "settings.yaml").write_text(section.partition("```yaml\n")[2].partition("```")[0])
+        page.run(mapping)
+        assert [pair.value for pair in target.get("app/", prefix=True).kvs] == [b"db.internal", b"1.10", b"no"]
