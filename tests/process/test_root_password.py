@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from tests.harness.servers import Server, free_ports, http_connection, lone_member, running
+from tests.setups.launcher import eventually
 from trioetcd.client import EtcdError, blocking
 from trioetcd.config.image import IN_IMAGE
 
@@ -58,3 +62,24 @@ def test_an_empty_file_is_refused_until_it_is_filled_and_is_not_needed_afterward
     file.unlink()
     with running(member):
         assert_requires_login(member)
+
+
+def test_the_commands_in_the_warnings_give_an_existing_cluster_the_password(tmp_path: Path) -> None:
+    (file := tmp_path / "root.password").write_text(SECRET)
+    member = lone_member("trioetcd", tmp_path, extra=["--bcrypt-cost=4"])
+
+    def follow(warning: str, password: str, *login: str) -> None:
+        with running(member):
+            eventually(lambda: warning in member.log_tail(100))
+            (line,) = (line for line in member.log_tail(100).splitlines() if warning in line)
+            for command in re.findall(r"`trioetcd (.+?)`", line):
+                words = [*command.split(), *login, f"--endpoints={member.client_url}", "--command-timeout=1m"]
+                words += ["--interactive=false"] if words[0] == "user" else []
+                subprocess.run([sys.executable, "-m", "trioetcd", *words], input=password, text=True, check=True)
+            if password == SECRET:
+                assert_requires_login(member)
+
+    with running(member):
+        member.command = [*member.command, f"--initial-root-password-file={file}"]
+    follow("authentication is off", "another")
+    follow("root's password is not the one in", SECRET, "--user=root:another")

@@ -121,13 +121,15 @@ async def test_the_setup_of_a_deposed_leader_does_not_undo_auth_disable(autojump
 
 
 async def test_a_founder_that_is_stopped_while_it_waits_serves_no_client(autojump_clock):
-    async with MemoryCluster(3, start=False, **with_password()) as cluster, knocking(cluster) as start:
-        member = cluster.members[0]
-        member.disk_seconds = 0.01
-        await start(member)
-        await trio.sleep(2)
-        await member.stop()
+    """A leader takes a moment to stop, because it hands over."""
+    async with MemoryCluster(start=False, disk_seconds=0.1, **with_password()) as cluster, knocking(cluster) as start:
+        for member in cluster.members:
+            member.thread_seconds = 5  # for the hash
+        await start(*cluster.members)
+        leader = await cluster.wait_leader()
         await trio.sleep(1)
+        assert not leader.parts.machine.auth.enabled
+        await leader.stop()
 
 
 async def test_a_founder_that_is_forced_before_it_has_served_sets_up_root(autojump_clock):
@@ -227,7 +229,8 @@ async def test_a_changed_password_and_auth_disable_survive_a_restart(autojump_cl
         await member.kill()
         await member.start()
         assert await is_open(member)
-        assert logs.of(member, IS_OFF)
+        (warning,) = logs.of(member, IS_OFF)
+        assert warning["event"].endswith("run `trioetcd auth enable`")  # root still exists
 
 
 # -- the file
@@ -266,14 +269,17 @@ async def test_the_file_is_needed_only_until_the_founding_is_finished(autojump_c
         assert [await accepts(one, PASSWORD) for one in cluster.members] == [True] * 3
 
 
-async def test_a_lone_member_that_leads_before_it_has_replayed_its_log_needs_no_file(autojump_clock, tmp_path):
+async def test_a_leader_applies_its_log_before_it_decides_that_it_needs_the_file(autojump_clock, tmp_path):
     (file := tmp_path / "password").write_text(PASSWORD)
-    async with MemoryCluster(1, disk_seconds=0.01, **with_file(file)) as cluster:
+    async with MemoryCluster(1, start=False, disk_seconds=1, **with_file(file)) as cluster:
         (member,) = cluster.members
-        assert await accepts(member, PASSWORD)
-        await member.kill()
+        await member.start()
+        await cluster.wait_for(lambda: member.parts.machine.auth.enabled, "the setup")
+        await member.kill()  # the setup is durable, but its commit is not
         file.unlink()
         await member.start()
+        assert not member.parts.machine.auth.enabled
+        await cluster.wait_for(lambda: member.is_serving, "the founding")
         assert await accepts(member, PASSWORD)
 
 
@@ -296,6 +302,7 @@ async def test_an_ignored_variable_is_reported_only_while_authentication_is_off(
         (warning,) = warnings_of(logs, member)
         assert "ETCD_ROOT_PASSWORD has no effect" in warning
         assert "--initial-root-password-file" in warning
+        assert warning.endswith("run `trioetcd user add root` and `trioetcd auth enable`")
         for request in root_setup(b"").requests:
             await member.client.call(request.op)
         await member.stop()

@@ -22,7 +22,6 @@ from trioetcd.storage.requests import encode_proposal
 
 _RETRY_SECONDS: Final = 0.5
 _EMPTY_REVISION: Final = 1
-_HOW_TO_ENABLE: Final = "To require a login now, run `trioetcd user add root` and `trioetcd auth enable`"
 
 
 def is_new(machine: StateMachine) -> bool:
@@ -96,12 +95,13 @@ class Founding:
             if is_enabled:
                 await self._compare(self._password)
             else:
-                self._log.warning(
-                    f"authentication is off: {self._password.origin} applies only to a new cluster, and every founder "
-                    f"needs it. {_HOW_TO_ENABLE}"
-                )
+                self._warn_off(f"{self._password.origin} applies only to a new cluster, and every founder needs it")
         elif self._ignored_variable and not is_enabled:
-            self._log.warning(f"authentication is off: {explain_ignored(self._ignored_variable)}. {_HOW_TO_ENABLE}")
+            self._warn_off(explain_ignored(self._ignored_variable))
+
+    def _warn_off(self, reason: str) -> None:
+        add_root = "`trioetcd user add root` and " if self._machine.auth.find_user(ROOT_USER) is None else ""
+        self._log.warning(f"authentication is off: {reason}. To turn it on, run {add_root}`trioetcd auth enable`")
 
     async def _compare(self, password: RootPassword) -> None:
         root = self._machine.auth.find_user(ROOT_USER)
