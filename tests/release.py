@@ -50,6 +50,7 @@ def checks(seed):
         **{f"command-answers {wire}": ("command-answers", "--wire", wire) for wire in ("grpc", "json")},
         **{f"starts {name}": ("starts", "--suite", name) for name in SUITES},
         **{f"compared {name}": ("starts", "--compare", "--suite", name) for name in compared},
+        "starts root-password": ("starts", "--root-password", "--states", "IE"),
         **{f"standby-sequences {name}": ("standby-sequences", "--start", name) for name in STARTS},
         **{
             f"simulation {number}": ("simulation", *batch, "--seconds", 9999, "--keep-going")

@@ -19,8 +19,9 @@ import structlog
 
 from tests.harness.releases import PREVIOUS, RELEASES
 from tests.starts.cases import SUITES, Case, cases_of
-from tests.starts.limits import cases_to_compare, is_better, is_listed, is_shared_race
+from tests.starts.limits import cases_to_compare, is_better, is_listed, is_shared_race, is_worse
 from tests.starts.promise import VIOLATIONS, cell_of, verdicts_in
+from tests.starts.root_password import protected, wiped_cases
 from tests.starts.scenario import ORDERS, run_case
 from tests.starts.table import PATH, read_table, write_table
 
@@ -85,6 +86,20 @@ def compare(pool, suites, every, release):
     return failures
 
 
+def compare_root_password(pool, suites, every, letters):
+    """Run the cases that have wiped members with an initial root password, and compare them with the table."""
+    cells, failures = read_table(), 0
+    for suite in suites:
+        cases = wiped_cases(suite, letters)[::every]
+        found = dict(zip(cases, pool.map(run, map(protected, cases), chunksize=4), strict=True))
+        different = {case: cell for case, cell in found.items() if cell != cells[case]}
+        for case, cell in different.items():
+            failures += (has_failed := is_worse(cell, cells[case]))
+            print(f"{'FAILED' if has_failed else 'No worse,'} {case}: {cell}, but {cells[case]} without the flag")
+        print(f"{suite.name}: {len(cases)} cases; different: {len(different)}", flush=True)
+    return failures
+
+
 def verdicts_by_order(pool, case, release):
     return [
         [verdicts_in(cell) for cell in pool.map(partial(run, case, order=order), (release, None))] for order in ORDERS
@@ -102,16 +117,22 @@ def main():
     parser.add_argument("--every", type=int, default=1, metavar="N", help="run only every Nth case")
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="the number of processes")
     parser.add_argument("--compare", action="store_true", help="fail if the previous release does better")
+    parser.add_argument("--root-password", action="store_true", help="fail if wiped members do worse with one")
+    parser.add_argument("--states", metavar="LETTERS", help="limit --root-password to these states, such as IE")
     parser.add_argument("--case", type=Case.parse, help="print the logs of one case, such as busy/ELI")
     parser.add_argument("--release", choices=RELEASES, help="the earlier release for --case or --compare")
     parser.add_argument("--order", choices=ORDERS, help="fix the order of that case's simultaneous starts")
     arguments = parser.parse_args()
     if arguments.case:
-        explain(arguments.case, arguments.release, arguments.order)
+        explain(
+            protected(arguments.case) if arguments.root_password else arguments.case, arguments.release, arguments.order
+        )
         return 0
     with ProcessPoolExecutor(arguments.jobs, initializer=prepare_worker) as pool:
         suites = [SUITES[name] for name in arguments.suite]
         check = partial(compare, release=arguments.release or PREVIOUS) if arguments.compare else enumerate_all
+        if arguments.root_password:
+            check = partial(compare_root_password, letters=arguments.states)
         return int(bool(check(pool, suites, arguments.every)))
 
 

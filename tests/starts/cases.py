@@ -105,6 +105,7 @@ class Suite(NamedTuple):
     states: tuple[State, ...] = _states("ILBECFSRUru")
     earlier: int | None = None
     settings: tuple[tuple[str, object], ...] = ()
+    has_root_password: bool = False
 
     @property
     def size(self):

@@ -14,6 +14,7 @@ from tests.harness.earlier_members import running_releases
 from tests.harness.mistakes import copy_disk, listing, read_snapshot, restore_pairs, save_snapshot, set_disk
 from tests.starts.cases import FORCED, LONE, RESTORED, State
 from tests.starts.pasts import live_through, resolving_names
+from tests.starts.root_password import root_passwords
 from trioetcd.api import messages as m
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.simulation import simulate
@@ -57,8 +58,12 @@ class Disks(NamedTuple):
 
 
 @cache
-def disks_of(past, founder, releases):
-    with running_releases({f"m{place}": one for place, one in enumerate(releases)}), TemporaryDirectory() as scratch:
+def disks_of(past, founder, releases, *, has_root_password=False):
+    with (
+        running_releases({f"m{place}": one for place, one in enumerate(releases)}),
+        root_passwords(has_root_password),
+        TemporaryDirectory() as scratch,
+    ):
         return simulate(lambda: _run(past, founder, releases[0], Path(scratch)), seed=0)
 
 

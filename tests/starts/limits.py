@@ -54,6 +54,13 @@ def is_better(theirs, ours):
     return theirs < (ours - {Verdict.CONFLICT, Verdict.REPORTED} if Verdict.SPLIT in theirs else ours)
 
 
+def is_worse(cell, than):
+    """Return whether a cell has another unwanted outcome, or fewer members that serve at some step."""
+    serving, before = ([sum(map(step.count, "+*#")) for step in one.split(",")] for one in (cell, than))
+    has_fewer = any(ours < theirs for ours, theirs in zip(serving, before, strict=False))
+    return has_fewer or not verdicts_in(cell) <= verdicts_in(than)
+
+
 def is_shared_race(ours, ordered):
     """Return whether the start order explains `ours`. `ordered` has their verdicts and ours for each fixed order.
 

@@ -29,6 +29,7 @@ from tests.starts.cases import State
 from tests.starts.clients import Clients
 from tests.starts.disks import KEYS, SEGMENT_BYTES, SharedWal, disks_of
 from tests.starts.pasts import resolving_names
+from tests.starts.root_password import root_passwords
 from trioetcd.api import messages as m
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.simulation import simulate
@@ -182,7 +183,7 @@ def run_case(case, release=None, **options):
 def _run(case, ending, release, log=None, earlier=PREVIOUS, seed=0, order=None):
     suite = case.suite
     releases = tuple(earlier if place == suite.earlier else release for place in range(suite.size))
-    past = disks_of(suite.past, suite.founder, releases)
+    past = disks_of(suite.past, suite.founder, releases, has_root_password=suite.has_root_password)
 
     async def run():
         cluster = MemoryCluster(suite.size, seed=1, start=False, wal_segment_bytes=SEGMENT_BYTES, log=log)
@@ -197,6 +198,7 @@ def _run(case, ending, release, log=None, earlier=PREVIOUS, seed=0, order=None):
 
     with ExitStack() as stack:
         stack.enter_context(running_releases({f"m{place}": one for place, one in enumerate(releases)}))
+        stack.enter_context(root_passwords(suite.has_root_password))
         for one in set(releases):
             stack.enter_context(patch.object(module_of(one, "peer.stream"), "REDIAL_SECONDS", REDIAL_SECONDS))
             if one in (None, *releases_since("0.7.0")):

@@ -14,8 +14,9 @@ import pytest
 from tests.harness.releases import releases_since
 from tests.harness.servers import REPOSITORY
 from tests.starts.cases import SUITES, Case, cases_of
-from tests.starts.limits import UNDETECTABLE, is_listed, is_shared_race
+from tests.starts.limits import UNDETECTABLE, is_listed, is_shared_race, is_worse
 from tests.starts.promise import Verdict, cell_of, verdicts_in
+from tests.starts.root_password import protected
 from tests.starts.scenario import ORDERS, run_case
 from tests.starts.table import read_table
 from trioetcd.node.standing.foreign_peers import ForeignPeers
@@ -62,6 +63,21 @@ def test_a_cell_does_not_depend_on_the_order_of_tasks(table, name, seed):
     """Any new checkpoint in the server changes that order. In these cases, a former member races a forced one."""
     case = Case.parse(name)
     assert cell_of(case, run_case(case, seed=seed)) == table[case]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["busy/EEI", "auto-replace/EEI"])
+def test_wiped_founders_end_no_worse_with_a_root_password(table, name):
+    case = Case.parse(name)
+    cell = cell_of(case, run_case(protected(case)))
+    assert not is_worse(cell, table[case]), cell
+
+
+@pytest.mark.parametrize(
+    ("cell", "expected"), [("+.+,-.-u", False), ("++.,-.-", False), ("+..,-.-u", True), ("++.,-.-uw", True)]
+)
+def test_a_cell_is_worse_with_a_new_outcome_or_fewer_serving_members(cell, expected):
+    assert is_worse(cell, "++.,-.-u") is expected
 
 
 @pytest.mark.slow
