@@ -10,7 +10,7 @@ from contextvars import ContextVar
 import pytest
 
 from bench.floods.connections import Call, JsonConnection
-from bench.floods.traffic import FLOODS, GET, LIST, PUT, Flood
+from bench.floods.traffic import FLOODS, GET, PUT, Flood
 from tests.bench.flooded import PROTOCOLS, Wait, stepped_cluster
 from trioetcd.api import messages as m
 from trioetcd.fairness import flows, lock
@@ -18,6 +18,9 @@ from trioetcd.node.consensus import waiting_writes
 
 BOUND = Wait(function_calls=500_000, iterations=100, password_checks=8, handshake_steps=40)
 """For each member. Without turns, a flood of 100 connections exceeds at least one of these."""
+
+LIST = Call(m.RangeRequest(b"/objects/", b"/objects0", limit=1_200))
+"""Needs several slices even when it is cached, so it waits for several turns."""
 
 CELLS = [
     (name, protocol, connections)
