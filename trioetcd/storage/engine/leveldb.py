@@ -19,6 +19,7 @@ The bindings contain LevelDB 1.22 and 1.23. These known bugs apply, with their n
   tables then hide each other's keys. While `compact` merges, a write that would cause a flush waits.
 - Version 1.22 does not sync a new database's first manifest (189), so `open` restarts such a creation.
 - Old logs are not synced, and torn logs are misread (193, 251). See `leveldb_log.py`.
+- A failed `readdir` passes for the end of the directory, so a log can be overlooked. See `leveldb_replay.py`.
 - CURRENT is renamed and old files are deleted with no directory sync in between (195). This needs a file system that
   keeps the order of changes to one directory, as ext4 does.
 - Errors from closing a log are ignored (1081), and those of a manual merge are not returned. `leveldb_log.py` detects
@@ -47,7 +48,7 @@ from typing import Any, Final
 from trioetcd import presence
 from trioetcd.storage.engine.binding import plyvel, require_leveldb, text_of
 from trioetcd.storage.engine.errors import EngineDamage, EngineMissing, TidyingFailed
-from trioetcd.storage.engine.leveldb_check import check_tables, find_damaged_table, prepare_open
+from trioetcd.storage.engine.leveldb_check import check_tables, find_damaged_table, manifest_of, prepare_open
 from trioetcd.storage.engine.leveldb_files import (
     CURRENT,
     bookkeeping_bytes,
@@ -59,6 +60,7 @@ from trioetcd.storage.engine.leveldb_files import (
 )
 from trioetcd.storage.engine.leveldb_log import Cut, LevelDamage, end_of_logs, note_synced, sync_logs
 from trioetcd.storage.engine.leveldb_reader import LevelReader
+from trioetcd.storage.engine.leveldb_replay import ExpectedReplay
 from trioetcd.storage.engine.live_files import LiveFiles
 from trioetcd.storage.engine.protocol import Batch, TidySlices, View
 from trioetcd.storage.engine.staged_values import PREFIX, StagedValues, StagedView, has_staged_keys
@@ -465,23 +467,30 @@ def _add_changes(changes: Any, batch: Batch) -> None:
 def _recover(path: Path, *, create: bool, write_buffer_bytes: int) -> tuple[Any, list[Cut]]:
     """Return the open plyvel database, with durable directory entries, and the torn writes that were truncated."""
     is_new = create and prepare_new(path)
-    cuts = [] if is_new else _prepare_existing(path)
+    cuts, replay = ([], None) if is_new else _prepare_existing(path)
     database = _open_database(path, create=is_new, write_buffer_bytes=write_buffer_bytes)
     try:
+        if replay is not None and replay.was_skipped():
+            database.close()
+            raise replay.restore()
         restrict_modes(path)
         for directory in (path, path.parent):
             OsFileSystem().sync_directory(directory)
     except OSError:
         database.close()
         raise
+    except LevelDamage as damage:
+        database.close()
+        raise EngineDamage(path, str(damage)) from damage
     return database, cuts
 
 
-def _prepare_existing(path: Path) -> list[Cut]:
+def _prepare_existing(path: Path) -> tuple[list[Cut], ExpectedReplay]:
     if not presence.is_file(path / CURRENT):
         raise EngineMissing(path)
     try:
-        return prepare_open(path)
+        manifest = manifest_of(path)
+        return prepare_open(path, manifest), ExpectedReplay(path, manifest)
     except (LevelDamage, OSError) as error:
         raise EngineDamage(path, text_of(error)) from error
 

@@ -29,12 +29,11 @@ from trioetcd.storage.engine.leveldb_table import find_fault, table_path
 _SEARCHED_BYTES_MAX: Final = 1 << 30
 
 
-def prepare_open(directory: Path) -> list[Cut]:
+def prepare_open(directory: Path, manifest: Manifest) -> list[Cut]:
     """Verify a closed database, truncate torn writes, and make it safe to merge (`leveldb_splits.py`).
 
     Raises `LevelDamage`, without modifying any file, if it finds other damage.
     """
-    manifest = manifest_of(directory)
     try:
         check_tables(directory, manifest.table_sizes)
         cuts = cut_broken_logs(directory, manifest.log_number)

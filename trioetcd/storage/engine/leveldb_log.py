@@ -118,8 +118,14 @@ def live_logs(directory: Path, first_number: int) -> list[Path]:
 def append_deletions(log: Path, sequence: int, keys: Sequence[bytes]) -> None:
     """Durably append a batch that deletes `keys` to the log of a closed database."""
     changes = b"".join(bytes([DELETION]) + varint(len(key)) + key for key in keys)
+    append_batches(log, [BATCH_HEADER.pack(sequence, len(keys)) + changes])
+
+
+def append_batches(log: Path, batches: Sequence[bytes]) -> None:
+    """Durably append encoded batches to the log of a closed database."""
     with closing(OsFileSystem().open(log)) as file:
-        file.write(file.size(), frame_payload(BATCH_HEADER.pack(sequence, len(keys)) + changes, file.size()))
+        for batch in batches:
+            file.write(end := file.size(), frame_payload(batch, end))
         file.sync()
 
 
