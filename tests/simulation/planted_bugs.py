@@ -223,6 +223,13 @@ BUGS = [
         "elif broadcast.next_revision == present:",
         "elif not setattr(broadcast, 'next_revision', present):",
     ),
+    Bug(
+        "listed-entry-outlives-its-value",
+        "versions",
+        "self.cache.add(rev, record)",
+        "self.cache.add(rev, record); "
+        "[table.update({rev: table[previous]}) for table in self.cache.lists._tables.values() if previous in table]",
+    ),
     # Leases and locks
     Bug("lease-expires-at-a-tenth", "lessor", "self._granted += 1", "self._clock = lambda: 10 * trio.current_time()"),
     Bug("renewal-ignored", "lessor", "if lease.expires_at > now:", "if False:"),
@@ -312,7 +319,7 @@ BUGS = [
         "machine",
         "store.retire()",
         "self.store.cache.lists = store.cache.lists; del store.compaction_hashes",
-        "standby",
+        "tests/standby/test_resync.py::test_a_resync_that_reuses_revisions_leaves_no_cached_list_behind",
     ),
     # The LevelDB engine
     Bug(

@@ -4,14 +4,10 @@ from __future__ import annotations
 
 from tests.simulation.model import Checkpoint, Model
 from trioetcd.api import messages as m
-from trioetcd.api import proto_codec
-from trioetcd.api.large_responses import proto_slices
-from trioetcd.api.schema import Encoding
-from trioetcd.slicing import UNLIMITED, complete, run_to_completion
+from trioetcd.slicing import UNLIMITED
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.mvcc.reader import read_range
 from trioetcd.storage.mvcc.records import decode_record
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
 
@@ -27,15 +23,6 @@ def reopen(source: Reader) -> StateMachine:
     restarted = StateMachine.open(engine=copy_of(source), slice_size=UNLIMITED)
     restarted.store.compaction.finish()
     return restarted
-
-
-def check_list(machine: StateMachine) -> None:
-    """Compare a list as a client would receive it, which uses the cache of lists, with one that does not use it."""
-    everything = m.RangeRequest(key=b"\0", range_end=b"\0")
-    response = complete(read_range(machine.store, everything, Encoding.PROTOBUF))
-    _, chunks = run_to_completion(proto_slices(response, UNLIMITED.size_bytes))
-    actual, expected = proto_codec.decode(m.RangeResponse, b"".join(chunks)).kvs, machine.store.range(everything).kvs
-    assert actual == expected, f"a list is stale: expected {expected}, got {actual}"
 
 
 def check_summary(machine: StateMachine, expected: Checkpoint, where: str) -> None:

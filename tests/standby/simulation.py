@@ -23,7 +23,6 @@ import trio
 
 from tests.harness.seeds import run_seeds
 from tests.node.faults import Faults, mend
-from tests.simulation.state_checks import check_list
 from tests.standby.history import History
 from tests.standby.rig import Pair, machine_of, open_pair, random_write
 from trioetcd.api import messages as m
@@ -182,8 +181,6 @@ class Simulation:
             with suppress(EtcdError), trio.move_on_after(2):
                 revision = (await cluster.client.get("first")).header.revision
                 assert revision >= newest or not was_standby, "a standby served a stale read"
-                if cluster.running:
-                    check_list(machine_of(cluster))  # a resync can give a revision another record
             await trio.sleep(1)
 
     async def _churn(self, cluster: MemoryCluster) -> None:

@@ -160,6 +160,28 @@ async def test_a_source_restored_from_backup_overwrites_the_standby_only_with_co
 
 
 @pytest.mark.slow
+async def test_a_resync_that_reuses_revisions_leaves_no_cached_list_behind(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
+    async def write(value: bytes) -> None:
+        await pair.source_client.txn(success=[put_op(f"list/{number}", value) for number in range(20)])
+
+    async def read_standby() -> set[tuple[int, bytes]]:
+        response = await pair.standby_client.call(m.RangeRequest(b"list/", b"list0", serializable=True))
+        return {(kv.mod_revision, kv.value) for kv in response.kvs}
+
+    async with pair.following():
+        await write(b"old")
+    assert await read_standby() == {(3, b"old")}
+    await start_from(pair.source, pair.snapshot, lambda _: None)
+    await pair.source_client.get("first")  # reconnects
+    await write(b"new")
+    await write_and_compact(pair.source_client)
+    assert (await pair.rejoin(may_discard=True)).has_resynced
+    assert await read_standby() == {(3, b"new")}
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("is_compacted", [False, True])
 async def test_the_old_source_rejoins_as_a_standby_and_fails_back_after_a_fenced_promotion(
     autojump_clock: MockClock, pair: Pair, is_compacted: bool
