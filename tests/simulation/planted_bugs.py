@@ -510,7 +510,7 @@ BUGS = [
     Bug(
         "repeated-transfer-replaces-received-engine",
         "folder",
-        "            if not self._path.exists():\n                self._rename()\n",
+        "            if not presence.exists(self._path):\n                self._rename()\n",
         "            remove_engine(self._path)\n            self._rename()\n",
         "storage",
     ),
@@ -571,7 +571,7 @@ BUGS = [
     Bug(
         "half-done-swap-cannot-resume",
         "folder",
-        "        if self._current.exists():\n"
+        "        if presence.exists(self._current):\n"
         "            shutil.rmtree(self._old, ignore_errors=True)\n"
         "            self._filesystem.rename(self._current, self._old)\n",
         "        shutil.rmtree(self._old, ignore_errors=True)\n"
