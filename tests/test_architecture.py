@@ -1,4 +1,4 @@
-"""The architecture page leads readers through the source by name, so its names must exist."""
+"""The architecture page and the storage design lead readers through the source by name, so their names must exist."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ import re
 from pathlib import Path
 
 ROOT = Path(__file__).parent.parent
-PAGE = (ROOT / "docs/ARCHITECTURE.md").read_text()
+PAGES = "".join((ROOT / page).read_text() for page in ("docs/ARCHITECTURE.md", "trioetcd/storage/DESIGN.md"))
 
 
 def test_every_method_on_the_architecture_page_exists() -> None:
-    named = set(re.findall(r"`(_?[A-Z]\w+)\.(\w+)`", PAGE))
+    named = set(re.findall(r"`(_?[A-Z]\w+)\.(\w+)`", PAGES))
     has_class = re.compile(rf"^class ({'|'.join({owner for owner, _ in named})})\b", re.MULTILINE)
     sources = (path.read_text() for path in (ROOT / "trioetcd").rglob("*.py"))
     defined = {
@@ -27,7 +27,7 @@ def test_every_method_on_the_architecture_page_exists() -> None:
 
 
 def test_every_module_on_the_architecture_page_exists() -> None:
-    named = re.findall(r"`([\w/]+\.py)`", PAGE)
+    named = re.findall(r"`([\w/]+\.py)`", PAGES)
     modules = [path.as_posix() for folder in ("trioetcd", "tests") for path in (ROOT / folder).rglob("*.py")]
     assert "nursery_server.py" in named
     assert [name for name in named if not any(module.endswith(f"/{name}") for module in modules)] == []
