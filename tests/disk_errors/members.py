@@ -23,6 +23,7 @@ from trioetcd.storage.engine.folder import LevelEngineFolder
 from trioetcd.storage.filesystem import UnsyncedFileSystem
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
+from trioetcd.testing.simulation import seeded_scheduler
 
 T = TypeVar("T")
 
@@ -36,7 +37,9 @@ class State(NamedTuple):
 
 
 def simulate(scenario: Callable[[], Awaitable[T]]) -> T:
-    return trio.run(scenario, clock=MockClock(autojump_threshold=0))
+    """The runs of an enumeration need the same order of tasks, or a position would not always mean the same query."""
+    with seeded_scheduler(0):
+        return trio.run(scenario, clock=MockClock(autojump_threshold=0))
 
 
 def use_real_files(member: MemoryMember) -> None:
