@@ -245,6 +245,19 @@ def test_the_caller_cannot_remove_the_password_on_which_its_login_depends(shell:
     assert shell.apply(text, "--update-passwords --user ada:first").stdout == "user root: remove the password\n"
 
 
+def test_a_token_without_a_name_cannot_remove_the_password_of_anyone_with_the_root_role(tmp_path: Path):
+    with MemoryServer() as server:
+        (shell := Shell(server.endpoints[0], tmp_path)).secure()
+        shell.apply(FILE)
+        with server.connect() as client:
+            token = client.call(m.AuthenticateRequest(name="root", password="first")).token
+        options = f"--update-passwords --auth-jwt-token {token}"
+        refused = shell.apply("users: {root: {roles: [root], no-password: true}}", options, code=3)
+        assert "could lock out 'root'" in refused.stderr
+        shell.apply("users: {web: {no-password: true}}", options)
+        assert [shell.can_log_in(login) for login in ("root:first", "web:first")] == [True, False]
+
+
 @pytest.mark.parametrize("options", ["", "-w json"])
 def test_an_export_keeps_unusual_names_and_cannot_control_a_terminal(shell: Shell, options: str):
     names = [

@@ -50,9 +50,10 @@ async def apply(call: Invocation, path: Path, *, is_dry_run: bool, prunes: bool,
                 del passwords[name]
     elif any(passwords[name] for name in existing):
         _warn("authentication is off, so passwords are not tested. They have no effect on a user added without one.")
-    if caller is not None and passwords.get(caller) == "" and (call.settings.credentials or call.settings.token):
-        problem = f"no-password could lock out {quote(caller)}; log in with its certificate, or as another user"
-        raise file.document.error(file.users[caller].line, problem)
+    if caller is not None and (call.settings.credentials or call.settings.token):
+        _require_no_loss_of_password(file, passwords, [caller])
+    elif is_enabled and call.settings.token:  # it names no user, so anyone with the root role may be the caller
+        _require_no_loss_of_password(file, passwords, [name for name in existing if ROOT_ROLE in old.users[name]])
 
     changes = plan(old, new, passwords, caller)
     if not changes:
@@ -83,6 +84,13 @@ def _require_no_loss_of_root(old: Accounts, new: Accounts) -> None:
                 f"user {shown(name)} would lose the root role, and may be the caller, because this login does not name "
                 "its user; log in with --user, or with a certificate directly at a member"
             )
+
+
+def _require_no_loss_of_password(file: AccountsFile, passwords: dict[str, str], names: Sequence[str]) -> None:
+    for name in names:
+        if passwords.get(name) == "":
+            remedy = "log in with its certificate, or as another user with --user"
+            raise file.document.error(file.users[name].line, f"no-password could lock out {quote(name)}; {remedy}")
 
 
 def _protect(name: str, old: Accounts, new: Accounts) -> None:
