@@ -20,7 +20,7 @@ from trioetcd.storage.internal_ops import AlarmRaised
 from trioetcd.storage.machine import Committed, StateMachine
 from trioetcd.storage.members import Member
 from trioetcd.storage.requests import Proposal, RaftRequest
-from trioetcd.storage.v2.request import V2Request
+from trioetcd.storage.v2.request import V2DirectoryUpdate, V2Request
 
 REQUESTS: Sequence[object] = (
     m.LeaseGrantRequest(ID=7, TTL=60),
@@ -29,16 +29,16 @@ REQUESTS: Sequence[object] = (
     m.PutRequest(key=b"k" * 200, value=bytes(20_000), lease=7),
     m.DeleteRangeRequest(key=b"k1", range_end=b"k3"),
     m.CompactionRequest(revision=150),
-    # etcd's format does not record that an operator raised an alarm.
+    V2Request(method="PUT", path=b"/1/a/b", value=b"v", expiration=5, time=1),
+    V2Request(method="DELETE", path=b"/1/a/b", time=2),
+    V2Request(method="POST", path=b"/1/queue", value="ü".encode(), time=3),
+    # These refuse later writes. etcd's format does not record that an operator raised an alarm.
     AlarmRaised(member_id=2**63 + 5, alarm=int(m.AlarmType.NOSPACE)),
     AlarmRaised(member_id=4, alarm=int(m.AlarmType.CORRUPT)),
     m.AuthRoleAddRequest(name="röle"),
     m.AuthRoleGrantPermissionRequest(name="röle", perm=m.Permission(2, b"a", b"\0")),
     m.AuthUserAddRequest(name="ann", options=m.UserAddOptions(no_password=True)),
     m.AuthUserGrantRoleRequest(user="ann", role="röle"),
-    V2Request(method="PUT", path=b"/1/a/b", value=b"v", expiration=5, time=1),
-    V2Request(method="DELETE", path=b"/1/a/b", time=2),
-    V2Request(method="POST", path=b"/1/queue", value="ü".encode(), time=3),
 )
 
 
@@ -72,6 +72,21 @@ def test_member_state_round_trips_through_the_etcd_database_format(engine: Memor
         machine.regroup(members)
     assert list(again.range(b"", None)) == list(engine.range(b"", None))
     assert machines[1].digest() == machines[0].digest()
+
+
+def test_a_restored_cluster_checks_again_that_its_members_can_renew_a_v2_directory(
+    engine: MemoryEngine, tmp_path: Path
+) -> None:
+    """1.0.0 restores every v2 record, so the first upgraded member would otherwise trust its older peers."""
+    machine = StateMachine.open(engine=engine)
+    renewal = Proposal(1000, (RaftRequest(V2DirectoryUpdate(b"/1/queue", expiration=9, time=4)),))
+    machine.apply([Committed(len(REQUESTS) + 1, 3, renewal)])
+    write(engine, tmp_path / "db")
+    again = MemoryEngine()
+    with BoltReader(tmp_path / "db") as database:
+        again.write(list(engine_pairs(database)))
+    stores = [StateMachine.open(engine=one).v2 for one in (engine, again)]
+    assert [(one.find(b"/1/queue").expires, one.has_updated_directory) for one in stores] == [(9, True), (9, False)]
 
 
 def test_an_empty_state_is_written_as_a_valid_database(tmp_path: Path) -> None:

@@ -39,6 +39,7 @@ from trioetcd.storage.schema import (
     POSITION,
     REMOVED_MEMBER_PREFIX,
     REVISION_PREFIX,
+    V2_DIRECTORY_UPDATED,
     V2_PREFIX,
     prefix_end,
     unsigned_id,
@@ -163,12 +164,17 @@ def _roles(pairs: Pairs) -> Iterator[tuple[bytes, bytes]]:
         yield role.name.encode(), encode(m.Role(role.name.encode(), [m.Permission(*grant) for grant in role.grants]))
 
 
+def _v2_records(pairs: Pairs) -> Iterator[tuple[bytes, bytes]]:
+    """Omit the record that every member supports directory updates, because an older release may restore the file."""
+    return (pair for pair in pairs if pair[0] != V2_DIRECTORY_UPDATED)
+
+
 _LARGE_BUCKETS: Final[dict[bytes, tuple[bytes, Callable[[Pairs], Pairs]]]] = {
     REVISION_PREFIX: (b"key", etcd_records),
     LEASE_PREFIX: (b"lease", _leases),
     AUTH_USER_PREFIX: (b"authUsers", _users),
     AUTH_ROLE_PREFIX: (b"authRoles", _roles),
-    V2_PREFIX: (OWN_BUCKET, iter),
+    V2_PREFIX: (OWN_BUCKET, _v2_records),
 }
 _REQUIRED_BUCKETS: Final = {name for name, _ in _LARGE_BUCKETS.values()} - {OWN_BUCKET}
 
