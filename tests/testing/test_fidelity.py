@@ -50,3 +50,12 @@ async def test_a_thread_runs_unless_its_task_was_cancelled_before_it_started(is_
             await run_blocking(work)
             done.append("result")
     assert done == ([] if is_cancelled_first else ["work", "result"])
+
+
+@pytest.mark.slow
+async def test_the_block_also_starts_if_the_disk_is_too_slow_to_serve(autojump_clock):
+    async with MemoryCluster(1, disk_seconds=10) as cluster:
+        (member,) = cluster.members
+        assert not member.is_serving
+        member.disk_seconds = 0
+        await cluster.wait_for(lambda: member.is_serving, "the member to serve")

@@ -14,6 +14,7 @@ is simulated: machines (`testing.member`), disks (`testing.disk`, `testing.engin
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
@@ -38,6 +39,7 @@ T = TypeVar("T")
 
 _PEER_PORT, _CLIENT_PORT = 2380, 2379
 _POLL_SECONDS = 0.05
+_SERVING_SECONDS_MAX = 30.0
 
 # Errors after which a membership change can be retried.
 _TRANSIENT_ERRORS = {
@@ -108,7 +110,9 @@ class MemoryCluster:
                 if self._start:
                     await self.start_all()
                     await self.wait_leader()
-                    await self.wait_for(lambda: all(one.is_serving for one in self.running), "every member to serve")
+                    # If an fsync outlasts the request timeout, no member serves until the test speeds its disk up.
+                    with trio.move_on_after(_SERVING_SECONDS_MAX):
+                        await self.wait_for(self._is_serving, "every member to serve", timeout_seconds=math.inf)
                 try:
                     yield
                 finally:
@@ -278,6 +282,9 @@ class MemoryCluster:
     def heal(self) -> None:
         """Undo all partitions."""
         self.network.heal()
+
+    def _is_serving(self) -> bool:
+        return all(member.is_serving for member in self.running)
 
     def _is_converged(self) -> bool:
         leader = self.leader()
