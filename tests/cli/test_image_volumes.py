@@ -52,8 +52,22 @@ def denied(path: Path):
     ],
 )
 def test_a_mount_for_another_image_gets_the_data(mounts: list[str], expected: str) -> None:
-    settings = chosen(*mounts)
+    settings = chosen(*mounts, files=[expected] if mounts in (["/bitnami"], ["/var/lib/etcd"]) else [])
     assert (directory(settings), settings.warnings) == (expected, ())
+
+
+@pytest.mark.parametrize("seams", [{}, {"exists": denied}], ids=["empty", "unreadable"])
+@pytest.mark.parametrize("mount", ["/bitnami", "/var/lib/etcd"])
+def test_a_general_mount_without_the_directory_only_causes_a_warning(mount: str, seams: dict) -> None:
+    """It may be read-only, or hold certificates or the WAL, and the image of 1.0.0 runs beside it."""
+    settings = chosen(mount, **seams)
+    (warning,) = settings.warnings
+    assert directory(settings) == DEFAULT
+    assert f"the mount at {mount} is not used" in warning
+
+
+def test_a_general_mount_without_the_directory_does_not_compete() -> None:
+    assert directory(chosen("/var/lib/etcd", BITNAMI)) == BITNAMI
 
 
 @pytest.mark.parametrize(

@@ -62,12 +62,13 @@ def test_a_volume_with_a_member_of_an_etcd_cluster_is_refused(tmp_path: Path) ->
 def test_data_that_an_earlier_image_wrote_beside_a_mount_is_used_until_it_is_moved(tmp_path: Path) -> None:
     earlier = earlier_command(extract_earlier_version(tmp_path / "tree", "1.0.0"))
     member = in_container(lone_member("trioetcd", tmp_path), earlier)
+    (tmp_path / "etcd/m1.etcd").mkdir()
     with running(member):
         put(member, "old", "1")
     with running(in_container(member, trioetcd_command())):
         assert everything(member)[1].keys() == {"old"}
     assert "is used instead of the mount at /var/lib/etcd" in member.log_path.read_text()
-    assert list((tmp_path / "etcd").iterdir()) == []
+    assert list((tmp_path / "etcd/m1.etcd").iterdir()) == []
 
     (tmp_path / "etcd/m1.etcd/member/snap").mkdir(parents=True)
     (tmp_path / "etcd/m1.etcd/member/snap/db").write_text("etcd's older data")

@@ -20,6 +20,7 @@ from trioetcd.config.sources import Setting, Settings
 _MOUNT_TABLE: Final = Path("/proc/self/mountinfo")
 """Unlike a comparison of devices, it also shows a bind mount within one file system."""
 _ESCAPE: Final = re.compile(rb"\\([0-7]{3})")
+_SEE_MANUAL: Final = 'see "Replacing another image" in docs/CONTAINERS.md'
 
 _DIRECTORIES: Final = {
     "/bitnami/etcd/data": ("/bitnami/etcd/data", "/bitnami/etcd", "/bitnami"),
@@ -28,6 +29,8 @@ _DIRECTORIES: Final = {
     "/var/lib/etcd/{name}.etcd": ("/var/lib/etcd/{name}.etcd", "/var/lib/etcd"),
 }
 """The default data directories of other images, each with the mount points that can hold it, innermost first."""
+_GENERAL_MOUNTS: Final = ("/bitnami", "/var/lib/etcd")
+"""These may be meant for other files, such as the WAL, so they count only if they have the directory."""
 
 
 def with_mounted_volume(
@@ -50,6 +53,11 @@ def with_mounted_volume(
         volumes = _volumes(read(_MOUNT_TABLE), settings.text("name"))
     except OSError as error:
         return _warn(settings, f"cannot read {_MOUNT_TABLE} to look for a data volume: {error.strerror}")
+    for path, mount in list(volumes.items()):
+        if mount in _GENERAL_MOUNTS and path != default and (doubt := _doubt_about(path, exists)):
+            del volumes[path]
+            remedy = f"if it is meant for the data, {_SEE_MANUAL}"
+            settings = _warn(settings, f"the mount at {mount} is not used as the data directory: {doubt}; {remedy}")
     if volumes.keys() <= {default}:
         return settings
     mounts = " and ".join(f"the mount at {mount}" for path, mount in volumes.items() if path != default)
@@ -62,7 +70,7 @@ def with_mounted_volume(
         return _warn(
             settings,
             f"{default} already has data, so it is used instead of {mounts}; unless it is on a volume of yours, the "
-            'data is lost with this container; see "Replacing another image" in docs/CONTAINERS.md',
+            f"data is lost with this container; {_SEE_MANUAL}",
         )
     if len(volumes) > 1:
         listed = " and ".join(volumes.values())
@@ -81,6 +89,13 @@ def _volumes(mount_table: bytes, name: str) -> dict[Path, str]:
             if point in mounted:
                 found.setdefault(Path(directory.format(name=name)), point)
     return found
+
+
+def _doubt_about(directory: Path, exists: Callable[[Path], bool]) -> str | None:
+    try:
+        return None if exists(directory) else f"{directory} does not exist"
+    except OSError as error:
+        return f"cannot check {directory} ({error.strerror})"
 
 
 def _has_data(directory: Path, exists: Callable[[Path], bool]) -> bool:
