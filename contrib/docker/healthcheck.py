@@ -15,7 +15,7 @@ LOCAL_HOSTS = {"", "0.0.0.0", "[::]", "localhost"}  # noqa: S104 # listeners tha
 
 
 def own_endpoint(variables: dict[str, str], command_line: str) -> str | None:
-    """Return a URL at which the member serves /health, or None if its flags and variables do not show one."""
+    """Return a URL at which the member serves /health, or None to use etcdctl's default."""
     words = command_line.replace("\0", " ").replace("=", " ").split()
 
     def setting(flag: str) -> str:
@@ -32,7 +32,9 @@ def own_endpoint(variables: dict[str, str], command_line: str) -> str | None:
         host = "127.0.0.1" if host in LOCAL_HOSTS else host
         if scheme in ("http", "https") and port.isdigit() and "$" not in host:  # a shell's command is not expanded
             found.append((scheme != "http", host != "127.0.0.1", port != "2379", f"{scheme}://{host}:{port}"))
-    return min(found)[-1] if found else None  # the one that is least likely to need a certificate
+    url = min(found)[-1] if found else ""  # the one that is least likely to need a certificate
+    # A script or a proxy may serve TLS there despite the image's variable, so ETCDCTL_CACERT must decide the scheme.
+    return None if url in ("", "http://127.0.0.1:2379") else url
 
 
 def containers_command_line() -> str:

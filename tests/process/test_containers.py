@@ -104,13 +104,15 @@ def test_the_health_check_loads_the_client_only_for_unusual_settings(tmp_path: P
 @pytest.mark.parametrize(
     ("variables", "command", "expected"),
     [
-        ({}, "serve", "http://127.0.0.1:2379"),
+        ({}, "serve", None),
+        ({}, "sh script-that-turns-on-tls", None),
+        ({"ETCD_LISTEN_CLIENT_URLS": "https://0.0.0.0:2379"}, "serve", "https://127.0.0.1:2379"),
         ({"ETCD_LISTEN_CLIENT_URLS": "http://0.0.0.0:23790"}, "serve", "http://127.0.0.1:23790"),
         ({"TRIOETCD_LISTEN_CLIENT_URLS": "HTTP://[::]:1/"}, "serve", "http://127.0.0.1:1"),
         ({"ETCD_LISTEN_CLIENT_URLS": "http://10.0.0.1:1"}, "serve", "http://10.0.0.1:1"),
         ({"ETCD_LISTEN_CLIENT_URLS": "https://0.0.0.0:2379, http://:1"}, "serve", "http://127.0.0.1:1"),
         ({"ETCD_LISTEN_CLIENT_URLS": "https://10.0.0.1:1,https://localhost:1"}, "serve", "https://127.0.0.1:1"),
-        ({"ETCD_LISTEN_CLIENT_URLS": "http://0.0.0.0:1,http://0.0.0.0:2379"}, "serve", "http://127.0.0.1:2379"),
+        ({"ETCD_LISTEN_CLIENT_URLS": "http://0.0.0.0:1,http://0.0.0.0:2379"}, "serve", None),
         ({"ETCD_LISTEN_CLIENT_HTTP_URLS": "http://0.0.0.0:1"}, "serve", "http://127.0.0.1:1"),
         ({"ETCD_LISTEN_CLIENT_URLS": "http://0.0.0.0:1"}, "etcd -listen-client-urls http://:2", "http://127.0.0.1:2"),
         ({}, "serve --listen-client-urls=http://0.0.0.0:2 --name m", "http://127.0.0.1:2"),
