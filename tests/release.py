@@ -1,8 +1,12 @@
-"""Runs the long checks that CI leaves out, one after another, and prints one summary.
+"""Runs the long checks that CI leaves out, and prints one summary.
+
+The matrices and the random runs get a seeded share of a fixed CPU time, which is planned for two hours on two cores.
+`--full` runs them completely. If an identity rule has changed since the previous release, the matrix of starts is
+always complete.
 
 Results are saved after each check, so the same command resumes after an interruption. A result counts only for the
 source that it was made with. A failed check is not repeated, because another seed would hide the failure: fix the
-source, or replay it with the command in the summary. To use more cores, run several commands with different names.
+source, or replay it with the command in the summary.
 """
 # ruff: noqa: T201
 
@@ -11,68 +15,30 @@ from __future__ import annotations
 import argparse
 import hashlib
 import json
+import os
+import re
 import secrets
 import shlex
 import subprocess
 import sys
 import time
+from contextlib import closing
 from pathlib import Path
 
-from tests.fuzz.targets import TARGETS
+from tests.harness.releases import PREVIOUS
 from tests.harness.servers import REPOSITORY
 from tests.harness.tiers import SKIPPED_EXIT_CODE
-from tests.pythons import VERSIONS
-from tests.standby.sequences import STARTS
-from tests.starts.cases import SUITES
-from tests.starts.limits import cases_to_compare
-from tests.starts.table import read_table
+from tests.release_plan import Lane, full_checks, have_identity_rules_changed, routine_checks
 
-SEEDED_SECONDS = {
-    **dict.fromkeys(
-        ("standby", "backup", "member-mistakes", "routine-events", "standby-mistakes", "backup-mistakes", "engine"), 600
-    ),
-    **dict.fromkeys(("state", "wal", "members", "accounts"), 120),
-}
-SIMULATION_BATCHES, BATCH_SEEDS = 10, 100
-MUTANT_PARTS = 8
+_POLL_SECONDS = 0.02
+_EXTENT = re.compile(r"^(?:Sampled (.+)|(Seeds \d+ to \d+)|(\d+ seeds) passed|Done (\d+ runs))", re.MULTILINE)
+"""The lines in which the runs report how far they got."""
 
 
-def checks(seed):
-    """Return the arguments of `python -m tests` for each check. Long ones are split, so that little work is lost."""
-    batches = (("--seed", seed + number * BATCH_SEEDS, "--count", BATCH_SEEDS) for number in range(SIMULATION_BATCHES))
-    cells = read_table()
-    compared = [name for name, suite in SUITES.items() if cases_to_compare(suite, cells)]
-    found = {
-        **{f"python {version}": ("python", version) for version in VERSIONS},
-        "stale-names": ("stale-names",),
-        "stale-names mixed": ("stale-names", "--mixed"),
-        **{f"answers {wire}": ("answers", "--wire", wire) for wire in ("grpc", "json")},
-        **{f"command-answers {wire}": ("command-answers", "--wire", wire) for wire in ("grpc", "json")},
-        **{f"starts {name}": ("starts", "--suite", name) for name in SUITES},
-        **{f"compared {name}": ("starts", "--compare", "--suite", name) for name in compared},
-        "starts root-password": ("starts", "--root-password", "--states", "IE"),
-        **{f"standby-sequences {name}": ("standby-sequences", "--start", name) for name in STARTS},
-        **{
-            f"simulation {number}": ("simulation", *batch, "--seconds", 9999, "--keep-going")
-            for number, batch in enumerate(batches, 1)
-        },
-        "coverage": ("coverage", "--seed", seed, "--count", 100, "--seconds", 9999),
-        **{name: (name, "--seed", seed, "--seconds", seconds) for name, seconds in SEEDED_SECONDS.items()},
-        "raft": ("raft", "--start", seed, "--seeds", 3000, "--jobs", 1),
-        **{name: (name, "--seed", seed) for name in ("faults", "soak")},
-        **{name: (name,) for name in ("leases", "kubelet", "long-tests")},
-        **{f"fuzz {name}": ("fuzz", name) for name in TARGETS},
-        **{
-            f"mutants {part}": ("mutants", "--seed", seed, "--part", part, MUTANT_PARTS)
-            for part in range(1, MUTANT_PARTS + 1)
-        },
-    }
-    return {name: [*map(str, words)] for name, words in found.items()}
-
-
-def source_digest():
-    files = sorted(path for folder in ("trioetcd", "tests") for path in (REPOSITORY / folder).rglob("*.py"))
-    files += sorted(path for path in (REPOSITORY / "contrib").rglob("*") if path.is_file())
+def source_digest(root=REPOSITORY):
+    files = sorted(path for folder in ("trioetcd", "tests") for path in (root / folder).rglob("*.py"))
+    files += sorted(path for path in (root / "contrib").rglob("*") if path.is_file())
+    files.append(root / "constraints.txt")
     return hashlib.sha256(b"".join(path.read_bytes() for path in files)).hexdigest()[:12]
 
 
@@ -81,18 +47,59 @@ def write_atomically(path, text):
     path.with_suffix(".new").replace(path)
 
 
-def run_checks(folder, names, *, source, keeps_earlier=False, program=(sys.executable, "-m", "tests")):
+def seed_of(folder):
+    folder.mkdir(parents=True, exist_ok=True)
+    if not (seed := folder / "seed").exists():
+        write_atomically(seed, str(secrets.randbelow(10**9)))
+    return int(seed.read_text())
+
+
+def next_check(waiting, running, jobs):
+    """Return the name of the check to start now, if any. Both arguments map names to checks.
+
+    The checks that run alone come first, in their order. Then one core works through those that need real time, and
+    the others take the longest checks first, so that all finish together.
+    """
+    lanes = {check.lane for check in running.values()}
+    if Lane.ALONE in lanes or len(running) >= jobs:
+        return None
+    for lane in Lane:
+        names = [name for name, check in waiting.items() if check.lane is lane]
+        if names and lane is Lane.BACKGROUND:
+            return max(names, key=lambda name: waiting[name].minutes or 0)
+        if names and lane not in lanes:
+            return names[0]
+    return None
+
+
+def run_in_lanes(checks, start, jobs):
+    """Yield the name, exit code and duration of each check as it ends. `start` returns a check's process."""
+    waiting, processes = dict(checks), {}
+    try:
+        while waiting or processes:
+            while name := next_check(waiting, {one: checks[one] for one in processes}, jobs):
+                del waiting[name]
+                processes[name] = start(name), time.monotonic()
+            time.sleep(_POLL_SECONDS)
+            for name, (process, began) in list(processes.items()):
+                if process.poll() is not None:
+                    del processes[name]
+                    yield name, process.returncode, time.monotonic() - began
+    finally:
+        for process, _ in processes.values():  # an interrupted check has no result
+            process.kill()
+            process.wait()
+
+
+def run_checks(folder, checks, names, *, source, jobs=2, keeps_earlier=False, program=(sys.executable, "-m", "tests")):
     """Run the checks that have no result yet, print the summary, and return whether all checks have passed.
 
     A check that this machine cannot run is named as skipped, does not fail the release, and is tried again next time.
     """
-    folder.mkdir(parents=True, exist_ok=True)
-    if not (seed := folder / "seed").exists():
-        write_atomically(seed, str(secrets.randbelow(10**9)))
-    everything = checks(int(seed.read_text()))
 
     def path_of(name, suffix):
-        return folder / f"{name.replace(' ', '-')}{suffix}"
+        """A sample has files of its own, so that it neither counts as the full check nor replaces its result."""
+        return folder / f"{name.replace(' ', '-')}{'-sample' if checks[name].sample else ''}{suffix}"
 
     def result_of(name, *, keeps_earlier=keeps_earlier):
         """Return the result of a check if it counts, or else None."""
@@ -101,45 +108,68 @@ def run_checks(folder, names, *, source, keeps_earlier=False, program=(sys.execu
         result = json.loads(path_of(name, ".json").read_text())
         return result if result["source"] == source or (keeps_earlier and result["passed"]) else None
 
+    def is_due(name):
+        is_named = name in names or checks[name].words[0] in names
+        return (is_named or not names) and result_of(name, keeps_earlier=keeps_earlier and not is_named) is None
+
+    def start(name):
+        print(f"Running {name}; its output is in {path_of(name, '.log')}", flush=True)
+        command = [*(["nice"] if checks[name].lane is Lane.BACKGROUND else []), *program, *checks[name].words]
+        with path_of(name, ".log").open("wb") as output:
+            return subprocess.Popen(command, stdout=output, stderr=output, cwd=REPOSITORY)
+
     skipped = []
-    for name, words in everything.items():
-        is_named = name in names or words[0] in names
-        if (is_named or not names) and result_of(name, keeps_earlier=keeps_earlier and not is_named) is None:
-            print(f"Running {name}; its output is in {path_of(name, '.log')}", flush=True)
-            began = time.monotonic()
-            with path_of(name, ".log").open("wb") as output:
-                done = subprocess.run([*program, *words], stdout=output, stderr=output, cwd=REPOSITORY, check=False)
-            if done.returncode == SKIPPED_EXIT_CODE:
+    with closing(run_in_lanes({name: checks[name] for name in filter(is_due, checks)}, start, jobs)) as ended:
+        for name, code, seconds in ended:
+            if code == SKIPPED_EXIT_CODE:
                 skipped.append(name)
                 continue
-            result = {"passed": not done.returncode, "seconds": time.monotonic() - began, "source": source}
+            extent = _EXTENT.search(path_of(name, ".log").read_text(errors="replace"))
+            reached = extent[extent.lastindex].lower() if extent else ""
+            result = {"passed": not code, "seconds": seconds, "source": source, "reached": reached}
             write_atomically(path_of(name, ".json"), json.dumps(result))
-    results = {name: result for name in everything if (result := result_of(name)) is not None}
-    width = max(map(len, everything)) + 2
-    for name, words in everything.items():
+    results = {name: result for name in checks if (result := result_of(name)) is not None}
+    print_summary(checks, results, skipped, source)
+    return sum(result["passed"] for result in results.values()) + len(set(skipped) - results.keys()) == len(checks)
+
+
+def print_summary(checks, results, skipped, source):
+    width = max(map(len, checks)) + 2
+    for name, check in checks.items():
         outcome = "SKIPPED; its log says why" if name in skipped else "not run"
         if name in results:
             outcome = f"{'passed' if results[name]['passed'] else 'FAILED'} in {results[name]['seconds']:.0f} s"
             outcome += "" if results[name]["source"] == source else " (earlier source)"
-        print(f"{name:{width}}{outcome:36}python -m tests {shlex.join(words)}")
+        print(f"{name:{width}}{outcome:36}python -m tests {shlex.join(check.words)}")
+    if samples := [name for name in results if checks[name].sample]:
+        print("These checks ran only a sample:")
+        for name in samples:
+            print(f"  {name:{width}}{': '.join(filter(None, (checks[name].sample, results[name]['reached'])))}")
     passed = sum(result["passed"] for result in results.values())
     exceptions = f"; skipped: {', '.join(skipped)}" if skipped else ""
-    print(f"{passed} of {len(everything)} checks passed on source {source}{exceptions}")
-    return passed + len(set(skipped) - results.keys()) == len(everything)
+    print(f"{passed} of {len(checks)} checks passed on source {source}{exceptions}")
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", help="run only these checks, or groups such as `fuzz` (default: all)")
+    parser.add_argument("--full", action="store_true", help="sample nothing, which takes many hours")
+    parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="how many checks may run at the same time")
     parser.add_argument("--folder", type=Path, default=REPOSITORY / ".release", help="where results and logs are kept")
     parser.add_argument(
         "--keep-earlier", action="store_true", help="count passes on earlier source, except for the named checks"
     )
     arguments = parser.parse_args()
-    if unknown := set(arguments.names) - {part for name, words in checks(0).items() for part in (name, words[0])}:
-        parser.error(f"unknown checks: {', '.join(sorted(unknown))}")
-    source = source_digest()
-    return int(not run_checks(arguments.folder, arguments.names, source=source, keeps_earlier=arguments.keep_earlier))
+    if arguments.jobs < 1:
+        parser.error("--jobs must be at least 1")
+    seed = seed_of(arguments.folder)
+    if needs_whole_matrix := not arguments.full and have_identity_rules_changed():
+        print(f"An identity rule may have changed since {PREVIOUS}, so the whole matrix of starts runs in addition.")
+    checks = full_checks(seed) if arguments.full else routine_checks(seed, needs_whole_matrix=needs_whole_matrix)
+    if unknown := set(arguments.names) - {part for name, check in checks.items() for part in (name, check.words[0])}:
+        parser.error(f"unknown checks: {', '.join(sorted(unknown))}; choose from {', '.join(checks)}")
+    options = {"source": source_digest(), "jobs": arguments.jobs, "keeps_earlier": arguments.keep_earlier}
+    return int(not run_checks(arguments.folder, checks, arguments.names, **options))
 
 
 if __name__ == "__main__":

@@ -1,40 +1,173 @@
-"""The command that runs the long checks covers all of them, resumes, and hides no failure."""
+"""The command that runs the long checks covers all of them, fits into its time, resumes, and hides no failure."""
 
 from __future__ import annotations
 
 import re
 import subprocess
 import sys
+from argparse import Namespace
+from itertools import count
 
 import pytest
 
 from tests import release
 from tests.__main__ import RUNNERS
+from tests.harness.samples import sampled
 from tests.harness.servers import REPOSITORY
+from tests.harness.tiers import require
+from tests.release_plan import (
+    BUDGET_SECONDS,
+    IDENTITY_RULES,
+    SHARES,
+    Check,
+    Lane,
+    full_checks,
+    have_identity_rules_changed,
+    routine_checks,
+)
+from tests.starts.cases import SUITES
+
+FULL, ROUTINE = full_checks(0), routine_checks(0)
+OPTIONS = {
+    (check.words[0], word.partition("=")[0])
+    for check in (*FULL.values(), *ROUTINE.values())
+    for word in check.words
+    if word.startswith("--")
+}
 
 
-def test_every_long_run_is_part_of_a_release():
-    assert {words[0] for words in release.checks(0).values()} == RUNNERS.keys() - {"release"}
+@pytest.mark.parametrize("checks", [FULL, ROUTINE], ids=["full", "routine"])
+def test_every_long_run_is_part_of_a_release(checks):
+    assert {check.words[0] for check in checks.values()} == RUNNERS.keys() - {"release"}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("runner", sorted({words[0] for words in release.checks(0).values() if "--" in str(words)}))
+@pytest.mark.parametrize("runner", sorted({runner for runner, _ in OPTIONS}))
 def test_each_run_has_the_options_that_a_release_passes(runner):
-    passed = {word for words in release.checks(0).values() if words[0] == runner for word in words if word[:2] == "--"}
     command = [sys.executable, "-m", "tests", runner, "--help"]
     usage = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=True).stdout
-    assert passed <= set(re.findall(r"--[a-z-]+", usage))
+    assert {option for name, option in OPTIONS if name == runner} <= set(re.findall(r"--[a-z-]+", usage))
+
+
+def test_a_routine_release_fits_into_two_hours_on_two_cores():
+    """The sum holds for any order, because a core is idle only at the end, during at most one check."""
+    minutes = {lane: [check.minutes for check in ROUTINE.values() if check.lane is lane] for lane in Lane}
+    serial, others = sum(minutes[Lane.REAL_TIME]), minutes[Lane.BACKGROUND]
+    total = sum(minutes[Lane.ALONE]) + max(serial, (serial + sum(others) + max(others)) / 2)
+    assert total <= 120, "lower BUDGET_SECONDS in tests/release_plan.py, or make a check faster"
+
+
+def test_the_sampled_checks_divide_the_budget():
+    seconds = [int(ROUTINE[name].words[-1].partition("=")[2]) for name in SHARES]
+    assert BUDGET_SECONDS - len(SHARES) < sum(seconds) <= BUDGET_SECONDS
+    assert min(seconds) >= 10  # libFuzzer takes zero for no limit
+
+
+def test_a_routine_check_is_either_the_full_one_or_declared_as_a_sample():
+    assert not any(check.sample for check in FULL.values())
+    assert all(check.sample or check == FULL[name] for name, check in ROUTINE.items())
+    other_seed = routine_checks(1)
+    assert all(check.words != other_seed[name].words for name, check in ROUTINE.items() if check.sample)
+
+
+def test_a_changed_identity_rule_requires_the_whole_matrix(tmp_path):
+    def git(*words):
+        subprocess.run([require("git"), *words], cwd=tmp_path, check=True, capture_output=True)
+
+    assert all(any(REPOSITORY.glob(pattern)) for pattern in IDENTITY_RULES)
+    (folder := tmp_path / "trioetcd/node/standing").mkdir(parents=True)
+    for name in ("rules.py", "DESIGN.md"):
+        (folder / name).write_text("")
+    git("init")
+    git("add", ".")
+    tree = subprocess.check_output(["git", "write-tree"], cwd=tmp_path, text=True).strip()
+    (folder / "DESIGN.md").write_text("changed")
+    assert not have_identity_rules_changed(tmp_path, tree)
+    assert have_identity_rules_changed(tmp_path, "1" * 40)
+    (folder / "rules.py").write_text("changed")
+    assert have_identity_rules_changed(tmp_path, tree)
+
+    starts = [
+        {name: check for name, check in checks.items() if check.words[0] == "starts"}
+        for checks in (routine_checks(0, needs_whole_matrix=True), FULL)
+    ]
+    assert starts[0] == starts[1]
+    assert starts[0].keys() >= {f"starts {name}" for name in SUITES}
+
+
+def test_a_sample_depends_on_its_seed_and_stops_at_its_time(capsys):
+    def sample(seconds, seed=1):
+        return list(sampled(range(100), Namespace(sample_seconds=seconds, sample_seed=seed), count(1).__next__))
+
+    assert sample(None) == list(range(100))
+    assert sample(5) == sample(10)[:5] != sample(5, seed=2)
+    assert sorted(sample(1000)) == list(range(100))
+    assert len(sample(0)) == 1
+    assert capsys.readouterr().out.splitlines() == [f"Sampled {number} of 100 cases" for number in (5, 10, 5, 100, 1)]
+
+
+class StandIn:
+    """A process that ends when it has been polled once for each of its minutes."""
+
+    def __init__(self, name, check, running):
+        self.returncode, self._name, self._left, self._running = None, name, check.minutes, running
+        running[name] = check.lane
+
+    def poll(self):
+        self._left -= 1
+        if self._left <= 0:
+            self.kill()
+        return self.returncode
+
+    def kill(self):
+        self.returncode = 0
+        del self._running[self._name]
+
+    def wait(self):
+        return self.returncode
+
+
+@pytest.mark.parametrize("jobs", [1, 2, 4])
+def test_checks_share_the_machine_as_their_lanes_allow(monkeypatch, jobs):
+    monkeypatch.setattr(release, "_POLL_SECONDS", 0)
+    running, seen = {}, []
+
+    def start(name):
+        process = StandIn(name, ROUTINE[name], running)
+        seen.append(list(running.values()))
+        return process
+
+    assert sorted(name for name, *_ in release.run_in_lanes(ROUTINE, start, jobs)) == sorted(ROUTINE)
+    assert max(map(len, seen)) == jobs
+    assert all(len(lanes) == 1 for lanes in seen if Lane.ALONE in lanes)
+    assert max(lanes.count(Lane.REAL_TIME) for lanes in seen) == 1
+    assert any(Lane.REAL_TIME in lanes and Lane.BACKGROUND in lanes for lanes in seen) == (jobs > 1)
+
+
+def test_an_interruption_ends_the_running_checks():
+    checks, running = {"short": Check((), minutes=1), "long": Check((), minutes=9)}, {}
+    ended = release.run_in_lanes(checks, lambda name: StandIn(name, checks[name], running), 2)
+    assert (next(ended)[0], [*running]) == ("short", ["long"])
+    ended.close()
+    assert not running
+
+
+def test_two_programs_run_at_the_same_time(tmp_path):
+    """Each waits for the file of the other."""
+    script = 'cd "$0"; touch $1; for _ in $(seq 600); do test -e $2 && exit; sleep 0.1; done; exit 1'
+    checks = {"a": Check(("a", "b"), Lane.REAL_TIME), "b": Check(("b", "a"))}
+    assert release.run_checks(tmp_path, checks, [], source="a", program=("sh", "-c", script, tmp_path))
 
 
 @pytest.fixture
-def run(tmp_path, monkeypatch):
+def run(tmp_path):
     """Run three checks with a stand-in that fails those in `failing`. Return the result, and the checks that ran."""
-    monkeypatch.setattr(release, "checks", lambda _: {name: [name] for name in ("one", "two", "three")})
 
-    def run(*names, source="a", failing="", **options):
+    def run(*names, source="a", failing="", sample="", **options):
         (ran := tmp_path / "ran").write_text("")
-        program = ("sh", "-c", f'echo "$0" >> {ran}; test "$0" != "{failing}"')
-        passed = release.run_checks(tmp_path / "results", names, source=source, program=program, **options)
+        checks = {"one": Check(("one",), sample=sample), "two": Check(("two",)), "three": Check(("three",))}
+        program = ("sh", "-c", f'echo "$1" >> "$0"; echo Sampled 3 of 9 cases; test "$1" != "{failing}"', ran)
+        passed = release.run_checks(tmp_path, checks, names, source=source, jobs=1, program=program, **options)
         return passed, ran.read_text().split()
 
     return run
@@ -46,21 +179,30 @@ def test_a_second_run_resumes_and_does_not_repeat_a_failure(run, capsys):
     assert "FAILED" in capsys.readouterr().out.splitlines()[-3]
 
 
+def test_a_sample_is_named_in_the_summary_and_does_not_count_as_the_full_check(run, capsys):
+    assert run(sample="5 CPU-seconds") == (True, ["one", "two", "three"])
+    assert capsys.readouterr().out.splitlines()[-3:-1] == [
+        "These checks ran only a sample:",
+        "  one    5 CPU-seconds: 3 of 9 cases",
+    ]
+    assert run(failing="one") == (False, ["one"])
+    assert run(sample="5 CPU-seconds") == (True, [])
+    assert run() == (False, [])
+
+
 @pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("name", ["kubelet", "fuzz"])
-def test_a_check_that_the_machine_cannot_run_is_skipped_by_name(tmp_path, monkeypatch, capsys, name):
-    monkeypatch.setattr(release, "checks", lambda _: {name: [name]})
+def test_a_check_that_the_machine_cannot_run_is_skipped_by_name(tmp_path, capsys, name):
     (tmp_path / "atheris.py").write_text("raise ImportError")
     program = ("env", "PATH=", f"PYTHONPATH={tmp_path}", sys.executable, "-m", "tests")
-    assert release.run_checks(tmp_path, [], source="a", program=program)
+    assert release.run_checks(tmp_path, {name: Check((name,), Lane.ALONE)}, [], source="a", program=program)
     assert capsys.readouterr().out.endswith(f"0 of 1 checks passed on source a; skipped: {name}\n")
     assert (tmp_path / f"{name}.log").read_text().startswith(f"SKIPPED {name}: ")
 
 
-@pytest.mark.slow
-def test_the_summary_separates_the_longest_name_from_its_outcome(tmp_path, capsys):
-    assert release.run_checks(tmp_path, [], source="a", program=("true",))
-    assert f"\n{max(release.checks(0), key=len)}  passed in " in capsys.readouterr().out
+def test_the_summary_separates_the_longest_name_from_its_outcome(capsys):
+    release.print_summary(FULL, {name: {"passed": True, "seconds": 1, "source": "a"} for name in FULL}, [], "a")
+    assert f"\n{max(FULL, key=len)}  passed in " in capsys.readouterr().out
 
 
 def test_a_change_of_the_source_voids_the_results_unless_they_are_kept(run, capsys):
@@ -69,3 +211,10 @@ def test_a_change_of_the_source_voids_the_results_unless_they_are_kept(run, caps
     assert run(source="b", keeps_earlier=True) == (True, ["two"])
     assert "(earlier source)" in capsys.readouterr().out.splitlines()[-4]
     assert run(source="b") == (True, ["one"])
+
+
+def test_the_pinned_versions_are_part_of_the_source(tmp_path):
+    (tmp_path / "constraints.txt").write_text("trio==1")
+    before = release.source_digest(tmp_path)
+    (tmp_path / "constraints.txt").write_text("trio==2")
+    assert release.source_digest(tmp_path) != before

@@ -23,6 +23,7 @@ import trio
 from tests.cli.answer_rows import ROWS
 from tests.cli.virtual_commands import open_world
 from tests.client.disturbances import DISTURBANCES
+from tests.harness.samples import add_sample_options, sampled
 from tests.standby.rig import machine_of
 from trioetcd.client.transport.failures import persist
 from trioetcd.error_groups import first_error
@@ -173,15 +174,17 @@ def main():
     parser.add_argument("--row", default="", help="a regular expression that selects rows")
     parser.add_argument("--wire", nargs="+", choices=WIRES, default=WIRES)
     parser.add_argument("--disturbance", nargs="+", choices=DISTURBANCES, default=DISTURBANCES)
+    add_sample_options(parser)
     arguments = parser.parse_args()
     cells = failures = 0
-    for kind, wire in itertools.product(arguments.disturbance, arguments.wire):
-        for name in filter(re.compile(arguments.row).search, ROWS):
-            count, errors = disturb_everywhere(name, wire, kind)
-            cells, failures = cells + count, failures + len(errors)
-            for error in errors:
-                print(f"FAILED {name}, {wire}, {kind}: {getattr(error, '__notes__', '')} {error!r}", flush=True)
-        print(f"{kind}, {wire}: {cells} cells so far", flush=True)
+    rows = list(filter(re.compile(arguments.row).search, ROWS))
+    for kind, wire, name in sampled(itertools.product(arguments.disturbance, arguments.wire, rows), arguments):
+        count, errors = disturb_everywhere(name, wire, kind)
+        cells, failures = cells + count, failures + len(errors)
+        for error in errors:
+            print(f"FAILED {name}, {wire}, {kind}: {getattr(error, '__notes__', '')} {error!r}", flush=True)
+        if name == rows[-1]:
+            print(f"{kind}, {wire}: {cells} cells so far", flush=True)
     print(f"{cells} cells, {failures} failures")
     return int(failures > 0 or not cells)
 

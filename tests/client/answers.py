@@ -22,6 +22,7 @@ import trio
 from tests.client.background_work import BACKGROUND, World
 from tests.client.disturbances import DISTURBANCES, Relay, cutting_off
 from tests.client.operations import OPERATIONS
+from tests.harness.samples import add_sample_options, sampled
 from trioetcd.client import EtcdError, connect
 from trioetcd.error_groups import first_error
 from trioetcd.testing.simulation import simulate
@@ -159,15 +160,16 @@ def main():
     parser.add_argument("--row", default="", help="a regular expression that selects rows")
     parser.add_argument("--wire", nargs="+", choices=WIRES, default=WIRES)
     parser.add_argument("--disturbance", nargs="+", choices=DISTURBANCES, default=DISTURBANCES)
+    add_sample_options(parser)
     arguments = parser.parse_args()
     cells = failures = 0
-    for kind, wire, name in itertools.product(arguments.disturbance, arguments.wire, ROWS):
-        if re.search(arguments.row, name):
-            try:
-                cells += disturb_everywhere(name, wire, kind)
-            except Exception as error:  # noqa: BLE001 # reported, and the other cells still run
-                failures += 1
-                print(f"FAILED {name}, {wire}, {kind}: {error!r} {getattr(error, '__notes__', '')}", flush=True)
+    rows = filter(re.compile(arguments.row).search, ROWS)
+    for kind, wire, name in sampled(itertools.product(arguments.disturbance, arguments.wire, rows), arguments):
+        try:
+            cells += disturb_everywhere(name, wire, kind)
+        except Exception as error:  # noqa: BLE001 # reported, and the other cells still run
+            failures += 1
+            print(f"FAILED {name}, {wire}, {kind}: {error!r} {getattr(error, '__notes__', '')}", flush=True)
     print(f"{cells} cells passed, and {failures} rows failed")
     return int(failures > 0 or not cells)
 

@@ -20,6 +20,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from tests.harness.samples import add_sample_options, sampled
 from tests.raft.simulate.bugs import BUGS as CORE_BUGS
 from tests.simulation.planted_bugs import BUGS, Bug
 from tests.simulation.world import FOCI
@@ -199,6 +200,7 @@ def parse_arguments() -> tuple[argparse.Namespace, list[Bug]]:
     parser.add_argument("--bugs", metavar="FILE", help="a Python file that defines BUGS, like planted_bugs.py")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="the first seed (default: random)")
     parser.add_argument("--seconds", type=float, default=300, help="CPU time for each bug (default: 300)")
+    add_sample_options(parser)
     arguments = parser.parse_args()
     known = runpy.run_path(arguments.bugs, {"Bug": Bug})["BUGS"] if arguments.bugs else [*BUGS, *CORE_BUGS]
     if unknown := set(arguments.names) - {bug.name for bug in known}:
@@ -221,9 +223,9 @@ def main() -> int:
     with TemporaryDirectory() as folder:
         copy_sources(Path(folder))
         subprocess.run([sys.executable, "-m", "compileall", "-q", "trioetcd", "tests"], cwd=folder, check=True)
-        found = sum(hunt(bug, Path(folder), arguments.seed, arguments.seconds) for bug in bugs)
-    print(f"Found {found} of {len(bugs)} planted bugs.")
-    return 0 if found == len(bugs) else 1
+        found = [hunt(bug, Path(folder), arguments.seed, arguments.seconds) for bug in sampled(bugs, arguments)]
+    print(f"Found {sum(found)} of {len(found)} planted bugs.")
+    return 0 if all(found) else 1
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """Runs every sequence of up to three operator commands on a source with two standbys.
 
-    python -m tests standby-sequences [--commands 3] [--start NAME]
+    python -m tests standby-sequences [--commands 3] [--start NAME] [--seconds N]
 
 A command is `follow`, `promote --fence-source`, `promote --force`, `unfence` or `rejoin`, without any override. It is
 aimed at each of the three clusters. Its `--source-endpoints` are those of each of them, of an unrelated cluster, an
@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import argparse
 import gc
+import math
 import sys
 import tempfile
 import time
@@ -121,7 +122,8 @@ class Search:
         self._commands_left: dict[str, int] = {}  # by summary
         self._ineffective: dict[str, str] = {}  # the outcomes of commands that changed nothing, by `_situation`
 
-    async def run(self, count: int, *, have_followed: bool) -> None:
+    async def run(self, count: int, *, have_followed: bool, seconds: float) -> None:
+        """Search shorter sequences first, until the process has used `seconds` of CPU time."""
         if have_followed:
             for name in ("a", "b"):
                 await self._execute(Command("follow", name, "source"), trio.lowlevel.checkpoint)
@@ -129,6 +131,9 @@ class Search:
         while self._queue:
             await self._continue(node := self._queue.popleft())
             print(f"{time.process_time():.0f} s, {len(self._queue)} states left: {'; '.join(node.path)}", flush=True)
+            if self._queue and time.process_time() >= seconds:
+                print(f"Sampled {self.reached['states']} states, with at least {len(self._queue)} left", flush=True)
+                return
 
     def _note(self, path: tuple[str, ...], commands_left: int, lost: str = "") -> None:
         included = set(FAMILY) - {lost}
@@ -251,11 +256,11 @@ class Search:
         return "succeeded"
 
 
-def search(start: str, count: int) -> Counter[str]:
+def search(start: str, count: int, seconds: float = math.inf) -> Counter[str]:
     async def run(folder: Path) -> Counter[str]:
         has_twins, have_followed = STARTS[start]
         async with open_world(folder, has_twins=has_twins) as world:
-            await (found := Search(world)).run(count, have_followed=have_followed)
+            await (found := Search(world)).run(count, have_followed=have_followed, seconds=seconds)
         return found.reached
 
     takeover = patch("trioetcd.standby.replication.TAKEOVER_SECONDS", _TAKEOVER_SECONDS)
@@ -267,11 +272,12 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--commands", type=int, default=3, help="the length of the sequences (default: 3)")
     parser.add_argument("--start", choices=STARTS, action="append", help="run only this part; parts are independent")
+    parser.add_argument("--seconds", type=float, default=math.inf, help="stop after this much CPU time")
     arguments = parser.parse_args()
     gc.freeze()
     gc.set_threshold(50_000)
     for start in arguments.start or STARTS:
-        began, reached = time.process_time(), search(start, arguments.commands)
+        began, reached = time.process_time(), search(start, arguments.commands, arguments.seconds)
         print(f"{start} passed in {time.process_time() - began:.0f} CPU-seconds", flush=True)
         print(f"Reached: {', '.join(f'{name} {number}' for name, number in sorted(reached.items()))}", flush=True)
     return 0

@@ -1,6 +1,7 @@
 """Runs every combination of directory states, flags and start orders, and updates `outcomes.txt`.
 
 It fails on a violation that IDENTITY.md does not list. Review other changes of the table in its diff.
+A sample runs in one process and leaves the table unchanged. It tries the previous release where a cell differs.
 """
 # ruff: noqa: T201
 
@@ -12,18 +13,19 @@ import os
 import signal
 import sys
 from collections import Counter
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import Executor, ProcessPoolExecutor
 from functools import partial
 
 import structlog
 
 from tests.harness.releases import PREVIOUS, RELEASES
+from tests.harness.samples import add_sample_options, sampled
 from tests.starts.cases import SUITES, Case, cases_of
 from tests.starts.limits import cases_to_compare, is_better, is_listed, is_shared_race, is_worse
 from tests.starts.promise import VIOLATIONS, cell_of, verdicts_in
 from tests.starts.root_password import protected, wiped_cases
 from tests.starts.scenario import ORDERS, run_case
-from tests.starts.table import PATH, read_table, write_table
+from tests.starts.table import read_table, record
 
 CASE_SECONDS_MAX = 30
 """The first case of a suite also builds its past, and may import an earlier release."""
@@ -46,6 +48,13 @@ def prepare_worker():
     gc.set_threshold(200_000)
 
 
+class InProcess(Executor):
+    """A sample does not use workers, because their CPU time is known only after they have exited."""
+
+    def map(self, function, *arguments, **_):
+        return map(function, *arguments)
+
+
 class BusyLoop(AssertionError):
     pass
 
@@ -55,18 +64,54 @@ def interrupt(case, *_):
 
 
 def enumerate_all(pool, suites, every):
-    cells, failures = read_table() if PATH.exists() else {}, 0
+    failures = 0
     for suite in suites:
         cases = list(cases_of(suite))[::every]
         found = dict(zip(cases, pool.map(run, cases, chunksize=8), strict=True))
-        for case, cell in found.items():
-            if not is_listed(case, verdicts_in(cell)):
-                failures += 1
-                print(f"FAILED {case}: {cell}")
+        failures += sum(is_unlisted(case, cell) for case, cell in found.items())
         counts = Counter(one.name.lower() for cell in found.values() for one in verdicts_in(cell))
         print(f"{suite.name}: {len(cases)} cases; {dict(sorted(counts.items()))}", flush=True)
-        write_table(cells := cells | found)
+        record(suite, found)
     return failures
+
+
+def sample(pool, suites, arguments, release):
+    cells, failures = read_table(), 0
+    for case in sampled([case for suite in suites for case in cases_of(suite)], arguments):
+        cell = run(case)
+        if is_unlisted(case, cell):
+            failures += 1
+        elif cell != cells[case]:
+            print(f"Differs, {case}: {cell}, but {cells[case]} in the table", flush=True)
+            if case in cases_to_compare(case.suite, cells | {case: cell}):
+                failures += has_regressed(pool, case, cell, run(case, release), release)
+    return failures
+
+
+def sample_root_password(suites, arguments):
+    cells, cases = read_table(), [case for suite in suites for case in wiped_cases(suite, arguments.states)]
+    return sum(is_worse_with_password(case, run(protected(case)), cells[case]) for case in sampled(cases, arguments))
+
+
+def is_unlisted(case, cell):
+    if has_failed := not is_listed(case, verdicts_in(cell)):
+        print(f"FAILED {case}: {cell}", flush=True)
+    return has_failed
+
+
+def has_regressed(pool, case, ours, theirs, release):
+    if not is_better(verdicts_in(theirs), verdicts_in(ours)):
+        return False
+    is_race = is_shared_race(verdicts_in(ours), verdicts_by_order(pool, case, release))
+    print(f"{'Race in both releases,' if is_race else 'FAILED'} {case}: {ours}, but {theirs} in {release}", flush=True)
+    return not is_race
+
+
+def is_worse_with_password(case, cell, recorded):
+    has_failed = is_worse(cell, recorded)
+    if cell != recorded:
+        print(f"{'FAILED' if has_failed else 'No worse,'} {case}: {cell}, but {recorded} without the flag")
+    return has_failed
 
 
 def compare(pool, suites, every, release):
@@ -77,11 +122,7 @@ def compare(pool, suites, every, release):
         violations = 0
         for case, cell in zip(cases, pool.map(partial(run, release=release), cases, chunksize=4), strict=True):
             violations += bool(verdicts_in(cell) & VIOLATIONS)
-            if is_better(verdicts_in(cell), verdicts_in(cells[case])):
-                is_race = is_shared_race(verdicts_in(cells[case]), verdicts_by_order(pool, case, release))
-                failures += not is_race
-                label = "Race in both releases," if is_race else "FAILED"
-                print(f"{label} {case}: {cells[case]}, but {cell} in {release}", flush=True)
+            failures += has_regressed(pool, case, cells[case], cell, release)
         print(f"{suite.name}: {len(cases)} cases; violations in {release}: {violations}", flush=True)
     return failures
 
@@ -93,9 +134,7 @@ def compare_root_password(pool, suites, every, letters):
         cases = wiped_cases(suite, letters)[::every]
         found = dict(zip(cases, pool.map(run, map(protected, cases), chunksize=4), strict=True))
         different = {case: cell for case, cell in found.items() if cell != cells[case]}
-        for case, cell in different.items():
-            failures += (has_failed := is_worse(cell, cells[case]))
-            print(f"{'FAILED' if has_failed else 'No worse,'} {case}: {cell}, but {cells[case]} without the flag")
+        failures += sum(is_worse_with_password(case, cell, cells[case]) for case, cell in different.items())
         print(f"{suite.name}: {len(cases)} cases; different: {len(different)}", flush=True)
     return failures
 
@@ -122,14 +161,20 @@ def main():
     parser.add_argument("--case", type=Case.parse, help="print the logs of one case, such as busy/ELI")
     parser.add_argument("--release", choices=RELEASES, help="the earlier release for --case or --compare")
     parser.add_argument("--order", choices=ORDERS, help="fix the order of that case's simultaneous starts")
+    add_sample_options(parser)
     arguments = parser.parse_args()
     if arguments.case:
         explain(
             protected(arguments.case) if arguments.root_password else arguments.case, arguments.release, arguments.order
         )
         return 0
+    suites = [SUITES[name] for name in arguments.suite]
+    if arguments.sample_seconds is not None:
+        prepare_worker()
+        if arguments.root_password:
+            return int(bool(sample_root_password(suites, arguments)))
+        return int(bool(sample(InProcess(), suites, arguments, arguments.release or PREVIOUS)))
     with ProcessPoolExecutor(arguments.jobs, initializer=prepare_worker) as pool:
-        suites = [SUITES[name] for name in arguments.suite]
         check = partial(compare, release=arguments.release or PREVIOUS) if arguments.compare else enumerate_all
         if arguments.root_password:
             check = partial(compare_root_password, letters=arguments.states)

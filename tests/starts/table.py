@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from itertools import product
 from pathlib import Path
 
 from tests.starts import cases, promise
-from tests.starts.cases import SUITES, Case
+from tests.starts.cases import SUITES, Case, cases_of
 
 PATH = Path(__file__).with_name("outcomes.txt")
 _NO_CASE = "_"
@@ -25,7 +26,19 @@ def read_table():
     return cells
 
 
-def write_table(cells):
+def record(suite, found):
+    """Store cells of one suite, and keep the rest of the table.
+
+    A title names the release beside which its cells were recorded. So only a complete run replaces it, and a partial
+    run adds no cells under an outdated one.
+    """
+    cells = read_table() if PATH.exists() else {}
+    titles = dict(re.findall(r"^== (.+?): (.*)", PATH.read_text(), re.MULTILINE)) if cells else {}
+    if found.keys() == set(cases_of(suite)) or titles.get(suite.name, suite.description) == suite.description:
+        _write_table(cells | found, titles | {suite.name: suite.description})
+
+
+def _write_table(cells, titles):
     lines = [_HEADING, cases.LEGEND, promise.LEGEND]
     for suite in SUITES.values():
         rows = {"": [one.value for one in suite.states]}
@@ -34,7 +47,7 @@ def write_table(cells):
             if set(row) != {_NO_CASE}:
                 rows[first.value + second.value] = row
         width = 4 * suite.size + 7
-        lines.append(f"== {suite.name}: {suite.description}")
+        lines.append(f"== {suite.name}: {titles.get(suite.name, suite.description)}")
         lines += [
             " ".join([start.ljust(3), *(one.ljust(width) for one in row)]).rstrip() for start, row in rows.items()
         ]

@@ -20,6 +20,7 @@ import trio
 from tests.harness.earlier_members import running_releases
 from tests.harness.mistakes import copy_disk, failure_of, restore_member, save_snapshot, set_disk
 from tests.harness.releases import PREVIOUS
+from tests.harness.samples import add_sample_options, sampled
 from tests.node.remedies import peer_url
 from tests.node.standing.twins import add, configure, is_marked, remove, stale_name, start_together, watching_status
 from tests.starts.clients import keys_of
@@ -187,13 +188,15 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--mixed", action="store_true", help=f"run one member of each cluster on {PREVIOUS}")
     parser.add_argument("--every", type=int, default=1, metavar="N", help="run only every Nth case")
+    add_sample_options(parser)
     arguments = parser.parse_args()
-    cases, failures = CASES[:: arguments.every], 0
-    for case in cases:
+    count = failures = 0
+    for case in sampled(CASES[:: arguments.every], arguments):
+        count += 1
         if harm := run_case(case, is_mixed=arguments.mixed):
             failures += 1
             print(f"FAILED {case}: {harm}", flush=True)
-    print(f"{len(cases) - failures} of {len(cases)} cases harmed neither cluster")
+    print(f"{count - failures} of {count} cases harmed neither cluster")
     return int(bool(failures))
 
 

@@ -1,0 +1,195 @@
+"""The release checks, and the time that each may take.
+
+A routine release must fit into two hours on two cores, and `test_release.py` adds up the tables below. Sampled checks
+stop when they have used their share. The times of the others are estimates, rounded up, for a host on which
+`make test` takes about five CPU-minutes and the tests' programs are already built.
+"""
+
+from __future__ import annotations
+
+import subprocess
+from enum import Enum, auto
+from random import Random
+from typing import NamedTuple
+
+from tests.fuzz.targets import TARGETS
+from tests.harness.releases import PREVIOUS, RELEASES
+from tests.harness.servers import REPOSITORY
+from tests.process.soak import LEVEL_SECONDS_MIN
+from tests.pythons import VERSIONS
+from tests.standby.sequences import STARTS
+from tests.starts.cases import SUITES
+from tests.starts.limits import cases_to_compare
+from tests.starts.table import read_table
+
+
+class Lane(Enum):
+    ALONE = auto()
+    """It needs an idle machine, or uses every core itself."""
+    REAL_TIME = auto()
+    """It uses about one core, and runs only beside checks that yield to it."""
+    BACKGROUND = auto()
+    """It uses one core at a low priority, because its result does not depend on real time."""
+
+
+KNOWN_MINUTES = {
+    "python": (Lane.ALONE, 3),
+    "long-tests": (Lane.ALONE, 28),
+    "leases": (Lane.ALONE, 5),
+    "kubelet": (Lane.REAL_TIME, 18),
+    "soak": (Lane.REAL_TIME, 18),
+    "faults": (Lane.REAL_TIME, 9),
+    "coverage": (Lane.BACKGROUND, 12),
+    "raft": (Lane.BACKGROUND, 3),
+}
+"""The elapsed time of each routine check of these runs."""
+
+_LARGE_MODELS = (
+    *("standby", "backup", "member-mistakes", "routine-events", "standby-mistakes", "backup-mistakes", "engine"),
+)
+_SMALL_MODELS = ("state", "wal", "members", "accounts")
+BUDGET_SECONDS = 56 * 60
+SHARES = {
+    "starts": 56,
+    "starts root-password": 4,
+    "stale-names": 4,
+    "stale-names mixed": 4,
+    "answers": 12,
+    "command-answers": 20,
+    "standby-sequences": 12,
+    "simulation": 32,
+    "mutants": 28,
+    **dict.fromkeys(_LARGE_MODELS, 4),
+    **dict.fromkeys(_SMALL_MODELS, 2),
+    **{f"fuzz {name}": 1 for name in TARGETS},
+}
+"""How the other checks divide the CPU time of `BUDGET_SECONDS`. A new row shortens all of them."""
+_OVERRUN_SECONDS = 15  # on average, to finish the last case
+
+IDENTITY_RULES = (
+    "trioetcd/node/standing/*.py",
+    "trioetcd/storage/identity/*.py",
+    *(f"trioetcd/node/startup/{name}.py" for name in ("decision", "force_new_cluster", "joining", "marks")),
+)
+_SIMULATION_BATCHES, _BATCH_SEEDS = 10, 100
+_MUTANT_PARTS = 8
+_FAULT_SECONDS = 360
+
+
+class Check(NamedTuple):
+    words: tuple[str, ...]
+    """The arguments of `python -m tests`."""
+    lane: Lane = Lane.BACKGROUND
+    minutes: float | None = None
+    """None if only `--full` or a changed identity rule runs it."""
+    sample: str = ""
+    """Its extent, if that is less than with `--full`."""
+
+
+def have_identity_rules_changed(repository=REPOSITORY, since=RELEASES[PREVIOUS]):
+    """Compare the working tree with the previous release. If git cannot tell, as in a shallow clone, they may have."""
+    command = ["git", "diff", "--quiet", since, "--", *IDENTITY_RULES]
+    return subprocess.run(command, cwd=repository, check=False).returncode != 0
+
+
+def full_checks(seed):
+    """Return every check at its full extent. Long ones are split, so that an interruption loses little work."""
+    batches = (
+        ("--seed", seed + number * _BATCH_SEEDS, "--count", _BATCH_SEEDS) for number in range(_SIMULATION_BATCHES)
+    )
+    background = {
+        "stale-names": ("stale-names",),
+        "stale-names mixed": ("stale-names", "--mixed"),
+        **{f"answers {wire}": ("answers", "--wire", wire) for wire in ("grpc", "json")},
+        **{f"command-answers {wire}": ("command-answers", "--wire", wire) for wire in ("grpc", "json")},
+        **{f"standby-sequences {name}": ("standby-sequences", "--start", name) for name in STARTS},
+        **{
+            f"simulation {number}": ("simulation", *batch, "--seconds", 9999, "--keep-going")
+            for number, batch in enumerate(batches, 1)
+        },
+        **{name: (name, "--seed", seed, "--seconds", 600) for name in _LARGE_MODELS},
+        **{name: (name, "--seed", seed, "--seconds", 120) for name in _SMALL_MODELS},
+        **{f"fuzz {name}": ("fuzz", name) for name in TARGETS},
+        **{
+            f"mutants {part}": ("mutants", "--seed", seed, "--part", part, _MUTANT_PARTS)
+            for part in range(1, _MUTANT_PARTS + 1)
+        },
+    }
+    return {
+        **_never_sampled(seed),
+        **_whole_matrix(),
+        "faults": Check(_text("faults", "--seed", seed), Lane.REAL_TIME),
+        "soak": Check(_text("soak", "--seed", seed), Lane.ALONE),
+        **{name: Check(_text(*words)) for name, words in background.items()},
+    }
+
+
+def routine_checks(seed, *, needs_whole_matrix=False):
+    """Return the checks of a routine release. The whole matrix of starts takes its time in addition to the budget."""
+    random = Random(seed)
+    clusters = ("none", random.choice([*RELEASES][:-1]), PREVIOUS)
+    start = random.choice([*STARTS])
+    found = {
+        **_never_sampled(seed),
+        "soak": _known(
+            *("soak", "--seed", seed, "--seconds", LEVEL_SECONDS_MIN, "--cores", 1),
+            sample=f"{LEVEL_SECONDS_MIN} s on one core",
+        ),
+        "faults": _known(
+            *("faults", "--seed", seed, "--seconds", _FAULT_SECONDS, "--upgrade-from", *clusters),
+            sample=f"{_FAULT_SECONDS} s on {len(clusters)} of {len(RELEASES) + 1} clusters",
+        ),
+    }
+    enumerations = {
+        "starts": ("starts",),
+        "starts root-password": ("starts", "--root-password", "--states", "IE"),
+        "stale-names": ("stale-names",),
+        "stale-names mixed": ("stale-names", "--mixed"),
+        "answers": ("answers",),
+        "command-answers": ("command-answers",),
+        "mutants": ("mutants", "--seed", seed),
+    }
+    commands = {  # each ends with the option that takes its share
+        **{name: (*words, "--sample-seed", seed, "--sample-seconds") for name, words in enumerations.items()},
+        "standby-sequences": ("standby-sequences", "--start", start, "--seconds"),
+        "simulation": ("simulation", "--seed", seed, "--count", 10**6, "--keep-going", "--seconds"),
+        **{name: (name, "--seed", seed, "--seconds") for name in (*_LARGE_MODELS, *_SMALL_MODELS)},
+        **{f"fuzz {name}": ("fuzz", name, f"-seed={seed + 1}", "-max_total_time") for name in TARGETS},
+    }
+    for name, (*words, option) in commands.items():
+        seconds = BUDGET_SECONDS * SHARES[name] // sum(SHARES.values())
+        minutes = (seconds + _OVERRUN_SECONDS) / 60
+        found[name] = Check(_text(*words, f"{option}={seconds}"), minutes=minutes, sample=f"{seconds} CPU-seconds")
+    if needs_whole_matrix:
+        del found["starts"]
+        found |= _whole_matrix()
+    return found
+
+
+def _never_sampled(seed):
+    return {
+        **{f"python {version}": _known("python", version) for version in VERSIONS},
+        **{name: _known(name) for name in ("long-tests", "leases", "kubelet")},
+        "coverage": _known("coverage", "--seed", seed, "--count", 100, "--seconds", 9999),
+        "raft": _known("raft", "--start", seed, "--seeds", 3000, "--jobs", 1),
+    }
+
+
+def _whole_matrix():
+    """These use every core. They must also run in this order, because the first ones rewrite the table."""
+    cells = read_table()
+    compared = [name for name, suite in SUITES.items() if cases_to_compare(suite, cells)]
+    found = {
+        **{f"starts {name}": ("--suite", name) for name in SUITES},
+        **{f"compared {name}": ("--compare", "--suite", name) for name in compared},
+        "starts root-password": ("--root-password", "--states", "IE"),
+    }
+    return {name: Check(("starts", *words), Lane.ALONE) for name, words in found.items()}
+
+
+def _known(*words, sample=""):
+    return Check(_text(*words), *KNOWN_MINUTES[words[0]], sample)
+
+
+def _text(*words):
+    return tuple(map(str, words))
