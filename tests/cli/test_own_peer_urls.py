@@ -72,6 +72,17 @@ async def test_any_other_start_keeps_the_default(entry: str, options: dict) -> N
     assert await advertised(entry, **options) == "http://localhost:2380"
 
 
+async def test_an_entry_that_equals_the_default_needs_no_lookup() -> None:
+    """A sandbox without /etc/hosts would delay this start until the lookups are given up."""
+
+    async def resolve(host: str) -> frozenset[str]:
+        raise AssertionError(f"{host} was looked up")
+
+    flags = {"listen-peer-urls": "http://0.0.0.0:2380", "initial-cluster": "default=http://localhost:2380"}
+    config = member_config(gather(flags, {}))
+    assert await with_own_entry(config, log=null_logger(), has_log=lambda _: False, resolve=resolve) is config
+
+
 def listen_everywhere(server) -> None:
     server.command = [word for word in server.command if "-peer-urls=" not in word]
     server.command.append(f"--listen-peer-urls=http://0.0.0.0:{server.peer_port}")

@@ -33,9 +33,9 @@ async def with_own_entry(
     wildcards = {(url.scheme, url.port) for url in config.listen_peer_urls if url.is_unspecified}
     is_served = bool(own) and all((url.scheme, url.port) in wildcards and not url.is_unspecified for url in own)
     is_founding = config.initial_cluster_state == "new" and not config.force_new_cluster
-    if not (is_served and is_founding) or has_log(config.wal_directory):
-        return config
     default = config.initial_advertise_peer_urls
+    if not (is_served and is_founding) or same_urls(own, default) or has_log(config.wal_directory):
+        return config
     addresses = await resolve_hosts({url.host for url in (*own, *default)}, resolve=resolve, log=log)
     if same_urls(own, default, addresses=addresses):
         return config
