@@ -159,7 +159,8 @@ def routine_checks(seed, *, needs_whole_matrix=False):
     for name, (*words, option) in commands.items():
         seconds = BUDGET_SECONDS * SHARES[name] // sum(SHARES.values())
         minutes = (seconds + _OVERRUN_SECONDS) / 60
-        found[name] = Check(_text(*words, f"{option}={seconds}"), minutes=minutes, sample=f"{seconds} CPU-seconds")
+        extent = f"{seconds} {'s' if words[0] == 'fuzz' else 'CPU-seconds'}"  # libFuzzer counts real time
+        found[name] = Check(_text(*words, f"{option}={seconds}"), minutes=minutes, sample=extent)
     if needs_whole_matrix:
         del found["starts"]
         found |= _whole_matrix()
