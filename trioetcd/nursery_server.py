@@ -28,6 +28,7 @@ import trio
 from trioetcd.assembly.member import Assembly, make_hash_fetcher
 from trioetcd.config import MemberConfig, StartRefused, join_urls
 from trioetcd.error_groups import first_error, sole_error
+from trioetcd.node.auth.founding import load_password
 from trioetcd.node.consensus.ticking import advance_first_election, tick_loop
 from trioetcd.node.environment import Environment, RunBlocking
 from trioetcd.node.maintenance.corruption import refuse_corrupt_start
@@ -75,7 +76,7 @@ async def run_member(
     """
     await check_environment(config, environment)
     if config.initial_root_password is not None:
-        config = replace(config, initial_root_password=await environment.probe(config.initial_root_password.load))
+        config = replace(config, initial_root_password=await load_password(config.initial_root_password, environment))
     with open_directory(config, environment) as directory:
         if (recovered := await _start(environment, directory, stop)) is None:
             return

@@ -85,10 +85,11 @@ def test_outside_the_image_a_variable_changes_nothing(variable, file, capsys):
     settings = gather({}, {variable: file})
     assert (settings.initial_root_password, settings.ignored_root_variable, settings.warnings) == (None, variable, ())
     assert write_configuration({}, {variable: file}) == 0
-    assert (
-        f"{variable} has no effect outside the container image; found a cluster with --{FLAG}"
-        in capsys.readouterr().err
-    )
+    warning = capsys.readouterr().err
+    assert f"{variable} has no effect outside the container image" in warning
+    assert f"--{FLAG}" in warning
+    assert write_configuration({FLAG: file}, {variable: file}) == 0
+    assert not capsys.readouterr().err  # the flag is the remedy
 
 
 def test_the_password_is_not_shown(capsys):

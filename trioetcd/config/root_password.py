@@ -47,4 +47,4 @@ class RootPassword:
 
 def explain_ignored(variable: str) -> str:
     """Outside the image, Bitnami's scripts may be running this program, and they enable authentication themselves."""
-    return f"{variable} has no effect outside the container image; found a cluster with --{FLAG} instead"
+    return f"{variable} has no effect outside the container image; for a new cluster, use --{FLAG} instead"

@@ -152,7 +152,7 @@ def look_up(
         is_command_line_misread=is_command_line_misread,
         is_from_file=bool(files),
         initial_root_password=password,
-        ignored_root_variable="" if in_image else next(iter(root_variables), ""),
+        ignored_root_variable="" if in_image or password is not None else next(iter(root_variables), ""),
     )
 
 

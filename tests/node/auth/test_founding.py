@@ -30,6 +30,7 @@ from tests.node.startup.observing import Logs
 from tests.standby.rig import start_standby
 from trioetcd.api import messages as m
 from trioetcd.config import StartRefused
+from trioetcd.node.environment import Environment
 from trioetcd.node.startup.log_end import is_unused
 from trioetcd.raft.types import Entry, EntryType
 from trioetcd.storage.auth.root_setup import root_setup
@@ -212,6 +213,8 @@ async def test_restored_data_is_not_changed(autojump_clock, tmp_path, kind):
             restore_pairs(member, read_snapshot(snapshot), member.config, is_etcdutl=kind == "conversion")
             await member.start()
         await assert_unchanged(logs, member)
+        (warning,) = logs.of(member, IS_OFF)
+        assert warning["event"].endswith("on the standby's source") == (kind == "standby")  # a standby refuses them
 
 
 async def test_a_changed_password_and_auth_disable_survive_a_restart(autojump_clock):
@@ -281,6 +284,27 @@ async def test_a_leader_applies_its_log_before_it_decides_that_it_needs_the_file
         assert not member.parts.machine.auth.enabled
         await cluster.wait_for(lambda: member.is_serving, "the founding")
         assert await accepts(member, PASSWORD)
+
+
+@pytest.mark.parametrize("is_founded", [False, True])
+async def test_a_file_that_blocks_its_reader_counts_as_unusable(autojump_clock, monkeypatch, tmp_path, is_founded):
+    """A named pipe blocks at each start after the one for which it was written."""
+
+    async def block_once(*_):
+        monkeypatch.undo()
+        await trio.sleep_forever()
+
+    async with MemoryCluster(1, start=is_founded, **with_password()) as cluster:
+        (member,) = cluster.members
+        await kill_all(cluster)
+        configure(member, **with_file(tmp_path / "pipe"))
+        monkeypatch.setattr(Environment, "probe", block_once)
+        with trio.fail_after(60):
+            await try_start(member)
+        if is_founded:
+            assert await accepts(member, PASSWORD)
+        else:
+            assert "pipe cannot be read within 10 seconds" in str(failure_of(member))
 
 
 # -- other warnings

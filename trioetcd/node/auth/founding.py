@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 import trio
@@ -12,6 +13,7 @@ from trioetcd.config import MemberConfig
 from trioetcd.config.root_password import RootPassword, explain_ignored
 from trioetcd.log import Logger
 from trioetcd.node.auth.passwords import Passwords
+from trioetcd.node.environment import Environment
 from trioetcd.raft import ProposalDropped, RawNode
 from trioetcd.raft.types import StateType
 from trioetcd.storage.auth.records import ROOT_USER
@@ -20,8 +22,16 @@ from trioetcd.storage.auth.state import FIRST_REVISION
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import encode_proposal
 
+_READ_SECONDS: Final = 10
 _RETRY_SECONDS: Final = 0.5
 _EMPTY_REVISION: Final = 1
+
+
+async def load_password(password: RootPassword, environment: Environment) -> RootPassword:
+    """A file that blocks, such as a named pipe without a writer, must not hold up a member that does not need it."""
+    with trio.move_on_after(_READ_SECONDS):
+        return await environment.probe(password.load)
+    return replace(password, text="", problem=f"{password.origin} cannot be read within {_READ_SECONDS} seconds")
 
 
 def is_new(machine: StateMachine) -> bool:
@@ -101,7 +111,9 @@ class Founding:
 
     def _warn_off(self, reason: str) -> None:
         add_root = "`trioetcd user add root` and " if self._machine.auth.find_user(ROOT_USER) is None else ""
-        self._log.warning(f"authentication is off: {reason}. To turn it on, run {add_root}`trioetcd auth enable`")
+        self._log.warning(
+            f"authentication is off: {reason}. To turn it on, run {add_root}`trioetcd auth enable`{self._where}"
+        )
 
     async def _compare(self, password: RootPassword) -> None:
         root = self._machine.auth.find_user(ROOT_USER)
@@ -110,5 +122,10 @@ class Founding:
         elif root is not None and not await self._passwords.matches(password.text, root.password_hash):
             self._log.warning(
                 f"root's password is not the one in {password.origin}: it was changed, or another founder set it; "
-                "to change it, run `trioetcd user passwd root`"
+                f"to change it, run `trioetcd user passwd root`{self._where}"
             )
+
+    @property
+    def _where(self) -> str:
+        """A standby copies its users, and refuses changes to them."""
+        return " on the standby's source" if self._machine.standby.active else ""
