@@ -37,6 +37,13 @@ def test_answers_are_those_of_the_standard_library(tmp_path: Path, monkeypatch: 
     assert not presence.exists(Path("null\0"))
 
 
+def test_a_doubled_leading_slash_leads_to_the_same_real_path(tmp_path: Path) -> None:
+    """`$ROOT/data` is spelled like this if ROOT is `/`, and callers compare the results."""
+    (tmp_path / "link").symlink_to(f"/{tmp_path}/data")
+    for path in (Path(f"/{tmp_path}/data"), tmp_path / "link"):
+        assert presence.real_path(path) == tmp_path.resolve() / "data"
+
+
 @pytest.mark.parametrize("number", [errno.EIO, errno.ESTALE, errno.EACCES, errno.ELOOP], ids=errno.errorcode.get)
 def test_an_error_is_raised(tmp_path: Path, number: int) -> None:
     def fail(*_: object, **__: object) -> None:

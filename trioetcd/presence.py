@@ -102,7 +102,7 @@ def _without_links(path: Path, depth: int = 0) -> Path:
         raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), str(path))
     found = Path()
     for part in path.parts:
-        found = Path(os.path.normpath(found / part))
+        found = Path(os.path.normpath(found / ("/" if part == "//" else part)))  # Python keeps two leading slashes
         if part != ".." and is_symlink(found):
             found = _without_links(found.parent / found.readlink(), depth + 1)
     return found
