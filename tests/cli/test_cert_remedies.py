@@ -195,6 +195,11 @@ def test_a_browser_bundle_is_replaced_along_with_the_ca() -> None:
     bundle.cert.certificate.verify_directly_issued_by(*load(FILES.ca_file))
 
 
+def test_a_link_to_a_bundle_that_is_out_of_reach_does_not_interrupt_a_renewal() -> None:
+    (FILES.path / "app.p12").symlink_to("app.p12")  # unlike a private home directory, a loop also stops root
+    assert there("renew").count("Renewed") == 2
+
+
 def test_a_renewal_by_root_leaves_the_certificate_readable_for_its_owner() -> None:
     if os.geteuid():
         raise Unavailable("only root can replace another user's file")

@@ -207,7 +207,7 @@ def renew(names: Sequence[str], directory: CertificateDirectory, period: Period)
         chain = load(file)[1:] if is_signed_by(old, [authority.certificate]) else []  # a new CA does not need it
         replace(file, [new, *chain])
         _report(directory, "Renewed", file, new, period)
-        if presence.exists(bundle := file.with_suffix(".p12")):
+        if presence.status_of(bundle := file.with_suffix(".p12"), follow_symlinks=False):  # its target may be private
             click.echo(escape_line(f"{bundle} still holds the old certificate; {_how_to_bundle(directory, bundle)}."))
 
 
