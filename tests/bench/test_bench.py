@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,6 +17,8 @@ from bench.measure import BenchError, Usage, disk_bytes, percentile
 from bench.options import Options, parse_arguments
 from bench.registry import BENCHMARKS
 from bench.tables import side_by_side
+
+linux_only = pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks use epoll and /proc")
 
 GOOD = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"
 BAD = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 2\r\n\r\n{}"
@@ -49,11 +52,13 @@ def answering(answer: bytes) -> Iterator[tuple[str, int]]:
 REQUESTS = [b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}"] * 3
 
 
+@linux_only
 def test_an_error_response_fails_the_run() -> None:
     with answering(BAD) as address, pytest.raises(BenchError, match="503"):
         generator.send_all(address, REQUESTS)
 
 
+@linux_only
 def test_each_request_is_sent_once_and_timed() -> None:
     loop = generator.Loop(iter(REQUESTS * 5))
     with answering(GOOD) as address:
@@ -61,6 +66,7 @@ def test_each_request_is_sent_once_and_timed() -> None:
     assert len(loop.latencies) == 15
 
 
+@linux_only
 def test_a_server_disconnect_makes_the_load_generator_raise_an_error() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
@@ -104,6 +110,7 @@ def test_the_report_shows_the_ratio_of_trioetcd_to_etcd_results() -> None:
     assert "| -" in side_by_side(rows, {"trioetcd": {"size": 3}})
 
 
+@linux_only
 def test_cpu_memory_and_disk_usage_are_measured(tmp_path: Path) -> None:
     used = Usage.of(os.getpid())
     assert used.cpu_seconds > 0

@@ -5,6 +5,7 @@ The work is counted by Python's profiler, so the bounds do not rely on the costs
 
 from __future__ import annotations
 
+import select
 from contextvars import ContextVar
 
 import pytest
@@ -54,6 +55,7 @@ def excesses(waits):
     }
 
 
+@pytest.mark.skipif(not hasattr(select, "epoll"), reason="this system has no epoll")
 @pytest.mark.slow(unless={"name": "sorts", "protocol": "grpc"})
 @pytest.mark.parametrize(("name", "protocol", "connections"), CELLS)
 def test_a_light_client_waits_for_a_bounded_amount_of_work(tmp_path, name, protocol, connections):

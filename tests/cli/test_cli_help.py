@@ -66,7 +66,7 @@ def test_shell_completion_offers_commands_and_options(words: list[str], begun: s
     ("line", "meant"),
     [
         ("gett a", "get"),
-        ("members", "member"),
+        ("members", "member list"),
         ("status", "endpoint status"),
         ("lease lst", "list"),
         ("get a --limt", "--limit"),

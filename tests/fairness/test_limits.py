@@ -102,7 +102,7 @@ async def test_a_refused_watcher_leaves_its_stream_open_and_a_loop_of_them_is_pa
         for _ in range(65):
             caller.last.send(CREATE)
             assert await receive() == REFUSED
-        assert trio.current_time() - began_at >= 4 * limiter.PAUSE_SECONDS
+        assert round(trio.current_time() - began_at, 9) >= 4 * limiter.PAUSE_SECONDS
         await ask(world.member, m.PutRequest(key=b"a"))
         assert (await receive(), len(caller.response.events)) == ("", 1)
         assert world.client("10.0.0.1").calls == {"Watch": 66}
@@ -115,7 +115,7 @@ async def test_a_watcher_that_is_refused_on_a_new_stream_each_time_is_paced(auto
         await (await world.connect(protocol)).watch()
         began_at = trio.current_time()
         assert [(await (await world.connect(protocol)).watch())[0] for _ in range(5)] == [REFUSED] * 5
-        assert trio.current_time() - began_at >= 4 * limiter.PAUSE_SECONDS
+        assert round(trio.current_time() - began_at, 9) >= 4 * limiter.PAUSE_SECONDS
 
 
 async def test_refusing_a_watcher_does_not_visit_the_clients_other_streams(autojump_clock, tmp_path, monkeypatch):

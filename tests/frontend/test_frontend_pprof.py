@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import signal
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -23,12 +24,20 @@ async def busy_with_one_thing() -> None:
         await trio.lowlevel.checkpoint()
 
 
-async def test_profile_stacks_are_sampled_from_the_event_loop() -> None:
-    before = signal.getsignal(signal.SIGPROF)
+async def sample_a_busy_task() -> Counter[tuple[CodeLocation, ...]]:
+    """Samples follow CPU time, so a busy machine needs longer for the same number."""
+    stacks: Counter[tuple[CodeLocation, ...]] = Counter()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(busy_with_one_thing)
-        stacks = await Profiler().sample(0.3)
+        while stacks.total() < 25:
+            stacks += await Profiler().sample(0.3)
         nursery.cancel_scope.cancel()
+    return stacks
+
+
+async def test_profile_stacks_are_sampled_from_the_event_loop() -> None:
+    before = signal.getsignal(signal.SIGPROF)
+    stacks = await sample_a_busy_task()
     assert signal.getsignal(signal.SIGPROF) is before
     assert signal.getitimer(signal.ITIMER_PROF) == (0.0, 0.0)
     here = [count for stack, count in stacks.items() if any("busy_with_one_thing" in place.function for place in stack)]
@@ -38,10 +47,7 @@ async def test_profile_stacks_are_sampled_from_the_event_loop() -> None:
 @pytest.mark.slow  # Go compiles pprof on first use
 async def test_go_tool_pprof_reads_the_profile(tmp_path: Path) -> None:
     go = require("go")
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(busy_with_one_thing)
-        stacks = await Profiler().sample(0.3)
-        nursery.cancel_scope.cancel()
+    stacks = await sample_a_busy_task()
     file = tmp_path / "profile"
     file.write_bytes(encode_profile(stacks, seconds=1))
     report = await trio.run_process([go, "tool", "pprof", "-top", "-cum", file], capture_stdout=True)

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import re
+import sys
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
@@ -87,7 +88,11 @@ RELIED_ON = [
     ("etcd_network_client_grpc_received_bytes_total", "counter"),
     ("grpc_server_started_total", "counter"),
     ("grpc_server_handled_total", "counter"),
-    ("process_resident_memory_bytes", "gauge"),
+    pytest.param(
+        "process_resident_memory_bytes",
+        "gauge",
+        marks=pytest.mark.skipif(sys.platform != "linux", reason="it is read from /proc"),
+    ),
     ("etcd_server_health_failures", "counter"),
 ]
 
