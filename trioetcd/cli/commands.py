@@ -102,7 +102,6 @@ _SYNONYMS: Final = {
     "subscribe": "watch",
     "dump": "export",
     "load": "import",
-    "members": "member list",
     "save": "snapshot save",
     "restore": "snapshot restore",
 }
