@@ -102,6 +102,7 @@ _SYNONYMS: Final = {
     "subscribe": "watch",
     "dump": "export",
     "load": "import",
+    "members": "member list",
     "save": "snapshot save",
     "restore": "snapshot restore",
 }
