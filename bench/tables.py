@@ -36,19 +36,25 @@ def side_by_side(rows: tuple[tuple[str, str, str], ...], members: dict[str, dict
 
 
 def comparisons(samples: Samples, labels: Labels, columns: dict[str, str] = COLUMNS) -> str:
-    """Compare the last server with each of the others."""
+    """Compare the last server with each of the others.
+
+    The median of the paired ratios is not the quotient of the servers' medians, so the two have separate tables.
+    """
     *baselines, subject = samples
-    if not baselines:
-        rows = [
-            (*label, *(_median(samples[subject][line], name) for name in columns)) for line, label in labels.items()
-        ]
-        return table(("workload", "callers", *columns.values()), rows)
-    return "\n\n".join(
-        f"{subject} / {name}:\n\n{_comparison(samples[subject], samples[name], labels, columns)}" for name in baselines
-    )
+    names = [subject, *baselines]
+    medians = [
+        (*label, *(" / ".join(_median(samples[name][line], figure) for name in names) for figure in columns))
+        for line, label in labels.items()
+    ]
+    parts = [
+        f"{subject} / {name}:\n\n{_ratios(samples[subject], samples[name], labels, columns)}" for name in baselines
+    ]
+    if baselines:
+        parts.append(f"Each server's own median, as {' / '.join(names)}:")
+    return "\n\n".join([*parts, table(("workload", "callers", *columns.values()), medians)])
 
 
-def _comparison(
+def _ratios(
     subject: dict[str, list[Figures]], baseline: dict[str, list[Figures]], labels: Labels, columns: dict[str, str]
 ) -> str:
     """Return a table with the median of the paired ratios, and their range for the first column."""
@@ -62,10 +68,9 @@ def _comparison(
             ratios = [ours[figure] / theirs[figure] for ours, theirs in pairs if theirs[figure]] or [0.0]
             medians.append(statistics.median(ratios))
             spread = "" if number else f" ({min(ratios):.2f} to {max(ratios):.2f})"
-            row.append(f"{_median(subject[line], figure)} / {_median(baseline[line], figure)}")
             row.append(f"{medians[-1]:.2f}{spread}" if medians[-1] else "-")
-        header += [title, "ratio" if number else "ratio (range)"]
-        footer += ["", f"{statistics.geometric_mean(medians):.2f}" if all(medians) else "-"]
+        header.append(f"{title} ratio" if number else f"{title} ratio (range)")
+        footer.append(f"{statistics.geometric_mean(medians):.2f}" if all(medians) else "-")
     return table(header, [*rows.values(), footer] if len(rows) > 1 else [*rows.values()])
 
 

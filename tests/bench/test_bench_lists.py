@@ -23,8 +23,8 @@ def test_the_large_stores_are_not_part_of_the_mean() -> None:
 
     ours = {"small": turns(8), "pods": turns(2), "many-pods": turns(100)}
     page = " ".join(report.page({"samples": {"etcd": dict.fromkeys(ours, turns(1)), "trioetcd": ours}}).split())
-    assert "| geometric mean | | | 4.00 |" in page
-    assert "| many-pods | 1 | 100 / 1 | 100.00 (100.00 to 100.00) |" in page
+    assert "| geometric mean | | 4.00 |" in page
+    assert "| many-pods | 1 | 100.00 (100.00 to 100.00) |" in page
     assert parse().lines == tuple(SHAPES)
 
 

@@ -32,10 +32,11 @@ def test_the_report_shows_median_ratios_to_etcd_and_their_geometric_mean() -> No
         "trioetcd": {"get": turns(1, 400, 1800), "update-1": turns(50), "steady": turns(150)},
     }
     page = " ".join(workloads.page({"samples": samples}).split())
-    assert "| get | 32 | 400 / 100 | 8.00 (0.01 to 9.00) |" in page
-    assert "| update | 1 | 50 / 100 | 0.50 (0.50 to 0.50) |" in page
-    assert "| geometric mean | | | 2.00 | | 1.00 | | 0.50 | | 1.00 |" in page
-    assert "| steady | | 1 / 1 | 1.00 (1.00 to 1.00) |" in page
+    assert "| get | 32 | 8.00 (0.01 to 9.00) |" in page
+    assert "| get | 32 | 400 / 100 | 2 / 2 |" in page
+    assert "| update | 1 | 0.50 (0.50 to 0.50) |" in page
+    assert "| geometric mean | | 2.00 | 1.00 | 0.50 | 1.00 |" in page
+    assert "| steady | | 1.00 (1.00 to 1.00) |" in page
 
 
 @pytest.mark.process
