@@ -79,6 +79,9 @@ async def test_one_stream_keeps_ten_thousand_leases_alive(autojump_clock: MockCl
             nursery.cancel_scope.cancel()
 
 
+BATCHES = 3  # the order of tasks changes the count of one batch by up to a quarter
+
+
 class Iterations(trio.abc.Instrument):
     count = 0
 
@@ -92,7 +95,7 @@ async def test_a_large_batch_of_lease_renewals_takes_few_event_loop_iterations(a
     """On a busy member an iteration takes milliseconds, so even 16 renewals per iteration would be too few."""
     async with distant_cluster(3, RTT_SECONDS) as cluster, connected(cluster, route) as client:
         counts = []
-        for size in (1, 5000):
+        for size in (1, 5000) * BATCHES:
             async with renewing(client, range(1, size + 1)) as stream:
                 trio.lowlevel.add_instrument(iterations := Iterations())
                 await trio.sleep(1)
@@ -100,7 +103,7 @@ async def test_a_large_batch_of_lease_renewals_takes_few_event_loop_iterations(a
                 counts.append(iterations.count)
                 with trio.fail_after(0.001):  # they have all arrived
                     assert [(await stream.receive()).ID for _ in range(size)] == [*range(1, size + 1)]
-        assert counts[1] - counts[0] < 5000 / 16
+        assert sum(counts[1::2]) - sum(counts[::2]) < BATCHES * 5000 / 16
 
 
 @pytest.mark.slow
