@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -92,6 +93,20 @@ def test_an_earlier_follower_receives_entries_from_segments_that_its_release_wro
     assert any("sending entries from the WAL" in server.log_path.read_text() for server in others)
 
 
+def wait_for_stream_from_peer(server: Server) -> None:
+    """Wait until a member of a pair has opened a stream from its peer, whose handshake reports the peer's release.
+
+    The peer can be ready before that, because it sends its messages as separate requests in the meantime.
+    """
+
+    def is_open() -> bool:
+        with Connection(server.address) as connection:
+            metrics = connection.request("GET", "/metrics").body.decode()
+        return bool(re.search(r"^etcd_network_active_peers\{.*\} 1", metrics, re.MULTILINE))
+
+    wait_until(f"{server.name} to connect to its peer", is_open)
+
+
 def call_v2(server: Server, method: str, target: str) -> tuple[int, str]:
     """Send a request for a v2 key, and return the response's status and body."""
     with Connection(server.address) as connection:
@@ -144,18 +159,23 @@ def test_a_v2_directory_is_renewed_only_while_no_member_is_of_an_earlier_release
         assert len({call(one, "/v3/maintenance/hash", {})["hash"] for one in servers}) == 1
         return nodes[0]
 
+    def restart_second_as(command: list[str]) -> None:
+        restart_as(second, command)
+        wait_for_stream_from_peer(first)
+
     second.use_program(earlier)
     with running(*servers):
+        wait_for_stream_from_peer(first)
         created = json.loads(call_v2(second, "PUT", "d?dir=true&ttl=1000")[1])["node"]["expiration"]
         assert renew_at_each(2000) == [(500, refusal)] * 4
         assert common_state()["expiration"] == created
 
-        restart_as(second, trioetcd_command())
+        restart_second_as(trioetcd_command())
         assert common_state()["expiration"] == created, "refused entries must stay refused when they are replayed"
         assert [status for status, _ in renew_at_each(3000)] == [200] * 4
         renewed = common_state()["expiration"]
         assert renewed > created
 
-        restart_as(second, earlier)
+        restart_second_as(earlier)
         assert renew_at_each(4000) == [(500, refusal)] * 4
         assert common_state()["expiration"] == renewed
