@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import pty
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -70,6 +71,13 @@ def test_a_member_with_a_separate_http_port_is_not_shown_as_down(tmp_path: Path)
         assert "--listen-client-http-urls" in row["errors"][0]
         for line in ("endpoint health --http", "check datascale"):
             assert "--listen-client-http-urls" in CliRunner().invoke(main, [*line.split(), endpoints]).output
+
+
+def test_a_health_page_that_never_arrives_is_reported_as_a_timeout() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        line = f"endpoint health --http --command-timeout=10ms -w=json --endpoints=127.0.0.1:{silent.getsockname()[1]}"
+        (row,) = json.loads(CliRunner().invoke(main, line.split()).stdout)
+    assert (row["health"], row["error"]) == (False, "timed out")
 
 
 def test_a_member_that_refuses_its_status_is_not_shown_as_down(monkeypatch: pytest.MonkeyPatch) -> None:

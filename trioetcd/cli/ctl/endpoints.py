@@ -91,6 +91,8 @@ async def _check_health_page(call: Invocation, one: str) -> Health:
         response = await fetch_page(
             settings.tls, one, "/health", seconds=settings.short_command_seconds, uses_proxy=settings.uses_proxy
         )
+    except trio.TooSlowError:
+        return Health(one, is_healthy=False, took=_took(started), error="timed out")
     except UNREADABLE as failure:
         return Health(one, is_healthy=False, took=_took(started), error=str(failure) or type(failure).__name__)
     error = "" if response.status == 200 else f"HTTP {response.status}: {response.body[:200].decode(errors='replace')}"
