@@ -174,3 +174,21 @@ async def test_a_restart_during_the_same_fault_repeats_the_remedy(autojump_clock
         member.before_operation = fail
         with pytest.raises(StartRefused, match=remedy):
             await member.start()
+
+
+@pytest.mark.slow
+async def test_a_follower_survives_a_snapshot_that_arrives_without_a_free_file_descriptor(tmp_path, autojump_clock):
+    async with cluster_on(tmp_path, 3, log := Lines(), snapshot_count=10, snapshot_catchup_entries=2) as cluster:
+        leader = await cluster.wait_leader()
+        follower = cluster.others(leader)[0]
+        cluster.isolate(follower)
+        for number in range(20):
+            await leader.client.put("key", str(number))
+        await trio.sleep(10)
+        with no_free_descriptor():
+            cluster.heal()
+            await trio.sleep(5)
+        assert follower.failure is None
+        assert len(log.having("postponed removing")) == 1
+        await trio.sleep(5)
+        assert await follower.client.get_value("key") == b"19"

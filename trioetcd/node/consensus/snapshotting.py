@@ -21,7 +21,7 @@ from typing import Final, TypeVar
 import trio
 from msgspec.structs import replace
 
-from trioetcd.log import Logger
+from trioetcd.log import Logger, Throttle
 from trioetcd.metrics import Durations
 from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.node.consensus.write_behind import WriteBehind
@@ -33,12 +33,14 @@ from trioetcd.slicing.scheduling import run_slices
 from trioetcd.storage.engine import Engine, EngineDamage, View
 from trioetcd.storage.engine.folder import EngineFolder, Receiver
 from trioetcd.storage.engine.transfer import write_pairs
+from trioetcd.storage.filesystem import NO_DESCRIPTOR_ERRNOS
 from trioetcd.storage.machine import StateMachine, load_position
 from trioetcd.storage.mvcc.obsolete import convert_in_slices
 from trioetcd.storage.schema import META_STANDBY
 from trioetcd.storage.snapshots import SnapshotFiles
 
 _FEED_BYTES: Final = 1 << 20  # bytes to buffer before each write in a thread
+_LOG_INTERVAL_SECONDS: Final = 60.0
 
 T = TypeVar("T")
 
@@ -157,6 +159,7 @@ class Snapshotter:
         self._durations = durations
         self.is_installing = False
         self._log = log
+        self._throttle = Throttle(interval_seconds=_LOG_INTERVAL_SECONDS, clock=trio.current_time)
         self._transfer_log_bytes = _TRANSFER_LOG_FACTOR * log_bytes_max
         self._transfers: dict[int, OutgoingSnapshot] = {}  # the latest, by follower
         self._wanted = Signal()
@@ -185,8 +188,17 @@ class Snapshotter:
                 # The engine for the applied index may still be needed: `StagedInstall` builds it, and `install`
                 # advances that index before the swap. If the swap fails, the next start repeats it with that engine.
                 is_needed = self.is_installing or self._machine.standby.status.is_installing
-                passed = self._machine.applied.index - is_needed
-                await self._run_blocking(partial(self._engine_folder.discard_passed, passed))
+                await self._discard_passed(self._machine.applied.index - is_needed)
+
+    async def _discard_passed(self, index: int) -> None:
+        """Remove obsolete received engines. Without a free file descriptor, leave them until the next snapshot."""
+        try:
+            await self._run_blocking(partial(self._engine_folder.discard_passed, index))
+        except OSError as error:
+            if error.errno not in NO_DESCRIPTOR_ERRNOS:
+                raise
+            if self._throttle.admit(None) is not None:
+                self._log.warning("postponed removing obsolete snapshots", error=str(error))
 
     async def _save(self) -> SnapshotMetadata:
         """Make the engine's current state durable, then write the snapshot file."""
