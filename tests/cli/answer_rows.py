@@ -307,7 +307,7 @@ def load_test(name, output):
     @row(name)
     async def run(cell):
         async def read_metrics(*_):  # a simulated member has no process
-            return Reading(0, {"process_resident_memory_bytes": 1}, {}, 0)
+            return Reading(0, {"process_resident_memory_bytes": 1}, {}, 0, None)
 
         with (
             patch.multiple(perf, _SECONDS=1, _LOADS={"s": perf._Load(2, 1)}),

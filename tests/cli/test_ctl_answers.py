@@ -30,6 +30,7 @@ def test_every_command_has_a_row_or_makes_no_requests():
         ("make-mirror", "grpc", "late request"),
         ("endpoint health", "grpc", "too many requests"),
         ("check perf", "grpc", "too many requests"),
+        ("check datascale", "grpc", "expired token"),
         ("alarm list", "grpc", "502 page"),
         ("member replace", "grpc", "too many requests"),
         ("join", "json", "reset after"),
