@@ -16,6 +16,8 @@ SCENARIOS = {
     "lists": "48 lists of 30 MB",
 }
 """The stress scenarios to draw, and their labels."""
+DISKS = {"Three members": "fast disk", "Three members, 3 ms added to every fsync": "slow disk"}
+"""The headings of the workloads' results, and their labels."""
 
 _WIDTH, _HEIGHT = 880, 236
 _TOP, _BOTTOM = 62, 214
@@ -44,7 +46,7 @@ def draw(results: str) -> str:
         f"<style>{_STYLE}</style>",
         f'<rect class="paper" {size} rx="8"/>',
         *_latencies(_rows(results, "Failures and overload")),
-        *_speeds(_rows(results, "Speed across hosts")),
+        *_speeds({disk: _ratios(_rows(results, heading)) for heading, disk in DISKS.items()}),
         "</svg>",
     )
     return "\n".join(lines) + "\n"
@@ -64,24 +66,32 @@ def _latencies(rows: list[list[str]]) -> Iterator[str]:
             yield _text(left + width + 6, y + offset, f"{seconds:.2f} {server}", "value")
 
 
-def _speeds(rows: list[list[str]]) -> Iterator[str]:
-    left, parity, pixels_per_unit = 436, 706, 210
+def _ratios(rows: list[list[str]]) -> dict[str, float]:
+    rates = {(name, callers): float(rate.split()[0]) for name, callers, rate, *_ in rows if rate}
+    (latency,) = (float(p50.split()[0]) for name, _callers, _rate, p50, *_ in rows if name == "steady")
+    return {"Ten workloads": rates["geometric mean", ""], "One writer": rates["update", "1"], "Light load": 1 / latency}
+
+
+def _speeds(ratios_by_disk: dict[str, dict[str, float]]) -> Iterator[str]:
+    left, parity, pixels_per_unit = 436, 716, 190
+    bars = [(f"{name}, {disk}", ratio) for disk, ratios in ratios_by_disk.items() for name, ratio in ratios.items()]
     yield _text(left, 22, "Speed as a multiple of etcd's", "title")
-    yield _text(left, 42, "Range across hosts, on two cores. Further right is better.", "note")
+    yield _text(left, 42, "Three members on two cores. Further right is better.", "note")
     yield f'<rect class="etcd" x="{parity - 1}" y="{_TOP}" width="2" height="{_BOTTOM - _TOP}"/>'
     yield _text(parity - 12, _BOTTOM + 10, "etcd", "note")
-    for y, (measure, disk, ratios) in zip(_centers(len(rows)), rows, strict=True):
-        ends = [parity + (float(ratio) - 1) * pixels_per_unit for ratio in ratios.split(" to ")]
-        yield _text(left + 168, y, f"{measure}, {disk}", "label")
-        yield _bar(ends[0] - 2, y, ends[-1] - ends[0] + 4, "trioetcd")
-        yield _text(max(ends[-1], parity) + 8, y, ratios.replace(" to ", "\N{EN DASH}"), "value")
+    for y, (label, ratio) in zip(_centers(len(bars)), bars, strict=True):
+        start, end = sorted((parity, parity + (ratio - 1) * pixels_per_unit))
+        yield _text(left + 168, y, label, "label")
+        yield _bar(start, y, end - start, "trioetcd")
+        yield _text(end + 8, y, f"{ratio:.2f}", "value")
 
 
 def _rows(results: str, heading: str) -> list[list[str]]:
-    """Return the cells of the table under a heading, without its header."""
+    """Return the cells of the first table under a heading, without its header."""
     (section,) = re.findall(rf"^### {heading}\n(.*?)^#", results, re.MULTILINE | re.DOTALL)
-    _header, _rule, *rows = re.findall(r"^\|(.*)\|$", section, re.MULTILINE)
-    return [[cell.strip() for cell in row.split("|")] for row in rows]
+    table, *_ = re.findall(r"(?:^\|.*\n)+", section, re.MULTILINE)
+    _header, _rule, *rows = table.splitlines()
+    return [[cell.strip() for cell in row[1:-1].split("|")] for row in rows]
 
 
 def _centers(count: int) -> list[float]:
