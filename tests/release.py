@@ -22,15 +22,17 @@ import shlex
 import subprocess
 import sys
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 from tests.harness.releases import PREVIOUS
+from tests.harness.samples import DIFFERS
 from tests.harness.servers import REPOSITORY
 from tests.harness.tiers import SKIPPED_EXIT_CODE
 from tests.release_plan import Lane, full_checks, have_identity_rules_changed, routine_checks
 
 _POLL_SECONDS = 0.02
+_CLEANUP_SECONDS = 30
 _EXTENT = re.compile(r"^(?:Sampled (.+)|(Seeds \d+ to \d+)|(\d+ seeds) passed|Done (\d+ runs))", re.MULTILINE)
 """The lines in which the runs report how far they got."""
 
@@ -86,9 +88,27 @@ def run_in_lanes(checks, start, jobs):
                     del processes[name]
                     yield name, process.returncode, time.monotonic() - began
     finally:
-        for process, _ in processes.values():  # an interrupted check has no result
+        stop_checks([process for process, _ in processes.values()])  # an interrupted check has no result
+
+
+def stop_checks(processes):
+    """Ctrl-C has reached the checks too, so let them remove their containers and files. Another one kills them."""
+    try:
+        for process in processes:
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(_CLEANUP_SECONDS)
+    finally:
+        for process in processes:
             process.kill()
             process.wait()
+
+
+def extent_of(log):
+    """Return how far a run has got, and how many of its cases need a review although they have passed."""
+    extent = _EXTENT.search(log)
+    reached = extent[extent.lastindex].lower() if extent else ""
+    differing = sum(line.startswith(DIFFERS) for line in log.splitlines())
+    return f"{reached}; review the {differing} that differ in its log" if differing else reached
 
 
 def run_checks(folder, checks, names, *, source, jobs=2, keeps_earlier=False, program=(sys.executable, "-m", "tests")):
@@ -124,8 +144,7 @@ def run_checks(folder, checks, names, *, source, jobs=2, keeps_earlier=False, pr
             if code == SKIPPED_EXIT_CODE:
                 skipped.append(name)
                 continue
-            extent = _EXTENT.search(path_of(name, ".log").read_text(errors="replace"))
-            reached = extent[extent.lastindex].lower() if extent else ""
+            reached = extent_of(path_of(name, ".log").read_text(errors="replace"))
             result = {"passed": not code, "seconds": seconds, "source": source, "reached": reached}
             write_atomically(path_of(name, ".json"), json.dumps(result))
     results = {name: result for name in checks if (result := result_of(name)) is not None}

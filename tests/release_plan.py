@@ -69,7 +69,10 @@ _OVERRUN_SECONDS = 15  # on average, to finish the last case
 IDENTITY_RULES = (
     "trioetcd/node/standing/*.py",
     "trioetcd/storage/identity/*.py",
-    *(f"trioetcd/node/startup/{name}.py" for name in ("decision", "force_new_cluster", "joining", "marks")),
+    *(
+        f"trioetcd/node/startup/{name}.py"
+        for name in ("bootstrap", "decision", "directory", "force_new_cluster", "joining", "log_end", "marks")
+    ),
 )
 _SIMULATION_BATCHES, _BATCH_SEEDS = 10, 100
 _MUTANT_PARTS = 8

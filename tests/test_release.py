@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import re
+import signal
 import subprocess
 import sys
 from argparse import Namespace
+from contextlib import closing
 from itertools import count
 
 import pytest
 
 from tests import release
 from tests.__main__ import RUNNERS
-from tests.harness.samples import sampled
+from tests.harness.samples import DIFFERS, sampled
 from tests.harness.servers import REPOSITORY
 from tests.harness.tiers import require
 from tests.release_plan import (
@@ -95,6 +97,14 @@ def test_a_changed_identity_rule_requires_the_whole_matrix(tmp_path):
     assert starts[0].keys() >= {f"starts {name}" for name in SUITES}
 
 
+def test_the_identity_rules_include_every_part_of_a_start_that_reads_an_identity():
+    watched = {path for pattern in IDENTITY_RULES for path in REPOSITORY.glob(pattern)}
+    modules = (REPOSITORY / "trioetcd/node/startup").glob("*.py")
+    readers = {path for path in modules if re.search(r"trioetcd\.(node\.standing|storage\.identity)", path.read_text())}
+    unwatched = {path.stem for path in readers - watched}
+    assert unwatched == {"inspection"}, "add it to IDENTITY_RULES, unless it too serves only offline commands"
+
+
 def test_a_sample_depends_on_its_seed_and_stops_at_its_time(capsys):
     def sample(seconds, seed=1):
         return list(sampled(range(100), Namespace(sample_seconds=seconds, sample_seed=seed), count(1).__next__))
@@ -123,7 +133,9 @@ class StandIn:
         self.returncode = 0
         del self._running[self._name]
 
-    def wait(self):
+    def wait(self, timeout=None):
+        if self.returncode is None:
+            raise subprocess.TimeoutExpired(self._name, timeout)
         return self.returncode
 
 
@@ -150,6 +162,26 @@ def test_an_interruption_ends_the_running_checks():
     assert (next(ended)[0], [*running]) == ("short", ["long"])
     ended.close()
     assert not running
+
+
+def test_an_interrupted_check_may_finish_its_cleanup(tmp_path):
+    """Ctrl-C reaches the runner and its checks at the same time."""
+    scripts = {
+        "short": "echo",
+        "long": "trap 'sleep 0.2; touch cleaned; exit' TERM; echo; while :; do sleep 0.05; done",
+    }
+    processes = {}
+
+    def start(name):
+        processes[name] = subprocess.Popen(["sh", "-c", scripts[name]], cwd=tmp_path, stdout=subprocess.PIPE)
+        with processes[name].stdout as output:
+            output.readline()
+        return processes[name]
+
+    with closing(release.run_in_lanes(dict.fromkeys(scripts, Check(())), start, 2)) as ended:
+        assert next(ended)[0] == "short"
+        processes["long"].send_signal(signal.SIGTERM)
+    assert (tmp_path / "cleaned").exists()
 
 
 def test_two_programs_run_at_the_same_time(tmp_path):
@@ -188,6 +220,12 @@ def test_a_sample_is_named_in_the_summary_and_does_not_count_as_the_full_check(r
     assert run(failing="one") == (False, ["one"])
     assert run(sample="5 CPU-seconds") == (True, [])
     assert run() == (False, [])
+
+
+def test_the_summary_counts_the_sampled_cells_that_differ_from_the_table(tmp_path, capsys):
+    program = ("sh", "-c", f"echo {DIFFERS} busy/III; echo {DIFFERS} busy/ILI; echo Sampled 3 of 9 cases")
+    assert release.run_checks(tmp_path, {"starts": Check(("starts",), sample="5 s")}, [], source="a", program=program)
+    assert "  starts  5 s: 3 of 9 cases; review the 2 that differ in its log\n" in capsys.readouterr().out
 
 
 @pytest.mark.slow(quick_cases=1)

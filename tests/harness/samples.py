@@ -11,6 +11,9 @@ from typing import TypeVar
 
 Case = TypeVar("Case")
 
+DIFFERS = "Differs,"
+"""Starts the line for a case that has passed with another outcome than the recorded one."""
+
 
 def add_sample_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--sample-seconds", type=float, help="run cases in a random order, for this much CPU time")

@@ -19,7 +19,7 @@ from functools import partial
 import structlog
 
 from tests.harness.releases import PREVIOUS, RELEASES
-from tests.harness.samples import add_sample_options, sampled
+from tests.harness.samples import DIFFERS, add_sample_options, sampled
 from tests.starts.cases import SUITES, Case, cases_of
 from tests.starts.limits import cases_to_compare, is_better, is_listed, is_shared_race, is_worse
 from tests.starts.promise import VIOLATIONS, cell_of, verdicts_in
@@ -82,7 +82,7 @@ def sample(pool, suites, arguments, release):
         if is_unlisted(case, cell):
             failures += 1
         elif cell != cells[case]:
-            print(f"Differs, {case}: {cell}, but {cells[case]} in the table", flush=True)
+            print(f"{DIFFERS} {case}: {cell}, but {cells[case]} in the table", flush=True)
             if case in cases_to_compare(case.suite, cells | {case: cell}):
                 failures += has_regressed(pool, case, cell, run(case, release), release)
     return failures
