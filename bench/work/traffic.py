@@ -88,6 +88,12 @@ class Traffic:
         response = await channel.call("KV/Range", m.RangeRequest(key, limit=1), m.RangeResponse)
         _expect(response.kvs[0].mod_revision == self.revisions[key], "the latest value")
 
+    async def read_page(self, number: int, revision: int) -> None:
+        """Any six consecutive numbers read each of the two pages from each member."""
+        request = m.RangeRequest(self.keys[number % 2 * PAGE_OBJECTS], PREFIX_END, PAGE_OBJECTS, revision)
+        response = await self.channels[number % 3].call("KV/Range", request, m.RangeResponse)
+        _expect(len(response.kvs) == PAGE_OBJECTS, "a full page")
+
     def recent_events(self) -> m.WatchCreateRequest:
         return m.WatchCreateRequest(PREFIX, PREFIX_END, start_revision=self.revision - REPLAYED_EVENTS)
 
@@ -139,13 +145,18 @@ async def _get(traffic: Traffic) -> AsyncIterator[Operation]:
 async def _list(traffic: Traffic) -> AsyncIterator[Operation]:
     pinned = traffic.revision
     await repeat(traffic.write, range(30), callers=10)
+    yield lambda number: traffic.read_page(number, pinned)
 
-    async def read_page(number: int) -> None:
-        request = m.RangeRequest(traffic.keys[number % 2 * PAGE_OBJECTS], PREFIX_END, PAGE_OBJECTS, pinned)
-        response = await traffic.channels[number % 3].call("KV/Range", request, m.RangeResponse)
-        _expect(len(response.kvs) == PAGE_OBJECTS, "a full page")
 
-    yield read_page
+@asynccontextmanager
+async def _first_list(traffic: Traffic) -> AsyncIterator[Operation]:
+    """No member lists a record twice, because the warm-up and the count read different versions of all objects."""
+    revisions = []
+    for _ in range(2):
+        await repeat(traffic.write, range(OBJECTS), callers=20)
+        revisions += [traffic.revision] * 6
+    await repeat(traffic.write, range(30), callers=10)
+    yield lambda number: traffic.read_page(number, revisions.pop(0))
 
 
 @asynccontextmanager
@@ -253,4 +264,5 @@ LINES: Final = {
     "json-put": Line(_json("/v3/kv/put", _PUT), 90),
     "json-range": Line(_json("/v3/kv/range", _KEY), 90),
     "json-txn": Line(_json("/v3/kv/txn", _TXN), 90),
+    "first-list": Line(_first_list, 6),
 }
