@@ -257,6 +257,7 @@ BUGS = [
         "applier",
         "self._quota.load()\n        self._membership.changed()",
         "self._quota.load()",
+        "membership",
     ),
     Bug("removal-lost-on-power-loss", "applier", "await self._wal_writer.wait_commit_durable(entry.index)", "pass"),
     Bug(

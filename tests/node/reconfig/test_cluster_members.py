@@ -11,7 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.node.faults import power_off_at
-from tests.node.lagging import slow_down_applier
+from tests.node.lagging import fall_behind, one_far_behind, slow_down_applier
 from tests.node.v2_calls import connected
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
@@ -69,6 +69,17 @@ async def test_a_new_member_catches_up_from_a_snapshot(autojump_clock: MockClock
         await member.kill()
         await member.start()
         await cluster.wait_converged()
+
+
+async def test_a_member_connects_to_a_peer_that_it_knows_only_from_a_snapshot(autojump_clock: MockClock) -> None:
+    async with one_far_behind(strict_reconfig_check=False) as (cluster, behind):
+        leader = await cluster.wait_leader()
+        added = await cluster.call_member_add(is_learner=True, through=leader.client)
+        await fall_behind(cluster, behind)
+        cluster.heal()
+        await cluster.wait_converged()
+        peers = behind.parts.driver._transport.status().peers
+        assert {peer.id for peer in peers} == {added.member.ID, *(one.id for one in cluster.others(behind))}
 
 
 @pytest.mark.slow
