@@ -22,6 +22,7 @@ RELEASES = {
     "0.7.0": "5e780f0a3f8c2e15a0ae1fe6c848deb323541dfc",
     "0.8.0": "e3de2733752e1be547001340ac6020a20fea5215",
     "1.0.0": "0c3727469a31d3381db743bf9315220b128a686c",
+    "1.1.0": "748ac5d8057fe80476decee26ff516f0f0ad3c4c",
 }
 PREVIOUS = [*RELEASES][-1]
 
