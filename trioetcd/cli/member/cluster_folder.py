@@ -22,6 +22,7 @@ from typing import Final, TypeVar
 import click
 
 from trioetcd import presence
+from trioetcd.cli.member.cluster_files import sync, write_together
 from trioetcd.cli.output_file import output_file
 from trioetcd.config import ConfigError
 from trioetcd.config.flag import Kind
@@ -53,7 +54,7 @@ def refuse_comma(folder: Path) -> None:
 def settle(folder: Path, files: Sequence[Path], *, given: Collection[str]) -> None:
     """Correct the paths in the members' files, except those of the flags that are `given` on the command line.
 
-    Raises `ConfigError`, and changes nothing, if data would be shared.
+    The files are then durable. Raises `ConfigError`, and changes nothing, if data would be shared.
     """
     folder = folder.absolute()
     recorded = _recorded(folder)
@@ -64,6 +65,7 @@ def settle(folder: Path, files: Sequence[Path], *, given: Collection[str]) -> No
                 output.write(content)
     if recorded is None or not _is_same(recorded, folder):  # last, so that an interrupted correction is repeated
         _record(folder)
+    sync(*files, folder / _LOCATION, folder, *_real(folder).parents)  # also if `cp` or an editor wrote them
     for file in files:
         used, usual = _layout(_read(file)), Layout(folder / file.stem)
         if _exists(usual.member) and not _exists(used.member):
@@ -76,8 +78,7 @@ def settle(folder: Path, files: Sequence[Path], *, given: Collection[str]) -> No
 
 def _record(folder: Path) -> None:
     try:
-        (folder / _LOCATION).unlink(missing_ok=True)  # it may be a link to the original's
-        (folder / _LOCATION).write_bytes(os.fsencode(folder) + b"\n")
+        write_together(folder, {_LOCATION: os.fsencode(folder) + b"\n"})
     except OSError as error:
         if not isinstance(error, PermissionError) and error.errno != errno.EROFS:  # the data may be elsewhere
             raise

@@ -24,8 +24,8 @@ import click
 import trio
 
 import trioetcd
-from trioetcd import presence
 from trioetcd.cli.ctl.pages import UNREADABLE, fetch_page
+from trioetcd.cli.member.cluster_files import member_files, write_together
 from trioetcd.cli.member.cluster_folder import quoted, refuse_comma, settle
 from trioetcd.cli.process.signals import STOP_SIGNALS
 from trioetcd.config import ConfigError
@@ -77,7 +77,7 @@ def configure(size: int, folder: Path, flags: Mapping[str, str], reserved: ExitS
         raise ConfigError(f"--{refused[0]} differs between members and cannot be set for the entire cluster")
     names = [f"m{number}" for number in range(1, size + 1)]
     files = [folder / f"{name}.yaml" for name in names]
-    found = presence.matching(folder, "m[1-9].yaml")
+    found = member_files(folder)
     for number, file in enumerate(found, start=1):
         if file != (expected := folder / f"m{number}.yaml"):
             raise ConfigError(f"{expected} is missing: put it back, or use another --folder")
@@ -102,6 +102,7 @@ def configure(size: int, folder: Path, flags: Mapping[str, str], reserved: ExitS
 def _write_files(files: Mapping[str, Path], folder: Path, flags: Mapping[str, str], reserved: ExitStack) -> None:
     ports = dict(zip(files, _free_ports(len(files), reserved), strict=True))
     cluster = ",".join(f"{name}=http://127.0.0.1:{peer}" for name, (_, peer) in ports.items())
+    contents = {}
     for name, file in files.items():
         client, peer = (f"http://127.0.0.1:{port}" for port in ports[name])
         settings = {
@@ -117,9 +118,9 @@ def _write_files(files: Mapping[str, Path], folder: Path, flags: Mapping[str, st
             **flags,
         }
         member_config(gather(settings, {}))  # rejects invalid flags before anything is written
-        folder.mkdir(parents=True, exist_ok=True)
-        lines = [f"{flag}: {quoted(text)}\n" for flag, text in settings.items()]
-        file.write_text("".join(lines), encoding="utf-8")
+        contents[file.name] = "".join(f"{flag}: {quoted(text)}\n" for flag, text in settings.items()).encode()
+    folder.mkdir(parents=True, exist_ok=True)
+    write_together(folder, contents)
 
 
 def _read_member(file: Path) -> _Member:
