@@ -83,6 +83,7 @@ from trioetcd.api import messages as m
 from trioetcd.client import Claim, LeaseId, OpenStream, Pair, Text, Tls, Value, facade, {module}_runner
 from trioetcd.client.{module}_runner import Items, Loss, Runner
 from trioetcd.client.core.values import P, V
+from trioetcd.client.misuse import needs_with
 from trioetcd.client.thread import Handle
 from trioetcd.client.transport.link import Transport
 
@@ -155,7 +156,8 @@ def _connect(module: str) -> str:
     node = _parse(core.connect)
     returns = "AbstractAsyncContextManager[Client]" if module == "aio" else "Client"
     body = f"return {module}_runner.open_client(partial(core.connect, {_arguments(node)}), Client)"
-    return f"def connect({ast.unparse(node.args)}) -> {returns}:\n{_docstring(ast.get_docstring(node), 1)}\n    {body}"
+    start = "@needs_with\ndef connect" if module == "aio" else "def connect"
+    return f"{start}({ast.unparse(node.args)}) -> {returns}:\n{_docstring(ast.get_docstring(node), 1)}\n    {body}"
 
 
 def _class(module: str, name: str) -> Iterator[str]:
@@ -231,7 +233,7 @@ def _member(module: str, owner: str, node: Any) -> str:
             body = "Lease(self.runner, self._lock_handle().part('lease'))"
         body = body or f"self.{'_inner' if owner in SURVIVE_FORK else '_handle.value'}.{node.name}"
     elif block := re.fullmatch(r"(?:AbstractAsyncContextManager|AsyncIterator)\[(.+)\]", returns):
-        returns = f"AbstractAsyncContextManager[{block[1]}]"
+        start, returns = "@needs_with\n    def", f"AbstractAsyncContextManager[{block[1]}]"
         wrapper = block[1] if block[1].removesuffix("[V]") in CLASSES else "facade.unwrapped"
         body = f"self.runner.block(lambda: self._inner.{call}, {wrapper})"
         if module == "blocking" and node.name in COMMITTING:

@@ -44,33 +44,12 @@ _RELOAD_SECONDS: Final = 2.0
 class _Lasting(ContextDecorator, Generic[R]):
     """A generator's context manager that lives as long as the facade that it yields.
 
-    Otherwise `client.mirror(...).__enter__()` would drop the generator, which exits its block. Using it in place of
-    that facade raises an error that shows the `with` statement.
+    Otherwise `client.mirror(...).__enter__()` would drop the generator, which exits its block.
     """
 
-    def __init__(self, make: Callable[[], AbstractContextManager[R]], origin: Callable[..., object]) -> None:
-        """`origin` is a function that was defined in the public method."""
+    def __init__(self, make: Callable[[], AbstractContextManager[R]]) -> None:
         self._make = make
-        self._origin = origin
         self._context = make()
-
-    def __repr__(self) -> str:
-        return f"<context manager: {self._advice()}>"
-
-    def __getattr__(self, name: str) -> NoReturn:
-        raise AttributeError(name if name.startswith("_") else f"a context manager has no {name!r}; {self._advice()}")
-
-    def __bool__(self) -> bool:
-        return True
-
-    def _refuse(self, *_: object) -> NoReturn:
-        raise TypeError(f"a context manager has no items; {self._advice()}")
-
-    __iter__ = __next__ = __len__ = __getitem__ = __contains__ = _refuse
-
-    def _advice(self) -> str:
-        owner, method, *_ = self._origin.__qualname__.split(".")
-        return f"write `with {owner.lower()}.{method}(...) as {method}:`"
 
     def __enter__(self) -> R:
         value = self._context.__enter__()
@@ -84,13 +63,12 @@ class _Lasting(ContextDecorator, Generic[R]):
         return self._context.__exit__(kind, error, traceback)
 
     def _recreate_cm(self) -> Self:
-        return type(self)(self._make, self._origin)
+        return type(self)(self._make)
 
 
 def _lasting(function: Callable[Arguments, Iterator[R]]) -> Callable[Arguments, _Lasting[R]]:
-    """Decorate a method of `Runner` whose first argument is a public method's lambda."""
     make = contextmanager(function)
-    return wraps(function)(lambda *args, **kwargs: _Lasting(partial(make, *args, **kwargs), args[1]))
+    return wraps(function)(lambda *args, **kwargs: _Lasting(partial(make, *args, **kwargs)))
 
 
 class Runner(BaseRunner):

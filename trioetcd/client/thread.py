@@ -31,6 +31,7 @@ from typing import Any, Final, Generic, TypeVar
 import trio
 
 from trioetcd.client.blocks import ENCLOSING_LEASES, HAS_OWN_DEADLINE, Actor, EnclosingLease
+from trioetcd.client.misuse import unguarded
 from trioetcd.client.thread_lookups import ThreadPerLookup
 from trioetcd.client.transport import tracing
 
@@ -214,7 +215,7 @@ class Block(Work[None], Generic[T]):
         self.evicted: Result[None] = Result()
         self.occupant: Actor | None = None
         self.pinned = pinned
-        self._context = context
+        self._context = unguarded(context)
         self._leases: tuple[EnclosingLease, ...] = ()
         self._leaving = trio.Event()
         self._exited = trio.Event()

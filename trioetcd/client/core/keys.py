@@ -71,7 +71,7 @@ def lease_id_of(lease: LeaseId) -> int:
         return lease.ID
     lease_id = lease if isinstance(lease, int) else getattr(lease, "id", None)
     if not isinstance(lease_id, int):
-        raise TypeError(f"expected a lease or its ID, not {lease!r:.60}")
+        raise TypeError(f"expected a lease or its ID, not {lease!r:.80}")
     return signed_lease_id(lease_id)
 
 

@@ -10,6 +10,7 @@ from trioetcd.client.core.calls import Calls
 from trioetcd.client.core.keys import Text, to_bytes
 from trioetcd.client.core.txn import create_revision_of, put_op
 from trioetcd.client.errors import FailedPrecondition
+from trioetcd.client.misuse import needs_with
 from trioetcd.client.recipes.deletions import abandon_if_deleted, read_key, revision_of, wait_deleted
 
 
@@ -20,6 +21,7 @@ class Barrier:
         self._calls = calls
         self._key = to_bytes(key)
 
+    @needs_with
     @asynccontextmanager
     async def hold(self, *, ttl: int = 10) -> AsyncIterator[None]:
         """Hold the barrier for the duration of the block.

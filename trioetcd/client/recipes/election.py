@@ -15,6 +15,7 @@ from trioetcd.client.core.lease import Lease
 from trioetcd.client.core.values import Value
 from trioetcd.client.core.watch import Watch
 from trioetcd.client.errors import Compacted
+from trioetcd.client.misuse import needs_with
 from trioetcd.client.recipes.key_queue import KeyQueue, Ownership, Place
 
 
@@ -146,6 +147,7 @@ class Election:
         self._open_lease = open_lease
         self._open_watch = open_watch
 
+    @needs_with
     @asynccontextmanager
     async def campaign(self, value: Value = b"", *, ttl: int = 10) -> AsyncIterator[Leadership]:
         """Wait until elected, remain the leader during the block, and resign on exit.
@@ -163,6 +165,7 @@ class Election:
         """Return the leader's key and proclaimed value, or None if there is no leader."""
         return await self._queue.first()
 
+    @needs_with
     @asynccontextmanager
     async def observe(self) -> AsyncIterator[Observation]:
         """Follow the election, starting with its leader at the time the block is entered.

@@ -1,0 +1,119 @@
+"""Reports a context manager that is used without its `with` statement.
+
+Calling `election.campaign()` does nothing until the result is entered, so a program that omits the `with` would act as
+the leader without being elected. Like a coroutine that is never awaited, such a context manager warns when it is
+dropped. Using it in place of its value raises an error. Both show the statement to write.
+"""
+
+# ruff: noqa: SLF001 # every public attribute of a guard would hide a mistake
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Callable
+from functools import wraps
+from typing import Any, Final, NoReturn, TypeVar, cast
+
+F = TypeVar("F", bound=Callable[..., Any])
+T = TypeVar("T")
+
+_TARGETS: Final = {
+    "campaign": " as leadership",
+    "connect": " as client",
+    "embed": " as client",
+    "hold": "",
+    "observe": " as leaders",
+    "register": " as registration",
+    "work": " as item",
+}
+"""The value of any other block is named after its method."""
+
+
+def needs_with(function: F) -> F:
+    """Guard the context managers that a public function returns. Type checkers still see the unguarded type."""
+    name = function.__name__
+    call = function.__qualname__.replace("Calls.", "Client.").lower()
+    item = f"{call}(...){_TARGETS.get(name, f' as {name}')}"
+
+    @wraps(function)
+    def guarded(*args: Any, **kwargs: Any) -> _Guard:
+        context = function(*args, **kwargs)
+        return (AsyncContext if hasattr(context, "__aenter__") else Context)(context, item)
+
+    return cast("F", guarded)
+
+
+def unguarded(context: T) -> T:
+    """Return a context manager that never warns, for library code that may be cancelled before it enters it."""
+    return cast("T", context._use()) if isinstance(context, _Guard) else context
+
+
+def refuse_awaiting_lock(_lock: object) -> NoReturn:
+    """A lock object never warns, because a program may keep one that it does not need, like a `threading.Lock`."""
+    raise TypeError("a lock cannot be awaited; write `async with client.lock(...) as lock:` or `await lock.acquire()`")
+
+
+class _Guard:
+    _keyword: str
+    _is_unused = False  # Ctrl-C can interrupt `__init__`
+
+    def __init__(self, context: Any, item: str) -> None:
+        self._context = context
+        self._advice = f"write `{self._keyword} {item}:`"
+        self._is_unused = True
+
+    def __del__(self) -> None:
+        if self._is_unused:
+            message = f"a context manager was never entered, so its call had no effect; {self._advice}"
+            warnings.warn(message, RuntimeWarning, stacklevel=2)
+
+    def __repr__(self) -> str:
+        return f"<context manager: {self._advice}>"
+
+    def __call__(self, function: Callable[..., Any]) -> Any:
+        """Decorate a function, as `contextlib`'s context managers do."""
+        return self._use()(function)
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise AttributeError(name if name.startswith("_") else f"a context manager has no {name!r}; {self._advice}")
+
+    def __bool__(self) -> bool:
+        return True
+
+    def _refuse(self, *_: object) -> NoReturn:
+        raise TypeError(f"a context manager has no items; {self._advice}")
+
+    __iter__ = __next__ = __len__ = __getitem__ = __contains__ = _refuse
+
+    def _use(self) -> Any:
+        self._is_unused = False
+        return self._context
+
+
+class Context(_Guard):
+    """A context manager of the blocking client."""
+
+    _keyword = "with"
+
+    def __enter__(self) -> Any:
+        return self._use().__enter__()
+
+    def __exit__(self, *error: object) -> Any:
+        return self._context.__exit__(*error)
+
+
+class AsyncContext(_Guard):
+    """A context manager of the asyncio or Trio client."""
+
+    _keyword = "async with"
+
+    def __aenter__(self) -> Any:
+        return self._use().__aenter__()
+
+    def __aexit__(self, *error: object) -> Any:
+        return self._context.__aexit__(*error)
+
+    def __await__(self) -> NoReturn:
+        raise TypeError(f"a context manager cannot be awaited; {self._advice}")
+
+    __aiter__ = __anext__ = _Guard._refuse
