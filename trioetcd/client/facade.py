@@ -239,11 +239,11 @@ class MirrorFacade(Facade[RunnerT, core.Mirror[V]], TextMapping[V]):
 
     @property
     def errors(self) -> TextDict[core.InvalidValue]:
-        """The keys that are missing from the mapping because their values do not decode as `value_type`."""
+        """The keys whose values do not decode. The mapping omits them, unless `keep_last_valid` has kept a value."""
         return self._contents().errors
 
     def pair(self, key: Text) -> m.KeyValue:
-        """Return a key with its revisions, version and lease. Raises KeyError."""
+        """Return a key with the revisions, version and lease of its value in the mapping. Raises KeyError."""
         return self._contents().pair(key)
 
     def snapshot(self) -> Contents[V]:
