@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 from typing import Any, Final
 
 import click
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.api.errors import Code
 from trioetcd.api.go_compat.text import quote, signed_lease_id
 from trioetcd.cli.ctl.arguments import OneOf, command
 from trioetcd.cli.ctl.command import Invocation, connected
@@ -18,16 +16,12 @@ from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.key_completion import complete_key, complete_value
 from trioetcd.cli.ctl.seconds import WholeSeconds
 from trioetcd.cli.ctl.stdin import blocking_input
-from trioetcd.client import FROM_KEY, EtcdError, prefix_end
-from trioetcd.client.transport.failures import Meaning, is_final, meaning_of
+from trioetcd.client import FROM_KEY, prefix_end
 
 _EITHER: Final = "`--prefix` and `--from-key` cannot be set at the same time, choose one"
 _ORDERS: Final = OneOf("bad sort order {}", ("", "ASCEND", "DESCEND"), ignores_case=True)
 _TARGETS: Final = OneOf("bad sort target {}", ("", "CREATE", "KEY", "MODIFY", "VALUE", "VERSION"), ignores_case=True)
 _WARNING_SECONDS: Final = 2.0
-_REVOKE_SECONDS: Final = 2.0
-_REFUSALS: Final = (Code.INVALID_ARGUMENT, Code.PERMISSION_DENIED, Code.UNAUTHENTICATED)
-"""Codes that prove that a put had no effect. etcd reports `database space exceeded` even after it has applied one."""
 _PUT_NEEDS: Final = "put command needs 1 argument and input from stdin or 2 arguments"
 CONSISTENCIES: Final = OneOf('unknown consistency flag "{}"', ("l", "s"))
 _ONE_ARGUMENT: Final = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set"
@@ -154,21 +148,16 @@ async def put(call: Invocation, key: str, value: str | None, ttl: int | None, **
         raise bad_arguments("--ttl grants a new lease, so it cannot be used with --lease or --ignore-lease")
     with call.outside_timeout():  # the user may be typing the value
         request = put_request(key, value, options)
-    call.display.show(await (call.client.call(request) if ttl is None else _put_with_ttl(call, request, ttl)))
-
-
-async def _put_with_ttl(call: Invocation, request: m.PutRequest, ttl_seconds: int) -> m.PutResponse:
-    """Revoking the lease of a put that was applied would delete the key, so in doubt the lease is left to expire."""
-    request.lease = (await call.client.lease_grant(ttl_seconds)).ID
-    try:
-        response: m.PutResponse = await call.client.call(request)
-    except EtcdError as error:
-        if meaning_of(error) is Meaning.NOT_APPLIED or (is_final(error) and error.code in _REFUSALS):
-            call.lift_timeout()  # the put's error is the one to report
-            with trio.move_on_after(_REVOKE_SECONDS), suppress(EtcdError):  # the empty lease then expires
-                await call.client.lease_revoke(request.lease)
-        raise
-    return response
+    response = await call.client.put(
+        request.key,
+        request.value,
+        lease=request.lease,
+        ttl=ttl,
+        prev_kv=request.prev_kv,
+        ignore_value=request.ignore_value,
+        ignore_lease=request.ignore_lease,
+    )
+    call.display.show(response)
 
 
 def delete_request(key: str, range_end: str | None, options: dict[str, Any]) -> m.DeleteRangeRequest:

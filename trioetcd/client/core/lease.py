@@ -294,8 +294,7 @@ async def _grant_new(channel: Caller, grant: m.LeaseGrantRequest, rng: Random) -
     try:
         return await channel.call(grant, m.LeaseGrantResponse, repeatable=True)
     except trio.Cancelled:
-        # The lease has no keys, so it is not worth a task for as long as an outage lasts.
-        await wait_cleanup(channel.tasks.start_cleanup(partial(_revoke, channel, grant.ID, rng, PATIENCE_SECONDS)))
+        await revoke_unused(channel, grant.ID, rng)
         raise
     except EtcdError as error:
         if error.message == _EXISTS:
@@ -303,6 +302,11 @@ async def _grant_new(channel: Caller, grant: m.LeaseGrantRequest, rng: Random) -
         if not (is_final(error) or is_over_limit(error)):
             channel.tasks.start_cleanup(partial(_revoke, channel, grant.ID, rng, CLEANUP_SECONDS))
         raise
+
+
+async def revoke_unused(channel: Caller, lease_id: int, random: Random) -> None:
+    """Try briefly to revoke a lease without keys. It is not worth a task for as long as an outage lasts."""
+    await wait_cleanup(channel.tasks.start_cleanup(partial(_revoke, channel, lease_id, random, PATIENCE_SECONDS)))
 
 
 async def _revoke(channel: Caller, lease_id: int, random: Random, seconds_max: float = math.inf) -> None:
