@@ -30,7 +30,15 @@ from trioetcd.testing.virtual import VirtualEtcd
 
 ROWS = [*OPERATIONS, *BACKGROUND]
 WIRES = ("grpc", "json")
-WITHOUT_RETRIES = {"Queue.put", "Queue.get", "Queue.work", "Queue.claim", "Barrier.hold", "Leadership.proclaim"}
+WITHOUT_RETRIES = {
+    "Queue.put",
+    "Queue.get",
+    "Queue.get_nowait",
+    "Queue.work",
+    "Queue.claim",
+    "Barrier.hold",
+    "Leadership.proclaim",
+}
 """The recipes with a write that is unsafe to repeat. Any method of `Client` that is a single write is another."""
 SINGLE_WRITES = {
     *(f"Client.{name}" for name in ("call", "compact", "delete", "lease", "lease_grant", "lease_revoke", "put")),
@@ -92,7 +100,7 @@ async def run_operation(name, client, world):
         await world.relay.settle()
         await trio.sleep(0.1)  # a member that has thawed applies what it was sent
         grown = await footprint(world.other) - before
-        if name == "Queue.get" and not results and grown:  # `work` is the remedy
+        if name in ("Queue.get", "Queue.get_nowait") and not results and grown:  # `work` is the remedy
             world.warnings.expect_logged("may have lost an item")
             results.append(b"1")
         await case.check(results)

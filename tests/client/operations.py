@@ -169,6 +169,12 @@ async def _(client):
     assert (await client.get("q/", prefix=True)).count == 0
 
 
+@operation("Queue.get_nowait")
+async def _(client):
+    yield reading((await filled_queue(client)).get_nowait, bytes, [b"1", b"2"])
+    assert (await client.get("q/", prefix=True)).count == 0
+
+
 def working(method: str) -> None:
     @operation(f"Queue.{method}")
     async def _(client):

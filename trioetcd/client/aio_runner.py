@@ -322,18 +322,29 @@ class WatchBase(Items[m.Event]):
 
 
 class QueueBase(Facade[Runner, core.Queue[V]]):
-    async def get(self) -> V:
+    async def get(self, block: bool = True, timeout: float | None = None) -> V:  # noqa: FBT001, FBT002 # as in `queue`
         """Remove and return the next item, waiting if the queue is empty.
 
         The item is lost if this process dies before handling it; use `work` to avoid that. A cancelled call puts the
         item back. An item that does not decode is removed, and raised in an InvalidValue.
+
+        Args:
+            block: If False, the timeout is 0.
+            timeout: Wait at most this many seconds for an item, and then raise `queue.Empty` from the standard library.
+                If the cluster cannot confirm that the queue is empty, an EtcdError is raised instead. The timeout never
+                interrupts a removal, so it loses no item.
         """
         inner, settled = self._inner, trio.Event()
+        take = partial(inner.take, settled, timeout=timeout if block else 0)
         try:
-            return inner.decode(await self.runner.run(partial(inner.take, settled), inner.put_back))
+            return inner.decode(await self.runner.run(take, inner.put_back))
         finally:
             with suppress(RuntimeError):  # the Trio thread has exited, so nothing waits for the event
                 self.runner.thread.run_soon(settled.set)
+
+    async def get_nowait(self) -> V:
+        """The same as `get(block=False)`. It waits for the cluster's response, but not for an item."""
+        return await self.get(block=False)
 
 
 class Loss(LossFacade[Runner]):

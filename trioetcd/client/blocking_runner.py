@@ -424,13 +424,23 @@ class _Changes(Items[int]):
 
 
 class QueueBase(Facade[Runner, core.Queue[V]]):
-    def get(self) -> V:
+    def get(self, block: bool = True, timeout: float | None = None) -> V:  # noqa: FBT001, FBT002 # as in `queue`
         """Remove and return the next item, waiting if the queue is empty.
 
         Ctrl-C does not lose items: one that is already being removed is returned, and the next call raises
         KeyboardInterrupt. An item that does not decode is removed, and raised in an InvalidValue.
+
+        Args:
+            block: If False, the timeout is 0.
+            timeout: Wait at most this many seconds for an item, and then raise `queue.Empty` from the standard library.
+                If the cluster cannot confirm that the queue is empty, an EtcdError is raised instead. The timeout never
+                interrupts a removal, so it loses no item.
         """
-        return self.runner.take(self._inner.get)
+        return self.runner.take(partial(self._inner.get, block, timeout))
+
+    def get_nowait(self) -> V:
+        """The same as `get(block=False)`. It waits for the cluster's response, but not for an item."""
+        return self.get(block=False)
 
 
 class ClientBase(Facade[Runner, core.Client]):

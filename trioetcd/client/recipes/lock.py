@@ -12,29 +12,19 @@ import math
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from random import Random
-from typing import Final
 
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.api.errors import Code
 from trioetcd.client.core.keys import Text, prefix_end
 from trioetcd.client.core.lease import Lease
-from trioetcd.client.errors import Unavailable
 from trioetcd.client.recipes.key_queue import KeyQueue, Ownership
+from trioetcd.client.recipes.timeouts import expecting_responses
 from trioetcd.client.transport.channel import Caller
-
-_RESPONSE_SECONDS: Final = 5.0
-"""How long requests may outlast a lock's timeout. Even a single attempt needs responses, perhaps across an election."""
 
 
 class Lock(Ownership):
     """A held lock. Fence writes with `guard` or `revision`."""
-
-
-def check_timeout(timeout: float | None) -> None:
-    if timeout is not None and not timeout >= 0:
-        raise ValueError(f"timeout must be None or a non-negative number of seconds, not {timeout!r}")
 
 
 @asynccontextmanager
@@ -42,15 +32,12 @@ async def open_lock(
     *, queue: KeyQueue, lease: AbstractAsyncContextManager[Lease], timeout: float | None, deadline: float
 ) -> AsyncIterator[Lock]:
     """Hold a lock, and keep its lease alive, for the duration of the block. `timeout` expires at `deadline`."""
-    with trio.move_on_at(deadline + _RESPONSE_SECONDS) as acquiring:
+    with expecting_responses(queue.channel, deadline, f"a lock with timeout={timeout}") as acquiring:
         async with lease as kept, queue.own(kept, b"", deadline=deadline) as place:
             acquiring.deadline = math.inf
             if acquiring.cancel_called:  # too late to lift the deadline
                 await trio.lowlevel.checkpoint()
             yield Lock(place=place, lease=kept)
-    if acquiring.cancelled_caught:
-        message = f"the cluster did not respond in time for a lock with timeout={timeout}"
-        raise Unavailable(Code.UNAVAILABLE, f"{message}; {queue.channel.describe_endpoints()}")
 
 
 class SharedKeyQueue(KeyQueue):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Final
@@ -13,7 +12,8 @@ from trioetcd.client.blocks import Actor
 from trioetcd.client.core.lease import Lease
 from trioetcd.client.errors import LockTimeout
 from trioetcd.client.recipes.key_queue import KeyQueue
-from trioetcd.client.recipes.lock import Lock, check_timeout, open_lock
+from trioetcd.client.recipes.lock import Lock, open_lock
+from trioetcd.client.recipes.timeouts import check_timeout, deadline_after
 
 
 class Turns:
@@ -90,7 +90,7 @@ class Attempt:
     async def hold(self, *, keeps_turn: bool) -> AsyncIterator[Lock]:
         """Hold the lock during the block. With `keeps_turn`, a success makes other callers wait for `pass_turn`."""
         turns, timeout = self._turns, self._timeout
-        deadline = trio.current_time() + (math.inf if timeout is None else timeout)
+        deadline = deadline_after(timeout)
         self.turn = await turns.take(self, deadline)
         try:
             lease = turns.replace_lease()
