@@ -1,8 +1,9 @@
-"""The examples in the clients' docstrings run as written, in all three clients."""
+"""The docstrings of all three clients explain every option, and their examples run as written."""
 
 from __future__ import annotations
 
 import ast
+import inspect
 import re
 import textwrap
 from contextlib import suppress
@@ -11,6 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.client import wrappers
 from tests.client.flavors import FLAVORS, PATIENCE_SECONDS
 from trioetcd import client as core
 from trioetcd.client import aio, blocking
@@ -36,6 +38,28 @@ def examples():
         for code in (*FENCED.findall(text), *INDENTED.findall(FENCED.sub("", text))):
             if IS_CODE.search(code):
                 yield pytest.param(file, textwrap.dedent(code), id=f"{file}-{name}")
+
+
+def public_functions(module):
+    for name in module.__all__:
+        if inspect.isfunction(value := getattr(module, name)):
+            yield value
+        elif inspect.isclass(value):
+            for key, method in inspect.getmembers(value, inspect.isfunction):
+                if not (key.startswith("_") or key in wrappers.CLASSES.get(name, ())):
+                    yield method
+
+
+@pytest.mark.parametrize("module", [core, aio, blocking], ids=list(FLAVORS))
+def test_every_option_is_explained(module):
+    missing = [
+        f"{function.__qualname__}({name})"
+        for function in public_functions(module)
+        for name, parameter in inspect.signature(function).parameters.items()
+        if parameter.default is not parameter.empty or parameter.kind is parameter.KEYWORD_ONLY
+        if not re.search(rf"`{name}[`=]|^ +{name}: ", function.__doc__ or "", re.MULTILINE)
+    ]
+    assert missing == []
 
 
 class Done(Exception):

@@ -64,44 +64,80 @@ class Operand(Generic[V]):
 
 
 def version_of(key: Text, *, prefix: bool = False) -> Operand[int]:
-    """Compare a key's version, which is the number of writes since its creation. A missing key compares as 0."""
+    """Compare a key's version, which is the number of writes since its creation. A missing key compares as 0.
+
+    With `prefix`, the comparison must hold for every key that starts with `key`.
+    """
     return Operand(m.CompareTarget.VERSION, "version", key, prefix=prefix)
 
 
 def create_revision_of(key: Text, *, prefix: bool = False) -> Operand[int]:
-    """Compare the revision at which a key was created. A missing key compares as 0."""
+    """Compare the revision at which a key was created. A missing key compares as 0.
+
+    With `prefix`, the comparison must hold for every key that starts with `key`.
+    """
     return Operand(m.CompareTarget.CREATE, "create_revision", key, prefix=prefix)
 
 
 def mod_revision_of(key: Text, *, prefix: bool = False) -> Operand[int]:
-    """Compare the revision at which a key was last modified. A missing key compares as 0."""
+    """Compare the revision at which a key was last modified. A missing key compares as 0.
+
+    With `prefix`, the comparison must hold for every key that starts with `key`.
+    """
     return Operand(m.CompareTarget.MOD, "mod_revision", key, prefix=prefix)
 
 
 def value_of(key: Text, *, prefix: bool = False) -> Operand[Text]:
-    """Compare a key's value. The comparison always fails if the key does not exist."""
+    """Compare a key's value. The comparison always fails if the key does not exist.
+
+    With `prefix`, the comparison must hold for every key that starts with `key`.
+    """
     return Operand(m.CompareTarget.VALUE, "value", key, prefix=prefix)
 
 
 def lease_of(key: Text, *, prefix: bool = False) -> Operand[LeaseId]:
-    """Compare a key's lease ID. A key without a lease compares as 0."""
+    """Compare a key's lease ID. A key without a lease compares as 0.
+
+    With `prefix`, the comparison must hold for every key that starts with `key`.
+    """
     return Operand(m.CompareTarget.LEASE, "lease", key, prefix=prefix)
 
 
 def get_op(key: Text, *, prefix: bool = False, range_end: Text | None = None, **options: Any) -> m.RequestOp:
-    """Return an operation that reads a key or a range. `options` are fields of `m.RangeRequest`."""
+    """Return an operation that reads a key or a range.
+
+    Args:
+        key: The key, the prefix, or the start of the range.
+        prefix: Select all keys that start with `key`.
+        range_end: Select the keys from `key` up to this one, which is excluded. `FROM_KEY` means no end.
+        **options: Fields of `m.RangeRequest`, such as `limit` and `keys_only`. See `Client.get`.
+    """
     start, end = key_range(key, prefix=prefix, range_end=range_end)
     return m.RequestOp(request_range=m.RangeRequest(key=start, range_end=end, **options))
 
 
 def put_op(key: Text, value: Value, *, lease: LeaseId = 0, **options: Any) -> m.RequestOp:
-    """Return an operation that writes a key. `options` are fields of `m.PutRequest`."""
+    """Return an operation that writes a key.
+
+    Args:
+        key: The key to write.
+        value: Bytes, text, or an object to store as JSON.
+        lease: Attach the key to this lease, so that it is deleted when the lease ends.
+        **options: `prev_kv`, `ignore_value` or `ignore_lease`, as in `Client.put`.
+    """
     put = m.PutRequest(key=to_bytes(key), value=encode_value(value), lease=lease_id_of(lease), **options)
     return m.RequestOp(request_put=put)
 
 
 def delete_op(key: Text, *, prefix: bool = False, range_end: Text | None = None, prev_kv: bool = False) -> m.RequestOp:
-    """Return an operation that deletes a key or a range."""
+    """Return an operation that deletes a key or a range.
+
+    Args:
+        key: The key, the prefix, or the start of the range.
+        prefix: Select all keys that start with `key`.
+        range_end: Select the keys from `key` up to this one, which is excluded. `FROM_KEY` means no end.
+        prev_kv: Return the deleted pairs in the response's `prev_kvs`.
+    """
     start, end = key_range(key, prefix=prefix, range_end=range_end)
     return m.RequestOp(request_delete_range=m.DeleteRangeRequest(key=start, range_end=end, prev_kv=prev_kv))
 

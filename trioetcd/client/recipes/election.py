@@ -156,7 +156,7 @@ class Election:
                 await leadership.proclaim("host-7, 12 jobs")
 
         The candidate has a lease of `ttl` seconds that is kept alive. If the lease is lost or the leader's key is
-        deleted, the block is cancelled and LeaseLost is raised.
+        deleted, the block is cancelled and LeaseLost is raised. Once it is elected, observers see its `value`.
         """
         async with self._open_lease(ttl) as lease, self._queue.own(lease, value) as place:
             yield Leadership(queue=self._queue, place=place, lease=lease)

@@ -57,7 +57,7 @@ class Transaction:
         return None if pair is None else decode_value(pair, value_type)
 
     def put(self, key: Text, value: Value, *, lease: LeaseId = 0) -> None:
-        """Write a key when the transaction commits."""
+        """Write a key when the transaction commits. With `lease`, the key is deleted when that lease ends."""
         encoded = encode_value(value)
         self._buffer(key, encoded, put_op(key, encoded, lease=lease))
 
