@@ -171,7 +171,7 @@ async def test_every_method_is_defined_in_every_state(flavor, etcd, delayed, mon
 
     monkeypatch.setattr("tests.client.flavors.PATIENCE_SECONDS", PATIENCE_SECONDS)
     monkeypatch.setattr("trioetcd.client.transport.grpc_transport._SILENCE_SECONDS", 1 if member == "frozen" else 5)
-    monkeypatch.setattr("trioetcd.client.recipes.lock._RESPONSE_SECONDS", PATIENCE_SECONDS)
+    monkeypatch.setattr("trioetcd.client.recipes.timeouts._RESPONSE_SECONDS", PATIENCE_SECONDS)
     cells, found = [*itertools.product(TABLE, METHODS)], {state: {} for state in TABLE}
     prepared, walked, has_failed = [], [], False
     leader = etcd.leader()

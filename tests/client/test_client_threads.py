@@ -163,7 +163,7 @@ def test_an_interrupted_queue_get_returns_the_dequeued_item_and_defers_keyboard_
     with interrupted(), pytest.raises(KeyboardInterrupt):
         queue.get()  # the queue is empty, so there is no item to return first
     client.get("k")
-    monkeypatch.setattr(core.Queue, "get", lambda _: answer_when_cancelled())
+    monkeypatch.setattr(core.Queue, "get", lambda *_: answer_when_cancelled())
     with interrupted():
         assert queue.get() == "came"
     with pytest.raises(KeyboardInterrupt):

@@ -345,7 +345,7 @@ class Loss(LossFacade[Runner]):
     """The `lost` event of a lease. Any thread may poll it or wait for it."""
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait until the lease is lost, like `threading.Event.wait`. Return False on timeout.
+        """Wait until the lease is lost, like `threading.Event.wait`. Return False after `timeout` seconds.
 
         This is a way to sleep, and not a call, so the timeout of `within` does not apply.
         """

@@ -9,12 +9,14 @@ from os import PathLike
 from trioetcd.client import Tls
 from trioetcd.client.blocking import Client
 from trioetcd.client.blocking_runner import Runner
+from trioetcd.client.misuse import needs_with
 from trioetcd.client.thread import Handle, TrioThread
 from trioetcd.embed import member
 
 __all__ = ["embed"]
 
 
+@needs_with
 @contextmanager
 def embed(
     data_dir: str | PathLike[str],

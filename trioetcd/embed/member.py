@@ -17,6 +17,7 @@ from typing import Any
 import trio
 
 from trioetcd.client import Client, Endpoint, Tls, connect
+from trioetcd.client.misuse import needs_with
 from trioetcd.config import MemberConfig, Url
 from trioetcd.config.build import member_config
 from trioetcd.config.sources import look_up
@@ -37,6 +38,7 @@ class MemberRemoved(Exception):
     """The embedded member stopped because it was removed from its cluster."""
 
 
+@needs_with
 @asynccontextmanager
 async def embed(
     data_dir: str | PathLike[str],

@@ -30,7 +30,7 @@ from trioetcd.client.recipes.lock_attempt import Attempt
 LockState = Literal["free", "waiting", "held", "lost", "releasing"]
 FindActor = Callable[[], Actor]
 
-NOT_ACQUIRED: Final = "this lock object has not been acquired"
+NOT_ACQUIRED: Final = "this lock object has not been acquired; enter it in a `with` block, or call `acquire` first"
 _HELD_BY_BLOCK: Final = "this lock is held by a `with` block, which releases it on exit"
 _REENTERED: Final = "this lock is not reentrant, and the caller is already inside its `with` block"
 
