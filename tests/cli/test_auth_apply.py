@@ -185,6 +185,36 @@ def test_pruning_needs_a_file_that_is_complete(shell: Shell):
     assert shell.apply("users: {web: {roles: [app]}}").output == "no changes\n"
 
 
+@pytest.mark.parametrize(
+    ("text", "empty", "change"),
+    [
+        ("users: @", "{}", "delete user web"),
+        ("roles: {app: []}\nusers: @", "{}", "delete user web"),
+        ("users: {}\nroles: @", "{}", "delete role app"),
+        ("roles:\n  app: @", "[]", "role app: revoke"),
+        ("roles: {app: []}\nusers:\n  web: @", "{}", "user web: revoke role app"),
+        ("roles: {app: []}\nusers:\n  web:\n    roles: @", "[]", "user web: revoke role app"),
+    ],
+)
+@pytest.mark.slow(quick_cases=1)
+def test_pruning_refuses_a_null_section_that_would_delete_something(shell: Shell, text: str, empty: str, change: str):
+    shell.apply(FILE)
+    revision = shell.revision()
+    for null, options in (("", "--prune"), ("null", "--prune --dry-run")):
+        error = shell.apply(text.replace("@", null), options, code=3).stderr
+        assert (f"line {len(text.splitlines())}: " in error, f"write {empty}" in error) == (True, True), error
+    assert shell.revision() == revision
+    assert change in shell.apply(text.replace("@", empty), "--prune").stdout
+    assert shell.apply(text.replace("@", ""), "--prune").output == "no changes\n"
+
+
+def test_a_lone_null_section_does_not_prune_the_other_one(shell: Shell):
+    shell.apply("roles: {app: []}\nusers: {root: {roles: [root], no-password: true}}")
+    assert "would delete role 'app'" in shell.apply("users:", "--prune", code=3).stderr
+    assert shell.apply("users:").output == "no changes\n"
+    assert shell.apply("users:\nroles:\n  app:", "--prune").output == "no changes\n"
+
+
 def test_root_and_the_caller_keep_the_root_role(shell: Shell):
     shell.secure("ada")
     shell.succeed("role add root")  # as etcd's guide does; deleting it would take it from every user

@@ -15,6 +15,7 @@ from trioetcd.cli.ctl.accounts import CERTIFICATE_ONLY
 from trioetcd.cli.ctl.accounts.caller import caller_name
 from trioetcd.cli.ctl.accounts.changes import Change, shown
 from trioetcd.cli.ctl.accounts.file_format import NO_PASSWORD, PASSWORD_FILE, AccountsFile, Login, parse_accounts
+from trioetcd.cli.ctl.accounts.null_sections import require_no_loss_from_null
 from trioetcd.cli.ctl.accounts.plan import plan
 from trioetcd.cli.ctl.accounts.state import Accounts, read_accounts
 from trioetcd.cli.ctl.command import Invocation
@@ -39,6 +40,8 @@ async def apply(call: Invocation, path: Path, *, is_dry_run: bool, prunes: bool,
         _require_no_loss_of_root(old, new)
     for name in sorted({ROOT_USER, caller or ROOT_USER} & old.users.keys()):
         _protect(name, old, new)
+    if prunes:
+        require_no_loss_from_null(file.document, old, new)
 
     folder = path.parent if presence.is_file(path) else Path()  # a pipe is in no useful folder
     with call.outside_timeout():
