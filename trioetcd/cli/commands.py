@@ -17,7 +17,7 @@ import click
 
 from trioetcd import garbage
 from trioetcd.cli.ctl.exits import Exit
-from trioetcd.cli.leading import take_leading
+from trioetcd.cli.leading import defer_unknown, take_leading
 from trioetcd.cli.process.cleanup import keep_exit_codes, obey_signals_as_first_process
 from trioetcd.cli.process.streams import open_closed_streams, write_utf_8
 from trioetcd.cli.tokens import scan
@@ -160,11 +160,14 @@ class Commands(click.Group):
                 serve = self.get_command(ctx, "serve")
                 assert serve is not None
                 words = [args[one.start] for one in scan([*serve.params, *OPTIONS], args) if not one.flag]
-                if named := [word for word in words if word in _SPECS]:  # not a value, as in `--name standby`
+                if named := [word for word in words if word in _SPECS or word in _ALIASES]:  # unlike `--name standby`
+                    if (reordered := defer_unknown(ctx, args, OPTIONS)) != args:
+                        return super().parse_args(ctx, take_leading(ctx, reordered, OPTIONS))
                     if is_ctl(named[0]):
                         from trioetcd.cli.ctl.arguments import Unreadable  # noqa: PLC0415 # as above
 
-                        raise Unreadable(f"unknown flag: {error.option_name}", Exit.ERROR, ctx) from error
+                        hint = "if the command has this flag, put it after the command's name"
+                        raise Unreadable(f"unknown flag: {error.option_name}; {hint}", Exit.ERROR, ctx) from error
                     raise
                 from trioetcd.config.flags import BY_NAME  # noqa: PLC0415 # keeps startup fast
 

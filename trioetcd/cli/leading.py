@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import takewhile
+from itertools import chain, dropwhile, takewhile
 from typing import Any, Final
 
 import click
@@ -55,6 +55,35 @@ def _with_own_options(ctx: click.Context, args: list[str], spelled: dict[str, st
     options = _options_below(command) if end else ()
     own = {flag for one in options if not (isinstance(one, LeadingOption) or one.hidden) for flag in one.opts}
     return [*args[:end], *(word for flag, word in spelled.items() if flag in own), *args[end:]]
+
+
+def defer_unknown(ctx: click.Context, args: list[str], options: tuple[LeadingOption, ...]) -> list[str]:
+    """Move the subcommand's name in front of the first flag that is not in `options`, so that it gets that flag.
+
+    The name is found as in etcdctl (cobra's `stripFlags`), which assumes that an unknown flag without `=` has a value.
+    With another rule, the same line could run another command. If there is no such name, `args` is returned unchanged.
+    """
+    group = ctx.command
+    assert isinstance(group, click.Group)
+    tokens = dropwhile(lambda token: token.option is not None, scan(options, args))
+    if (first := next(tokens, None)) is None or not first.flag or first.flag in _OWN:
+        return args
+    deferred: list[str] = []
+    before_names: set[str] = set()
+    pending = ""  # the flag whose value is next
+    for start, end, flag, option, value in chain([first], tokens):
+        if not flag and not pending:
+            if (command := group.get_command(ctx, args[start])) is None:
+                break
+            if any(is_boolean(one) and before_names.intersection(one.opts) for one in _options_below(command)):
+                break  # `--prefix get del` looks like a read, but would delete
+            return [*args[: first.start], args[start], *deferred, *args[end:]]
+        if pending and args[start] in group.list_commands(ctx):
+            before_names.add(pending)
+        # Without a value, a global boolean could take the command's first argument for one.
+        deferred += [f"{flag}=true"] if option and option.type is click.BOOL and value is None else args[start:end]
+        pending = "" if pending or option or value is not None or flag in _OWN else flag
+    return args
 
 
 class FlagsAnywhere(click.Group):

@@ -21,7 +21,7 @@ from trioetcd.cli.client_tls import client_tls
 from trioetcd.cli.ctl.arguments import CtlCommand, OneOf, Unreadable, is_etcdctl
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.stdin import read_line
-from trioetcd.cli.leading import LeadingOption, take_leading
+from trioetcd.cli.leading import LeadingOption, defer_unknown, take_leading
 from trioetcd.go_values import duration_seconds
 
 if TYPE_CHECKING:
@@ -141,13 +141,13 @@ OPTIONS: Final = (
 
 
 class CtlGroup(click.Group):
-    """A command group that accepts global options before the subcommand, and prints its help if there is none."""
+    """A command group that accepts options before the subcommand, and prints its help if there is none."""
 
     command_class = CtlCommand
     leading: tuple[LeadingOption, ...] = OPTIONS
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        args = take_leading(ctx, args, self.leading)
+        args = take_leading(ctx, defer_unknown(ctx, args, self.leading), self.leading)
         if not args and not ctx.resilient_parsing:  # resilient parsing means shell completion
             click.echo(ctx.get_help())
             ctx.exit()

@@ -45,6 +45,8 @@ OpenStream = Callable[[Endpoint], Awaitable[trio.abc.Stream]]
 """A function that opens a connection, or raises OSError or trio.BrokenResourceError."""
 
 _PORT: Final = 2379
+_IPV4_IN_BRACKETS: Final = re.compile(r"(?<=://)\[([0-9]+(?:\.[0-9]+){3})\](?=[:/]|$)")
+"""Scripts write `[$IP]` for both address families, which etcdctl 3.5 accepts."""
 _SCHEMES_OF_PATHS: Final = {"unix": False, "unixs": True}  # whether the scheme uses TLS
 _KEEPALIVE: Final = (("TCP_KEEPIDLE", 10), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3))
 _BAD_CREDENTIALS: Final = (
@@ -110,6 +112,7 @@ def parse_endpoint(text: str, *, scheme: str = "http") -> Endpoint:
     expected = "expected http://HOST:PORT, https://HOST:PORT or HOST:PORT"
     if query := re.search("[?#]", text):  # it may contain a password
         raise ValueError(f"{text[: query.end()] + '...'!r} is not an endpoint: a URL cannot set options; {expected}")
+    url = _IPV4_IN_BRACKETS.sub(r"\1", url)
     try:
         parts = urlsplit(url)
         port = _PORT if parts.port is None else parts.port
