@@ -14,8 +14,8 @@ from trioetcd.cli.ctl.exits import Refusal
 
 @pytest.fixture
 def read(tmp_path: Path):
-    def read(content: str | bytes) -> Value:
-        (file := tmp_path / "file").write_bytes(content.encode() if isinstance(content, str) else content)
+    def read(content: str | bytes, name: str = "file") -> Value:
+        (file := tmp_path / name).write_bytes(content.encode() if isinstance(content, str) else content)
         return read_document(file).root
 
     return read
@@ -48,6 +48,28 @@ def test_a_bom_crlf_or_utf16_changes_neither_values_nor_lines(read, text: str, e
     assert read(f"\ufeff{text}".replace("\n", "\r\n").encode(encoding)) == read(text)
 
 
+@pytest.mark.parametrize("text", ["a: 1\n---", "---\n# license\n---\na:\t1\n...\n---\n\n---\n"])
+def test_empty_documents_are_ignored(read, text: str):
+    assert plain(read(text)) == {"a": "1"}
+    assert read("---\n---\n").data is None
+
+
+@pytest.mark.parametrize("rest", ['/* old */ "b": 2}', '"b": }', '"b": hunter2}', '"b": 1 2}', '"b": 1,}', '"b": 1,5}'])
+def test_invalid_json_is_not_read_as_yaml(read, rest: str):
+    text = f'{{"a": 1,\n{rest}'
+    for name in ("file.json", "pipe"):
+        with pytest.raises(Refusal, match=r"cannot be read as JSON: .* in line 2") as caught:
+            read(text, name)
+        assert "hunter2" not in str(caught.value)
+    assert read(text, "file.yaml").kind == read(f"---\n{text}", "pipe").kind == "a mapping"
+
+
+@pytest.mark.parametrize("text", ["", "a: 1", "{'a': None}"])
+def test_a_file_that_is_named_json_must_be_json(read, text: str):
+    with pytest.raises(Refusal, match="cannot be read as JSON"):
+        read(text, "FILE.JSON")
+
+
 def test_merges_follow_the_yaml_specification(read):
     merged = plain(read("a: &a {x: 1, y: 1}\nb: &b {y: 2, z: 2}\nc: {x: 3, <<: [*a, *b]}"))["c"]
     assert merged == {"x": "3", "y": "1", "z": "2"}
@@ -66,6 +88,8 @@ def test_merges_follow_the_yaml_specification(read):
         ("a: 1\nb\xa0: 1", "line 2: replace the no-break space"),
         ("a:\xa01\nb: 1", "no-break space .* in line 1"),
         ("a: 1\n---\nb: 2", "another document in line 2"),
+        ("---\n---\na: 1\n---\n---\nb: 2", "another document in line 5"),
+        ("a: 1\n--- null", "another document in line 2"),
         (b"a: 1\nb: \xe9", r"not valid UTF-8 \(line 2\)"),
         ("a: &a {b: *a}", "an alias contains itself"),
         ("a: &a {<<: *a}", "merges a mapping into itself"),

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
 import shlex
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -114,7 +116,7 @@ def test_the_size_of_a_dump_and_of_the_joined_keys_is_limited(server: MemoryServ
 
 @pytest.mark.parametrize(("prefix", "start"), [("", b""), ("app", b"app/"), ("app/", b"app/"), ("/", b"/")])
 def test_names_are_joined_under_the_prefix(server: MemoryServer, prefix: str, start: bytes):
-    run(server, f"import --format map --prefix={prefix}", "db: {host: a, pool: {size: 010}, none: {}}\ntls: no")
+    run(server, f"import --format map --prefix={prefix}", "db: {host: a, pool: {size: 010}}\ntls: no")
     assert take_keys(server) == {start + b"db/host": b"a", start + b"db/pool/size": b"010", start + b"tls": b"no"}
 
 
@@ -142,8 +144,13 @@ def test_only_the_keys_that_differ_are_written(server: MemoryServer):
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        ("a: 1\nb:\n  - c\n", "line 2: the value of 'b' is a list"),
-        ("a: 1\nb:\n  c:\nd: 1", "line 3: the value of 'b/c' is null"),
+        ("a: 1\nb:\n  - null\n", "line 3: the value of 'b/0' is null"),
+        ("a: 1\nb:\n  c: ~\nd: 1", "line 3: the value of 'b/c' is null"),
+        ("a: 1\nb: !!null", "line 2: the value of 'b' is null"),
+        ("a: 1\nb: {port:80}", "line 2: the value of 'b/port:80' is null"),
+        ("a: 1\nb: {placeholder}", "line 2: the value of 'b/placeholder' is null"),
+        ("a/0: 1\na: [2]", "line 2: 'a/0' is already in line 1"),
+        ("a:\n  b: 1\n  /b: 2", "line 3: 'a/b' is already in line 2"),
         ('{"a": 1,\n"b": null}', "line 2: the value of 'b' is null"),
         ("a/b: 1\na:\n  b: 2", "line 3: 'a/b' is already in line 1"),
         ("a: 1\n'': 2", "line 2: the key is empty"),
@@ -153,3 +160,107 @@ def test_only_the_keys_that_differ_are_written(server: MemoryServer):
 def test_a_mapping_is_validated_before_the_first_write(server: MemoryServer, text: str, problem: str):
     assert problem in run(server, "import --format map", text, code=3).stderr
     assert take_keys(server) == {}
+
+
+@pytest.mark.parametrize("blank", ["{}", "[]", "", "# unset"])
+def test_a_blank_is_an_empty_value_but_does_not_erase_one(server: MemoryServer, blank: str):
+    for _ in range(2):
+        assert "line 3: 'web/tls' " in run(server, "import --format map", f"a: 1\nweb:\n  tls: {blank}").stderr
+    with server.connect() as client:
+        assert client.get_value("web/tls") == b""
+        client.put("web/tls", "hunter2")
+        error = run(server, "import --format map", f"a: 2\nweb:\n  tls: {blank}", code=3).stderr
+        assert ("line 3: 'web/tls' " in error, 'write ""' in error, "hunter2" in error) == (True, True, False)
+        assert [pair.value for pair in client.get("", prefix=True).kvs] == [b"1", b"hunter2"]
+    assert run(server, "import --format map", 'web:\n  tls: ""').output == "imported 1 keys\n"
+    assert take_keys(server) == {b"a": b"1", b"web/tls": b""}
+
+
+@pytest.mark.parametrize(
+    ("prefix", "text", "keys"),
+    [
+        ("p", "{}", {}),
+        ("p", '{"a": {}, "b": []}', {b"p/a": b"", b"p/b": b""}),
+        (
+            "",
+            "s:\n- url: a\n- [b, c]\n- {}\n-",
+            {b"s/0/url": b"a", b"s/1/0": b"b", b"s/1/1": b"c", b"s/2": b"", b"s/3": b""},
+        ),
+        ("", "'': [a]", {b"/0": b"a"}),
+        ("", "/myapp/url: a", {b"/myapp/url": b"a"}),
+        ("/", "/myapp/url: a", {b"/myapp/url": b"a"}),
+        ("/prod/", "/myapp/: {/url: a, l/: [b]}", {b"/prod/myapp/url": b"a", b"/prod/myapp/l/0": b"b"}),
+        ("p//", "http://host/: a", {b"p//http://host/": b"a"}),
+    ],
+)
+def test_items_are_numbered_and_names_share_one_slash(
+    server: MemoryServer, prefix: str, text: str, keys: dict[bytes, bytes]
+):
+    run(server, f"import --format map --prefix={prefix}", text)
+    assert take_keys(server) == keys
+
+
+def suggested(result: Result) -> list[str]:
+    return [line for line in result.stderr.splitlines() if line.startswith("  ")]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "left"),
+    [
+        ("s: [{a: 1, b: [2]}, 3]\ns2: 1\ns.x: 1", "s: [{a: 1}]", ["p/s/0/b/0", "p/s/1"]),
+        ("s: [1]", "s: []", ["p/s/0"]),
+        ("s: [{a: 1}, 2]", "s:", ["p/s/0/a", "p/s/1"]),
+        ("s: {a: 1, 80: 2}", "s:", []),
+        ("s: a,b", "s: [a]", ["p/s"]),
+        ("s: [1, 2]", "s: [1]\ns/1: 2", []),
+        ("//myapp/url: 1", "/myapp/url: 2\n/other: 3", ["p//myapp/url"]),
+        ("//a: 1", "/a: 2\n//a: 1", []),
+    ],
+)
+def test_outdated_keys_are_reported_and_stay(server: MemoryServer, before: str, after: str, left: list[str]):
+    assert not suggested(run(server, "import --format map --prefix p", before))
+    lines = suggested(run(server, "import --format map --prefix p", after))
+    assert [line.removesuffix(" &&").split()[-1] for line in lines] == left
+    assert {key.encode() for key in left} <= take_keys(server).keys()
+
+
+@pytest.mark.slow
+def test_the_suggested_command_removes_exactly_the_outdated_keys(server: MemoryServer):
+    with server.connect() as client:
+        for key in ("-s/1/it's $(echo é) *", b"-s/0\0\x1b\xff'\"\\%s\n", b"-s0"):
+            client.put(key, "old")
+    lines = suggested(run(server, "import --format map", "-s: [a]"))
+    assert all(line.isprintable() for line in lines)
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    subprocess.run(["sh", "-c", "\n".join(lines)], env=os.environ | {"PATH": path}, check=True)
+    assert take_keys(server) == {b"-s/0": b"a", b"-s0": b"old"}
+
+
+def test_the_search_for_outdated_keys_needs_no_wider_permission(server: MemoryServer):
+    for line in (
+        "put p/b/1 old",
+        "user add root:secret",
+        "user grant-role root root",
+        "user add app:secret",
+        "role add app",
+        "user grant-role app app",
+        "role grant-permission app readwrite p/a/0",
+        "role grant-permission app readwrite p/b/ --prefix",
+        "auth enable",
+    ):
+        run(server, line)
+    result = run(server, "import --format map --prefix p --user app:secret", "/a: [1]\nb: [2]")
+    assert ("imported 2 keys" in result.stderr, "no permission to read 'p/a" in result.stderr) == (True, True)
+    assert suggested(result) == [f"  trioetcd del --endpoints={server.endpoints[0]} --user=app -- p/b/1"]
+
+
+@pytest.mark.parametrize("size", [2000, 600_000], ids=["over the request limit", "over the message limit"])
+def test_a_value_over_the_limit_of_the_server_names_its_key(size: int):
+    key = "long/" * 20 + "name"
+    with MemoryServer(max_request_bytes=1000) as server:
+        for line, content in (
+            ("import --format map", {"a": "1", key: "x" * size}),
+            ("import", {"key": key, "value": "x" * size}),
+        ):
+            assert f"'{key}'" in run(server, line, json.dumps(content), code=1).stderr
+            assert take_keys(server) == {}

@@ -32,13 +32,14 @@ def compose(content: bytes, origin: str) -> yaml.Node | None:
     return None if document is None or document.tag == NULL or document.value == [] else document
 
 
-def compose_text(text: str, origin: str) -> yaml.Node | None:
+def compose_text(text: str, origin: str, *, skips_empty_documents: bool = False) -> yaml.Node | None:
     """Like `compose`, for text that must not be altered. The root may be null or an empty collection."""
+    read = _only_document if skips_empty_documents else yaml.SafeLoader.get_single_node
     try:
         try:
-            return _root_of(text)
+            return _root_of(text, read)
         except yaml.scanner.ScannerError:
-            return _root_of(_with_spaces_as_separators(text))
+            return _root_of(_with_spaces_as_separators(text), read)
     except (yaml.YAMLError, RecursionError) as error:
         raise ConfigError(f"{origin} cannot be read as YAML: {_syntax_error(error)}") from None
 
@@ -58,10 +59,27 @@ def replace_scalars(content: bytes, origin: str, replace: Callable[[str], str | 
     return text.encode()
 
 
-def _root_of(text: str) -> yaml.Node | None:
+def is_implicit_null(node: yaml.Node) -> bool:
+    """Return True if the file has no text at all for this node, unlike for `null` or `~`."""
+    return bool(node.tag == NULL and not node.value and node.start_mark.index == node.end_mark.index)
+
+
+def _only_document(loader: yaml.SafeLoader) -> yaml.Node | None:
+    root = None
+    while loader.check_node():
+        start = loader.peek_event().start_mark  # type: ignore[no-untyped-call] # the stubs lack its types
+        if (node := loader.get_node()) is None or is_implicit_null(node):
+            continue
+        if root is not None:
+            raise yaml.MarkedYAMLError("found another document", start, "put each document in a file of its own")
+        root = node
+    return root
+
+
+def _root_of(text: str, read: Callable[[yaml.SafeLoader], yaml.Node | None]) -> yaml.Node | None:
     loader = yaml.SafeLoader(text)
     try:
-        return loader.get_single_node()
+        return read(loader)
     except (ValueError, OverflowError) as error:  # PyYAML passes any digits to `chr` and `int`
         raise yaml.MarkedYAMLError(
             context="found an invalid escape or number",

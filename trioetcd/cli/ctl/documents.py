@@ -23,7 +23,7 @@ from trioetcd.cli.ctl.stdin import blocking_input
 from trioetcd.cli.process.interrupts import raise_if_interrupted
 from trioetcd.config.errors import ConfigError
 from trioetcd.config.text_files import decode_text
-from trioetcd.config.yaml_nodes import MERGE, NULL, compose_text, merge_sources
+from trioetcd.config.yaml_nodes import MERGE, NULL, compose_text, is_implicit_null, merge_sources
 
 FILE_BYTES_MAX: Final = 8 * 2**20
 DEPTH_MAX: Final = 64
@@ -36,8 +36,10 @@ _TAGS: Final = {NULL, MERGE, _BINARY} | {
     f"{_STANDARD}{name}" for name in ("str", "bool", "int", "float", "timestamp", "value", "map", "seq")
 }
 _JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"|[^\s,:\[\]{}"]+|[\[\]{}]|\r\n?|\n')
+_JSON_START: Final = re.compile(r'\s*\{\s*("|//|/\*)')
 _NO_BREAK_SPACE: Final = "\N{NO-BREAK SPACE}"
 _QUOTED_CHARACTERS_MAX: Final = 80
+_QUOTED_KEY_CHARACTERS_MAX: Final = 1000
 
 
 class Value(NamedTuple):
@@ -45,6 +47,8 @@ class Value(NamedTuple):
 
     line: int
     data: bytes | list[Value] | dict[bytes, Value] | None
+    is_omitted: bool = False
+    """Whether this is a null because nothing follows the colon of `name:`, or the dash of an item."""
 
     @property
     def kind(self) -> str:
@@ -62,10 +66,15 @@ class Document(NamedTuple):
         return _error(self.origin, line, problem)
 
 
-def quote(name: bytes | str) -> str:
+def quote(name: bytes | str, characters_max: int = _QUOTED_CHARACTERS_MAX) -> str:
     """Format a name from a file for an error message."""
     text = name if isinstance(name, str) else name.decode(errors="surrogateescape")
-    return f"'{escape_line(text[:_QUOTED_CHARACTERS_MAX])}{'...' * (len(text) > _QUOTED_CHARACTERS_MAX)}'"
+    return f"'{escape_line(text[:characters_max])}{'...' * (len(text) > characters_max)}'"
+
+
+def quote_key(key: bytes) -> str:
+    """Keys are longer than names, and often differ only at the end."""
+    return quote(key, _QUOTED_KEY_CHARACTERS_MAX)
 
 
 @contextmanager
@@ -87,21 +96,34 @@ def read_document(file: Path) -> Document:
         raise Refusal(f"{origin} is larger than the limit of {FILE_BYTES_MAX >> 20} MiB", Exit.INVALID_INPUT)
     with as_invalid_input(), garbage.paused():
         text = decode_text(content, origin)
-        root = _compose_json(text) if _is_json(text) else _compose_yaml(text, origin)
+        root = _compose(text, origin, file.suffix.lower())
         return Document(origin, Value(1, None) if root is None else _Expansion(origin).value(root, _line_of(root), 0))
 
 
-def _is_json(text: str) -> bool:
+def _compose(text: str, origin: str, suffix: str) -> yaml.Node | None:
+    """Broken JSON is often valid YAML with another meaning: a comment, for example, becomes a part of the next name."""
     try:
         json.loads(text, parse_int=str)
-    except (ValueError, RecursionError):
-        return False
-    return True
+    except json.JSONDecodeError as error:
+        problem = f"{error.msg.removesuffix(' at')} in line {error.lineno}, column {error.colno}"
+        if text.startswith(_NO_BREAK_SPACE, error.pos):
+            problem += ", which is a no-break space (U+00A0)"
+    except RecursionError:
+        problem = "it is nested too deeply"
+    else:
+        return _compose_json(text)
+    if suffix == ".json":
+        remedy = "end its name with .yaml"
+    elif suffix not in (".yaml", ".yml") and _JSON_START.match(text):
+        remedy = "add `---` as its first line"
+    else:
+        return _compose_yaml(text, origin)
+    raise ConfigError(f"{origin} cannot be read as JSON: {problem}; correct that or, if it is YAML, {remedy}")
 
 
 def _compose_yaml(text: str, origin: str) -> yaml.Node | None:
     try:
-        return compose_text(text, origin)
+        return compose_text(text, origin, skips_empty_documents=True)
     except ConfigError as error:
         if (place := text.find(_NO_BREAK_SPACE)) < 0:
             raise
@@ -147,7 +169,7 @@ class _Expansion:
         self._check_tag(node)
         self._count(line, values=1)
         if isinstance(node, yaml.ScalarNode):
-            return Value(line, None if node.tag == NULL else self._scalar(node, line))
+            return Value(line, None if node.tag == NULL else self._scalar(node, line), is_implicit_null(node))
         if isinstance(node, yaml.MappingNode):
             return Value(line, self._entries(node, self._deeper(line, depth)))
         depth = self._deeper(line, depth)
@@ -171,6 +193,8 @@ class _Expansion:
             if (name := self._scalar(key, line)) in own:
                 raise _error(self._origin, line, f"{quote(name)} is already in line {own[name].line}; remove one")
             own[name] = self.value(value, line, depth)
+            if own[name].is_omitted and not _follows_colon(value):  # `{port:80}` is a name, and a mistake
+                own[name] = Value(line, None)
         return merged | own if merged else own
 
     def _scalar(self, node: yaml.ScalarNode, line: int) -> bytes:
@@ -209,6 +233,11 @@ class _Expansion:
         if self._values > VALUES_MAX or self._bytes > EXPANDED_BYTES_MAX:
             limit = f"{VALUES_MAX:,} values" if self._values > VALUES_MAX else f"{EXPANDED_BYTES_MAX >> 20} MiB"
             raise _error(self._origin, line, f"with its aliases expanded, the file exceeds the limit of {limit}")
+
+
+def _follows_colon(node: yaml.Node) -> bool:
+    mark = node.start_mark
+    return mark.buffer is not None and mark.buffer[mark.pointer - 1] == ":"
 
 
 def _line_of(node: yaml.Node) -> int:

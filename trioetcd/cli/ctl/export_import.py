@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import nullcontext
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from itertools import chain, repeat
 from pathlib import Path
@@ -26,7 +26,7 @@ from trioetcd.cli.file_argument import FileArgument
 from trioetcd.cli.input_file import InputFile
 from trioetcd.cli.output_file import output_file
 from trioetcd.cli.process.interrupts import raise_if_interrupted
-from trioetcd.client import Client, LeaseNotFound, put_op
+from trioetcd.client import Client, LeaseNotFound, RequestTooLarge, put_op
 from trioetcd.client.batches import call_for_each, grant_missing, write_in_parts
 
 _BLANK: Final = "\ufeff \t\r\n"
@@ -135,27 +135,40 @@ async def import_(call: Invocation, file: Path, file_format: str, prefix: str) -
     By default, FILE is the output of `export`, with its leases, or of `etcdctl get --prefix -w json`. The latter has no
     TTLs, so its leased keys are skipped.
 
-    With --format map, FILE is a YAML or JSON mapping. Nested names are joined with a slash, values are stored as they
-    are typed, and only the keys that differ are written.
+    With --format map, FILE is a YAML or JSON mapping. Nested names are joined with a slash, and the items of a list are
+    numbered from 0. Values are stored as they are typed, only the keys that differ are written, and none is deleted.
 
     FILE is validated before anything is written. Existing keys are overwritten, so an import can be repeated.
     """
     if file_format == "map":
-        await _import_map(call.client, file, os.fsencode(prefix))
+        await _import_map(call, file, os.fsencode(prefix))
     elif prefix:
         raise bad_arguments("--prefix needs --format map; the other formats contain complete keys")
     else:
         await _import_recognized(call.client, file)
 
 
-async def _import_map(client: Client, file: Path, prefix: bytes) -> None:
+async def _import_map(call: Invocation, file: Path, prefix: bytes) -> None:
     from trioetcd.cli.ctl.documents import read_document  # noqa: PLC0415 # keeps the other formats fast
-    from trioetcd.cli.ctl.key_map import differing, keys_of  # noqa: PLC0415
+    from trioetcd.cli.ctl.key_map import KeyMap  # noqa: PLC0415
+    from trioetcd.cli.ctl.map_comparison import differing, warnings_for  # noqa: PLC0415
 
-    keys = keys_of(read_document(file), prefix)
-    await _import_counted(client, changed := await differing(client, keys))
-    if unchanged := len(keys) - len(changed):
+    mapping = KeyMap(read_document(file), prefix)
+    changed = await differing(call.client, mapping)
+    warnings = await warnings_for(call.client, call.settings, mapping)
+    if len(changed) > 1:
+        await _require_fit(call.client, max(changed, key=lambda line: len(line.key) + len(line.value)))
+    await _import_counted(call.client, changed)
+    if unchanged := len(mapping.keys) - len(changed):
         click.echo(f"{unchanged:,} keys were already up to date", err=True)
+    for warning in warnings:
+        click.echo(f"Warning: {warning}", err=True)
+
+
+async def _require_fit(client: Client, line: KeyLine) -> None:
+    """No request reveals the server's size limit, so send the put in the branch of a transaction that never runs."""
+    with _naming_oversized(ops := [put_op(line.key, line.value)]):
+        await client.txn(failure=ops)
 
 
 async def _import_recognized(client: Client, file: Path) -> None:
@@ -241,5 +254,25 @@ async def _grant_all(client: Client, leases: Iterable[LeaseLine]) -> None:
 
 
 async def _put_all(client: Client, lines: Iterable[KeyLine]) -> None:
+    async def write(ops: Sequence[m.RequestOp]) -> None:
+        with _naming_oversized(ops):
+            await client.txn(success=ops)
+
     if puts := [put_op(line.key, line.value, lease=line.lease) for line in lines]:
-        await write_in_parts(lambda ops: client.txn(success=ops), puts)
+        await write_in_parts(write, puts)
+
+
+@contextmanager
+def _naming_oversized(ops: Sequence[m.RequestOp]) -> Iterator[None]:
+    """Raise `Refusal` if a single put is too large. A batch can still be split."""
+    try:
+        yield
+    except RequestTooLarge as error:
+        if len(ops) > 1 or (put := ops[0].request_put) is None:
+            raise
+        from trioetcd.cli.ctl.documents import quote_key  # noqa: PLC0415 # it imports PyYAML
+
+        raise Refusal(
+            f"{error.message}: the value of {quote_key(put.key)} has {len(put.value):,} bytes; "
+            "shorten it, or raise the server's --max-request-bytes"
+        ) from error
