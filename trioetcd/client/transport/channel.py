@@ -9,6 +9,7 @@
                                             a write raises Unavailable, because it may have been applied
     no endpoint agrees on TLS or gRPC       raises Unavailable immediately, with the reasons
     a JSON response is not etcd's           reads move to the next endpoint; otherwise raises ProtocolError
+    a 404 page precedes any etcd response   raises ProtocolError immediately, as a final failure
     the outcome is unknown, as after a      reads are retried for `retry_seconds`; a write raises that error
     proxy's error page
     the member has no leader                any call but a promotion is retried for `retry_seconds`
@@ -27,6 +28,7 @@ decides whether watches and pending lease renewals move too, and whether the end
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import (
@@ -59,6 +61,7 @@ from trioetcd.client.transport.failures import (
     failure_of,
     is_final,
     is_mismatch,
+    is_unrouted,
     meaning_of,
     with_meaning,
 )
@@ -380,6 +383,7 @@ class Channel:
         if not blames_endpoint(error):
             self._links.preferred = link
             raise error
+        self._detect_wrong_url(error)
         may_retry = meaning_of(error).allows_retry(repeatable=repeatable)
         if isinstance(error, EtcdError):
             self._links.avoid(link, started_at)
@@ -392,6 +396,11 @@ class Channel:
         if not may_retry:
             self._links.avoid(link, started_at)
             raise _unavailable("the request may or may not have taken effect", failures) from error
+
+    def _detect_wrong_url(self, error: Exception) -> None:
+        """Otherwise a caller that retries throughout an outage would wait forever at a URL that was never etcd's."""
+        if is_unrouted(error) and self.seconds_since_contact == math.inf:
+            with_meaning(error, Meaning.FINAL)
 
     @asynccontextmanager
     async def stream(self, request: object) -> AsyncIterator[Messages]:
@@ -438,6 +447,7 @@ class Channel:
                 is_open = True
                 yield messages
         except FAILURES as error:
+            self._detect_wrong_url(error)
             if blames_endpoint(error):
                 self._links.avoid(link, started_at)
             raise

@@ -8,6 +8,9 @@
 A mismatch is a failure that only a change of configuration can fix, such as an unknown CA. A caller that is waiting
 gets it immediately. Work in the background keeps trying, because the server's side may be corrected.
 
+A 404 page is a mismatch, because a proxy such as Traefik has no route while its member restarts. `channel` makes it
+FINAL for a client that has never had a response from etcd, whose URL is more likely to be wrong.
+
 A proxy's 503 page is UNKNOWN too, because some proxies send it after they have forwarded the request.
 """
 
@@ -17,7 +20,7 @@ import math
 from collections.abc import Awaitable, Callable
 from enum import Enum
 from random import Random
-from typing import Final, TypeVar
+from typing import Final, TypeGuard, TypeVar
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
@@ -60,6 +63,7 @@ _BY_MESSAGE: Final = {
 _OUTAGE_STATUSES: Final = (408, 429, 500, 502, 503, 504)
 _KNOWN: Final = "_meaning"
 _MISMATCH: Final = "_is_mismatch"
+_UNROUTED: Final = "_is_unrouted"
 
 
 def meaning_of(error: BaseException) -> Meaning:
@@ -93,6 +97,16 @@ def as_mismatch(error: E) -> E:
 
 def is_mismatch(error: BaseException) -> bool:
     return hasattr(error, _MISMATCH)
+
+
+def as_unrouted(error: E) -> E:
+    """Record that the response was a 404 page. Return `error`."""
+    setattr(error, _UNROUTED, True)
+    return as_mismatch(error)
+
+
+def is_unrouted(error: BaseException) -> TypeGuard[EtcdError]:
+    return hasattr(error, _UNROUTED)
 
 
 def failure_of(request: object, error: Exception) -> Exception:

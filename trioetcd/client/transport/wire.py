@@ -13,7 +13,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.schema import message, nested, string, uint32
 from trioetcd.client.errors import EtcdError, ProtocolError, error_of
-from trioetcd.client.transport.failures import as_mismatch, error_of_page
+from trioetcd.client.transport.failures import as_mismatch, as_unrouted, error_of_page
 
 _SPEAKS_TLS: Final = b"Client sent an HTTP request to an HTTPS server"
 _ADVICE: Final = "check that this is a member's client URL"
@@ -84,9 +84,8 @@ def error_of_body(status: int, body: bytes) -> EtcdError:
     if _is_error_code(parsed.code):
         return error_of(parsed.code, parsed.message or parsed.error)
     text = f"the server returned HTTP {status} with {body[:200]!r} instead of an etcd JSON error"
-    return (
-        _error_of_stream_body(body) or error_of_page(status, text) or ProtocolError(Code.UNKNOWN, f"{text}; {_ADVICE}")
-    )
+    page = ProtocolError(Code.UNKNOWN, f"{text}; {_ADVICE}")
+    return _error_of_stream_body(body) or error_of_page(status, text) or (as_unrouted(page) if status == 404 else page)
 
 
 def response_of_body(kind: type[Any], body: bytes) -> Any:
