@@ -3,13 +3,18 @@
 With `trioetcd serve` running: `uvicorn --app-dir examples live_config:app`, then `curl 127.0.0.1:8000/greet/world`.
 """
 
+import asyncio
+import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
 from fastapi import FastAPI
 
-from trioetcd.client.aio import connect
+from trioetcd.client import EtcdError
+from trioetcd.client.aio import Client, connect
+
+logger = logging.getLogger(__name__)
 
 
 @dataclass
@@ -17,10 +22,30 @@ class Config:
     greeting: str = "Hello"
 
 
+async def follow_config(client: Client, loaded: asyncio.Event) -> None:
+    while True:
+        try:
+            async with client.mirror("config", value_type=Config, keep_last_valid=True) as mirror:
+                if "config" in mirror.errors:
+                    raise mirror.errors["config"]  # a new mirror has no valid value to keep
+                app.state.mirror = mirror
+                loaded.set()
+                await asyncio.Event().wait()  # until a final error, such as a changed password, ends the mirror
+        except EtcdError as error:
+            if not loaded.is_set():
+                raise  # the service does not start
+            logger.warning("reopening the mirror: %r", error)
+            await asyncio.sleep(1)
+
+
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    async with connect() as app.state.etcd, app.state.etcd.mirror("config", value_type=Config) as app.state.mirror:
+    async with connect() as app.state.etcd, asyncio.TaskGroup() as tasks:
+        loaded = asyncio.Event()
+        following = tasks.create_task(follow_config(app.state.etcd, loaded))
+        await loaded.wait()
         yield
+        following.cancel()
 
 
 app = FastAPI(lifespan=lifespan)

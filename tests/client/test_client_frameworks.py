@@ -13,13 +13,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 from fastapi import Depends, FastAPI
 from fastapi.testclient import TestClient
 
+from tests.client.routing_proxy import proxy_for
 from tests.harness.calls import wait_for
 from tests.harness.servers import free_ports
+from trioetcd.api import messages as m
 from trioetcd.testing.server import MemoryServer
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(400)]
@@ -63,22 +66,32 @@ def environment(project, **variables):
     )
 
 
+def documented(program):
+    (line,) = re.findall(rf"^```sh\n({program} .*)$", PAGE, re.MULTILINE)
+    return line
+
+
 @contextmanager
 def serving(program, project, etcd, flags="", **variables):
     """Run the page's command for a program, and stop it with SIGTERM. Yield a function that returns its log."""
-    (line,) = re.findall(rf"^```sh\n({program} .*)$", PAGE, re.MULTILINE)
-    log = project / f"{program}.log"
-    variables = environment(project, ETCDCTL_ENDPOINTS=",".join(etcd.endpoints), **variables)
-    command = [sys.executable, "-m", *shlex.split(f"{line} {flags}")]
+    with started(f"{documented(program)} {flags}", project, etcd.endpoints, **variables) as (process, log):
+        yield log
+        process.terminate()
+        assert process.wait(PATIENCE_SECONDS) == 0
+        assert "Traceback" not in log()
+
+
+@contextmanager
+def started(line, project, endpoints, **variables):
+    log = project / f"{line.split()[0]}.log"
+    variables = environment(project, ETCDCTL_ENDPOINTS=",".join(endpoints), **variables)
+    command = [sys.executable, "-m", *shlex.split(line)]
     with log.open("w") as output:
         process = subprocess.Popen(
             command, cwd=project, env=variables, stdout=output, stderr=output, start_new_session=True
         )
     try:
-        yield log.read_text
-        process.terminate()
-        assert process.wait(PATIENCE_SECONDS) == 0
-        assert "Traceback" not in log.read_text()
+        yield process, log.read_text
     finally:
         print(log.read_text())  # noqa: T201 # shown if the test fails
         if process.poll() is None:
@@ -145,6 +158,83 @@ def test_the_fastapi_service_survives_a_leader_kill_and_an_outage_and_hands_over
             assert seconds < 6, "a lease of 10 s that is renewed every 3.3 s was left to expire"
             until("uvicorn to replace the worker", lambda: client.get("cleanup/", prefix=True).count == 2)
         assert client.leases().leases == []
+
+
+class Service(NamedTuple):
+    command: str
+    path: str = "/greeting"
+    key: str = "config/greeting"
+    template: bytes = b"%s"
+    typo: bytes = b"Gr\xfc\xdf dich"  # Latin-1
+
+    def start(self, project, port, endpoints, **variables):
+        ports = {"UVICORN_PORT": str(port), "GUNICORN_CMD_ARGS": f"--bind 127.0.0.1:{port} --no-control-socket"}
+        return started(f"{self.command} --workers 1", project, endpoints, **ports | variables)
+
+    def check_follows(self, client, port, greeting):
+        client.put(self.key, self.template % greeting)
+        until(f"the greeting {greeting}", lambda: self.serves(port, greeting))
+
+    def serves(self, port, greeting):
+        status, body = request(port, self.path)
+        return status == 200 and greeting in body
+
+
+SERVICES = {
+    "fastapi": Service(documented("uvicorn")),
+    "django": Service(documented("gunicorn")),
+    "live_config": Service(
+        f"uvicorn --app-dir {shlex.quote(str(ROOT / 'examples'))} live_config:app",
+        path="/greet/world",
+        key="config",
+        template=b'{"greeting": "%s"}',
+        typo=b'{"greeting": "Hey",}',
+    ),
+}
+
+
+@pytest.mark.parametrize("service", SERVICES.values(), ids=list(SERVICES))
+def test_a_service_outlasts_a_typo_a_proxys_404_and_a_changed_password(project, service):
+    (port,) = free_ports(1)
+    with MemoryServer(auth=True) as etcd, etcd.connect() as root, proxy_for(etcd) as proxy:
+        root.call(m.AuthUserAddRequest(name="app", password="secret"))
+        root.call(m.AuthUserGrantRoleRequest(user="app", role="root"))
+        with service.start(project, port, [proxy.url], ETCDCTL_USER="app:secret") as (process, log):
+            service.check_follows(root, port, b"First")
+
+            root.put(service.key, service.typo)
+            with proxy.without_route():
+                root.put("filler")
+                etcd.compact()
+                assert service.serves(port, b"First")
+            until("the reload", lambda: "Watch" in proxy.requests)
+            assert all(service.serves(port, b"First") for _ in range(20))
+            service.check_follows(root, port, b"Second")
+
+            root.call(m.AuthUserChangePasswordRequest(name="app", password="changed"))
+            proxy.cut_connections()
+            until("the mirror to end", lambda: request(port, service.path)[0] in (500, 503))
+            root.call(m.AuthUserChangePasswordRequest(name="app", password="secret"))
+            service.check_follows(root, port, b"Third")
+
+            before = log()
+            process.terminate()
+            process.wait(PATIENCE_SECONDS)
+            assert "Traceback" not in log().removeprefix(before)
+
+
+@pytest.mark.parametrize("name", SERVICES)
+def test_a_service_that_starts_during_a_typo_does_not_use_its_defaults(project, name):
+    (port,), service = free_ports(1), SERVICES[name]
+    with MemoryServer() as etcd, etcd.connect() as client:
+        client.put(service.key, service.typo)
+        with service.start(project, port, etcd.endpoints) as (process, log):
+            if name == "django":
+                until("the failure", lambda: request(port, service.path)[0] == 500)
+                service.check_follows(client, port, b"First")
+            else:
+                assert process.wait(PATIENCE_SECONDS) != 0
+            assert re.search(f"(InvalidValue|ImproperlyConfigured): .*{service.key}", log())
 
 
 def test_a_lock_that_a_def_dependency_loses_fails_only_its_own_request():
