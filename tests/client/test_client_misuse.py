@@ -1,0 +1,120 @@
+"""Context managers that are used without their `with` statement."""
+
+from __future__ import annotations
+
+import gc
+import inspect
+import re
+
+import pytest
+
+from tests.client import wrappers
+from tests.client.flavors import FLAVORS, for_each_client
+from trioetcd import embed
+from trioetcd.client import aio
+from trioetcd.embed import aio as embed_aio
+from trioetcd.embed import blocking as embed_blocking
+from trioetcd.testing.server import MemoryServer
+
+BLOCKS = {
+    "client.watch(...) as watch": lambda client: client.watch("k"),
+    "client.lease(...) as lease": lambda client: client.lease(600),
+    "client.mirror(...) as mirror": lambda client: client.mirror("k"),
+    "client.snapshot(...) as snapshot": lambda client: client.snapshot(),
+    "client.register(...) as registration": lambda client: client.register("r", "v"),
+    "election.campaign(...) as leadership": lambda client: client.election("e").campaign(),
+    "election.observe(...) as leaders": lambda client: client.election("e").observe(),
+    "barrier.hold(...)": lambda client: client.barrier("b").hold(),
+    "queue.work(...) as item": lambda client: client.queue("q").work(),
+    "queue.claim(...) as claim": lambda client: client.queue("q").claim(),
+}
+USES = [iter, next, len, dict, lambda one: one.id, lambda one: one["k"], lambda one: "k" in one]
+
+
+@pytest.fixture(scope="module")
+def etcd():
+    with MemoryServer() as server:
+        yield server
+
+
+def is_async(flavor):
+    return flavor is not FLAVORS["blocking"]
+
+
+def advice(flavor, item):
+    return re.escape(f"write `{'async ' * is_async(flavor)}with {item}:`")
+
+
+def test_every_block_is_listed():
+    assert {item.partition("(")[0] for item in BLOCKS} == {
+        f"{owner.lower()}.{name}"
+        for owner in wrappers.CLASSES
+        for name, method in inspect.getmembers(getattr(aio, owner), inspect.isfunction)
+        if "ContextManager" in method.__annotations__.get("return", "")
+    }
+
+
+@for_each_client
+async def test_a_dropped_block_warns_once_at_the_callers_line(flavor, etcd):
+    async with flavor.connect(etcd.endpoints) as client:
+        for item, make in BLOCKS.items():
+            with pytest.warns(RuntimeWarning, match=f"never entered.*{advice(flavor, item)}") as caught:
+                make(client)
+            assert [one.filename for one in caught] == [__file__]
+
+
+@pytest.mark.parametrize(
+    "function", [FLAVORS["trio"].connect, aio.connect, embed.embed, embed_aio.embed, embed_blocking.embed]
+)
+def test_a_client_that_is_never_opened_warns(function):
+    with pytest.warns(RuntimeWarning, match=rf"with {function.__name__}\(\.\.\.\) as client:"):
+        function("unused")
+
+
+@pytest.mark.slow(quick_cases=1)
+@for_each_client
+async def test_a_block_in_place_of_its_value_shows_the_statement_and_can_still_be_entered(flavor, etcd):
+    async with flavor.connect(etcd.endpoints) as client:
+        for item, make in BLOCKS.items():
+            block = make(client)
+            raw = getattr(block, "target", block)
+            for use in [*USES, aiter, anext] if is_async(flavor) else USES:
+                with pytest.raises((TypeError, AttributeError), match=advice(flavor, item)):
+                    use(raw)
+            if is_async(flavor):
+                with pytest.raises(TypeError, match=advice(flavor, item)):
+                    await raw
+            if "lease" in item:
+                with pytest.raises(TypeError, match=advice(flavor, item)):
+                    await client.put("k", lease=raw)
+            if "queue" in item:
+                await client.queue("q").put("item")
+            async with block:
+                pass
+
+
+@for_each_client
+async def test_a_lock_in_place_of_a_held_lock_shows_both_forms(flavor, etcd):
+    async with flavor.connect(etcd.endpoints) as client:
+        with pytest.raises(RuntimeError, match="`with` block, or call `acquire`"):
+            _ = client.lock("l").guard
+        if is_async(flavor):
+            with pytest.raises(TypeError, match=r"`async with client.lock.*`await lock.acquire\(\)`"):
+                await client.lock("l")
+
+
+@for_each_client
+async def test_a_decorator_and_a_failed_entry_do_not_warn(flavor, etcd, recwarn):
+    async def read():
+        return await client.get_value("r")
+
+    async with flavor.connect(etcd.endpoints) as client:
+        if is_async(flavor):
+            decorated = client.register("r", "v")(read)
+            assert await decorated() == b"v"
+        else:
+            assert client.target.register("r", "v")(client.target.get_value)("r") == b"v"
+    with pytest.raises(RuntimeError, match="closed"):
+        await client.watch("k").__aenter__()
+    gc.collect()
+    assert [*recwarn] == []
