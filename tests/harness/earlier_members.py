@@ -51,7 +51,7 @@ def module_of(release, name):
 
 
 def config_for(release, config):
-    """Convert the settings that identify a member, its limits file and its retention. Others keep their defaults."""
+    """Convert the settings that identify a member, its limits, retention and password. Others keep their defaults."""
     if release is None:
         return config
     old = module_of(release, "config")
@@ -62,7 +62,13 @@ def config_for(release, config):
 
     if (retention := config.auto_compaction) is not None:
         retention = getattr(module_of(release, "config.auto_compaction"), type(retention).__name__)(*retention)
+    founding = {}
+    if (password := config.initial_root_password) is not None and "initial_root_password" in known:
+        kind = module_of(release, "config.root_password").RootPassword
+        password = kind(origin=password.origin, path=password.path, text=password.text)
+        founding = {"initial_root_password": password, "bcrypt_cost": config.bcrypt_cost}
     return old.MemberConfig(
+        **founding,
         auto_compaction=retention,
         initial_cluster=tuple(old.InitialMember(one.name, urls(one.peer_urls)) for one in config.initial_cluster),
         **{name: getattr(config, name) for name in _SHARED_SETTINGS if name in known},

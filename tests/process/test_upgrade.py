@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.releases import RELEASES, earlier_command, extract_earlier_version
+from tests.harness.releases import RELEASES, earlier_command, extract_earlier_version, releases_since
 from tests.harness.servers import Server, cluster_of, running, trioetcd_command
 from tests.harness.wire import Connection
 from tests.process.client import call, everything, put
@@ -179,3 +179,25 @@ def test_a_v2_directory_is_renewed_only_while_no_member_is_of_an_earlier_release
         restart_second_as(earlier)
         assert renew_at_each(4000) == [(500, refusal)] * 4
         assert common_state()["expiration"] == renewed
+
+
+@pytest.mark.parametrize("earlier", releases_since("1.1.0"), indirect=True)
+@pytest.mark.slow
+def test_a_renewed_v2_directory_survives_an_upgrade(tmp_path: Path, earlier: list[str]) -> None:
+    (server,) = cluster_of("trioetcd", tmp_path, count=1, extra=("--enable-v2",))
+
+    def directory() -> dict[str, Any]:
+        return {**json.loads(call_v2(server, "GET", "d?quorum=true")[1])["node"], "ttl": None}
+
+    server.use_program(earlier)
+    with running(server):
+        assert call_v2(server, "PUT", "d?dir=true&ttl=1000")[0] == call_v2(server, "PUT", "d/a?value=1")[0] == 201
+        created = directory()
+        assert call_v2(server, "PUT", "d?ttl=2000&prevExist=true&refresh=true")[0] == 200
+        renewed = directory()
+        assert renewed["expiration"] > created["expiration"]
+        server.kill()
+        start_as(server, trioetcd_command())
+        assert directory() == renewed
+        assert call_v2(server, "PUT", "d?ttl=3000&prevExist=true&dir=true")[0] == 200
+        assert directory()["expiration"] > renewed["expiration"]
