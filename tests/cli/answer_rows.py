@@ -76,6 +76,7 @@ _KEY = ["put k v"]
 _LEASED = '{"lease": "1f", "ttl": 600}\n{"key": "k", "value": "v", "lease": "1f"}\n'
 simple("get", "k", "^k\nv\n$", before=_KEY)
 simple("ls", "", "k", before=_KEY)
+simple("history", "k", "^2\tPUT\tk\tv\n3\tDELETE\tk\n$", before=[*_KEY, "del k", "put other v"])
 simple("du", "", "1 +all", before=_KEY)
 write("put", "k v", "OK", after=("get k", "k\nv"))
 write("put --ttl", "600 k v", "OK", after=("export", '"ttl": 600}\n{"key": "k"'))

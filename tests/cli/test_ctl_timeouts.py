@@ -29,7 +29,7 @@ def run(monkeypatch, tmp_path):
         await trio.sleep_forever()
 
     @asynccontextmanager
-    async def stream(*_):
+    async def stream(*_, **__):
         yield await call()
 
     async def run_inline(work, *arguments, **_):  # virtual time would pass while a thread works

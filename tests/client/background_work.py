@@ -13,6 +13,7 @@ import pytest
 import trio
 
 from trioetcd.client import Compacted, EtcdError, LeaseLost, LeaseNotFound
+from trioetcd.client.transport.failures import is_over_limit
 
 TTL = 10
 BACKGROUND = {}
@@ -79,6 +80,22 @@ async def next_events(watch):
 watching("Watch.__anext__: resuming", next_event)
 watching("Watch.revisions: resuming", lambda watch: anext(watch.revisions()))
 watching("Watch.next_response: resuming", next_events)
+
+
+@row("History.__anext__: resuming")
+async def _(client, world):
+    """As with any read, a caller over its limit gets that error, and can continue afterward."""
+    await world.other.put("k", "1")
+    await world.other.put("other")
+    async with client.history("k") as history:
+        assert (await anext(history)).value == b"1"
+        await world.begin()
+        try:
+            assert await anext(history, None) is None
+        except EtcdError as error:
+            if not is_over_limit(error):
+                raise
+            assert await anext(history, None) is None
 
 
 @row("Mirror.changes: reloading")

@@ -99,6 +99,19 @@ async def _(client):
         yield reading(watch.next_response, lambda response: [event.value for event in response.events], [[b"1"]])
 
 
+@operation("History.__anext__")
+async def _(client):
+    async def read():
+        event = await anext(history, None)
+        return event and event.value
+
+    await client.put("k", "1")
+    await client.put("other")
+    async with client.history("k") as history:
+        assert await read() == b"1"
+        yield reading(read, lambda value: value, [None])
+
+
 @operation("Scan.__anext__")
 async def _(client):
     await client.txn(success=[put_op("k1", ""), put_op("k2", "")])
@@ -275,6 +288,7 @@ for _name, _make in {
     "Client.register": lambda client: client.register("k", ttl=TTL),
     "Client.mirror": lambda client: client.mirror("k"),
     "Client.snapshot": lambda client: client.snapshot(),
+    "Client.history": lambda client: client.history("k"),
     "Client.watch": lambda client: client.watch("k"),
     "Barrier.hold": lambda client: client.barrier("k").hold(ttl=TTL),
     "Election.campaign": lambda client: client.election("e").campaign(ttl=TTL),

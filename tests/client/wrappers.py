@@ -25,6 +25,7 @@ CLASSES: Final = {
     "Client": {"attempts", "follower"},
     "Barrier": set(),
     "Election": set(),
+    "History": {"aclose", "next_nowait", "start", "wait_ready"},
     "Lease": {
         "abandon",
         "catch_up",

@@ -213,13 +213,10 @@ def test_a_member_whose_data_differs_is_found_and_replaced(page: Page) -> None:
 
 
 def test_deleted_keys_are_put_back_from_the_history_and_from_a_snapshot(page: Page) -> None:
-    metric, watch, put_back, restore, serve, copy = page.blocks(DELETED)
+    history, put_back, restore, serve, copy = page.blocks(DELETED)
     page.run("trioetcd put app/b 2; trioetcd compaction 3; trioetcd snapshot save backup.snap")
     page.run("trioetcd del app/ --prefix; trioetcd put other 3")
-    watching = page.talk(watch.replace("$OLDEST", page.run(f"{metric}printf $OLDEST")))
-    assert watching.stdout is not None
-    assert any('"Type" : DELETE' in line for line in watching.stdout)
-    deleted_at = next(int(line.split()[-1]) for line in watching.stdout if "ModRevision" in line)
+    deleted_at = int(re.search(r"(\d+)\tDELETE\tapp/a\n", page.run(history))[1])
     page.run(f"REVISION={deleted_at - 1}\n{put_back}")
     assert_recovered(page, {"app/a": "1", "app/b": "2", "other": "3"})
 

@@ -142,7 +142,7 @@ def row(commands: str, *, has_own_cluster: bool = False, needs_no_cluster: bool 
 # -- keys
 
 
-@row("put, get, txn, ls, du, del")
+@row("put, get, txn, ls, du, del, history")
 def keys(cell: Cell) -> None:
     if cell.cluster.setup.origin:
         assert cell.run(f"get {OLD_KEY} --print-value-only") == "old\n"
@@ -154,6 +154,8 @@ def keys(cell: Cell) -> None:
     assert cell.json("du app/keys/")["keys"] == 2
     assert cell.run("del app/keys/ --prefix") == "2\n"
     assert cell.admin.get("app/keys/", prefix=True).count == 0
+    cell.put("app/keys-later", "the history must end without an event at the newest revision")
+    assert cell.run("history app/keys/b").endswith("\tDELETE\tapp/keys/b\n")
 
 
 @row("watch")

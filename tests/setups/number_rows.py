@@ -88,6 +88,7 @@ COMMANDS = {
         {"--lease=HEX": (OK, _NO_LEASE, _NO_LEASE, NO), "--ttl": (NO, NO, Refused("too large lease TTL"), NO)},
     ),
     "watch": Command("watch k", "", {"--rev": (WAITS, COMPACTED, WAITS, NO)}),
+    "history": Command("history k", "PUT\tk\tnew", {"--rev": (OK, NO, FUTURE, NO)}),
     "export": Command("export --prefix=k", '"value": "new"', {"--rev": (OK, NO, FUTURE, NO)}),
     "compaction": Command("compaction --", "compacted revision", {"TEXT": (OK, COMPACTED, FUTURE, NO)}),
     "lease grant": Command("lease grant --", r"TTL\(15s\)", {"TTL": (OK, OK, Refused("too large lease TTL"), NO)}),

@@ -85,6 +85,14 @@ async def watch(client: Any, revision: int) -> object:
 
 
 row("Client.watch(start_revision)", watch, b"next", Raises(Compacted), "waits", OUT_OF_RANGE)
+row(
+    "Client.history(start_revision)",
+    lambda c, n: entered(c.history("k", start_revision=n)),
+    True,
+    INVALID,
+    FUTURE,
+    OUT_OF_RANGE,
+)
 
 # -- lease IDs. To etcd, negative IDs are ordinary ones.
 

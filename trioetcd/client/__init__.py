@@ -20,6 +20,7 @@ trio.run(main)
 from trioetcd.api.messages import EventType, FilterType, SortOrder, SortTarget
 from trioetcd.client import _aliases
 from trioetcd.client.client import Client, connect
+from trioetcd.client.core.history import History
 from trioetcd.client.core.keys import FROM_KEY, LeaseId, Text, prefix_end
 from trioetcd.client.core.lease import Lease
 from trioetcd.client.core.scan import Scan
@@ -88,6 +89,7 @@ __all__ = [
     "FailedPrecondition",
     "FilterType",
     "FutureRevision",
+    "History",
     "InvalidArgument",
     "InvalidValue",
     "KeyNotFound",

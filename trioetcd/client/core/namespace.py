@@ -37,8 +37,8 @@ class Namespace:
         return response
 
     @asynccontextmanager
-    async def stream(self, request: object) -> AsyncIterator[Messages]:
-        async with self._caller.stream(self.enter(request)) as messages:
+    async def stream(self, request: object, *, poll: object = None) -> AsyncIterator[Messages]:
+        async with self._caller.stream(self.enter(request), poll=poll) as messages:
             yield _StrippedStream(messages, self)
 
     def retry_deadline(self) -> float:

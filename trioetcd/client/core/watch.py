@@ -32,6 +32,7 @@ from trioetcd.client.transport.grpc_watches import FellBehind
 
 _DENIALS_MAX: Final = 8
 """Each change to users or roles outdates a JWT again, so several may coincide with creating a watch."""
+_PROGRESS_REQUEST: Final = m.WatchRequest(progress_request=m.WatchProgressRequest())
 _EVENT_TYPES: Final = {int(kind): kind for kind in m.EventType}
 """Converts decoded integers to enum members, so that `event.type is EventType.DELETE` works."""
 
@@ -44,8 +45,11 @@ class Watch:
     events. The iteration ends when the block exits.
     """
 
-    def __init__(self, *, channel: Caller, request: m.WatchCreateRequest, random: Random) -> None:
+    def __init__(
+        self, *, channel: Caller, request: m.WatchCreateRequest, random: Random, requests_progress: bool = False
+    ) -> None:
         self._channel = channel
+        self._requests_progress = requests_progress
         self._request = request
         self._backoff = Backoff(random)
         self._next_revision = request.start_revision  # if 0, set by the `created` response
@@ -177,9 +181,9 @@ class Watch:
 
     def _pop_revision(self) -> list[m.Event]:
         events = [self.next_nowait()]
-        revision = _revision_of(events[0])  # servers never split a revision, so the rest is already buffered
+        revision = revision_of(events[0])  # servers never split a revision, so the rest is already buffered
         with suppress(IndexError):  # the Trio thread may have closed the watch
-            while self._events and _revision_of(self._events[0]) == revision:
+            while self._events and revision_of(self._events[0]) == revision:
                 events.append(self._events.popleft())
         return events
 
@@ -225,8 +229,13 @@ class Watch:
         """Open a stream and wait until the watch is created. Close the stream on failure."""
         async with AsyncExitStack() as connection:
             request = m.WatchRequest(create_request=self._create_request())
-            messages = await connection.enter_async_context(self._channel.stream(request))
-            self._take(await self._next_response(messages))
+            stream = self._channel.stream(request, poll=_PROGRESS_REQUEST if self._requests_progress else None)
+            messages = await connection.enter_async_context(stream)
+            first = await self._next_response(messages)
+            while self._requests_progress and not (first.created or first.canceled):
+                # Until it has sent `created`, etcd holds back a watch's events, but not its progress.
+                first = await self._next_response(messages)
+            self._take(first)
             await self._check_rollback()
             self._connection = connection.pop_all()
             self._messages = messages
@@ -238,8 +247,7 @@ class Watch:
             return
         header = await self._read_header()  # the member may only be lagging
         if header is not None and header.revision < seen:
-            message = f"the cluster went back from revision {seen} to {header.revision}: it was restored or replaced"
-            raise RolledBack(Code.OUT_OF_RANGE, message, header.revision)
+            raise rolled_back(seen, header.revision)
 
     async def _read_header(self, range_end: bytes = b"") -> m.ResponseHeader | None:
         """Read from the watch's first key. The read is linearizable, so its header has the revision of the cluster."""
@@ -278,7 +286,7 @@ class Watch:
             self._progress.clear()
             # Adding a list is atomic, so no other thread sees part of a revision.
             self._events.extend([*_without_repetitions(response.events, self._next_revision)])
-            self._next_revision = max(self._next_revision, _revision_of(response.events[-1]) + 1)
+            self._next_revision = max(self._next_revision, revision_of(response.events[-1]) + 1)
         else:
             self._next_revision = max(self._next_revision, revision + 1)
 
@@ -303,6 +311,11 @@ class Revisions:
         return self._watch._pop_revision()  # noqa: SLF001 # the watch's own iterator
 
 
+def rolled_back(seen: int, current: int) -> RolledBack:
+    message = f"the cluster went back from revision {seen} to {current}: it was restored or replaced"
+    return RolledBack(Code.OUT_OF_RANGE, message, current)
+
+
 def _cancellation(response: m.WatchResponse) -> EtcdError:
     if response.compact_revision:
         code, message = ErrorKind.COMPACTED.value
@@ -310,13 +323,13 @@ def _cancellation(response: m.WatchResponse) -> EtcdError:
     return error_of_reason(response.cancel_reason or "etcdserver: watch canceled")
 
 
-def _revision_of(event: m.Event) -> int:
+def revision_of(event: m.Event) -> int:
     return event.kv.mod_revision if event.kv is not None else 0
 
 
 def _without_repetitions(events: list[m.Event], next_revision: int) -> Iterator[m.Event]:
     for event in events:
-        if _revision_of(event) >= next_revision:
+        if revision_of(event) >= next_revision:
             event.type = _EVENT_TYPES.get(event.type, event.type)
             yield event
 

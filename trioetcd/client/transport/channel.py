@@ -117,8 +117,8 @@ class Caller(Protocol):
         """Send a unary request. `repeatable` allows retries; by default, only reads are retried."""
         ...
 
-    def stream(self, request: object) -> AbstractAsyncContextManager[Messages]:
-        """Open a response stream for the duration of the block."""
+    def stream(self, request: object, *, poll: object = None) -> AbstractAsyncContextManager[Messages]:
+        """Open a response stream for the duration of the block. For `poll`, see `Method`."""
         ...
 
     def retry_deadline(self) -> float:
@@ -403,7 +403,7 @@ class Channel:
             with_meaning(error, Meaning.FINAL)
 
     @asynccontextmanager
-    async def stream(self, request: object) -> AsyncIterator[Messages]:
+    async def stream(self, request: object, *, poll: object = None) -> AsyncIterator[Messages]:
         """Open a response stream at the first reachable endpoint.
 
         Raises Unavailable if no endpoint is reachable, and one of BROKEN if the connection fails later. If the block
@@ -411,14 +411,17 @@ class Channel:
         """
         if self._links.preferred.closed:
             raise ClientClosed(_CLOSED)
+        method = self._methods[type(request)]
+        if poll is not None:  # its response concerns the whole stream
+            method = method._replace(poll=poll, shares_stream=False)
         token = await self._get_token()
         try:
             async with AsyncExitStack() as stack:
-                messages = await self._open_stream(request, stack, token)
-                if self._methods[type(request)].has_one_request:
+                messages = await self._open_stream(method, request, stack, token)
+                if method.has_one_request:
                     may_renew, reopen = (
                         partial(self._session.may_renew, token),
-                        partial(self._open_stream, request, stack),
+                        partial(self._open_stream, method, request, stack),
                     )
                     messages = _ReauthenticatingStream(messages, may_renew, reopen, self._with_new_token)
                 yield messages
@@ -426,11 +429,11 @@ class Channel:
             self._session.may_renew(token, error)
             raise
 
-    async def _open_stream(self, request: object, stack: AsyncExitStack, token: str) -> Messages:
+    async def _open_stream(self, method: Method, request: object, stack: AsyncExitStack, token: str) -> Messages:
         failures: list[Exception] = []
         for link in self._links.in_order():
             try:
-                messages = await stack.enter_async_context(self._stream_at(link, request, token))
+                messages = await stack.enter_async_context(self._stream_at(link, method, request, token))
             except (CannotConnect, Untouched) as error:
                 failures.append(_at(link, "cannot connect", error))
             else:
@@ -439,9 +442,8 @@ class Channel:
         raise _unavailable("cannot connect to any endpoint", failures) from failures[-1]
 
     @asynccontextmanager
-    async def _stream_at(self, link: Link, request: object, token: str) -> AsyncIterator[Messages]:
+    async def _stream_at(self, link: Link, method: Method, request: object, token: str) -> AsyncIterator[Messages]:
         started_at, is_open = trio.current_time(), False
-        method = self._methods[type(request)]
         try:
             async with link.stream(method, request, token) as messages:
                 is_open = True

@@ -25,7 +25,7 @@ from trioetcd.api.errors import Code
 from trioetcd.client.errors import ProtocolError, error_of
 from trioetcd.client.transport import Messages, NoGrpc, Untouched
 from trioetcd.client.transport.failures import error_of_page
-from trioetcd.client.transport.grpc_watches import SharedWatches
+from trioetcd.client.transport.grpc_watches import PolledMessages, SharedWatches
 from trioetcd.client.transport.methods import Method, cancel_if_late
 from trioetcd.client.transport.tracing import TRACEPARENT
 from trioetcd.error_groups import first_error
@@ -174,7 +174,7 @@ class GrpcConnection:
                 yield watch
         else:
             async with self._own_stream(method, request, token) as messages:
-                yield messages
+                yield messages if method.poll is None else PolledMessages(messages, method.poll)
 
     def _watches_of(self, method: Method, token: str | None) -> SharedWatches:
         if self._tasks.cancel_scope.cancel_called:  # `usable` changes only after the nursery has closed

@@ -10,10 +10,11 @@ stream closes with its last watch.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 import trio
 
@@ -23,6 +24,8 @@ from trioetcd.client.transport import Messages, Untouched
 
 HELD_BYTES_MAX: Final = 1 << 20
 """The buffer limit for each watch. It may be exceeded by one response."""
+_POLL_SECONDS: Final = 0.05
+"""Half of the interval at which etcd catches up its watchers."""
 
 
 class FellBehind(Exception):
@@ -36,6 +39,24 @@ class OpenMessages(Messages, Protocol):
     """The encoded size of the last message, in bytes."""
 
     def send(self, request: object) -> None: ...
+
+
+class PolledMessages(Messages):
+    """The responses of an unshared stream, which sends `poll` whenever they pause."""
+
+    def __init__(self, messages: OpenMessages, poll: object) -> None:
+        self._messages = messages
+        self._poll = poll
+        self._poll_at = math.inf  # it outlasts a cancellation, so that a caller with short timeouts also polls
+
+    async def receive(self) -> Any:
+        while True:
+            with trio.move_on_at(self._poll_at) as pause:
+                message = await self._messages.receive()
+            self._poll_at = trio.current_time() + _POLL_SECONDS
+            if not pause.cancelled_caught:
+                return message
+            self._messages.send(self._poll)
 
 
 class OneWatch(Messages):

@@ -73,11 +73,12 @@ class JsonConnection:
     async def stream(self, method: Method, request: object, token: str | None) -> AsyncIterator[JsonMessages]:
         """Open a response stream.
 
-        Only one request can be sent, because Go's HTTP/1.1 server does not respond until the request body is complete.
+        No request can be sent later, because Go's HTTP/1.1 server does not respond until the request body is complete.
         """
         headers = [*_headers(token), *([] if method.requires_leader is False else [_REQUIRE_LEADER])]
+        body = _encoded(request) + (b"" if method.poll is None else b"\n" + _encoded(method.poll))
         with _failures():
-            async with self._http.stream("POST", method.json_path, headers, _encoded(request)) as exchange:
+            async with self._http.stream("POST", method.json_path, headers, body) as exchange:
                 yield JsonMessages(self, exchange, method)
 
     async def discard(self) -> None:

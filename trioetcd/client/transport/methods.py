@@ -30,6 +30,8 @@ class Method(NamedTuple):
     """Whether gRPC calls send the `hasleader` metadata. By default, only streams do."""
     shares_stream: bool = True
     """False gives a Watch call its own gRPC stream, on which the caller can `send` further requests."""
+    poll: object = None
+    """A request that follows the first one on a stream. gRPC repeats it while waiting, and JSON sends it only once."""
 
     def timeout(self) -> bytes | None:
         """Return the `grpc-timeout` for the current task's deadline, if this is a unary RPC.

@@ -26,7 +26,11 @@ class _Style:
         yield self.text(pair.value)
 
     def text(self, data: bytes) -> bytes:
-        return b"".join(b"\\x%02x" % byte for byte in data) if self.is_hex else data
+        return hex_text(data).encode() if self.is_hex else data
+
+
+def hex_text(data: bytes) -> str:
+    return "".join(f"\\x{byte:02x}" for byte in data)
 
 
 def of(response: Any, facts: Mapping[str, Any], *, is_hex: bool, is_value_only: bool) -> list[Line]:

@@ -1,0 +1,82 @@
+"""`history`: the retained changes of a key or a prefix."""
+
+from __future__ import annotations
+
+import json
+import os
+from contextlib import AsyncExitStack
+from functools import partial
+
+import click
+
+from trioetcd.api import messages as m
+from trioetcd.api.go_compat.text import lease_text
+from trioetcd.cli.ctl.arguments import command
+from trioetcd.cli.ctl.command import Invocation, printing
+from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
+from trioetcd.cli.ctl.json_lines import bytes_field
+from trioetcd.cli.ctl.key_completion import complete_key
+from trioetcd.cli.ctl.output.display import Display
+from trioetcd.cli.ctl.output.simple import hex_text
+from trioetcd.cli.ctl.output.terminal import escape_line
+from trioetcd.client import Compacted, History, RolledBack
+
+
+@command("history", needs="history needs one key")
+@click.argument("key", shell_complete=complete_key)
+@click.option("--prefix", is_flag=True, help="Select all keys that start with KEY.")
+@click.option("--rev", type=int, default=0, help="Start at this revision instead of the oldest one.")
+@printing
+async def history(call: Invocation, key: str, rev: int, *, prefix: bool) -> None:
+    """Print the changes of KEY that have not been compacted, oldest first, and exit.
+
+    Each line has a revision, PUT or DELETE, the key and its new value, separated by tabs. Control characters are
+    escaped; -w json prints one object per line, with the exact keys and values.
+    """
+    if call.display.write_out not in ("simple", "json"):
+        raise Refusal(f"{call.display.write_out} not supported as output format", Exit.BAD_FEATURE)
+    if rev < 0:
+        raise bad_arguments(f"--rev must be 0 or greater, not {rev}")
+    open_history = partial(call.client.history, os.fsencode(key), prefix=prefix)
+    async with AsyncExitStack() as stack:
+        try:
+            changes = await stack.enter_async_context(open_history(start_revision=rev))
+        except RolledBack:
+            raise
+        except Compacted:  # all retained changes are later than --rev
+            changes = await stack.enter_async_context(open_history())
+        if changes.compact_revision:
+            click.echo(f"Changes before revision {changes.compact_revision} have been compacted.", err=True)
+        await _print_changes(changes, call.display)
+
+
+async def _print_changes(changes: History, display: Display) -> None:
+    last = 0
+    try:
+        async for event in changes:
+            pair = event.kv or m.KeyValue()
+            last = pair.mod_revision
+            display.line(_line(event, pair, is_hex=display.is_hex) if display.is_simple else _json(event, pair))
+    except RolledBack:
+        raise
+    except Compacted as error:
+        raise Refusal(
+            f"revisions {last + 1} to {error.revision - 1} were compacted before they could be read; "
+            f"for the later changes, repeat the command with --rev {error.revision}"
+        ) from error
+
+
+def _line(event: m.Event, pair: m.KeyValue, *, is_hex: bool) -> str:
+    fields = [pair.key, pair.value] if event.type == m.EventType.PUT else [pair.key]
+    texts = (hex_text(one) if is_hex else escape_line(one.decode("utf-8", "surrogateescape")) for one in fields)
+    return "\t".join([str(pair.mod_revision), m.EventType(event.type).name, *texts])
+
+
+def _json(event: m.Event, pair: m.KeyValue) -> str:
+    change = {"revision": pair.mod_revision, "type": m.EventType(event.type).name, **bytes_field("key", pair.key)}
+    if event.type == m.EventType.PUT:
+        change |= bytes_field("value", pair.value)
+        change |= {"create_revision": pair.create_revision, "version": pair.version}
+        if pair.lease:
+            change["lease"] = lease_text(pair.lease)
+    return json.dumps(change)
