@@ -182,6 +182,14 @@ async def test_the_debug_tasks_endpoint_lists_every_task(autojump_clock: MockClo
         assert {"depth", "name", "waits_at"} <= lines[0].keys()
 
 
+async def test_the_debug_tasks_endpoint_names_the_nursery_of_each_task(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as cluster:
+        lines = json_text.loads(await debug_tasks(cluster, cluster.members[0], "?json"))
+        for level, names in LEVELS:
+            assert {line["nursery"] for line in lines if line["name"].endswith(names)} == {level}
+        assert [*dict.fromkeys(line["nursery"] for line in lines)] == ["", "core", "peers", "background", "clients"]
+
+
 async def test_the_debug_tasks_endpoint_shows_what_each_task_awaits_and_for_how_long(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         nursery.start_soon(trio.sleep_forever, name="the one that hangs")

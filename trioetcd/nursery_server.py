@@ -30,6 +30,7 @@ from trioetcd.config import MemberConfig, StartRefused, join_urls
 from trioetcd.error_groups import first_error, sole_error
 from trioetcd.node.auth.founding import load_password
 from trioetcd.node.consensus.ticking import advance_first_election, tick_loop
+from trioetcd.node.diagnostics.task_tree import name_nursery
 from trioetcd.node.environment import Environment, RunBlocking
 from trioetcd.node.maintenance.corruption import refuse_corrupt_start
 from trioetcd.node.monitoring.member_view import MemberView
@@ -184,6 +185,7 @@ class _Tree:
             self._supervisor.supervising(self._hand_over),
             trio.open_nursery() as core,
         ):
+            name_nursery(core, "core")
             if member.reader is not None:
                 await start(core, Role.ESSENTIAL, member.reader.run)
             await start(core, Role.ESSENTIAL, components.clients.turns.run)
@@ -196,9 +198,11 @@ class _Tree:
             await start(core, Role.ESSENTIAL, components.snapshotter.run)
             await start(core, Role.RAFT, self._tick)
             async with trio.open_nursery() as peers:
+                name_nursery(peers, "peers")
                 await self._start_peers(peers, peer_listeners)
                 start_soon(peers, Role.ESSENTIAL, self._advance_first_election)
                 async with trio.open_nursery() as background:
+                    name_nursery(background, "background")
                     for role, run in member.make_background_tasks():
                         await start(background, role, run)
                     if config.listen_metrics_urls:
@@ -269,6 +273,7 @@ class _Tree:
         is_pending = self._member.founding.is_pending
         served = [] if is_pending else self._member.front_end.make_listeners(listeners, http_listeners)
         async with trio.open_nursery() as clients:
+            name_nursery(clients, "clients")
             for listener in served:
                 await self._supervisor.start(clients, Role.ESSENTIAL, listener.run)
             if is_servable:

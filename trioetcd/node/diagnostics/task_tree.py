@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from itertools import islice, repeat
 from operator import attrgetter
 from typing import Final, NamedTuple
+from weakref import WeakKeyDictionary
 
 import trio
 
@@ -27,15 +28,23 @@ _STEP_COUNTER: Final = "_schedule_points"
 _BASIC: Final = ("trioetcd.parking", "trioetcd.net.sockets.")
 """Low-level wait modules. Their callers are shown instead, which is more informative."""
 
+_nursery_names: Final[WeakKeyDictionary[trio.Nursery, str]] = WeakKeyDictionary()
+
+
+def name_nursery(nursery: trio.Nursery, name: str) -> None:
+    """Give a nursery a name to show in the tree. Trio names only tasks."""
+    _nursery_names[nursery] = name
+
 
 class TaskLine(NamedTuple):
-    """One task in the tree. `waits_seconds` is a lower bound."""
+    """One task in the tree. `waits_seconds` is a lower bound, and `nursery` is empty if that has no name."""
 
     depth: int
     name: str
     waits_at: str
     waits_for: str
     waits_seconds: float
+    nursery: str
 
 
 class TaskTimes:
@@ -77,8 +86,8 @@ NO_TIMES: Final = TaskTimes()
 
 def task_lines(times: TaskTimes = NO_TIMES) -> Iterator[TaskLine]:
     """Yield all tasks in depth-first order. Must be called from the Trio thread."""
-    for depth, task in _tasks():
-        yield TaskLine(depth, task.name, *_wait_location(task), round(times.waits_seconds(task), 1))
+    for depth, nursery, task in _tasks():
+        yield TaskLine(depth, task.name, *_wait_location(task), round(times.waits_seconds(task), 1), nursery)
 
 
 def render(*, as_json: bool, times: TaskTimes = NO_TIMES) -> bytes:
@@ -102,17 +111,17 @@ def _text(line: TaskLine) -> str:
     return f"{'  ' * line.depth}{line.name}  ({line.waits_at}{waits_for}{since})"
 
 
-def _tasks() -> Iterator[tuple[int, trio.lowlevel.Task]]:
-    """Yield (depth, task) pairs in depth-first order."""
-    found = [(0, _root())]
+def _tasks() -> Iterator[tuple[int, str, trio.lowlevel.Task]]:
+    """Yield (depth, nursery name, task) in depth-first order. A task's outer nurseries precede its inner ones."""
+    found = [(0, "", _root())]
     while found:
-        depth, task = found.pop()
+        depth, nursery_name, task = found.pop()
         if task.coro.cr_frame is None:  # it has exited since it was found
             continue
-        yield depth, task
+        yield depth, nursery_name, task
         for nursery in reversed(task.child_nurseries):
             children = sorted(nursery.child_tasks, key=attrgetter("name"), reverse=True)
-            found.extend(zip(repeat(depth + 1), children))
+            found.extend(zip(repeat(depth + 1), repeat(_nursery_names.get(nursery, "")), children))
 
 
 def _root() -> trio.lowlevel.Task:

@@ -41,10 +41,16 @@ export class TasksView {
     for (const task of this.tasks) {
       const node = { ...task, children: [] };
       path.length = task.depth + 1;
+      if (task.nursery && task.nursery !== path.at(-1).opens) {
+        // The nurseries of one task are nested, and arrive from the outside in. So this one takes the later siblings too.
+        const nursery = { opens: task.nursery, children: [] };
+        path.pop().children.push(nursery);
+        path.push(nursery);
+      }
       path.at(-1).children.push(node);
       path.push(node);
     }
-    const fits = (node) => `${node.name} ${node.waits_at}`.toLowerCase().includes(wanted);
+    const fits = (node) => !node.opens && `${node.name} ${node.waits_at} ${node.nursery}`.toLowerCase().includes(wanted);
     const prune = (node) => {
       node.children = node.children.filter(prune);
       return node.children.length > 0 || fits(node);
@@ -64,6 +70,7 @@ function list(nodes) {
   }
   return h("ul", {}, ...Array.from(groups.values(), (same) => {
     const [first] = same;
+    if (first.opens) return h("li", {}, h("div", { class: "nursery" }, `${first.opens} nursery`), list(first.children));
     const longest = Math.max(...same.map((one) => one.waits_seconds));
     return h("li", {},
       h("div", { class: "task" },
