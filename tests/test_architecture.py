@@ -1,4 +1,4 @@
-"""The architecture page and the storage design lead readers through the source by name, so their names must exist."""
+"""The design documents and the comments lead readers through the source by name, so those names must exist."""
 
 from __future__ import annotations
 
@@ -26,8 +26,9 @@ def test_every_method_on_the_architecture_page_exists() -> None:
     assert named - defined == set()
 
 
-def test_every_module_on_the_architecture_page_exists() -> None:
-    named = re.findall(r"`([\w/]+\.py)`", PAGES)
-    modules = [path.as_posix() for folder in ("trioetcd", "tests") for path in (ROOT / folder).rglob("*.py")]
+def test_every_module_that_a_design_document_or_the_source_cites_exists() -> None:
+    sources = "".join(path.read_text() for pattern in ("*.py", "*.md") for path in (ROOT / "trioetcd").rglob(pattern))
+    named = set(re.findall(r"`([\w/]+\.py)`", PAGES + sources))
+    modules = [path.as_posix() for folder in ("trioetcd", "tests", "scripts") for path in (ROOT / folder).rglob("*.py")]
     assert "nursery_server.py" in named
     assert [name for name in named if not any(module.endswith(f"/{name}") for module in modules)] == []

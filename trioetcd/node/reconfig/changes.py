@@ -106,7 +106,7 @@ class Reconfiguration:
             raise
 
     def _refuse_during_install(self) -> None:
-        """A change could not be applied, and it would keep the resync from being abandoned (`resync_votes.py`)."""
+        """A change could not be applied, and it would prevent abandoning the resync (`storage/standby/votes.py`)."""
         if self._machine.standby.status.is_installing:
             raise ApiError(
                 Code.FAILED_PRECONDITION,
