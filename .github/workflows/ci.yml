@@ -16,12 +16,12 @@ jobs:
       options: --privileged # some tests create network namespaces and mount small disks
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the compatibility tests extract earlier releases from the history
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: apt-get update && apt-get install --yes python3-venv
-      - uses: mamba-org/setup-micromamba@v2 # for Python 3.14, kube-apiserver, SeaweedFS and age
+      - uses: mamba-org/setup-micromamba@v3 # for Python 3.14, kube-apiserver, SeaweedFS and age
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -35,10 +35,10 @@ jobs:
         python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v7
         with:
           python-version: ${{ matrix.python }}
       - if: matrix.python == '3.15' # no LevelDB binding has a wheel for it, so make builds one
