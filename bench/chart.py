@@ -6,22 +6,23 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+Row = dict[str, str]
+
 RESULTS = Path(__file__).with_name("RESULTS.md")
 CHART = Path(__file__).with_name("results.svg")
 
-SCENARIOS = {
-    "kill": "Leader killed",
-    "partition": "Leader cut off",
-    "restart": "Rolling restart",
-    "lists": "48 lists of 30 MB",
-}
+FAULTS = {"kill": "Leader killed", "freeze": "Leader frozen", "partition": "Leader cut off"}
+OVERLOADS = {"lists": "48 lists of 30 MB", "flood-writes": "Flood of writes", "flood-watches": "Flood of watches"}
 """The stress scenarios to draw, and their labels."""
 DISKS = {"Three members": "fast disk", "Three members, 3 ms added to every fsync": "slow disk"}
 """The headings of the workloads' results, and their labels."""
 
-_WIDTH, _HEIGHT = 880, 236
-_TOP, _BOTTOM = 62, 214
-"""The vertical extent of the bars."""
+_PANEL_WIDTH, _PANEL_HEIGHT = 440, 186
+_WIDTH, _HEIGHT = 2 * _PANEL_WIDTH, 2 * _PANEL_HEIGHT + 12
+_TOP, _BOTTOM = 58, 174
+"""The vertical extent of the bars in a panel."""
+_WORST = "worst latency, s: median (max)"
+_FIRST_WRITE = "first new write, s: median (range)"
 # An image cannot see the page's theme, only the system's. With a background of its own, it is legible on either.
 _STYLE = """
 svg { --paper: #fff; --ink: #1f2328; --faint: #59636e; --ours: #0969da; --theirs: #afb8c1 }
@@ -40,58 +41,85 @@ text { font: 13px system-ui, sans-serif; fill: var(--ink); dominant-baseline: ce
 
 def draw(results: str) -> str:
     """Return the chart as SVG."""
+    faults, overloads = _rows(results, "Losing the leader"), _rows(results, "Restarts and overload")
+    panels = (
+        (
+            "Requests in flight when the leader fails",
+            "Seconds for the slowest, at the other members. Shorter is better.",
+            _seconds(faults, FAULTS, _WORST),
+        ),
+        (
+            "First new write after the leader fails",
+            "Seconds until one succeeds. Shorter is better.",
+            _seconds(faults, FAULTS, _FIRST_WRITE),
+        ),
+        (
+            "Slowest request during an overload",
+            "Seconds, for an ordinary client. Shorter is better.",
+            _seconds(overloads, OVERLOADS, _WORST),
+        ),
+        (
+            "Speed as a multiple of etcd's",
+            "Three members on two cores. Further right is better.",
+            _speeds({disk: _ratios(_rows(results, heading)) for heading, disk in DISKS.items()}),
+        ),
+    )
     size = f'width="{_WIDTH}" height="{_HEIGHT}"'
-    lines = (
+    lines = [
         f'<svg xmlns="http://www.w3.org/2000/svg" {size} viewBox="0 0 {_WIDTH} {_HEIGHT}">',
         f"<style>{_STYLE}</style>",
         f'<rect class="paper" {size} rx="8"/>',
-        *_latencies(_rows(results, "Failures and overload")),
-        *_speeds({disk: _ratios(_rows(results, heading)) for heading, disk in DISKS.items()}),
-        "</svg>",
-    )
-    return "\n".join(lines) + "\n"
+    ]
+    for number, (title, note, bars) in enumerate(panels):
+        row, column = divmod(number, 2)
+        lines.append(f'<g transform="translate({column * _PANEL_WIDTH} {row * _PANEL_HEIGHT})">')
+        lines += (_text(16, 22, title, "title"), _text(16, 42, note, "note"), *bars, "</g>")
+    return "\n".join((*lines, "</svg>\n"))
 
 
-def _latencies(rows: list[list[str]]) -> Iterator[str]:
-    left, pixels_per_second = 136, 26
-    medians = {(scenario, server): float(latency.split()[0]) for scenario, server, _runs, latency, *_ in rows}
-    yield _text(16, 22, "Slowest request during a failure or overload", "title")
-    yield _text(16, 42, "Seconds, for an ordinary client. Shorter is better.", "note")
-    for y, (scenario, label) in zip(_centers(len(SCENARIOS)), SCENARIOS.items(), strict=True):
+def _seconds(rows: list[Row], labels: dict[str, str], column: str) -> Iterator[str]:
+    left, longest_bar = 136, 150
+    drawn = {(row["scenario"], row["server"]): row for row in rows if row["scenario"] in labels}
+    longest = max(_median(row[column]) for row in drawn.values())
+    for y, (scenario, label) in zip(_centers(len(labels)), labels.items(), strict=True):
         yield _text(left - 8, y, label, "label")
         for server, offset in (("trioetcd", -7.5), ("etcd", 7.5)):
-            seconds = medians[scenario, server]
-            width = seconds * pixels_per_second
+            row = drawn[scenario, server]
+            seconds = _median(row[column])
+            width = seconds / longest * longest_bar
+            outcome = ", some fail" if column == _WORST and row["errors"] != "0" else ""
             yield _bar(left, y + offset, width, server)
-            yield _text(left + width + 6, y + offset, f"{seconds:.2f} {server}", "value")
+            yield _text(left + width + 6, y + offset, f"{seconds:.2f} {server}{outcome}", "value")
 
 
-def _ratios(rows: list[list[str]]) -> dict[str, float]:
-    rates = {(name, callers): float(rate.split()[0]) for name, callers, rate, *_ in rows if rate}
-    (latency,) = (float(p50.split()[0]) for name, _callers, _rate, p50, *_ in rows if name == "steady")
+def _ratios(rows: list[Row]) -> dict[str, float]:
+    rates = {(row["workload"], row["callers"]): _median(rate) for row in rows if (rate := row["rate (range)"])}
+    (latency,) = (_median(row["p50 (range)"]) for row in rows if row["workload"] == "steady")
     return {"Ten workloads": rates["geometric mean", ""], "One writer": rates["update", "1"], "Light load": 1 / latency}
 
 
 def _speeds(ratios_by_disk: dict[str, dict[str, float]]) -> Iterator[str]:
-    left, parity, pixels_per_unit = 436, 716, 190
+    labels_end, parity, pixels_per_unit = 184, 296, 190
     bars = [(f"{name}, {disk}", ratio) for disk, ratios in ratios_by_disk.items() for name, ratio in ratios.items()]
-    yield _text(left, 22, "Speed as a multiple of etcd's", "title")
-    yield _text(left, 42, "Three members on two cores. Further right is better.", "note")
     yield f'<rect class="etcd" x="{parity - 1}" y="{_TOP}" width="2" height="{_BOTTOM - _TOP}"/>'
     yield _text(parity - 12, _BOTTOM + 10, "etcd", "note")
     for y, (label, ratio) in zip(_centers(len(bars)), bars, strict=True):
         start, end = sorted((parity, parity + (ratio - 1) * pixels_per_unit))
-        yield _text(left + 168, y, label, "label")
+        yield _text(labels_end, y, label, "label")
         yield _bar(start, y, end - start, "trioetcd")
         yield _text(end + 8, y, f"{ratio:.2f}", "value")
 
 
-def _rows(results: str, heading: str) -> list[list[str]]:
-    """Return the cells of the first table under a heading, without its header."""
+def _rows(results: str, heading: str) -> list[Row]:
+    """Return the rows of the first table under a heading."""
     (section,) = re.findall(rf"^### {heading}\n(.*?)^#", results, re.MULTILINE | re.DOTALL)
     table, *_ = re.findall(r"(?:^\|.*\n)+", section, re.MULTILINE)
-    _header, _rule, *rows = table.splitlines()
-    return [[cell.strip() for cell in row[1:-1].split("|")] for row in rows]
+    header, _rule, *rows = ([cell.strip() for cell in line[1:-1].split("|")] for line in table.splitlines())
+    return [dict(zip(header, row, strict=True)) for row in rows]
+
+
+def _median(cell: str) -> float:
+    return float(cell.split(maxsplit=1)[0])
 
 
 def _centers(count: int) -> list[float]:

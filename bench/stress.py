@@ -1,7 +1,10 @@
 """Failures and overload, as seen by a bystander that writes, reads and renews a lease.
 
 The bystander and the load run in separate processes of etcd's Go client, over mutual TLS. Both servers keep their
-default timeouts. RESULTS.md describes the scenarios. Those named `heavy-*` are in `floods/`.
+default timeouts. A bystander waits for each call, so after a leader failure it shows the fate of requests in flight. A
+separate process measures how soon the cluster accepts new writes.
+
+RESULTS.md describes the scenarios. Those named `heavy-*` are in `floods/`.
 """
 
 from __future__ import annotations
@@ -144,17 +147,21 @@ def _fail_leader(cluster: Cluster, fault: Callable[[Cluster, Server], Any]) -> F
     def has_new_leader() -> bool | None:
         return all(status(one).get("leader", failed_id) != failed_id for one in followers) or None
 
-    with cluster.start_go(followers, "bystander", FAILOVER_CALLERS) as stop_bystander:
+    with (
+        cluster.start_go(followers, "new-writes", len(followers)) as write_until_accepted,
+        cluster.start_go(followers, "bystander", FAILOVER_CALLERS) as stop_bystander,
+    ):
         time.sleep(SETTLE_SECONDS)
         began = time.time()
         with fault(cluster, leader):
+            accepted_at = write_until_accepted().disturbed_at
             wait_for(has_new_leader, "a new leader", seconds_max=30, every=0.05)
             figures = _finish(stop_bystander, began, ended=began)
     leader.wait_ready()
     wait_for(
         lambda: len({status(one).get("leader") for one in cluster.servers}) == 1 or None, "one leader", seconds_max=30
     )
-    return figures | {"peak_rss_mb": cluster.peak_rss_mb()}
+    return figures | {"first_write_seconds": round(accepted_at - began, 3), "peak_rss_mb": cluster.peak_rss_mb()}
 
 
 def _finish(stop_bystander: Callable[[], Outcome], began: float, *, ended: float) -> Figures:
@@ -166,7 +173,7 @@ def _finish(stop_bystander: Callable[[], Outcome], began: float, *, ended: float
         "worst_seconds": seen.worst_seconds,
         "errors": seen.errors,
         "duplicates": seen.duplicates,
-        "recovery_seconds": round(max(ended, seen.disturbed_at) - began, 3),
+        "duration_seconds": round(max(ended, seen.disturbed_at) - began, 3),
     }
 
 
@@ -200,31 +207,52 @@ _LEADER_FAULTS = {"kill": _killed, "freeze": _frozen, "partition": _partitioned}
 
 
 def page(result: dict[str, Any]) -> str:
+    failovers = {name: kinds for name, kinds in result["samples"].items() if name in _LEADER_FAULTS}
     heavy = {name: kinds for name, kinds in result["samples"].items() if name in floods.SCENARIOS}
-    others = {name: kinds for name, kinds in result["samples"].items() if name not in heavy}
-    return "\n\n".join(show(samples) for show, samples in ((_bystanders, others), (floods.page, heavy)) if samples)
+    others = {name: kinds for name, kinds in result["samples"].items() if name not in failovers | heavy}
+    parts = ((_failovers, failovers), (_overloads, others), (floods.page, heavy))
+    return "\n\n".join(show(samples) for show, samples in parts if samples)
 
 
-def _bystanders(samples: dict[str, dict[str, list[Figures]]]) -> str:
+def _failovers(samples: dict[str, dict[str, list[Figures]]]) -> str:
+    return _table(samples, ("first new write, s: median (range)",), _first_write)
+
+
+def _overloads(samples: dict[str, dict[str, list[Figures]]]) -> str:
+    return _table(samples, ("duration, s", "peak RSS, MB", "load: failed / calls"), _load)
+
+
+def _table(
+    samples: dict[str, dict[str, list[Figures]]],
+    more_columns: tuple[str, ...],
+    more_cells: Callable[[list[Figures]], tuple[str, ...]],
+) -> str:
     rows = [
-        (name, kind, str(len(runs)), *_summary(runs)) for name, kinds in samples.items() for kind, runs in kinds.items()
+        (name, kind, str(len(runs)), *_bystander(runs), *more_cells(runs))
+        for name, kinds in samples.items()
+        for kind, runs in kinds.items()
     ]
     bystander = ("worst latency, s: median (max)", "errors", "duplicated writes")
-    return table(
-        ("scenario", "server", "runs", *bystander, "recovery, s", "peak RSS, MB", "load: failed / calls"), rows
-    )
+    return table(("scenario", "server", "runs", *bystander, *more_columns), rows)
 
 
-def _summary(runs: list[Figures]) -> tuple[str, ...]:
-    def total(name: str) -> str:
-        return f"{sum(run[name] for run in runs):,}"
-
+def _bystander(runs: list[Figures]) -> tuple[str, ...]:
     worst = [run["worst_seconds"] for run in runs]
+    return f"{statistics.median(worst):.2f} ({max(worst):.2f})", _total(runs, "errors"), _total(runs, "duplicates")
+
+
+def _first_write(runs: list[Figures]) -> tuple[str, ...]:
+    seconds = [run["first_write_seconds"] for run in runs]
+    return (f"{statistics.median(seconds):.2f} ({min(seconds):.2f} to {max(seconds):.2f})",)
+
+
+def _load(runs: list[Figures]) -> tuple[str, ...]:
     return (
-        f"{statistics.median(worst):.2f} ({max(worst):.2f})",
-        total("errors"),
-        total("duplicates"),
-        f"{statistics.median(run['recovery_seconds'] for run in runs):.1f}",
+        f"{statistics.median(run['duration_seconds'] for run in runs):.1f}",
         f"{max(run['peak_rss_mb'] for run in runs):,.0f}",
-        f"{total('load_errors')} / {total('load_calls')}" if "load_calls" in runs[0] else "",
+        f"{_total(runs, 'load_errors')} / {_total(runs, 'load_calls')}" if "load_calls" in runs[0] else "",
     )
+
+
+def _total(runs: list[Figures], name: str) -> str:
+    return f"{sum(run[name] for run in runs):,}"

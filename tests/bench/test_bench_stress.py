@@ -20,8 +20,12 @@ def run(scenarios):
 
 @pytest.mark.parametrize("scenario", ["kill", "freeze", "partition"])
 def test_no_request_fails_or_is_duplicated_when_the_leader_fails(scenario):
-    (figures,) = run(scenario)["samples"][scenario]["trioetcd"]
+    result = run(scenario)
+    (figures,) = result["samples"][scenario]["trioetcd"]
     assert (figures["errors"], figures["duplicates"]) == (0, 0)
+    seconds = figures["first_write_seconds"]
+    assert seconds > 0
+    assert f"{seconds:.2f} ({seconds:.2f} to {seconds:.2f})" in stress.page(result)
 
 
 def test_a_write_flood_causes_no_errors_and_the_report_shows_the_request_count():
