@@ -59,6 +59,9 @@ class Writes:
         """
         auth = self._machine.auth
         if not auth.enabled:
+            # `auth enable` may precede this write in the log. A token cannot be verified now, and hides a certificate.
+            if context.certificate_user and context.token is None:
+                return make(RaftRequest, (op, context.certificate_user, auth.revision))
             return make(RaftRequest, (op, "", 0))
         caller = self._authenticator.identify(context)
         try:
