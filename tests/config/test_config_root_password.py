@@ -80,6 +80,30 @@ def test_the_variables_apply_beside_a_configuration_file(tmp_path, file):
     assert gather(flags, IMAGE | {"ETCD_ROOT_PASSWORD_FILE": file}).warnings == ()
 
 
+@pytest.mark.parametrize("content", ["name: m1", f"{FLAG}: ''"])
+def test_the_flag_and_its_variables_apply_beside_a_configuration_file(tmp_path, file, content):
+    (settings := tmp_path / "trioetcd.yaml").write_text(content)
+    flags = {"config-file": str(settings)}
+    assert password_of(flags | {FLAG: file}, {"ETCD_INITIAL_ROOT_PASSWORD_FILE": "missing"}) == "from the file"
+    assert gather(flags | {FLAG: file}, {}).warnings == ()
+    for prefix in ("ETCD", "TRIOETCD"):
+        assert password_of(flags, {f"{prefix}_INITIAL_ROOT_PASSWORD_FILE": file}) == "from the file"
+
+
+def test_a_configuration_files_own_password_precedes_the_flag(tmp_path, file):
+    (settings := tmp_path / "trioetcd.yaml").write_text(f"{FLAG}: {file}")
+    flags = {"config-file": str(settings), FLAG: "missing"}
+    assert password_of(flags, {}) == "from the file"
+    assert gather(flags, {}).warnings[0].endswith(f"these are ignored: --{FLAG}")
+
+
+def test_an_invalid_path_beside_a_configuration_file_is_refused_only_when_it_is_needed():
+    settings = gather({"config-file": "file", FLAG: "~no-such-user/password"}, {}, read=lambda _: b"name: m1")
+    loaded = member_config(settings).initial_root_password.load()
+    with pytest.raises(StartRefused, match="no-such-user"):
+        loaded.require()
+
+
 @pytest.mark.parametrize("variable", ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"])
 def test_outside_the_image_a_variable_changes_nothing(variable, file, capsys):
     settings = gather({}, {variable: file})

@@ -198,6 +198,7 @@ _PARTS: Final[dict[str, Callable[[Settings], Any]]] = {
     "auth_token": lambda settings: parse_auth_token(settings.text("auth-token")),
     "initial_root_password": lambda settings: settings.initial_root_password,
     "ignored_root_variable": lambda settings: settings.ignored_root_variable,
+    "missing_root_password": lambda settings: settings.missing_root_password,
     "corrupt_check_interval_seconds": lambda settings: settings.value("experimental-corrupt-check-time") or None,
     "compact_hash_check_interval_seconds": _compact_hash_check_interval,
     "watch_progress_notify_interval_seconds": lambda settings: (

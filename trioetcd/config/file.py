@@ -66,7 +66,7 @@ _NUMBERS: Final = (Kind.INTEGER, Kind.DURATION)
 
 
 def read_config_file(content: bytes, *, path: str, warnings: list[str]) -> Iterator[tuple[Flag, str, str]]:
-    """Yield the flag, value and origin of each setting. Raises `ConfigError` for an invalid or empty file."""
+    """Yield each setting's flag, possibly empty value and origin. Raises `ConfigError` for an invalid or empty file."""
     document = compose(content, f"--config-file={path}")
     if document is None:
         raise ConfigError(f"--config-file={path} is empty; expected `flag: value` lines, or omit --config-file")
@@ -77,8 +77,8 @@ def read_config_file(content: bytes, *, path: str, warnings: list[str]) -> Itera
             suggestion = [] if flag else get_close_matches(key, _SERVED, n=1)
             hint = f"; did you mean {suggestion[0]}?" if suggestion else ""
             warnings.append(f"{origin} is not a setting and has no effect{hint}")
-        elif value := _text(flag, node, origin, warnings):
-            yield flag, value, origin
+        else:
+            yield flag, _text(flag, node, origin, warnings), origin
 
 
 def _entries(node: yaml.Node, group: str, path: str, warnings: list[str]) -> Iterator[tuple[str, yaml.Node]]:

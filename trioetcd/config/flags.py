@@ -24,7 +24,12 @@ MEMBER: Final = (
     Flag("heartbeat-interval", "100", "Heartbeat interval (one Raft tick) in milliseconds.", Kind.INTEGER),
     Flag("election-timeout", "1000", "Election timeout in milliseconds.", Kind.INTEGER),
     Flag("initial-election-tick-advance", "true", "Shorten the first election timeout after startup.", Kind.BOOLEAN),
-    Flag("config-file", "", "YAML configuration file. If set, flags and environment variables are ignored.", Kind.PATH),
+    Flag(
+        "config-file",
+        "",
+        "YAML configuration file. If set, flags and environment variables are ignored, except for root's password.",
+        Kind.PATH,
+    ),
     Flag("listen-peer-urls", "http://localhost:2380", "URLs to listen on for peer traffic.", Kind.URLS),
     Flag("listen-client-urls", "http://localhost:2379", "URLs to listen on for client traffic.", Kind.URLS),
     Flag(

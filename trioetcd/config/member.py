@@ -16,7 +16,7 @@ from trioetcd.config.errors import Problems
 from trioetcd.config.flags import FLAGS
 from trioetcd.config.layout import Layout
 from trioetcd.config.log_rotation import Rotation
-from trioetcd.config.root_password import RootPassword
+from trioetcd.config.root_password import RootPassword, explain_ignored
 from trioetcd.config.sources import BCRYPT_COST_MAX, BCRYPT_COST_MIN, PROGRESS_INTERVAL_SECONDS_MIN, REQUEST_BYTES_MAX
 from trioetcd.config.tls import CLEAR_TEXT, CLEAR_TEXT_PEERS, TlsConfig
 from trioetcd.config.tracing import TracingConfig
@@ -140,6 +140,8 @@ class MemberConfig:
     """The password with which a new cluster enables authentication."""
     ignored_root_variable: str = ""
     """A variable that would set that password in the image. The member warns about it if authentication is off."""
+    missing_root_password: str = ""
+    """The evidence that a password was intended, such as an empty variable. It causes the same warning."""
     auth_token: TokenConfig = SIMPLE
     auth_token_ttl_seconds: int = _flag("auth-token-ttl")
     """The idle time after which a simple token expires; 0 means the default."""
@@ -202,6 +204,13 @@ class MemberConfig:
                 "change all data without root's password; use https peer URLs with --peer-trusted-ca-file"
             )
         return tuple(found)
+
+    @property
+    def why_auth_is_off(self) -> str:
+        """The cause to report if authentication turns out to be off. It is empty if no setting asks for a login."""
+        if self.initial_root_password is not None:
+            return f"{self.initial_root_password.origin} applies only to a new cluster, and every founder needs it"
+        return explain_ignored(self.ignored_root_variable) if self.ignored_root_variable else self.missing_root_password
 
     @property
     def _open_peer_urls(self) -> list[str]:

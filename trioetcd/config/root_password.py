@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final, Self
 
 from trioetcd.config.errors import ConfigError, StartRefused
+from trioetcd.config.image import is_in_image
 from trioetcd.config.new_passwords import checked_password, read_password_file
 
 FLAG: Final = "initial-root-password-file"
@@ -14,6 +16,8 @@ VARIABLE: Final = "ETCD_ROOT_PASSWORD"
 FILE_VARIABLE: Final = "ETCD_ROOT_PASSWORD_FILE"
 VARIABLES: Final = (FILE_VARIABLE, VARIABLE)
 """The variables of Bitnami's image, in its order of precedence."""
+_ALLOW_NONE: Final = "ALLOW_NONE_AUTHENTICATION"
+_YES: Final = ("yes", "true", "1")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,6 +47,17 @@ class RootPassword:
         if self.problem is not None:
             raise StartRefused(f"a new cluster needs root's password, but {self.problem}")
         return self.text
+
+
+def explain_missing(empty_sources: Sequence[str], environment: Mapping[str, str]) -> str:
+    """Return the evidence that a member without a password was meant to have one, or an empty string."""
+    allows_none = environment.get(_ALLOW_NONE, "").strip().strip("\"'") if is_in_image(environment) else ""
+    if allows_none.lower() in _YES:
+        return ""
+    reasons = [f"{source} is set but empty" for source in empty_sources]
+    if allows_none:
+        reasons.append(f"{_ALLOW_NONE}={allows_none} has no effect without a password")
+    return f"{' and '.join(reasons)}, so every client has full access" if reasons else ""
 
 
 def explain_ignored(variable: str) -> str:

@@ -30,6 +30,7 @@ REQUEST_BYTES_MAX: Final = 30_000_000
 BCRYPT_COST_MIN: Final = 4
 BCRYPT_COST_MAX: Final = 31
 _DEFAULT: Final = "default"
+_PASSWORD_FILE: Final = FLAGS[root_password.FLAG]
 _WITHOUT_FLAG: Final = (IN_IMAGE, PACKAGED_DEFAULTS, *root_password.VARIABLES)
 
 _REPLACED: Final[dict[str, tuple[Callable[[Any], bool], str | None, str]]] = {
@@ -83,6 +84,7 @@ class Settings:
     is_from_file: bool = False
     initial_root_password: root_password.RootPassword | None = None
     ignored_root_variable: str = ""
+    missing_root_password: str = ""
 
     def text(self, name: str) -> str:
         return self.values[name].text
@@ -114,16 +116,24 @@ def look_up(
 ) -> Settings:
     """Resolve every setting from the command line and the environment.
 
-    If either sets `--config-file`, only that file is used, as in etcd. Invalid values, unsupported flags and unreadable
-    files are recorded in `problems` instead of raised, so that all errors can be reported together.
+    If either sets `--config-file`, only that file is used, as in etcd. Root's password is an exception, because a
+    cluster that ignored it would be open. Invalid values, unsupported flags and unreadable files are recorded in
+    `problems` instead of raised, so that all errors can be reported together.
     """
     warnings: list[str] = []
     candidates = [*_of_environment(environment, warnings), *_of_command_line(flags)]
     packaged = {Setting(text, variable) for variable, text in packaged_defaults(environment).items()}
     problems, misread = Problems(), set[str]()
+    in_image, password_files, beside_file = is_in_image(environment), _password_files(candidates), []
     if files := [setting for flag, setting in candidates if flag.name == "config-file" and setting.text]:
         with problems.gather():
-            candidates = _of_file(files[-1], read, candidates, packaged, warnings)
+            in_file = _of_file(files[-1], read, warnings)
+            if not any(one.text for one in _password_files(in_file)):
+                beside_file = [(_PASSWORD_FILE, one) for one in password_files]
+            password_files += _password_files(in_file)
+            others = [(flag, one) for flag, one in candidates if flag is not _PASSWORD_FILE or not beside_file]
+            candidates = [(flag, one) for flag, one in in_file if one.text]
+            warnings += _ignored_beside(files[-1], candidates, others, packaged, in_image=in_image)
     checked = []
     for flag, setting in candidates:
         with problems.gather(setting.origin):
@@ -135,12 +145,12 @@ def look_up(
     )
     with problems.gather():
         checked = _with_feature_gates(checked)
-    values = _settled(checked, packaged, warnings)
+    values = _settled([*checked, *beside_file], packaged, warnings)
     problems.found += _refused(values)
     warnings += _ignored(values)
     _replace_unusable(values, warnings)
     root_variables = {name: environment[name] for name in root_password.VARIABLES if environment.get(name)}
-    in_image, password = is_in_image(environment), None
+    password = None
     with problems.gather(root_password.FILE_VARIABLE):
         password = _root_password(values, root_variables if in_image else {}, warnings)
     served = {name: values[name] for name, flag in FLAGS.items() if flag.support is Support.SERVED}
@@ -153,14 +163,36 @@ def look_up(
         is_from_file=bool(files),
         initial_root_password=password,
         ignored_root_variable="" if in_image or password is not None else next(iter(root_variables), ""),
+        missing_root_password=_missing_password(password_files, environment) if password is None else "",
     )
+
+
+def _password_files(settings: Iterable[tuple[Flag, Setting]]) -> list[Setting]:
+    return [one._replace(text=_password_path(one.text)) for flag, one in settings if flag is _PASSWORD_FILE]
+
+
+def _password_path(text: str) -> str:
+    try:
+        return as_typed(_PASSWORD_FILE, text)
+    except ConfigError:  # reading it will fail, which stops only a member that needs the password
+        return text
+
+
+def _missing_password(files: Iterable[Setting], environment: Mapping[str, str]) -> str:
+    """Compose and the shell turn an unset `${NAME}` into an empty value."""
+    names = [prefix + root_password.FLAG.upper().replace("-", "_") for prefix in PREFIXES]
+    if is_in_image(environment):
+        names += root_password.VARIABLES
+    variables = [Setting(_password_path(environment[name]), name) for name in names if name in environment]
+    empty = {one.origin for one in (*files, *variables) if not one.text}
+    return root_password.explain_missing(sorted(empty), environment)
 
 
 def _root_password(
     values: dict[str, Setting], variables: Mapping[str, str], warnings: list[str]
 ) -> root_password.RootPassword | None:
     """The flag takes precedence over the image's variables. A path from a variable is stored in `values`."""
-    flag, names = FLAGS[root_password.FLAG], list(variables)
+    flag, names = _PASSWORD_FILE, list(variables)
     if not values[flag.name].text and (path := variables.get(root_password.FILE_VARIABLE)):
         values[flag.name] = Setting(as_typed(flag, path), names.pop(0))
     path, origin = values[flag.name]
@@ -192,13 +224,7 @@ def _of_environment(environment: Mapping[str, str], warnings: list[str]) -> Iter
     return found
 
 
-def _of_file(
-    file: Setting,
-    read: Callable[[Path], bytes],
-    others: Iterable[tuple[Flag, Setting]],
-    packaged: Collection[Setting],
-    warnings: list[str],
-) -> list[tuple[Flag, Setting]]:
+def _of_file(file: Setting, read: Callable[[Path], bytes], warnings: list[str]) -> list[tuple[Flag, Setting]]:
     try:
         content = read(Path(_checked(FLAGS["config-file"], file.text)))
     except OSError as error:
@@ -206,12 +232,22 @@ def _of_file(
     from trioetcd.config.file import read_config_file  # noqa: PLC0415 # PyYAML is slow to import
 
     found = read_config_file(content, path=file.text, warnings=warnings)
-    settings = [(flag, Setting(text, origin)) for flag, text, origin in found]
-    in_file = {flag for flag, _ in settings}
-    lost = [(flag, setting) for flag, setting in others if setting not in packaged or flag not in in_file]
-    if ignored := sorted({setting.origin for flag, setting in lost if flag.name != "config-file"}):
-        warnings.append(f"{file.origin}={file.text} is set, so these are ignored: {', '.join(ignored)}")
-    return settings
+    return [(flag, Setting(text, origin)) for flag, text, origin in found]
+
+
+def _ignored_beside(
+    file: Setting,
+    in_file: Iterable[tuple[Flag, Setting]],
+    others: Iterable[tuple[Flag, Setting]],
+    packaged: Collection[Setting],
+    *,
+    in_image: bool,
+) -> list[str]:
+    """Return any warning about `others`. The image chooses its data directory later, and reports that choice itself."""
+    replaced = {flag.name for flag, _ in in_file} | ({"data-dir"} if in_image else set())
+    lost = [(flag, setting) for flag, setting in others if setting not in packaged or flag.name not in replaced]
+    ignored = sorted({setting.origin for flag, setting in lost if flag.name != "config-file"})
+    return [f"{file.origin}={file.text} is set, so these are ignored: {', '.join(ignored)}"] if ignored else []
 
 
 def _checked(flag: Flag, text: str) -> str:

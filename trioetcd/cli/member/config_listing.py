@@ -32,6 +32,8 @@ def write_configuration(flags: Mapping[str, str], environment: Mapping[str, str]
     warnings, problems = settings.warnings, tuple[str, ...]()
     if settings.ignored_root_variable:
         warnings += (explain_ignored(settings.ignored_root_variable),)
+    if settings.missing_root_password:
+        warnings += (f"unless authentication is already on: {settings.missing_root_password}",)
     try:
         config = member_config(settings, has_log=_may_have_log)
         warnings += config.warnings
@@ -69,6 +71,7 @@ def _lines(rows: tuple[Flag, ...], settings: Settings) -> Iterator[str]:
         if flag.name == "data-dir" and not text:
             text = f"{settings.text('name')}.trioetcd"
         written = text if _PLAIN.fullmatch(text) else json.dumps(text, ensure_ascii=False)
-        yield f"{flag.names[-1]}: {written}  # {origin}"
-        if flag.name == ROOT_PASSWORD_FLAG and not text and (password := settings.initial_root_password) is not None:
+        lacks_password_file = flag.name == ROOT_PASSWORD_FLAG and not text  # a member would warn about an empty value
+        yield f"{'# ' if lacks_password_file else ''}{flag.names[-1]}: {written}  # {origin}"
+        if lacks_password_file and (password := settings.initial_root_password) is not None:
             yield f"# root's initial password is secret  # {password.origin}"

@@ -10,7 +10,7 @@ from typing import Final
 import trio
 
 from trioetcd.config import MemberConfig
-from trioetcd.config.root_password import RootPassword, explain_ignored
+from trioetcd.config.root_password import RootPassword
 from trioetcd.log import Logger
 from trioetcd.node.auth.passwords import Passwords
 from trioetcd.node.environment import Environment
@@ -60,7 +60,7 @@ class Founding:
         log: Logger,
     ) -> None:
         self._password = config.initial_root_password
-        self._ignored_variable = config.ignored_root_variable
+        self._why_off = config.why_auth_is_off
         self._machine = machine
         self._raw_node = raw_node
         self._flush = flush
@@ -104,10 +104,8 @@ class Founding:
                 )
             if is_enabled:
                 await self._compare(self._password)
-            else:
-                self._warn_off(f"{self._password.origin} applies only to a new cluster, and every founder needs it")
-        elif self._ignored_variable and not is_enabled:
-            self._warn_off(explain_ignored(self._ignored_variable))
+        if self._why_off and not is_enabled:
+            self._warn_off(self._why_off)
 
     def _warn_off(self, reason: str) -> None:
         add_root = "`trioetcd user add root` and " if self._machine.auth.find_user(ROOT_USER) is None else ""
