@@ -26,6 +26,7 @@ def chosen(
     environment = image_variables() | (variables or {})
     settings = look_up(flags or {}, environment, read=lambda _: file)
     seams = {"read": lambda _: table.encode(), "exists": lambda path: str(path) in files}
+    seams["is_writable"] = lambda _: True
     return with_mounted_volume(settings, environment, **seams | more)
 
 
@@ -138,3 +139,72 @@ def test_an_unreadable_mount_table_is_reported() -> None:
 def test_mounts_change_nothing_outside_the_image() -> None:
     settings = look_up({}, {})
     assert with_mounted_volume(settings, {}, read=denied, exists=denied) == settings
+
+
+# -- without the image's ETCD_DATA_DIR
+
+OWN = "/default.etcd"
+NO_VOLUME = "is not on a volume"
+WITH_FILE = {"flags": {"config-file": "file"}, "file": b"name: default"}
+
+
+@pytest.mark.parametrize("source", [WITH_FILE, {"variables": {"ETCD_DATA_DIR": ""}}, {"flags": {"data-dir": ""}}])
+@pytest.mark.parametrize(
+    ("mounts", "data", "expected", "warnings"),
+    [
+        ([], [], DEFAULT, []),
+        ([], [DEFAULT], DEFAULT, []),
+        ([], [OWN], OWN, [NO_VOLUME]),
+        ([], [OWN, DEFAULT], OWN, [f"{DEFAULT} has a member's data", NO_VOLUME]),
+        ([], ["/default.trioetcd"], DEFAULT, ["/default.trioetcd has a member's data"]),
+        ([OWN], [], OWN, []),
+        ([OWN], [DEFAULT], OWN, [f"{DEFAULT} has a member's data"]),
+        ([f"{OWN}/member"], [OWN], OWN, []),
+        ([BITNAMI], [], BITNAMI, []),
+        ([BITNAMI], [DEFAULT], BITNAMI, [f"{DEFAULT} has a member's data"]),
+        ([BITNAMI], [OWN], OWN, ["is used instead of the mount", NO_VOLUME]),
+        (["/var/lib/etcd"], [DEFAULT], DEFAULT, ["is not used as the data directory"]),
+        (["/default", "/default.etcd2"], [DEFAULT], DEFAULT, []),
+    ],
+)
+def test_the_images_directory_replaces_an_empty_default_on_no_volume(
+    monkeypatch, *, source, mounts, data, expected, warnings
+):
+    monkeypatch.chdir("/")
+    settings = chosen(*mounts, files=[f"{one}/member" for one in data], data_dir_suffix="etcd", **source)
+    assert str(member_config(settings, data_dir_suffix="etcd").data_dir.absolute()) == expected
+    found = [one for one in settings.warnings if "are ignored" not in one or "ETCD_DATA_DIR" in one]
+    assert all(part in warning for part, warning in zip(warnings, found, strict=True))
+
+
+def test_a_working_directory_on_a_volume_keeps_the_data(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert directory(chosen(str(tmp_path.parent), **WITH_FILE)) == "default.trioetcd"
+
+
+@pytest.mark.parametrize("seams", [{"exists": denied}, {"read": denied}])
+def test_a_default_that_may_have_data_or_be_on_a_volume_is_kept(seams: dict) -> None:
+    assert directory(chosen(**WITH_FILE, **seams)) == "default.trioetcd"
+
+
+def test_a_user_who_cannot_write_to_the_images_directory_keeps_the_default() -> None:
+    settings = chosen(**WITH_FILE, files=[DEFAULT, "/"], is_writable=lambda path: str(path) != DEFAULT)
+    assert directory(settings) == "default.trioetcd"
+    assert NO_VOLUME in settings.warnings[-1]
+
+
+def test_a_restore_that_the_member_does_not_use_is_reported(monkeypatch) -> None:
+    monkeypatch.chdir("/")
+    (warning,) = chosen(files=[f"{OWN}/member"]).warnings
+    assert warning.endswith(f"to {OWN}")
+    assert directory(chosen(files=[f"{OWN}/member"], flags={"data-dir": OWN})) == OWN
+
+
+@pytest.mark.parametrize("flag", ["data-dir", "wal-dir"])
+def test_a_directory_that_the_user_sets_is_reported_unless_it_leads_to_a_volume(tmp_path, flag: str) -> None:
+    (volume := tmp_path / "volume").mkdir()
+    (tmp_path / "in").symlink_to(volume)
+    (volume / "out").symlink_to(tmp_path)
+    for path, count in {"volume": 0, "in/new": 0, "volume2": 1, "volume/out/new": 1, "volume/../new": 1}.items():
+        warnings = chosen(str(volume), flags={flag: str(tmp_path / path)}).warnings
+        assert [NO_VOLUME in one for one in warnings] == [True] * count, path

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -80,3 +82,27 @@ def test_data_that_an_earlier_image_wrote_beside_a_mount_is_used_until_it_is_mov
     with running(in_container(member, trioetcd_command())):
         assert everything(member)[1].keys() == {"old"}
     assert "is used instead" not in member.log_path.read_text()
+
+
+def test_a_configuration_file_without_a_directory_finds_the_keys_in_the_images_volume(tmp_path: Path) -> None:
+    layer = subprocess.run(["stat", "--format=%m", tmp_path], capture_output=True, text=True, check=True).stdout
+    if layer != "/\n":
+        pytest.skip("the temporary directory stands for the container's layer, so it must be on the root file system")
+    member, snapshot = in_container(lone_member("trioetcd", tmp_path), trioetcd_command()), tmp_path / "saved"
+    member.wrapper = ["env", f"--chdir={tmp_path}", *member.wrapper]
+
+    def run(*words: object) -> str:
+        line = [*member.wrapper, sys.executable, "-P", "-m", "trioetcd", *map(str, words)]
+        return subprocess.run(line, capture_output=True, text=True, check=True).stderr
+
+    with running(member):
+        put(member, "old", "1")
+        run("snapshot", "save", snapshot, f"--endpoints={member.client_url}")
+    flags = dict(word[2:].split("=", 1) for word in member.command if word.startswith("--"))
+    (file := tmp_path / "e.yml").write_text(json.dumps(flags))
+    member.command = [sys.executable, "-P", "-m", "trioetcd", "serve", f"--config-file={file}"]
+    with running(member):
+        assert everything(member)[1].keys() == {"old"}
+    assert "is not on a volume" not in member.log_path.read_text()
+    assert "default.trioetcd is not on a volume" in run("utl", "snapshot", "restore", snapshot)
+    assert "volume" not in run("utl", "snapshot", "restore", snapshot, "--data-dir=/var/lib/etcd/restored")

@@ -1,25 +1,25 @@
-"""Chooses the data directory in the image, if a volume is mounted where another etcd image keeps its data.
+"""Chooses the data directory in the image, unless the user has set one, and warns about a doubtful one.
 
-A member that ignored such a volume would look healthy without the old keys, and lose the new ones with its container.
+A member that ignored a volume would look healthy without the old keys, and lose the new ones with its container. The
+volume may be where another etcd image keeps its data, or this image's own, whose variable a configuration file hides.
 """
 
 from __future__ import annotations
 
 import os
-import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from trioetcd import presence
-from trioetcd.config.image import is_in_image, packaged_defaults
-from trioetcd.config.layout import MEMBER
+from trioetcd.cli.mounts import explain_unreadable, is_on_volume, mount_points, volume_warnings
+from trioetcd.config.image import PACKAGED_DEFAULTS, is_in_image, packaged_defaults
+from trioetcd.config.layout import MEMBER, Layout
 from trioetcd.config.sources import Setting, Settings
 
-_MOUNT_TABLE: Final = Path("/proc/self/mountinfo")
-"""Unlike a comparison of devices, it also shows a bind mount within one file system."""
-_ESCAPE: Final = re.compile(rb"\\([0-7]{3})")
+_SET_DIRECTORY: Final = "set the data directory (ETCD_DATA_DIR or data-dir)"
 _SEE_MANUAL: Final = 'see "Replacing another image" in docs/CONTAINERS.md'
 
 _DIRECTORIES: Final = {
@@ -40,19 +40,66 @@ def with_mounted_volume(
     data_dir_suffix: str = "trioetcd",
     read: Callable[[Path], bytes] = Path.read_bytes,
     exists: Callable[[Path], bool] = presence.exists,
+    is_writable: Callable[[Path], bool] = lambda path: os.access(path, os.W_OK),
 ) -> Settings:
     """Return the settings with the volume's directory, or with a warning or a problem if that cannot be the choice.
 
     A directory that the user has set takes precedence, and so does a default directory that already has data.
     """
-    text, origin = settings.values["data-dir"]
-    if not is_in_image(environment) or (text and packaged_defaults(environment).get(origin) != text):
+    if not is_in_image(environment):
         return settings
-    default = Path(text or f"{settings.text('name')}.{data_dir_suffix}").absolute()
     try:
-        volumes = _volumes(read(_MOUNT_TABLE), settings.text("name"))
+        mounted = mount_points(read)
     except OSError as error:
-        return _warn(settings, f"cannot read {_MOUNT_TABLE} to look for a data volume: {error.strerror}")
+        return _warn(settings, explain_unreadable(error))
+    (text, origin), name = settings.values["data-dir"], settings.text("name")
+    packaged, default = packaged_defaults(environment), Path(text or f"{name}.{data_dir_suffix}")
+    if not text or packaged.get(origin) == text:
+        default, volumes = default.absolute(), _volumes(mounted, name)
+        own = Path(packaged.get("ETCD_DATA_DIR", default))
+        settings = _with_other_images_volume(settings, default, {**volumes}, exists)
+        if not settings.text("data-dir") and _gives_way(default, own, mounted, exists, is_writable):
+            settings = _choose(settings, own, PACKAGED_DEFAULTS)
+        # A restore without --data-dir writes to one of the last two. An unused volume has its own warning.
+        usual = {own, Path(f"{name}.etcd").absolute(), Path(f"{name}.trioetcd").absolute()} - volumes.keys()
+        settings = _warn(settings, *_unused_data(settings.value("data-dir") or default, sorted(usual), exists))
+    layout = Layout(settings.value("data-dir") or default, settings.value("wal-dir"))
+    return _warn(settings, *volume_warnings(layout, mounted))
+
+
+def _gives_way(
+    default: Path,
+    own: Path,
+    mounted: Collection[str],
+    exists: Callable[[Path], bool],
+    is_writable: Callable[[Path], bool],
+) -> bool:
+    """Return whether the image's own directory replaces the program's default."""
+
+    def can_create(directory: Path) -> bool:
+        return is_writable(next(filter(exists, (directory, *directory.parents)), directory))
+
+    try:
+        if _has_data(default, exists) or is_on_volume(default / MEMBER, mounted):
+            return False
+        return _has_data(own, exists) or can_create(own) or not can_create(default)
+    except OSError:  # either `own` is unusable, or the default may have data and the start will report the error
+        return False
+
+
+def _unused_data(chosen: Path, directories: Iterable[Path], exists: Callable[[Path], bool]) -> Iterator[str]:
+    for other in directories:
+        with suppress(OSError):  # the member could not serve that directory either
+            if other != chosen and _has_data(other, exists) and presence.real_path(other) != presence.real_path(chosen):
+                yield (
+                    f"{other} has a member's data, but its keys are not served, because {chosen} takes precedence; "
+                    f"to serve them instead, {_SET_DIRECTORY} to {other}"
+                )
+
+
+def _with_other_images_volume(
+    settings: Settings, default: Path, volumes: dict[Path, str], exists: Callable[[Path], bool]
+) -> Settings:
     for path, mount in list(volumes.items()):
         if mount in _GENERAL_MOUNTS and path != default and (doubt := _doubt_about(path, exists)):
             del volumes[path]
@@ -61,7 +108,7 @@ def with_mounted_volume(
     if volumes.keys() <= {default}:
         return settings
     mounts = " and ".join(f"the mount at {mount}" for path, mount in volumes.items() if path != default)
-    choices = f"set the data directory (ETCD_DATA_DIR or data-dir) to {' or '.join(map(str, {**volumes, default: ''}))}"
+    choices = f"{_SET_DIRECTORY} to {' or '.join(map(str, {**volumes, default: ''}))}"
     try:
         has_data = _has_data(default, exists)
     except OSError as error:
@@ -76,13 +123,11 @@ def with_mounted_volume(
         listed = " and ".join(volumes.values())
         return _refuse(settings, f"the mounts at {listed} could each be meant for the data; {choices}")
     (directory,) = volumes
-    return replace(settings, values={**settings.values, "data-dir": Setting(str(directory), mounts)})
+    return _choose(settings, directory, mounts)
 
 
-def _volumes(mount_table: bytes, name: str) -> dict[Path, str]:
+def _volumes(mounted: Collection[str], name: str) -> dict[Path, str]:
     """Return the directories of `_DIRECTORIES` that are on a mount, each with its mount point."""
-    fields = (line.split(b" ")[4] for line in mount_table.split(b"\n") if line)
-    mounted = {os.fsdecode(_ESCAPE.sub(lambda match: bytes([int(match[1], 8)]), field)) for field in fields}
     found: dict[Path, str] = {}
     for directory, points in _DIRECTORIES.items():
         for point in (one.format(name=name) for one in points):
@@ -105,8 +150,12 @@ def _has_data(directory: Path, exists: Callable[[Path], bool]) -> bool:
     return any(exists(directory / name) for name in (MEMBER, CONVERTED, RESTORING))
 
 
-def _warn(settings: Settings, warning: str) -> Settings:
-    return replace(settings, warnings=(*settings.warnings, warning))
+def _choose(settings: Settings, directory: Path, origin: str) -> Settings:
+    return replace(settings, values={**settings.values, "data-dir": Setting(str(directory), origin)})
+
+
+def _warn(settings: Settings, *warnings: str) -> Settings:
+    return replace(settings, warnings=(*settings.warnings, *warnings))
 
 
 def _refuse(settings: Settings, problem: str) -> Settings:
