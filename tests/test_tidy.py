@@ -40,6 +40,7 @@ BANS = (
             "net/tls/expiry.py",  # OpenSSL judges certificates by the real clock too
             "cli/replication/runtime.py",
             "cli/backup/reading.py",
+            "cli/process/stop_requests.py",  # its signal handler outlives the event loop
             "backup/stores/bucket.py",  # times the real uploads
             "testing/server.py",
             "client/thread.py",  # the clock of the clients' own event loop
@@ -99,7 +100,7 @@ BANS = (
     Ban(
         "os.open",
         "files are opened by the file system that is passed in",
-        owners=(*DISK, LIVE_FILES, "log/files.py", "cli/output_file.py"),
+        owners=(*DISK, LIVE_FILES, "log/files.py", "cli/output_file.py", "cli/member/cluster_files.py"),
     ),
     Ban(
         "os.environ",
@@ -107,6 +108,7 @@ BANS = (
         owners=(
             *("cli/member/serve.py", "cli/proxy/gateway.py", "cli/proxy/grpc_proxy.py"),
             *("cli/member/config_command.py", "cli/commands.py", "cli/ctl/", "cli/stores.py"),
+            *("cli/member/local_cluster.py", "cli/files/new_member.py"),
             "client/environment.py",  # `connect()` without endpoints
             "storage/engine/closed_copy.py",  # TMPDIR, for offline commands
         ),
@@ -132,6 +134,7 @@ HIDES_ERRORS = re.compile(
     re.VERBOSE,
 )
 MAY_HIDE_ERRORS = {
+    ("cli/member/image_volumes.py", "os.access"),  # only chooses between directories without data
     ("cli/process/descendants.py", ".resolve()"),  # in /proc
     ("node/background/file_descriptors.py", "os.path.isdir"),  # in /proc
     ("storage/engine/closed_copy.py", "os.access"),  # only chooses among temporary directories

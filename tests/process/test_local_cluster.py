@@ -24,6 +24,7 @@ from trioetcd.api import messages as m
 from trioetcd.cli import main
 from trioetcd.cli.member.cluster_command import cluster
 from trioetcd.cli.member.local_cluster import configure
+from trioetcd.client import EtcdError
 from trioetcd.client.blocking import connect
 from trioetcd.config import ConfigError
 
@@ -128,6 +129,24 @@ def test_a_cluster_that_requires_authentication_is_reported_as_ready(tmp_path: P
         with started(tmp_path, 1) as output, connect([member.client_url], credentials=("root", "secret")) as client:
             assert "not ready" not in output
             client.put("a", "b")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("variable", ["ETCD_INITIAL_ROOT_PASSWORD_FILE", "ETCD_ROOT_PASSWORD_FILE"])
+def test_a_password_variable_is_honored_or_reported(tmp_path: Path, monkeypatch, variable: str) -> None:
+    (file := tmp_path / "password").write_text("secret")
+    monkeypatch.setenv(variable, str(file))
+    monkeypatch.setattr("trioetcd.cli.member.local_cluster._USUAL_PORTS", ())
+    with ExitStack() as reserved:
+        (member,) = configure(1, tmp_path, {"bcrypt-cost": "4"}, reserved)
+        with started(tmp_path, 1) as output, connect([member.client_url]) as client:
+            if "INITIAL" in variable:
+                assert "warning" not in output
+                with pytest.raises(EtcdError, match="user name is empty"):
+                    client.get("a")
+            else:
+                assert f"authentication is off: {variable} has no effect" in output
+    assert ("trioetcd auth enable" in Path(member.log).read_text()) == ("warning" in output)
 
 
 @pytest.mark.slow

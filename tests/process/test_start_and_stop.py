@@ -14,6 +14,7 @@ import pytest
 
 from tests.harness.servers import Server, healthy, lone_member, running
 from tests.process.client import Refused, b64, call, everything, open_watch, put
+from trioetcd.cli.process.stop_requests import REPEAT_SECONDS
 
 pytestmark = pytest.mark.process
 
@@ -104,6 +105,7 @@ def test_a_second_sigterm_aborts_the_graceful_shutdown(server: Server) -> None:
             assert server.process is not None
             server.process.send_signal(signal.SIGTERM)
             wait_for(lambda: "shutting down" in server.log_path.read_text())
+            time.sleep(REPEAT_SECONDS)
             assert server.exit_code() is None
             server.process.send_signal(signal.SIGTERM)
             assert server.process.wait(EXIT_SECONDS_MAX) == 128 + signal.SIGTERM

@@ -24,6 +24,7 @@ import trio
 
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.process.descendants import Descendants, Process, adopting_orphans
+from trioetcd.cli.process.stop_requests import open_stop_requests
 from trioetcd.client.blocks import background
 
 _GRACE_SECONDS: Final = 5.0
@@ -37,7 +38,7 @@ async def run_locked(command: Sequence[str], environment: Mapping[str, str]) -> 
     handled = [one for one in hangups if signal.getsignal(one) != signal.SIG_IGN]  # for nohup
     async with _open_witness() as witness, adopting_orphans() as unrelated:
         # The caller cancels on an earlier signal, which kills the witness but cannot reach the command.
-        with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, *handled) as signals:
+        with open_stop_requests(*handled) as signals:
             try:
                 # The command inherits this process's descriptors, because `<(...)` passes a pipe as one. As with
                 # etcdctl, its input is empty, so that it cannot consume the input of a loop that runs `lock`.

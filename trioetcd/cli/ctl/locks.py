@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import sys
 from collections.abc import Awaitable, Callable
 
@@ -16,6 +15,7 @@ from trioetcd.cli.ctl.command import Invocation, printing
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.locked_command import run_locked
 from trioetcd.cli.ctl.seconds import Seconds, WholeSeconds
+from trioetcd.cli.process.stop_requests import open_stop_requests
 from trioetcd.client import LeaseLost, LockTimeout
 from trioetcd.client.blocks import background
 
@@ -28,7 +28,7 @@ async def _until_signal(hold: Callable[[], Awaitable[None]]) -> None:
     async with background() as nursery:
 
         async def listen() -> None:
-            with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
+            with open_stop_requests() as signals:
                 await anext(signals)
                 nursery.cancel_scope.cancel()
 

@@ -9,6 +9,7 @@ FOLDER/m1/          the data directory
 
 from __future__ import annotations
 
+import os
 import shlex
 import signal
 import socket
@@ -24,10 +25,13 @@ import click
 import trio
 
 import trioetcd
+from trioetcd.api import messages as m
+from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.ctl.pages import UNREADABLE, fetch_page
 from trioetcd.cli.member.cluster_files import member_files, write_together
 from trioetcd.cli.member.cluster_folder import quoted, refuse_comma, settle
-from trioetcd.cli.process.signals import STOP_SIGNALS
+from trioetcd.cli.process.stop_requests import open_stop_requests
+from trioetcd.client import EtcdError, connect
 from trioetcd.config import ConfigError
 from trioetcd.config.build import member_config
 from trioetcd.config.sources import gather
@@ -35,6 +39,7 @@ from trioetcd.config.sources import gather
 START_SECONDS: Final = 60.0
 STOP_SECONDS: Final = 15.0
 _PROBE_SECONDS: Final = 2.0
+_STATUS_SECONDS: Final = 10.0
 
 _USUAL_PORTS: Final = ((2379, 2380), (22379, 22380), (32379, 32380), (42379, 42380), (52379, 52380))
 """The (client, peer) ports used in etcd's examples."""
@@ -58,6 +63,7 @@ class _Member(NamedTuple):
     client_url: str
     log: str
     has_ui: bool
+    why_auth_is_off: str
 
 
 def run_cluster(size: int, folder: Path, flags: Mapping[str, str]) -> int:
@@ -124,8 +130,10 @@ def _write_files(files: Mapping[str, Path], folder: Path, flags: Mapping[str, st
 
 
 def _read_member(file: Path) -> _Member:
-    config = member_config(gather({"config-file": str(file)}, {}))
-    return _Member(config.name, file, str(config.listen_client_urls[0]), ",".join(config.log.outputs), config.enable_ui)
+    """The member inherits the environment, in which root's password applies even beside a file."""
+    config = member_config(gather({"config-file": str(file)}, os.environ))
+    url, log = str(config.listen_client_urls[0]), ",".join(config.log.outputs)
+    return _Member(config.name, file, url, log, config.enable_ui, config.why_auth_is_off)
 
 
 def _free_ports(count: int, reserved: ExitStack) -> Sequence[tuple[int, int]]:
@@ -164,7 +172,7 @@ async def _run(members: Sequence[_Member]) -> int:
     hangup = () if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else (signal.SIGHUP,)  # nohup ignores it
     processes: dict[str, trio.Process] = {}
     is_stopped = False
-    with trio.open_signal_receiver(*STOP_SIGNALS, *hangup) as signals:
+    with open_stop_requests(*hangup) as signals:
         try:
             for member in members:
                 processes[member.name] = await _start(member)
@@ -244,6 +252,20 @@ async def _wait_ready(member: _Member, process: trio.Process) -> None:
         await trio.sleep(0.1)
 
 
+async def _warn_if_open(members: Sequence[_Member]) -> None:
+    """The members warn too, but only in their log files."""
+    if (member := next((one for one in members if one.why_auth_is_off), None)) is None:
+        return
+    try:
+        async with connect([one.client_url for one in members], timeout=_STATUS_SECONDS) as client:
+            if (await client.call(m.AuthStatusRequest())).enabled:
+                return
+        warning = f"authentication is off: {member.why_auth_is_off}. {member.log} shows how to turn it on"
+    except (EtcdError, ValueError) as error:  # edited files may have URLs that one client cannot use
+        warning = f"cannot check that authentication is on: {error}"
+    click.echo(f"trioetcd: warning: {escape_line(warning)}", err=True)
+
+
 async def _report_ready(members: Sequence[_Member], processes: Mapping[str, trio.Process]) -> None:
     with trio.move_on_after(START_SECONDS) as startup:
         for member in members:
@@ -254,6 +276,8 @@ async def _report_ready(members: Sequence[_Member], processes: Mapping[str, trio
         click.echo(f"{member.name:<8}{pid:<9}{member.client_url:<28}{member.log}")
     if startup.cancelled_caught:
         click.echo(f"some members are not ready after {START_SECONDS:g} s; check their logs")
+    else:
+        await _warn_if_open(members)
     if dashboards := [f"{member.client_url}/ui" for member in members if member.has_ui]:
         click.echo(f"\ndashboard: {dashboards[0]}")
     click.echo(

@@ -5,13 +5,11 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Callable
-from typing import Final
 
 import trio
 
+from trioetcd.cli.process.stop_requests import open_stop_requests
 from trioetcd.log import Logger
-
-STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
 
 async def stop_on_signals(
@@ -23,10 +21,10 @@ async def stop_on_signals(
 ) -> None:
     """Call `stop` on the first signal, and exit with 128 + the signal number on the second. Runs until cancelled.
 
-    Calls `started` once the signal handlers are installed.
+    A SIGTERM that is delivered twice counts once. Calls `started` once the signal handlers are installed.
     """
     stopping = False
-    with trio.open_signal_receiver(*STOP_SIGNALS) as signals:
+    with open_stop_requests() as signals:
         task_status.started()
         async for number in signals:
             name = signal.Signals(number).name
