@@ -54,6 +54,9 @@ class MemoryBucket:
         staged.seek(0)
         self.objects[name] = staged.read()
 
+    def sync_folder(self, folder: str) -> None:
+        """Do nothing: an object is durable once it is listed."""
+
     def delete(self, name: str) -> None:
         self.before("delete", name)
         self.objects.pop(name, None)

@@ -21,6 +21,7 @@ from trioetcd.log import make_logger, open_sink
 from trioetcd.log.files import LogFile
 from trioetcd.log.journal import Journal
 from trioetcd.node.diagnostics.task_tree import render
+from trioetcd.storage.durability import make_durable
 
 
 def test_a_log_file_is_rotated_at_maxsize_and_backups_beyond_maxbackups_are_deleted(tmp_path: Path) -> None:
@@ -32,7 +33,7 @@ def test_a_log_file_is_rotated_at_maxsize_and_backups_beyond_maxbackups_are_dele
         file.write(b"%d" % number * 700_000)
     assert path.read_bytes() == b"3" * 700_000
     assert file.wants_tidying
-    file.tidy()
+    file.tidy(make_durable)
     kept = sorted(one.name for one in tmp_path.iterdir())
     assert kept == [
         "member-2026-01-01T00-00-01.000.log.gz",
@@ -51,7 +52,7 @@ def test_rotated_files_older_than_maxage_are_deleted(tmp_path: Path) -> None:
         old.touch()
         then = datetime.now(UTC).timestamp() - days * 86400
         os.utime(old, (then, then))
-    file.tidy()
+    file.tidy(make_durable)
     assert sorted(one.name for one in tmp_path.iterdir()) == ["log", "log-2020-01-01T00-00-00.000"]
 
 
@@ -60,13 +61,13 @@ def test_files_dated_in_the_future_do_not_displace_the_newest_log(tmp_path: Path
     file = LogFile(tmp_path / "log", rotation=Rotation(maxsize=1, maxbackups=1))
     for _ in range(2):
         file.write(bytes(700_000))
-    file.tidy()
+    file.tidy(make_durable)
     assert [one.stat().st_size for one in sorted(tmp_path.iterdir())] == [700_000, 700_000, 0]
 
 
 def test_a_maxage_longer_than_the_calendar_keeps_every_file(tmp_path: Path) -> None:
     (old := tmp_path / "log-2020-01-01T00-00-00.000").touch()
-    LogFile(tmp_path / "log", rotation=Rotation(maxage=999_999)).tidy()
+    LogFile(tmp_path / "log", rotation=Rotation(maxage=999_999)).tidy(make_durable)
     assert old.exists()
 
 
@@ -85,16 +86,16 @@ def test_a_log_file_that_cannot_be_rotated_is_continued(tmp_path: Path, monkeypa
         raise PermissionError("not allowed")
 
     file, line = LogFile(path := tmp_path / "log", rotation=Rotation(maxsize=1)), bytes(600_000)
-    file.tidy()
+    file.tidy(make_durable)
     with monkeypatch.context() as patch:
         patch.setattr(Path, "rename", refuse)
         file.write(line)
         file.write(line)
     assert (path.stat().st_size, file.wants_tidying) == (2 * len(line), True)
     with pytest.raises(PermissionError, match="not allowed"):
-        file.tidy()
+        file.tidy(make_durable)
     file.write(line)
-    file.tidy()
+    file.tidy(make_durable)
     file.close()
     assert sorted(one.stat().st_size for one in tmp_path.iterdir()) == [len(line), 2 * len(line)]
 
@@ -172,3 +173,17 @@ def test_a_short_write_does_not_truncate_the_line(tmp_path: Path, monkeypatch: p
         file.write(b"a complete line\n")
     file.close()
     assert file.path.read_bytes() == b"a complete line\n"
+
+
+def test_a_compressed_file_and_its_name_are_durable_before_the_original_is_deleted(tmp_path: Path) -> None:
+    (original := tmp_path / "a-2020-01-01T00-00-00.000.log").write_bytes(b"line\n")
+    synced = []
+
+    def note(paths: list[Path]) -> None:
+        synced.extend((path.suffix, gzip.decompress(path.read_bytes()), original.exists()) for path in paths)
+
+    file = LogFile(tmp_path / "a.log", rotation=Rotation(compress=True))
+    file.tidy(note)
+    file.close()
+    assert synced == [(".part", b"line\n", True), (".gz", b"line\n", True)]
+    assert not original.exists()

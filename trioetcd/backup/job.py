@@ -178,6 +178,7 @@ class Backup:
                 raise last.problem
             if self._encrypt is not None:  # without a private key, the last position is unreadable
                 return None
+            self._store.sync_folder(last.name)  # new changes are useless without its snapshot
             writer, position = GenerationWriter.resume(self._store, last, segment_bytes=self._schedule.segment_bytes)
             return writer, position, last.read_history(self._note_damaged_identity)
         except BackupError as error:

@@ -22,6 +22,9 @@ _DAY_SECONDS: Final = 86_400
 _STAMP: Final = "%Y-%m-%dT%H-%M-%S"
 _COMPRESSED: Final = ".gz"
 
+MakeDurable = Callable[[list[Path]], None]
+"""Syncs files and their directories. It is passed in, because logging may not import the storage package."""
+
 
 class LogFile:
     """An append-only file, created with mode 0600. `now` returns the wall-clock time.
@@ -99,7 +102,7 @@ class LogFile:
         stamp = f"{now:{_STAMP}}.{now.microsecond // 1000:03}"
         return self.path.with_name(f"{self.path.stem}-{stamp}{self.path.suffix}")
 
-    def tidy(self) -> None:
+    def tidy(self, make_durable: MakeDurable) -> None:
         """Compress and delete rotated files as configured. This blocks, and is safe to run in a thread.
 
         Raises `OSError`, also if a rotation has failed, which `write` cannot log.
@@ -119,7 +122,7 @@ class LogFile:
             if is_aged or (rotation.maxbackups and number >= rotation.maxbackups):
                 path.unlink()
             elif rotation.compress and path.suffix != _COMPRESSED:
-                _compress(path)
+                _compress(path, make_durable)
 
     def _old_files(self) -> list[Path]:
         """Return the rotated files, newest first, ignoring unrelated files in the directory."""
@@ -133,11 +136,13 @@ class LogFile:
         return sorted(found, key=found.__getitem__, reverse=True)
 
 
-def _compress(path: Path) -> None:
+def _compress(path: Path, make_durable: MakeDurable) -> None:
     target = path.with_name(path.name + _COMPRESSED)
     partial = path.with_name(path.name + ".part")
     with path.open("rb") as plain, gzip.open(partial, "wb") as packed:
         shutil.copyfileobj(plain, packed)
     shutil.copystat(path, partial)
+    make_durable([partial])
     partial.rename(target)
+    make_durable([target])  # or a power failure could keep only the deletion
     path.unlink()

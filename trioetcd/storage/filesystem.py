@@ -18,7 +18,7 @@ import os
 import shlex
 import shutil
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
@@ -26,7 +26,7 @@ from typing import Final, NamedTuple, Protocol
 from trioetcd import presence
 from trioetcd.config import how_to_replace
 from trioetcd.config.advice import advise
-from trioetcd.storage import syscalls
+from trioetcd.storage import durability, syscalls
 from trioetcd.storage.open_files import find_writer
 
 DIRECTORY_MODE: Final = 0o700
@@ -233,6 +233,10 @@ class FileSystem(Protocol):
         """Make a directory's entries durable."""
         ...
 
+    def make_durable(self, paths: Iterable[Path], /) -> None:
+        """Sync files that another program may have written, if they exist, and the directories that lead to them."""
+        ...
+
     def lock(self, path: Path, /) -> AbstractContextManager[None]:
         """Lock a directory exclusively. Raises `DirectoryInUse` if another process holds the lock."""
         ...
@@ -364,6 +368,9 @@ class OsFileSystem:
         finally:
             os.close(descriptor)
 
+    def make_durable(self, paths: Iterable[Path], /) -> None:
+        durability.make_durable(paths)
+
     def lock(self, path: Path, /) -> AbstractContextManager[None]:
         return lock_directory(path)
 
@@ -491,4 +498,7 @@ class UnsyncedFileSystem(OsFileSystem):
     file_class = UnsyncedFile
 
     def sync_directory(self, path: Path, /) -> None:
+        """Do nothing."""
+
+    def make_durable(self, paths: Iterable[Path], /) -> None:
         """Do nothing."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from copy import copy
 from functools import cache
@@ -96,6 +96,16 @@ class MemoryFileSystem:
             raise _error(errno.EIO, path)
         for change in changes:
             change.apply(self._durable_names)
+
+    def make_durable(self, paths: Iterable[Path], /) -> None:
+        """Sync the files that exist, and their directories. Only a sync with something to write is a crash point."""
+        directories: set[Path] = set()
+        for path in paths:
+            if path in self._names and self._names[path].changes:
+                self.open(path).sync()
+            directories.update(path.parents)
+        for directory in sorted(directories & {change.directory for change in self._name_changes}, reverse=True):
+            self.sync_directory(directory)
 
     @contextmanager
     def lock(self, path: Path, /) -> Iterator[None]:

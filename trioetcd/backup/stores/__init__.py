@@ -66,6 +66,10 @@ class Store(Protocol):
         """Store a file of any size."""
         ...
 
+    def sync_folder(self, folder: str) -> None:
+        """Make the files of a folder durable, in case another program has just copied them there."""
+        ...
+
     def delete(self, name: str) -> None:
         """Delete a file. Raises `PermissionError` if the store protects it."""
         ...

@@ -131,6 +131,9 @@ class Bucket:
         if is_large:  # demand a third of the measured speed
             self._bytes_per_second = min(max(size_bytes / (time.monotonic() - started) / 3, lowest), highest)
 
+    def sync_folder(self, folder: str) -> None:
+        """Do nothing: an object is durable once it is listed."""
+
     def delete(self, name: str) -> None:
         with self._errors(name):
             self._client.delete(name)

@@ -83,6 +83,9 @@ class Directory:
             self._staged.rename(path)
         _FS.sync_directory(path.parent)
 
+    def sync_folder(self, folder: str) -> None:
+        _FS.make_durable(self._path / folder / name for name in self.list(folder))
+
     def delete(self, name: str) -> None:
         (self._path / name).unlink(missing_ok=True)
 

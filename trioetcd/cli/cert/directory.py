@@ -28,6 +28,7 @@ from trioetcd.cli.cert.issuing import Authority, SigningKey, is_authority, is_me
 from trioetcd.cli.output_file import output_file
 from trioetcd.config.tls import NamedFile
 from trioetcd.net.tls.files import read_certificates, read_key
+from trioetcd.storage.durability import make_durable
 
 DEFAULT_PATH: Final = Path("certs")
 _MOVE_AWAY: Final = "move it away first"
@@ -79,6 +80,7 @@ class CertificateDirectory:
             command = self.command("rotate-ca" if name == "ca" else f"renew {name}")
             remedy = f"use {command}, or move its certificate and key away first"
         _create({key_file: _key_bytes(key), file: _pem([certificate])}, remedy=remedy)
+        make_durable([self.path])  # it may be new
 
     def client(self, name: str, now: datetime) -> tuple[list[x509.Certificate], SigningKey]:
         """Return the chain and the key of a client's certificate, which must be valid at `now`."""
@@ -128,6 +130,7 @@ class CertificateDirectory:
             )
         replace(self.ca_file, [current])
         self.previous_key_file.unlink(missing_ok=True)
+        make_durable([self.previous_key_file])
         return retired
 
 

@@ -14,6 +14,7 @@ import trio
 
 from trioetcd.log import Logger
 from trioetcd.log.files import LogFile
+from trioetcd.storage.durability import make_durable
 
 TIDY_SECONDS: Final = 10.0
 
@@ -51,7 +52,7 @@ async def tend_log_files(files: Sequence[LogFile], log: Logger) -> None:
         for file in files:
             if file.wants_tidying:
                 try:
-                    await trio.to_thread.run_sync(file.tidy)
+                    await trio.to_thread.run_sync(file.tidy, make_durable)
                 except OSError as error:
                     log.warning("failed to rotate, compress or delete log files", error=str(error))
         await trio.sleep(TIDY_SECONDS)
