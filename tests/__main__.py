@@ -30,6 +30,7 @@ RUNNERS = {
     "members": ("tests.node.reconfig.members_model", "membership changes"),
     "accounts": ("tests.node.auth.accounts_model", "users, roles and tokens"),
     "faults": ("tests.process.fault_run", "real members under faults, checked for linearizability"),
+    "power-cuts": ("tests.process.power_cuts", "real members that lose power on ext4 and XFS"),
     "soak": ("tests.process.soak", "real members under a long, varied load"),
     "leases": ("tests.process.many_leases", "10,000 leases on distant real members"),
     "kubelet": ("tests.kubelet", "the image and the manifests, under Podman and on a real kubelet"),

@@ -39,6 +39,7 @@ KNOWN_MINUTES = {
     "kubelet": (Lane.REAL_TIME, 18),
     "soak": (Lane.REAL_TIME, 18),
     "faults": (Lane.REAL_TIME, 9),
+    "power-cuts": (Lane.REAL_TIME, 2),
     "coverage": (Lane.BACKGROUND, 12),
     "raft": (Lane.BACKGROUND, 3),
 }
@@ -173,7 +174,7 @@ def routine_checks(seed, *, needs_whole_matrix=False):
 def _never_sampled(seed):
     return {
         **{f"python {version}": _known("python", version) for version in VERSIONS},
-        **{name: _known(name) for name in ("long-tests", "leases", "kubelet")},
+        **{name: _known(name) for name in ("long-tests", "leases", "kubelet", "power-cuts")},
         "coverage": _known("coverage", "--seed", seed, "--count", 100, "--seconds", 9999),
         "raft": _known("raft", "--start", seed, "--seeds", 3000, "--jobs", 1),
     }
