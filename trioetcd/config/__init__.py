@@ -6,7 +6,14 @@ strings to a `MemberConfig`, which `member` defines and validates. `url` and `va
 
 from __future__ import annotations
 
-from trioetcd.config.errors import ConfigError, StartRefused, how_to_rejoin, how_to_replace
+from trioetcd.config.errors import (
+    ConfigError,
+    StartRefused,
+    how_to_copy,
+    how_to_rejoin,
+    how_to_replace,
+    with_service_stop,
+)
 from trioetcd.config.member import HttpEngine, InitialMember, LogConfig, MemberConfig, parse_initial_cluster
 from trioetcd.config.url import (
     SCHEMES_OF_PATHS,
@@ -31,6 +38,7 @@ __all__ = [
     "MemberConfig",
     "StartRefused",
     "Url",
+    "how_to_copy",
     "how_to_rejoin",
     "how_to_replace",
     "join_urls",
@@ -41,4 +49,5 @@ __all__ = [
     "url_keys",
     "urls_except",
     "urls_overlap",
+    "with_service_stop",
 ]

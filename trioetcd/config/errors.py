@@ -54,6 +54,26 @@ def how_to_rejoin(member: str, peer_urls: Sequence[str] = (), *, is_listed: bool
     )
 
 
+def how_to_copy() -> str:
+    """Return instructions for a data directory that lacks files, because only some of them may have been copied."""
+    return (
+        "If this is a copy, stop the original member and copy its whole data directory (and its --wal-dir, if any) "
+        "into an empty one"
+    )
+
+
+def with_service_stop(refusal: str) -> str:
+    """Extend a refusal that rests on a peer's evidence, which a later start may miss.
+
+    A stored mark is no exception, because its remedy leaves an empty directory for the supervisor to start on.
+    """
+    return advise(
+        "{refusal}[. ]If systemd or another supervisor restarts this member, stop the service first: a start while the "
+        "other members are down can create a second cluster",
+        refusal=refusal,
+    )
+
+
 def _replacing(member: str, peer_urls: Iterable[str], first: str = "") -> str:
     command = shlex.join(["trioetcd", "member", "replace", member, ",".join(peer_urls)])
     return advise(

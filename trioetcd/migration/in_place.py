@@ -29,7 +29,14 @@ from trioetcd.config.advice import advise
 from trioetcd.config.layout import MEMBER, Layout
 from trioetcd.log import Logger
 from trioetcd.migration.importing import Progress, import_source, wal_files
-from trioetcd.node.startup.ownership import CONVERTED, OWNER_FILE, lock_out_etcd, lock_wal, needs_conversion
+from trioetcd.node.startup.ownership import (
+    CONVERTED,
+    OWNER_FILE,
+    check_not_partial_copy,
+    lock_out_etcd,
+    lock_wal,
+    needs_conversion,
+)
 from trioetcd.node.startup.restore import Identity
 from trioetcd.storage.etcd_files.membership import members_of, never_had_leader
 from trioetcd.storage.etcd_files.source import Source, open_source
@@ -50,6 +57,7 @@ def convert(config: MemberConfig, filesystem: FileSystem, log: Logger, *, progre
     with filesystem.lock(data_dir), ExitStack() as locked:
         if not needs_conversion(filesystem, data_dir):  # another process got the lock first
             return
+        check_not_partial_copy(filesystem, data_dir)
         wal_dir = _separate_wal_dir(config)
         if not presence.exists(data_dir / CONVERTED):
             started_ns = _last_etcd_start_ns(data_dir)

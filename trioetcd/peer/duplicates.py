@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-from trioetcd.config import MemberConfig, StartRefused
+from trioetcd.config import MemberConfig, StartRefused, with_service_stop
 from trioetcd.config.advice import advise
 from trioetcd.config.url import is_peer_url
 from trioetcd.delays import DoublingDelay
@@ -92,16 +92,15 @@ class OwnAddress:
             if response.headers.get(b"x-process") == b"%x" % self._local.process:
                 return True
             if (other := await self._fetcher.fetch(url)) is not None and self._is_original(other, last_index):
-                raise StartRefused(
-                    advise(
-                        "member {member_id:x} is already running at {url}, so {path} is a copy of its data directory, "
-                        "or was created with its flags[. ]To add a member, run `trioetcd join| OTHER-MEMBER-URL ...` "
-                        "with a new --data-dir (and --wal-dir, if any)[; ]to move this one, stop it there first",
-                        member_id=self._local.member_id,
-                        url=url,
-                        path=self._config.data_dir,
-                    )
+                refusal = advise(
+                    "member {member_id:x} is already running at {url}, so {path} is a copy of its data directory, "
+                    "or was created with its flags[. ]To add a member, run `trioetcd join| OTHER-MEMBER-URL ...` "
+                    "with a new --data-dir (and --wal-dir, if any)[; ]to move this one, stop it there first",
+                    member_id=self._local.member_id,
+                    url=url,
+                    path=self._config.data_dir,
                 )
+                raise StartRefused(with_service_stop(refusal))
         return False
 
     def _is_original(self, other: Statement, last_index: int) -> bool:

@@ -23,7 +23,7 @@ from typing import Final
 
 from trioetcd.raft.types import SnapshotMetadata
 from trioetcd.storage.filesystem import TEMPORARY_SUFFIX, DiskFailure, FileSystem, read_file, replace_file
-from trioetcd.storage.wal.record import WalSnapshot, crc32c, decode_snapshot, pack
+from trioetcd.storage.wal.record import WalSnapshot, crc32c, decode_snapshot, pack, snapshot_file_name
 
 _MAGIC: Final = b"tesnap01"
 _HEADER: Final = struct.Struct("<8sII")
@@ -51,7 +51,7 @@ class SnapshotFiles:
         if self._failure is not None:
             raise self._failure
         body: bytes = pack((metadata.index, metadata.term, metadata.conf_state))
-        target = self._directory / _file_name(metadata)
+        target = self._directory / snapshot_file_name(metadata)
         try:
             replace_file(self._fs, target, _HEADER.pack(_MAGIC, len(body), crc32c(0, body)) + body)
         except OSError as error:
@@ -100,7 +100,7 @@ class SnapshotFiles:
 
         `newest` is the latest snapshot with a durable marker. Newer files are ignored.
         """
-        names = [name for name in self._names() if name <= _file_name(newest)]
+        names = [name for name in self._names() if name <= snapshot_file_name(newest)]
         removed = names[: max(len(names) - max(max_files, 1), 0)]
         for name in removed:
             self._fs.unlink(self._directory / name)
@@ -111,11 +111,13 @@ class SnapshotFiles:
 
     def _read(self, name: str) -> SnapshotMetadata | None:
         metadata = _decode(read_file(self._fs, self._directory / name, _FILE_BYTES_MAX))
-        return metadata if metadata is not None and _file_name(metadata) == name else None
+        return metadata if metadata is not None and snapshot_file_name(metadata) == name else None
 
 
-def _file_name(metadata: SnapshotMetadata | WalSnapshot) -> str:
-    return f"{metadata.term:016x}-{metadata.index:016x}.snap"
+def has_snapshot_file(fs: FileSystem, directory: Path) -> bool:
+    """Return whether a directory has a snapshot file in this format. etcd gives its own the same names."""
+    names = filter(_NAME.fullmatch, fs.list_directory(directory))
+    return any(read_file(fs, directory / name, len(_MAGIC)) == _MAGIC for name in names)
 
 
 def _decode(data: bytes) -> SnapshotMetadata | None:

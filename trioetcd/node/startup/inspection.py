@@ -142,7 +142,7 @@ class StoppedMember:
             )
         if owner != OWN_NAME:
             raise StartRefused(f"{self.data_dir} is not the data directory of a member: it has no {OWNER_FILE}")
-        check_owner(self._filesystem, self.data_dir, self._log)
+        check_owner(self._filesystem, self.data_dir, self._log, may_be_partial=True)
         with self._filesystem.lock(self.data_dir):
             yield
 

@@ -7,11 +7,14 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from trioetcd.config import StartRefused
+from trioetcd import presence
+from trioetcd.config import StartRefused, how_to_copy, how_to_replace
 from trioetcd.config.advice import advise
 from trioetcd.config.layout import MEMBER, Layout
 from trioetcd.log import Logger
 from trioetcd.storage.filesystem import LOCK_FILE, TEMPORARY_SUFFIX, DirectoryInUse, FileSystem, read_file, replace_file
+from trioetcd.storage.snapshots import has_snapshot_file
+from trioetcd.storage.wal.reading import has_segment
 
 OWNER_FILE: Final = "trioetcd-format"
 UNFINISHED_OWNER_FILE: Final = OWNER_FILE + TEMPORARY_SUFFIX
@@ -42,8 +45,11 @@ _DATA_OF_OTHERS: Final = {
 _NAMED_IN_LOG_MAX: Final = 10
 
 
-def check_owner(filesystem: FileSystem, data_dir: Path, log: Logger) -> None:
-    """Raise `StartRefused` if the directory holds another program's data, and warn about unrecognized files."""
+def check_owner(filesystem: FileSystem, data_dir: Path, log: Logger, *, may_be_partial: bool = False) -> None:
+    """Raise `StartRefused` if the directory holds another program's data, and warn about unrecognized files.
+
+    `may_be_partial` accepts a partial copy, from which data can be salvaged, but on which no member may start.
+    """
     if filesystem.exists(data_dir / RESTORING):
         raise StartRefused(
             advise(
@@ -52,7 +58,9 @@ def check_owner(filesystem: FileSystem, data_dir: Path, log: Logger) -> None:
                 data_dir=data_dir,
             )
         )
-    owner = owner_of(filesystem, data_dir)
+    owner = (owner_of if may_be_partial else _owner_by_names)(filesystem, data_dir)
+    if owner == "etcd":
+        check_not_partial_copy(filesystem, data_dir)
     if owner == OWN_NAME:
         if filesystem.exists(data_dir / OWNER_FILE):
             _check_format(filesystem, data_dir / OWNER_FILE)
@@ -71,6 +79,11 @@ def check_owner(filesystem: FileSystem, data_dir: Path, log: Logger) -> None:
 
 def owner_of(filesystem: FileSystem, data_dir: Path) -> str | None:
     """Return the name of the program that owns the directory, or None if it is not recognized."""
+    owner = _owner_by_names(filesystem, data_dir)
+    return OWN_NAME if owner == "etcd" and _is_partial_copy(filesystem, data_dir) else owner
+
+
+def _owner_by_names(filesystem: FileSystem, data_dir: Path) -> str | None:
     names = set(filesystem.list_directory(data_dir))
     if needs_conversion(filesystem, data_dir):
         return "etcd"
@@ -79,6 +92,45 @@ def owner_of(filesystem: FileSystem, data_dir: Path) -> str | None:
     if "proxy" in names or any(map(filesystem.exists, (Layout(data_dir).snapshots, Layout(data_dir).wal))):
         return "etcd"
     return next((owner for name, owner in _DATA_OF_OTHERS.items() if name in names), None)
+
+
+def check_not_partial_copy(filesystem: FileSystem, data_dir: Path) -> None:
+    """Raise `StartRefused` if a directory that looks like etcd's is ours without its database.
+
+    Scripts for etcd produce such a copy, because they know only `member/snap` and `member/wal`.
+    """
+    if _is_partial_copy(filesystem, data_dir):
+        layout = Layout(data_dir)
+        missing = [path for path in (layout.database, layout.snapshots, layout.wal) if not filesystem.exists(path)]
+        raise StartRefused(
+            advise(
+                "{data_dir} is only part of a trioetcd data directory: it lacks {missing}[. ]{copy}[. ]If no member "
+                "has the data, restore a snapshot into an empty directory[; ]or, {replace}",
+                data_dir=data_dir,
+                missing=", ".join(str(path.relative_to(data_dir)) for path in missing),
+                copy=how_to_copy(),
+                replace=how_to_replace("MEMBER"),
+            )
+        )
+
+
+def _is_partial_copy(filesystem: FileSystem, data_dir: Path) -> bool:
+    layout = Layout(data_dir)
+    etcd_database = presence.status_of(layout.snapshots / "db")  # an empty one was created to satisfy a script
+    if (etcd_database is not None and etcd_database.st_size) or filesystem.exists(data_dir / CONVERTED):
+        return False
+    if not filesystem.exists(layout.member):
+        return _is_guard(filesystem, data_dir / ETCD_GUARD)
+    return (
+        filesystem.exists(layout.directory_id)
+        or has_snapshot_file(filesystem, layout.snapshots)
+        or has_segment(filesystem, layout.wal)
+    )
+
+
+def _is_guard(filesystem: FileSystem, path: Path) -> bool:
+    """Etcd's v2 proxy keeps a file in a directory of the same name."""
+    return presence.is_directory(path) and not presence.is_symlink(path) and not filesystem.list_directory(path)
 
 
 def needs_conversion(filesystem: FileSystem, data_dir: Path) -> bool:
@@ -134,8 +186,13 @@ def check_not_truncated_by_etcd(filesystem: FileSystem, wal_dir: Path) -> None:
 
 
 def is_empty(filesystem: FileSystem, directory: Path) -> bool:
-    """Return whether the directory is missing or contains no data."""
-    return not set(filesystem.list_directory(directory)) - _PART_OF_A_VOLUME - {LOCK_FILE}
+    """Return whether the directory is missing or contains no data. Restore scripts remove only `member`."""
+    names = set(filesystem.list_directory(directory)) - _PART_OF_A_VOLUME - {LOCK_FILE}
+    if names - {OWNER_FILE, ETCD_GUARD} or filesystem.exists(Layout(directory).member):
+        return False
+    if OWNER_FILE in names and _read_format(filesystem, directory / OWNER_FILE) != FORMAT:
+        return False  # the file would stay, and mislabel the new data
+    return ETCD_GUARD not in names or _is_guard(filesystem, directory / ETCD_GUARD)
 
 
 def write_owner(filesystem: FileSystem, data_dir: Path) -> None:
@@ -144,9 +201,13 @@ def write_owner(filesystem: FileSystem, data_dir: Path) -> None:
         replace_file(filesystem, data_dir / OWNER_FILE, FORMAT)
 
 
+def _read_format(filesystem: FileSystem, path: Path) -> bytes:
+    """Releases before 0.4.0 left the file empty if a crash interrupted its creation."""
+    return read_file(filesystem, path, 4 * len(FORMAT)) or FORMAT
+
+
 def _check_format(filesystem: FileSystem, path: Path) -> None:
-    found = read_file(filesystem, path, 4 * len(FORMAT))
-    if found not in (FORMAT, b""):  # releases before 0.4.0 left it empty if a crash interrupted its creation
+    if (found := _read_format(filesystem, path)) != FORMAT:
         raise StartRefused(
             f"{path} contains {found.decode(errors='replace').strip()!r}, but this version reads "
             f"{FORMAT.decode().strip()!r}: start the version of trioetcd that wrote the directory"

@@ -56,7 +56,8 @@ def open_copy(path: Path, *, is_empty: bool = False) -> Iterator[LevelEngine]:
         except EngineDamage as damage:
             if damage.errno is not None or os.strerror(errno.ENOMEM) in damage.reason:
                 raise CopyFailed(path, folder, damage.reason) from damage
-            raise EngineDamage(path, damage.reason.replace(str(copy), str(path))) from damage
+            reason = damage.reason.replace(str(copy), str(path))
+            raise EngineDamage(path, reason, may_be_partial=damage.may_be_partial) from damage
 
 
 def _open_at(copy: Path, original: Path | None) -> LevelEngine:
@@ -67,7 +68,7 @@ def _open_at(copy: Path, original: Path | None) -> LevelEngine:
             refer_to_database(original, copy, [table_path(original, one) for one in manifest_of(original).table_sizes])
         return LevelEngine.open(copy, create=original is None)
     except LevelDamage as damage:
-        raise EngineDamage(copy, str(damage)) from damage
+        raise EngineDamage(copy, str(damage), may_be_partial=True) from damage
     except OSError as error:
         if is_media_error(error):
             raise EngineDamage(copy, str(error)) from error

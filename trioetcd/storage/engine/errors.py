@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from trioetcd.config import how_to_replace
+from trioetcd.config import how_to_copy, how_to_replace
 from trioetcd.config.advice import advise
 from trioetcd.storage.filesystem import how_to_fix
 
@@ -18,13 +18,14 @@ _HARMLESS_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.ENFILE, errno.EMFIL
 class EngineDamage(Exception):
     """The database is corrupt, or an I/O error occurred. The member must stop.
 
-    `errno` is set if the cause leaves the data intact, such as a full disk.
+    `errno` is set if the cause leaves the data intact, such as a full disk. `may_be_partial` is set if the files
+    were already missing or inconsistent before the database was opened, as in a partial copy.
     """
 
-    def __init__(self, path: Path, reason: str) -> None:
+    def __init__(self, path: Path, reason: str, *, may_be_partial: bool = False) -> None:
         # LevelDB reports errors only as text.
         self.errno = next((number for number in _HARMLESS_ERRNOS if os.strerror(number) in reason), None)
-        template = "Check the disk[; ]or, {remedy}"
+        template = ("{copy}[. ]" if may_be_partial else "") + "Check the disk[; ]or, {remedy}"
         if self.errno is not None:
             template = "Check the permissions: {remedy}" if self.errno == errno.EACCES else "To continue, {remedy}"
         remedy = how_to_replace("MEMBER") if self.errno is None else how_to_fix(self.errno, path)
@@ -33,18 +34,20 @@ class EngineDamage(Exception):
                 "database {path} failed: {reason}. It was not modified[. ]" + template,
                 path=path,
                 reason=reason,
+                copy=how_to_copy(),
                 remedy=remedy,
             )
         )
         self.path = path
         self.reason = reason
+        self.may_be_partial = may_be_partial
 
 
 class EngineMissing(EngineDamage):
     """An expected database is missing. A lost database is never replaced with an empty one."""
 
     def __init__(self, path: Path) -> None:
-        super().__init__(path, "the database is missing (no CURRENT file)")
+        super().__init__(path, "the database is missing (no CURRENT file)", may_be_partial=True)
 
 
 class EngineClosed(Exception):

@@ -495,7 +495,7 @@ def _prepare_existing(path: Path) -> tuple[list[Cut], ExpectedReplay]:
         manifest = manifest_of(path)
         return prepare_open(path, manifest), ExpectedReplay(path, manifest)
     except (LevelDamage, OSError) as error:
-        raise EngineDamage(path, text_of(error)) from error
+        raise EngineDamage(path, text_of(error), may_be_partial=isinstance(error, LevelDamage)) from error
 
 
 def _open_database(path: Path, *, create: bool, write_buffer_bytes: int) -> Any:

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from trioetcd.raft.types import Entry, HardState
-from trioetcd.storage.filesystem import FileSystem, is_media_error
+from trioetcd.storage.filesystem import FileSystem, is_media_error, read_file
 from trioetcd.storage.wal.record import (
     Record,
+    RecordInvalid,
     RecordType,
+    SnapshotFileNeeded,
     WalDamage,
     WalSnapshot,
     decode_marker,
+    decode_record,
     decode_save,
     decode_save_hard_state,
 )
@@ -23,9 +27,12 @@ from trioetcd.storage.wal.segment import (
     TornTail,
     after_last_gap,
     list_segments,
+    present_segments,
     read_segments,
     segments_from,
 )
+
+_FIRST_RECORD_BYTES_MAX: Final = 4096
 
 
 class WalContents(NamedTuple):
@@ -41,6 +48,29 @@ def read_log(
     fs: FileSystem, directory: Path, start: WalSnapshot
 ) -> tuple[WalContents, SegmentReader, list[SegmentName]]:
     """Read the WAL after `start`. Return its contents, the last segment's reader and all segment names."""
+    try:
+        return _read_from(fs, directory, start)
+    except WalDamage as damage:
+        # Callers start at the newest marker that has a snapshot file, so any later marker has lost its file.
+        marker = _newest_usable_marker(fs, directory)
+        if marker is not None and marker.index > start.index:
+            raise SnapshotFileNeeded(marker, damage) from damage
+        raise
+
+
+def _newest_usable_marker(fs: FileSystem, directory: Path) -> WalSnapshot | None:
+    """Return the newest marker, unless the WAL cannot be replayed from there either."""
+    try:
+        marker = max(read_markers(fs, directory), key=lambda one: one.index, default=WalSnapshot())
+        _read_from(fs, directory, marker)
+    except WalDamage:
+        return None
+    return marker
+
+
+def _read_from(
+    fs: FileSystem, directory: Path, start: WalSnapshot
+) -> tuple[WalContents, SegmentReader, list[SegmentName]]:
     names = list_segments(fs, directory)
     needed = segments_from(names, start.index)
     if not needed:
@@ -54,6 +84,15 @@ def read_log(
         replay.take_segment(reader)
     replay.check_complete(reader)
     return WalContents(reader.head.metadata, replay.hard_state, replay.entries, reader.torn), reader, names
+
+
+def has_segment(fs: FileSystem, directory: Path) -> bool:
+    """Return whether a directory has a segment in this format. etcd gives its own the same names."""
+    for name in present_segments(fs, directory):
+        with suppress(RecordInvalid):
+            decode_record(read_file(fs, directory / str(name), _FIRST_RECORD_BYTES_MAX), 0, seed=0, previous=None)
+            return True
+    return False
 
 
 def read_markers(fs: FileSystem, directory: Path, report: Callable[[str], None] = lambda _: None) -> list[WalSnapshot]:

@@ -43,9 +43,9 @@ from typing import Any, Final, NamedTuple
 import google_crc32c
 import msgpack
 
-from trioetcd.config import how_to_replace
+from trioetcd.config import how_to_copy, how_to_replace
 from trioetcd.config.advice import advise
-from trioetcd.raft.types import ConfState, Entry, EntryType, HardState
+from trioetcd.raft.types import ConfState, Entry, EntryType, HardState, SnapshotMetadata
 
 FORMAT_VERSION: Final = 1
 HEADER_BYTES: Final = 24
@@ -74,6 +74,28 @@ class WalDamage(Exception):
         self.file = file
         self.offset = offset
         self.what = what
+
+
+class SnapshotFileNeeded(WalDamage):
+    """The WAL is intact after a snapshot whose file is lost. `damage` is the result of replaying it from earlier."""
+
+    def __init__(self, marker: WalSnapshot, damage: WalDamage) -> None:
+        super().__init__(damage.file, damage.offset, damage.what)
+        self.args = (
+            advise(
+                "the snapshot file member/snap/{name} is missing or unusable, and the write-ahead log cannot be "
+                "replayed without it ({damage.file}: {damage.what})[. ]{copy}[. ]Otherwise restore that file[; ]or, "
+                "{replace}",
+                name=snapshot_file_name(marker),
+                damage=damage,
+                copy=how_to_copy(),
+                replace=how_to_replace("MEMBER"),
+            ),
+        )
+
+
+def snapshot_file_name(snapshot: SnapshotMetadata | WalSnapshot) -> str:
+    return f"{snapshot.term:016x}-{snapshot.index:016x}.snap"
 
 
 class RecordInvalid(Exception):
