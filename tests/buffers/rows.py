@@ -79,6 +79,7 @@ ROWS = {
     "Calls that wait for their client's rate limit": Row("node.waiting_calls.MEMBER_BYTES_MAX", copies=2),
     "One client's share of those calls": Row("node.waiting_calls.CLIENT_BYTES_MAX", copies=0),
     "Refusals that are being delayed": Row("node.limiter.PAUSED_BYTES_MAX"),
+    "Idle connections for forwarded calls": Row("node.background.file_descriptors.IDLE_PEER_CONNECTIONS_MAX"),
     "Remembered clients that have no connection": Row("fairness.clients.DISCONNECTED_MAX"),
     "Large requests being decoded": Row("frontend.large_requests.CONCURRENCY_MAX"),
     "gRPC responses that all clients together have not read": Row("frontend.grpc.server.ALL_UNREAD_BYTES_MAX"),

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from contextlib import aclosing
 from typing import Final
 
 import trio
@@ -98,13 +97,14 @@ class Peer:
     async def run(self) -> None:
         """Maintain the connections until stopped or cancelled."""
         with self._scope:
-            async with aclosing(self.link), trio.open_nursery() as nursery:
+            async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._pipeline.run)
                 nursery.start_soon(self._snapshots.run)
                 if self.is_member:
                     for kind in StreamKind:
                         nursery.start_soon(StreamReader(link=self.link, kind=kind).run)
                     nursery.start_soon(self._prober.run)
+                    await self.link.idle.run()
 
     def stop(self) -> None:
         """Disconnect from the peer and discard its queued messages."""

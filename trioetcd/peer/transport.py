@@ -9,6 +9,7 @@ from typing import Final
 import trio
 
 from trioetcd.log import Logger, Throttle
+from trioetcd.node.background.file_descriptors import IDLE_PEER_CONNECTIONS_MAX
 from trioetcd.node.environment import Dialer
 from trioetcd.node.protocols import PeerInfo, TransportStatus
 from trioetcd.parking import Signal
@@ -103,6 +104,8 @@ class Transport:
             if known is not None:
                 self._drop(member_id)
             self._add(member_id, info.urls, is_member=True)
+        for member_id in wanted:
+            self._peers[member_id].link.idle.capacity = max(IDLE_PEER_CONNECTIONS_MAX // len(wanted), 1)
 
     def note_sender(self, headers: PeerHeaders) -> None:
         """Record the version and peer URLs from a validated request."""

@@ -23,6 +23,13 @@ if sys.platform != "win32":  # Windows runs only in-memory members
 RESERVED_FOR_MEMBER: Final = 150
 """Descriptors reserved for the WAL, the database and peers. A member does not start with a lower limit."""
 
+IDLE_PEER_CONNECTIONS_MAX: Final = 24
+"""The part of that reserve for connections that are kept between forwarded calls.
+
+Each member divides it evenly among its peers. The leader holds the other end of every follower's connections, so the
+same number bounds those.
+"""
+
 CHECK_INTERVAL_SECONDS: Final = 600.0
 _NO_LIMIT: Final = 2**31
 _MACOS_OPEN_MAX: Final = 10_240
