@@ -208,3 +208,14 @@ def test_a_directory_that_the_user_sets_is_reported_unless_it_leads_to_a_volume(
     for path, count in {"volume": 0, "in/new": 0, "volume2": 1, "volume/out/new": 1, "volume/../new": 1}.items():
         warnings = chosen(str(volume), flags={flag: str(tmp_path / path)}).warnings
         assert [NO_VOLUME in one for one in warnings] == [True] * count, path
+
+
+@pytest.mark.parametrize(
+    ("wal_dir", "has_own_log", "expected"),
+    [("/wal", True, "default.trioetcd"), ("/wal", False, DEFAULT), (f"{DEFAULT}/member/wal", True, DEFAULT)],
+)
+def test_the_images_database_is_not_paired_with_another_stores_log(wal_dir, has_own_log, expected) -> None:
+    files = [f"{DEFAULT}/member", *[f"{DEFAULT}/member/wal"] * has_own_log]
+    settings = chosen("/wal", files=files, flags={"config-file": "file"}, file=f"wal-dir: {wal_dir}".encode())
+    assert directory(settings) == expected
+    assert any(one.endswith(f"to {DEFAULT}, and remove wal-dir") for one in settings.warnings) == (expected != DEFAULT)

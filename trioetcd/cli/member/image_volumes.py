@@ -54,22 +54,24 @@ def with_mounted_volume(
         return _warn(settings, explain_unreadable(error))
     (text, origin), name = settings.values["data-dir"], settings.text("name")
     packaged, default = packaged_defaults(environment), Path(text or f"{name}.{data_dir_suffix}")
+    wal_dir = settings.value("wal-dir")
     if not text or packaged.get(origin) == text:
         default, volumes = default.absolute(), _volumes(mounted, name)
         own = Path(packaged.get("ETCD_DATA_DIR", default))
         settings = _with_other_images_volume(settings, default, {**volumes}, exists)
-        if not settings.text("data-dir") and _gives_way(default, own, mounted, exists, is_writable):
+        if not settings.text("data-dir") and _gives_way(default, Layout(own, wal_dir), mounted, exists, is_writable):
             settings = _choose(settings, own, PACKAGED_DEFAULTS)
         # A restore without --data-dir writes to one of the last two. An unused volume has its own warning.
         usual = {own, Path(f"{name}.etcd").absolute(), Path(f"{name}.trioetcd").absolute()} - volumes.keys()
-        settings = _warn(settings, *_unused_data(settings.value("data-dir") or default, sorted(usual), exists))
-    layout = Layout(settings.value("data-dir") or default, settings.value("wal-dir"))
+        others = [Layout(one, wal_dir) for one in sorted(usual)]
+        settings = _warn(settings, *_unused_data(settings.value("data-dir") or default, others, exists))
+    layout = Layout(settings.value("data-dir") or default, wal_dir)
     return _warn(settings, *volume_warnings(layout, mounted))
 
 
 def _gives_way(
     default: Path,
-    own: Path,
+    own: Layout,
     mounted: Collection[str],
     exists: Callable[[Path], bool],
     is_writable: Callable[[Path], bool],
@@ -80,20 +82,28 @@ def _gives_way(
         return is_writable(next(filter(exists, (directory, *directory.parents)), directory))
 
     try:
-        if _has_data(default, exists) or is_on_volume(default / MEMBER, mounted):
+        if _has_data(default, exists) or is_on_volume(default / MEMBER, mounted) or _has_another_log(own, exists):
             return False
-        return _has_data(own, exists) or can_create(own) or not can_create(default)
+        return _has_data(own.data_dir, exists) or can_create(own.data_dir) or not can_create(default)
     except OSError:  # either `own` is unusable, or the default may have data and the start will report the error
         return False
 
 
-def _unused_data(chosen: Path, directories: Iterable[Path], exists: Callable[[Path], bool]) -> Iterator[str]:
-    for other in directories:
+def _has_another_log(layout: Layout, exists: Callable[[Path], bool]) -> bool:
+    """The log in `wal-dir` is then another store's. If both have the same IDs, a start would mix them unnoticed."""
+    inner = Layout(layout.data_dir).wal
+    return layout.wal != inner and exists(inner) and presence.real_path(inner) != presence.real_path(layout.wal)
+
+
+def _unused_data(chosen: Path, layouts: Iterable[Layout], exists: Callable[[Path], bool]) -> Iterator[str]:
+    for layout in layouts:
+        other = layout.data_dir
         with suppress(OSError):  # the member could not serve that directory either
             if other != chosen and _has_data(other, exists) and presence.real_path(other) != presence.real_path(chosen):
+                also = ", and remove wal-dir" if _has_another_log(layout, exists) else ""
                 yield (
                     f"{other} has a member's data, but its keys are not served, because {chosen} takes precedence; "
-                    f"to serve them instead, {_SET_DIRECTORY} to {other}"
+                    f"to serve them instead, {_SET_DIRECTORY} to {other}{also}"
                 )
 
 
