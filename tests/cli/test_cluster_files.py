@@ -69,3 +69,13 @@ def test_a_failed_sync_is_an_error_unless_the_file_system_has_none(tmp_path, mon
         configure(tmp_path)
     monkeypatch.setattr(syscalls, "sync_all", Mock(side_effect=OSError(errno.EINVAL, "unsupported")))
     assert configure(tmp_path) == FILES
+
+
+def test_an_abandoned_creation_does_not_change_a_cluster_that_took_its_place(tmp_path):
+    """An earlier release or `cp` puts a cluster into the folder without removing the staged files."""
+    configure(tmp_path)
+    before = [(tmp_path / name).read_bytes() for name in FILES]
+    for number in (1, 2, 3):
+        (tmp_path / f"m{number}.yaml.trioetcd-staged").touch()
+    assert configure(tmp_path) == FILES
+    assert [(tmp_path / name).read_bytes() for name in FILES] == before

@@ -23,8 +23,10 @@ _CANNOT_SYNC: Final = syscalls.UNSUPPORTED_ERRNOS | {errno.EACCES, errno.EPERM, 
 
 def member_files(folder: Path) -> list[Path]:
     """Return the members' files, after finishing or discarding an interrupted creation."""
-    is_committed = bool(presence.matching(folder, _MEMBERS))
-    for staged in presence.matching(folder, _MEMBERS + _STAGED):
+    found, left = presence.matching(folder, _MEMBERS), presence.matching(folder, _MEMBERS + _STAGED)
+    # A file in both forms shows that another cluster was put here since. The order removes that evidence last.
+    is_committed = bool(found) and not any(staged.with_suffix("") in found for staged in left)
+    for staged in reversed(left):
         if is_committed:
             staged.replace(staged.with_suffix(""))
         else:
