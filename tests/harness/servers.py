@@ -297,7 +297,11 @@ def cluster_of(kind: str, directory: Path, *, count: int, extra: Sequence[str] =
 
 @contextlib.contextmanager
 def running(*servers: Server) -> Iterator[None]:
-    """Start the servers and wait until all are ready. Stop them when the block exits."""
+    """Start the servers and wait until all are ready. Stop them when the block exits.
+
+    Only the first is sure to stop gracefully. A leader would wait an election timeout for a successor that is stopping
+    too, so the other trioetcd members are killed once the first has exited.
+    """
     try:
         for server in servers:
             server.spawn()
@@ -310,4 +314,6 @@ def running(*servers: Server) -> Iterator[None]:
                 server.process.terminate()
         for server in servers:
             if server.process is not None:
+                if server is not servers[0] and server.kind == "trioetcd":
+                    server.kill()
                 server.stop()
