@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import tracemalloc
+from dataclasses import replace
 
 import pytest
 import trio
 
 from tests.client.flavors import FLAVORS
 from tests.client.history_model import Model, change_of, changes_of
-from tests.harness.servers import cluster_of, etcd_binary, lone_member, running
+from tests.harness.servers import cluster_of, command_of, etcd_binary, free_ports, lone_member, running
 from trioetcd.api import messages as m
 from trioetcd.client import PermissionDenied, Unimplemented, blocking, connect
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
+needs_old_etcd = pytest.mark.skipif(etcd_binary() is None, reason="etcd is not installed")
 KINDS = ["trioetcd", "newest-etcd"]
 
 
@@ -70,7 +72,7 @@ def test_each_client_needs_only_read_permission(tmp_path, kind):
             flavor.run(read)
 
 
-@pytest.mark.skipif(etcd_binary() is None, reason="etcd is not installed")
+@needs_old_etcd
 async def test_the_early_progress_of_etcd_3_5_1_is_not_taken_for_the_end(tmp_path):
     with running(server := lone_member("etcd", tmp_path)):
         async with connect(server.client_url) as client:
@@ -80,6 +82,20 @@ async def test_the_early_progress_of_etcd_3_5_1_is_not_taken_for_the_end(tmp_pat
                 assert (await anext(history)).value == b"1"
                 with pytest.raises(Unimplemented, match="does not confirm"):
                     await anext(history)
+
+
+@pytest.mark.parametrize("kind", ["newest-etcd", pytest.param("etcd", marks=needs_old_etcd)])
+async def test_the_proxy_of_etcd_is_refused(tmp_path, kind):
+    """If another client watches the same keys, it skips from the first 1,000 revisions of a replay to the present."""
+    server, (port,) = lone_member(kind, tmp_path), free_ports(1)
+    addresses = [f"--{flag}=127.0.0.1:{port}" for flag in ("listen-addr", "advertise-client-url")]
+    command = [*command_of("newest-etcd"), "grpc-proxy", "start", f"--endpoints={server.client_url}", *addresses]
+    proxy = replace(server, command=command, client_port=port, log_path=tmp_path / "proxy.log")
+    with running(server), running(proxy):
+        async with connect(proxy.client_url, transport="grpc") as client:
+            await client.put("k")
+            with pytest.raises(Unimplemented, match="etcd's gRPC proxy"):
+                await changes_of(client, "k")
 
 
 async def test_memory_does_not_grow_with_the_history(tmp_path):

@@ -8,10 +8,12 @@ arrives during a replay:
     trioetcd                        responds after the replay
     etcd since 3.4.31 and 3.5.13    drops it, so it must be repeated, which a JSON stream cannot do
     earlier versions of etcd        may respond before the events (etcd issue 15220), or never (17507), so none is sent
-    etcd's gRPC proxy               ignores it
 
 After a silence, a replay of only the newest revision shows whether the server confirms any replay. If it does, it was
 only slow, and gets more time on a new stream.
+
+etcd's gRPC proxy ignores progress requests. It also merges a replay into any other watch of the same keys after the
+first response, which skips the rest. Not even an event proves anything there, so `Watch` refuses it.
 """
 
 from __future__ import annotations
@@ -145,6 +147,9 @@ class History:
                 "member of etcd 3.5.13 or later",
             )
         self._was_silent = False
+        if not is_reliable:  # only a watch that requests progress detects etcd's gRPC proxy
+            probe = await self._open_watch(replace(self._request, start_revision=0), requests_progress=True)
+            await probe.aclose()
         request = replace(self._request, start_revision=self._next_revision)
         self._watch = await self._open_watch(request, requests_progress=is_reliable)
 

@@ -23,7 +23,15 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import Reads, pop_nowait
-from trioetcd.client.errors import Compacted, EtcdError, PermissionDenied, RolledBack, Unavailable, error_of_reason
+from trioetcd.client.errors import (
+    Compacted,
+    EtcdError,
+    PermissionDenied,
+    RolledBack,
+    Unavailable,
+    Unimplemented,
+    error_of_reason,
+)
 from trioetcd.client.transport import Messages
 from trioetcd.client.transport.channel import Caller
 from trioetcd.client.transport.contact import LOGGER
@@ -33,6 +41,12 @@ from trioetcd.client.transport.grpc_watches import FellBehind
 _DENIALS_MAX: Final = 8
 """Each change to users or roles outdates a JWT again, so several may coincide with creating a watch."""
 _PROGRESS_REQUEST: Final = m.WatchRequest(progress_request=m.WatchProgressRequest())
+_CHOSEN_ID: Final = 1
+"""For a watch that requests progress, which has its own stream. etcd's gRPC proxy reveals itself by assigning 0."""
+_SKIPS_EVENTS: Final = (
+    "the endpoint is etcd's gRPC proxy or older than etcd 3.4, so past changes could be missing without notice; "
+    "connect directly to a member of trioetcd, or of etcd 3.5.13 or later"
+)
 _EVENT_TYPES: Final = {int(kind): kind for kind in m.EventType}
 """Converts decoded integers to enum members, so that `event.type is EventType.DELETE` works."""
 
@@ -236,6 +250,8 @@ class Watch:
                 # Until it has sent `created`, etcd holds back a watch's events, but not its progress.
                 first = await self._next_response(messages)
             self._take(first)
+            if self._requests_progress and first.watch_id != _CHOSEN_ID:
+                raise Unimplemented(Code.UNIMPLEMENTED, _SKIPS_EVENTS)
             await self._check_rollback()
             self._connection = connection.pop_all()
             self._messages = messages
@@ -263,6 +279,7 @@ class Watch:
             progress_notify=True,
             filters=original.filters,
             prev_kv=original.prev_kv,
+            watch_id=_CHOSEN_ID if self._requests_progress else 0,
         )
 
     @staticmethod
