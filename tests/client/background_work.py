@@ -7,13 +7,15 @@ connections, so that the requests with which it resumes are disturbed too.
 from __future__ import annotations
 
 import hashlib
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
+from unittest.mock import patch
 
 import pytest
 import trio
 
 from trioetcd.client import Compacted, EtcdError, LeaseLost, LeaseNotFound
 from trioetcd.client.transport.failures import is_over_limit
+from trioetcd.storage.mvcc.watch_hub import WatchHub
 
 TTL = 10
 BACKGROUND = {}
@@ -87,9 +89,11 @@ async def _(client, world):
     """As with any read, a caller over its limit gets that error, and can continue afterward."""
     await world.other.put("k", "1")
     await world.other.put("other")
-    async with client.history("k") as history:
-        assert (await anext(history)).value == b"1"
-        await world.begin()
+    async with AsyncExitStack() as stack:
+        with patch.object(WatchHub, "request_progress"):  # over JSON, the end would arrive before the reset
+            history = await stack.enter_async_context(client.history("k"))
+            assert (await anext(history)).value == b"1"
+            await world.begin()
         try:
             assert await anext(history, None) is None
         except EtcdError as error:
