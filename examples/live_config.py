@@ -26,8 +26,8 @@ async def follow_config(client: Client, loaded: asyncio.Event) -> None:
     while True:
         try:
             async with client.mirror("config", value_type=Config, keep_last_valid=True) as mirror:
-                if "config" in mirror.errors:
-                    raise mirror.errors["config"]  # a new mirror has no valid value to keep
+                if invalid := mirror.errors.get("config"):
+                    raise invalid  # a new mirror has no valid value to keep
                 app.state.mirror = mirror
                 loaded.set()
                 await asyncio.Event().wait()  # until a final error, such as a changed password, ends the mirror

@@ -58,7 +58,8 @@ def proxy_for(etcd):
     @asynccontextmanager
     async def listening():
         async def serve(stream):
-            await proxy.serve(stream, await trio.open_tcp_stream(etcd.host, etcd.port), *parse_endpoints([proxy.url]))
+            async with await trio.open_tcp_stream(etcd.host, etcd.port) as member:  # a cancelled relay leaves it open
+                await proxy.serve(stream, member, *parse_endpoints([proxy.url]))
 
         async with trio.open_nursery() as nursery:
             (listener,) = await trio.open_tcp_listeners(0, host=etcd.host)

@@ -43,7 +43,9 @@ def test_a_row_that_has_failed_before(name, wire, kind):
 @pytest.mark.parametrize("name", ROWS)
 def test_each_row_with_one_disturbance(name):
     number = ROWS.index(name)
-    requests = disturb_everywhere(name, WIRES[number % len(WIRES)], KINDS[number % len(KINDS)])
+    # Over gRPC, the empty block of a snapshot ends before the relay sees its request.
+    wire = "json" if name == "Client.snapshot" else WIRES[number % len(WIRES)]
+    requests = disturb_everywhere(name, wire, KINDS[number % len(KINDS)])
     assert requests or any(row.startswith(f"{name}: ") for row in BACKGROUND), "it needs a row that sends a request"
 
 
