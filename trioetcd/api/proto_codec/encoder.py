@@ -174,12 +174,19 @@ _encode_any_range: Final = _ENCODERS[m.RangeResponse]
 
 def _encode_range(response: m.RangeResponse) -> bytes:
     """Encode a range response whose key-value pairs may be pre-encoded, including their tags and lengths."""
+    if parts := range_parts(response):
+        return b"".join(parts)
+    encoded: bytes = _encode_any_range(response)
+    return encoded
+
+
+def range_parts(response: m.RangeResponse) -> list[bytes] | None:
+    """Return the parts of a range response's encoding, or None unless its pairs are pre-encoded."""
     kvs: Sequence[Any] = response.kvs
     if not kvs or type(kvs[0]) is not bytes:
-        encoded: bytes = _encode_any_range(response)
-        return encoded
+        return None
     before, after = m.RangeResponse(response.header), m.RangeResponse(more=response.more, count=response.count)
-    return b"".join((_encode_any_range(before), *kvs, _encode_any_range(after)))
+    return [_encode_any_range(before), *kvs, _encode_any_range(after)]
 
 
 _ENCODERS[m.RangeResponse] = _encode_range

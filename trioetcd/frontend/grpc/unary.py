@@ -13,7 +13,9 @@ from typing import Final
 
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.large_responses import KEPT_BYTES_MAX, is_sliced, proto_slices
+from trioetcd.api.messages import RangeResponse
 from trioetcd.api.proto_codec import UNSLICED_BYTES_MAX, ProtoError, decode, decode_in_slices, encode
+from trioetcd.api.proto_codec.encoder import range_parts
 from trioetcd.api.services import Rpc
 from trioetcd.fairness.flows import Client, Flow
 from trioetcd.frontend.errors import deadline_exceeded, message_bytes_max
@@ -36,6 +38,11 @@ from trioetcd.storage.engine import EngineClosed
 
 _SENT_BYTES_MAX: Final = (1 << 31) - 1
 """The maximum response size, as in etcd."""
+_COPIED_BYTES_MAX: Final = 64 << 10
+"""A larger range that waits for its client refers to the cache's pairs instead of holding a copy of them.
+
+Cached ranges are answered much faster than they are sent, so hundreds may wait even for a client that is reading.
+"""
 
 
 class UnaryMethod(MessageMethod):
@@ -103,11 +110,21 @@ def _undecodable(error: ProtoError) -> ApiError:
     return internal(f"grpc: error unmarshalling request: {error.go_message}")
 
 
-def _respond(rpc: UnaryRpc, session: GrpcSession, stream: Stream, data: bytes, client: Client) -> None:
+def _respond(rpc: UnaryRpc, session: GrpcSession, stream: Stream, response: object, client: Client) -> None:
+    data = encode(response)
     size = len(data)
     rpc.calls.sent_bytes += size
     client.sent_bytes += size
-    session.connection.respond(stream, HEAD, frame_message(data), OK)
+    connection = session.connection
+    if (
+        size > _COPIED_BYTES_MAX
+        and size > connection.window_of(stream)
+        and isinstance(response, RangeResponse)
+        and (parts := range_parts(response))
+    ):
+        connection.respond_in_parts(stream, HEAD, [prefix(size), *parts], OK)
+    else:
+        connection.respond(stream, HEAD, frame_message(data), OK)
     session.flush()
 
 
@@ -115,7 +132,7 @@ async def _respond_any(
     rpc: UnaryRpc, session: GrpcSession, stream: Stream, response: object, call: TaskCall, client: Client
 ) -> None:
     if not is_sliced(response):
-        _respond(rpc, session, stream, encode(response), client)
+        _respond(rpc, session, stream, response, client)
         return
     try:
         await _respond_sliced(rpc, session, stream, response, call, client)
@@ -192,7 +209,7 @@ class _GrpcCall(UnaryCall, StreamOwner):
 
     def respond(self, response: object) -> None:
         self._release()
-        _respond(self._rpc, self._session, self._stream, encode(response), self.client)
+        _respond(self._rpc, self._session, self._stream, response, self.client)
 
     def respond_later(self) -> None:
         self._release()

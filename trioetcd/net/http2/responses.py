@@ -17,6 +17,7 @@ from typing import Final
 from trioetcd.net.http2 import frames as f
 from trioetcd.net.http2.blocks import ABSENT_TABLE, EMPTY_TABLE, FRESH_TABLE, NO_TABLE, NO_TRAILERS, TABLE_BYTES, Block
 from trioetcd.net.http2.frames import ErrorCode
+from trioetcd.net.http2.parts import Parts
 from trioetcd.net.http2.streams import Drained, Event, Stream
 
 _RESETS_REMEMBERED_MAX: Final = 256
@@ -59,6 +60,10 @@ class Responses:
         output.clear()
         self.outgoing_bytes = 0
         return data
+
+    def window_of(self, stream: Stream) -> int:
+        """Return how many bytes flow control lets a stream send now. The result may be negative."""
+        return min(self._window, self._stream_window + stream.credit)
 
     def respond(self, stream: Stream, head: Block, data: bytes, trailers: Block) -> None:
         """Send a complete response."""
@@ -116,9 +121,19 @@ class Responses:
             self._window -= size
             stream.credit -= size
             return
+        self._queue(stream, memoryview(data))
+
+    def respond_in_parts(self, stream: Stream, head: Block, parts: list[bytes], trailers: Block) -> None:
+        """Like `respond`, but data that must wait for flow control is not copied. It still counts as `unsent_bytes`."""
+        self.start(stream, head)
+        if not stream.is_closed and (data := Parts(parts)):
+            self._queue(stream, data)
+        self.end(stream, trailers)
+
+    def _queue(self, stream: Stream, data: memoryview | Parts) -> None:
         if stream.unsent is None:
             stream.unsent, stream.body = deque(), b""  # a stalled response must not keep its request in memory
-        stream.unsent.append(memoryview(data))
+        stream.unsent.append(data)
         stream.unsent_bytes += len(data)
         self.unsent_bytes += len(data)
         if len(stream.unsent) == 1:
@@ -231,6 +246,12 @@ class Responses:
                 if self._window <= 0:
                     self._starved[stream] = None
                 return
+            if size == len(piece):
+                unsent.popleft()
+            elif isinstance(piece, memoryview):
+                unsent[0] = piece[size:]
+            if isinstance(piece, Parts):
+                piece = piece.take(size)
             last = (size - 1) // _FRAME_BYTES_MAX * _FRAME_BYTES_MAX  # the offset of the last frame's data
             for start in range(0, last, _FRAME_BYTES_MAX):
                 output += (full_head, piece[start : start + _FRAME_BYTES_MAX])
@@ -241,10 +262,6 @@ class Responses:
             stream.unsent_bytes -= size
             self.unsent_bytes -= size
             self.outgoing_bytes += size
-            if size == len(piece):
-                unsent.popleft()
-            else:
-                unsent[0] = piece[size:]
         if stream.trailers is not None:
             self._close(stream)
         elif events is not None:

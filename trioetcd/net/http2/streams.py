@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from trioetcd.net.http2.blocks import Block
 from trioetcd.net.http2.headers import RequestHeaders
+from trioetcd.net.http2.parts import Parts
 
 
 class StreamOwner:
@@ -56,7 +57,7 @@ class Stream:
 
     # Sending: the stream's window is the initial window plus `credit`, which may be negative.
     credit: int = 0
-    unsent: deque[memoryview] | None = None
+    unsent: deque[memoryview | Parts] | None = None
     unsent_bytes: int = 0
     trailers: Block | None = None
 
