@@ -144,13 +144,14 @@ class BoltWriter:
 def _leaves(pairs: Pairs) -> Iterator[list[tuple[bytes, bytes]]]:
     """Group pairs into leaf pages."""
     gathered: list[tuple[bytes, bytes]] = []
-    size = PAGE.size
+    size, end, header_bytes = PAGE.size, PAGE_BYTES, LEAF.size  # `end` is `size`, rounded up to a page
     for pair in pairs:
-        needed = LEAF.size + len(pair[0]) + len(pair[1])
-        unused = -size % PAGE_BYTES
-        if needed > unused and unused * _UNUSED_SHARE <= size:
-            yield gathered
-            gathered, size = [], PAGE.size
+        needed = header_bytes + len(pair[0]) + len(pair[1])
+        if size + needed > end:
+            if (end - size) * _UNUSED_SHARE <= size:
+                yield gathered
+                gathered, size = [], PAGE.size
+            end = -(-(size + needed) // PAGE_BYTES) * PAGE_BYTES
         size += needed
         gathered.append(pair)
     if gathered:
@@ -159,9 +160,10 @@ def _leaves(pairs: Pairs) -> Iterator[list[tuple[bytes, bytes]]]:
 
 def _leaf(pairs: Sequence[tuple[bytes, bytes]], flags: int = 0) -> bytes:
     headers: list[int] = []
-    position = len(pairs) * LEAF.size
+    header_bytes = LEAF.size
+    position = len(pairs) * header_bytes
     for key, value in pairs:
         key_bytes, value_bytes = len(key), len(value)
         headers += (flags, position, key_bytes, value_bytes)
-        position += key_bytes + value_bytes - LEAF.size
+        position += key_bytes + value_bytes - header_bytes
     return b"".join((pack(f"<{len(headers)}I", *headers), *chain.from_iterable(pairs)))

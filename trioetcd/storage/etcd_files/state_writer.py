@@ -52,6 +52,7 @@ _STORAGE_VERSION: Final = b"3.6.0"
 """etcd 3.7 did not change the schema, and etcd 3.6 refuses a database with a newer version."""
 
 _IDENTITY_KEYS: Final = (META_HISTORY, META_STANDBY, META_STANDBY_SOURCE)
+_ROSTER_PREFIXES: Final = (MEMBER_PREFIX, REMOVED_MEMBER_PREFIX)
 _NUMBER: Final = Struct(">Q")
 _LEASE_ID: Final = Struct(">q")
 _COMPACTIONS: Final = {META_COMPACT_SCHEDULED: b"scheduledCompactRev", META_COMPACT_FINISHED: b"finishedCompactRev"}
@@ -84,9 +85,11 @@ def database_pages(pairs: Pairs, writer: BoltWriter) -> Iterator[bytes]:
 
 
 def _noting_identity(pairs: Pairs, seen: dict[bytes, bytes]) -> Iterator[tuple[bytes, bytes]]:
+    (revision_letter,) = REVISION_PREFIX  # nearly all pairs are revisions, so rule those out first
     for pair in pairs:
-        if pair[0] in _IDENTITY_KEYS or pair[0].startswith((MEMBER_PREFIX, REMOVED_MEMBER_PREFIX)):
-            seen[pair[0]] = pair[1]
+        key = pair[0]
+        if key[0] != revision_letter and (key in _IDENTITY_KEYS or key.startswith(_ROSTER_PREFIXES)):
+            seen[key] = pair[1]
         yield pair
 
 

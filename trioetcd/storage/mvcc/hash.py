@@ -17,7 +17,6 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections.abc import Generator, Iterator, Sequence
-from functools import reduce
 from itertools import chain, compress, islice
 from typing import Final, NamedTuple
 
@@ -190,7 +189,7 @@ def _scan(store: Versions, records: Iterator[_Pair], checksums: Sequence[_Checks
         converted = [*etcd_records(compress(run, needed))]
         for checksum, selection in zip(checksums, selections, strict=True):
             counted = compress(converted, compress(selection, needed))
-            checksum.crc = reduce(google_crc32c.extend, chain.from_iterable(counted), checksum.crc)
+            checksum.crc = google_crc32c.extend(checksum.crc, b"".join(chain.from_iterable(counted)))
         if is_last:
             return
         yield
