@@ -74,7 +74,7 @@ class RecordCache:
     def load_list(
         self, form: Form, revs: Sequence[int], read: _ReadList, bytes_max: int, *, needs_all: bool = False
     ) -> list[bytes]:
-        """Return the `EncodedKv` of the leading revisions, up to the first that brings their size to `bytes_max`.
+        """Return the leading revisions in `form`, up to the first that brings their size to `bytes_max`.
 
         `read` encodes the leading revisions that are not cached. It applies that limit itself, and may stop earlier.
         With `needs_all`, an incomplete result is empty.

@@ -8,6 +8,8 @@ version and lease are zero.
 
 from __future__ import annotations
 
+import sys
+from array import array
 from struct import Struct
 from typing import Final
 
@@ -20,6 +22,8 @@ read_head: Final = _HEAD.unpack_from
 """Unpacks (create revision, mod revision, version, lease, key length)."""
 read_lease: Final = Struct(">24xqI").unpack_from
 """Unpacks only (lease, key length), for the startup scan."""
+_NUMBERS: Final = ("create_revision", "mod_revision", "version", "lease")
+NUMBERS_BYTES: Final = 8 * len(_NUMBERS)
 
 
 def encode_record(create: int, mod: int, version: int, lease: int, key: bytes, value: bytes) -> bytes:
@@ -40,6 +44,14 @@ def decode_record(raw: bytes) -> KeyValue:
 def without_value(raw: bytes) -> bytes:
     """Return the same record with an empty value."""
     return raw[: HEAD_BYTES + read_lease(raw)[1]]
+
+
+def read_numbers(starts: list[bytes], field: str) -> list[int]:
+    """Return one numeric field of `KeyValue` for many records, given the first `NUMBERS_BYTES` of each."""
+    numbers = array("q", b"".join(starts))[_NUMBERS.index(field) :: len(_NUMBERS)]
+    if sys.byteorder == "little":
+        numbers.byteswap()
+    return numbers.tolist()
 
 
 def key_of(raw: bytes) -> bytes:

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
 from itertools import pairwise, repeat
 from typing import Any, Final
 
@@ -208,11 +207,13 @@ def _holds_now(store: Versions, compare: m.Compare) -> bool:
 
 def _holds_for_range(reader: Reader, compare: m.Compare, position: int) -> Slices[bool]:
     key, end = compare.key, end_of(compare.range_end or compare.key + b"\0")
-    if tests_existence(compare):
-        return _holds(compare, _ZERO if (yield from reader.is_empty(key, end, position)) else _EXISTING)
-    with_values = compare.target == _VALUE
-    holds = yield from reader.all_match(key, end, position, partial(_holds, compare), with_values=with_values)
-    return _holds_for_missing(compare) if holds is None else holds
+    field, holds = _FIELDS.get(compare.target), _OPERATORS.get(compare.result)
+    if field is None or holds is None or tests_existence(compare):  # all existing keys have the same outcome
+        is_empty = yield from reader.is_empty(key, end, position)
+        return _holds_for_missing(compare) if is_empty else _holds(compare, _EXISTING)
+    operands = repeat(getattr(compare, field) or getattr(_ZERO, field))
+    result = yield from reader.all_match(key, end, position, field, lambda found: all(map(holds, found, operands)))
+    return _holds_for_missing(compare) if result is None else result
 
 
 def _holds_for_missing(compare: m.Compare) -> bool:
