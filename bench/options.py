@@ -12,6 +12,7 @@ from bench.clusters import KINDS
 from bench.floods.report import SCENARIOS as FLOOD_SCENARIOS
 from bench.go_generator import LINES, LOADS, STANDARD_LINES
 from bench.lists.shapes import SHAPES
+from bench.shapes.lines import LINES as SHAPE_LINES
 from bench.work.traffic import LINES as WORK_LINES
 
 SCENARIOS = ("kill", "freeze", "partition", "restart", *LOADS, *FLOOD_SCENARIOS)
@@ -56,12 +57,13 @@ def parse_arguments(benchmarks: Sequence[tuple[str, str]], arguments: Sequence[s
     given = vars(parser.parse_args(arguments))
     names = [name for name, _ in benchmarks]
     given["benchmarks"] = tuple(given["benchmarks"] or names)
-    lines = {("work",): WORK_LINES, ("lists",): SHAPES}.get(given["benchmarks"], LINES)
+    lines = {("work",): WORK_LINES, ("lists",): SHAPES, ("shapes",): SHAPE_LINES}.get(given["benchmarks"], LINES)
     known = {"benchmarks": names, "lines": lines, "scenarios": SCENARIOS}
     given["lines"] = given["lines"] or (STANDARD_LINES if lines is LINES else lines)
     with_revisions = {
         "workloads",
         "lists",
+        "shapes",
         "work",
         "stress",
         "flood-rates",
@@ -112,9 +114,14 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
         "--lines",
         type=_names,
         help=f"any of {', '.join(LINES)} (default: all but compact); for `work`: {', '.join(WORK_LINES)}; "
-        f"for `lists`: {', '.join(SHAPES)}",
+        f"for `lists`: {', '.join(SHAPES)}; for `shapes`: {', '.join(SHAPE_LINES)}",
     )
-    add("--turns", type=int, default=3, help="turns per measurement, also for `lists`, `flood-rates` (default: 3)")
+    add(
+        "--turns",
+        type=int,
+        default=3,
+        help="turns per measurement, also for `lists`, `shapes`, `flood-rates` (default: 3)",
+    )
     add("--objects", type=int, default=20_000, help="number of objects (default: 20,000)")
     add("--fsync-ms", type=float, default=0.0, help="latency to add to every fsync; requires strace")
     add(
@@ -137,7 +144,8 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
         "--scale",
         type=float,
         default=1.0,
-        help="size factor for lists, stress, rewrite, capacity, maintenance, burst, standby, restore and browse",
+        help="size factor for lists, shapes, stress, rewrite, capacity, maintenance, burst, standby, "
+        "restore and browse",
     )
     add("--soak-minutes", type=float, help="run `rewrite` for this long, with live data at 70%% of the quota")
     return parser

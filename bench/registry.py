@@ -9,6 +9,7 @@ from bench import burst, capacity, clients, fixtures, load, maintenance, restore
 from bench.floods import report as floods
 from bench.lists import report as lists
 from bench.options import Options
+from bench.shapes import report as shapes
 from bench.work import report as work
 
 
@@ -26,6 +27,7 @@ BENCHMARKS = (
         "workloads", "Kubernetes, registry and lock traffic over gRPC with TLS", workloads.measure, workloads.page
     ),
     Benchmark("lists", "reading a prefix, in several sizes and ways", lists.measure, lists.page),
+    Benchmark("shapes", "CPU time of sorted ranges, TimeToLive, snapshots and more", shapes.measure, shapes.page),
     Benchmark("work", "bytecodes and system calls per request, counted instead of timed", work.measure, work.page),
     Benchmark("stress", "a bystander's latency and errors during failures and overload", stress.measure, stress.page),
     Benchmark("flood-rates", "the `heavy` floods of `stress`, each alone", stress.measure_rates, floods.rates_page),

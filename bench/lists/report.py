@@ -8,8 +8,9 @@ from __future__ import annotations
 import itertools
 import math
 import tempfile
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,31 +21,43 @@ from bench.measure import BenchError, precise_cpu_seconds, status_bytes, wait_un
 from bench.options import Options
 from bench.tables import Figures, Samples, comparisons, number_text
 from bench.workloads import Subject
-from tests.harness.servers import running
+from tests.harness.servers import Server, running
 
 COLUMNS = {"rate": "keys/s", "cpu_us": "CPU µs/key", "anon_mb": "anonymous MB"}
 
 
 def measure(options: Options) -> dict[str, Any]:
-    lines = [line for line in options.lines if line in SHAPES] or [*SHAPES]
+    return alternate(SHAPES, start, measure_turn, options)
+
+
+def alternate(
+    shapes: Mapping[str, Any],
+    start: Callable[[str, Store, Options], AbstractContextManager[Subject]],
+    measure_turn: Callable[..., Figures],
+    options: Options,
+) -> dict[str, Any]:
+    """Measure the selected shapes in turns. Consecutive shapes with the same `store` share their servers."""
+    lines = [line for line in options.lines if line in shapes] or [*shapes]
     samples: Samples = {name: {line: [] for line in lines} for name in options.kinds}
     for number in range(options.rounds):
-        for store, lines_of_store in itertools.groupby(lines, lambda line: SHAPES[line].store):
+        for store, lines_of_store in itertools.groupby(lines, lambda line: shapes[line].store):
             with ExitStack() as stack:
                 order = options.kinds[::-1] if number % 2 else options.kinds
                 subjects = [stack.enter_context(start(name, store, options)) for name in order]
                 for line in lines_of_store:
-                    _run_line(line, subjects, options.turns, samples)
+                    _run_line(line, partial(measure_turn, shape=shapes[line]), subjects, options.turns, samples)
     settings = {"seconds": options.seconds, "rounds": options.rounds, "turns": options.turns, "scale": options.scale}
     return {"settings": settings, "samples": samples}
 
 
 @contextmanager
-def start(name: str, store: Store, options: Options) -> Iterator[Subject]:
-    """Start a member and fill it."""
+def start(name: str, store: Store, options: Options, flags: Sequence[str] = ()) -> Iterator[Subject]:
+    """Start a cluster and fill it."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-lists-")))
-        servers, certificates = secured_cluster(name, 1, folder)
+        servers, certificates = secured_cluster(name, store.members, folder)
+        for server in servers:
+            server.command = [*server.command, *flags]
         stack.enter_context(running(*servers))
         generator = GoGenerator(
             servers,
@@ -56,30 +69,36 @@ def start(name: str, store: Store, options: Options) -> Iterator[Subject]:
             log_path=folder / "generator.log",
         )
         stack.enter_context(closing(generator))
-        generator.exchange("fill 0")
+        generator.exchange(f"fill {store.puts_per_txn}")
         generator.run()
-        wait_until_idle([servers[0].pid])
+        wait_until_idle([server.pid for server in servers])
         yield Subject(name, servers, generator)
 
 
-def _run_line(line: str, subjects: list[Subject], turns: int, samples: Samples) -> None:
+def restart(server: Server) -> None:
+    server.stop()
+    server.spawn()
+    server.wait_ready()
+
+
+def _run_line(
+    line: str, run_turn: Callable[[Subject], Figures], subjects: list[Subject], turns: int, samples: Samples
+) -> None:
     for turn in range(turns):
         for subject in subjects[::-1] if turn % 2 else subjects:
             try:
-                figures = measure_turn(subject, SHAPES[line])
+                figures = run_turn(subject)
             except BenchError as error:
                 raise BenchError(f"{line} on {subject.name}: {error}") from error
             samples[subject.name][line].append(figures)
             progress = ", ".join(f"{name} {number_text(value)}" for name, value in figures.items())
-            print(f"turn {turn + 1}  {subject.name:8}  {line:13}  {progress}", flush=True)
+            print(f"turn {turn + 1}  {subject.name:8}  {line:16}  {progress}", flush=True)
 
 
 def measure_turn(subject: Subject, shape: Shape) -> Figures:
     (server,), generator = subject.servers, subject.generator
     if shape.workload == AFTER_RESTART:
-        server.stop()
-        server.spawn()
-        server.wait_ready()
+        restart(server)
     generator.exchange(f"{shape.workload} {shape.page_keys}")
     if shape.workload in (AFTER_RESTART, AFTER_WRITES):
         wait_until_idle([server.pid])

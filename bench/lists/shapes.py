@@ -6,10 +6,12 @@ from typing import NamedTuple
 
 
 class Store(NamedTuple):
-    """The contents of one member. A `value_bytes` of 0 means 1 to 8 KB."""
+    """The contents of a cluster. A `value_bytes` of 0 means 1 to 8 KB, and a `puts_per_txn` of 0 the default."""
 
     keys: int
     value_bytes: int = 0
+    puts_per_txn: int = 0
+    members: int = 1
 
 
 class Shape(NamedTuple):

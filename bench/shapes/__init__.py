@@ -1,0 +1,1 @@
+"""The `shapes` benchmark: the CPU time of requests that the other benchmarks lack."""
