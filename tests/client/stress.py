@@ -183,14 +183,17 @@ class Program:
 
     async def _drop(self, client: Any, random: Random) -> None:
         """Leave a block to the garbage collector. If that did not release its lock, `_lock` would never succeed."""
-        block = client.lock("lock", ttl=TTL) if random.random() < 0.5 else client.watch("data/", prefix=True)
+        is_lock = random.random() < 0.5
+
+        def block() -> Any:
+            return client.lock("lock", ttl=TTL) if is_lock else client.watch("data/", prefix=True)
 
         def paused() -> Iterator[None]:
-            with block.target:
+            with block().target:
                 yield
 
         async def paused_async() -> Any:
-            async with block:
+            async with block():
                 yield
 
         async def start() -> None:
