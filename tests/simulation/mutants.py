@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import argparse
 import ast
+import math
 import os
 import re
 import runpy
@@ -15,6 +16,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import cache
+from itertools import pairwise
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -46,6 +48,20 @@ TESTS = {
     **{focus: ("tests.simulation", "--no-reduce", f"--focus={focus}") for focus in FOCI},
 }
 """The module and options of each randomized test. All take `--seed`, `--count` and `--seconds`."""
+SEEDS = {
+    **dict.fromkeys(("simulation", *FOCI), 100),
+    "standby": 25,
+    "backup": 60,
+    **{name: 250 for name, (module, *_) in TESTS.items() if module == "tests.storage.model"},
+    "buffer": 700,
+    "machine": 100,
+    **dict.fromkeys(("raft", "wal", "members", "accounts"), 4500),
+    **dict.fromkeys(("state", "permissions"), 1500),
+}
+"""The length of a search that uses only this test. Each takes roughly five to ten CPU-minutes on a slow host.
+
+A limit on time would let a bug survive on one host and be found on another.
+"""
 AREAS = {
     r"storage/engine/(folder|transfer|closed_copy)": {"transfers": 0.75},
     r"storage/engine/leveldb_files": {"transfers+damage+space": 0.75},
@@ -77,7 +93,8 @@ AREAS = {
 }
 """The tests that precede the unfocused ones, by the first pattern that matches the path of a bug's module.
 
-Each test runs until its share of the bug's whole time has been used.
+Each number is the share of the search that is complete when that test ends. A test that covers a third of the search
+runs a third of its `SEEDS`.
 """
 
 
@@ -152,12 +169,13 @@ def _cpu_seconds() -> float:
     return os.times().children_user + os.times().children_system
 
 
-def _plan(bug: Bug, path: Path) -> list[tuple[str, float]]:
-    """Return the tests to run, each with the share of the time that may have been used when it ends."""
+def plan_search(bug: Bug, path: Path, scale: float) -> list[tuple[str, int]]:
+    """Return the tests to run, each with its number of seeds."""
     name = path.as_posix().rpartition("trioetcd/")[2]
     is_general = bug.test == ("storage" if name.startswith("storage/engine/") else "simulation")
     areas = [tests for pattern, tests in AREAS.items() if is_general and re.match(pattern, name)]
-    return [*next(iter(areas), {}).items(), (bug.test, 1.0)]
+    stages = pairwise([("", 0.0), *next(iter(areas), {}).items(), (bug.test, 1.0)])
+    return [(test, max(1, round((end - start) * scale * SEEDS[test]))) for (_, start), (test, end) in stages]
 
 
 def check_named_test(bug: Bug, root: Path) -> bool:
@@ -170,26 +188,25 @@ def check_named_test(bug: Bug, root: Path) -> bool:
     return is_found
 
 
-def hunt(bug: Bug, root: Path, first_seed: int, seconds: float) -> bool:
+def hunt(bug: Bug, root: Path, first_seed: int, scale: float) -> bool:
     if "::" in bug.test:
         return check_named_test(bug, root)
-    plan, started = _plan(bug, mutate(bug, root)[0]), _cpu_seconds()
+    plan, started = plan_search(bug, mutate(bug, root)[0], scale), _cpu_seconds()
     with planted(bug, root):
-        for test, share in plan:
-            left = share * seconds - (_cpu_seconds() - started)
-            if found := run_test(root, test, f"--seed={first_seed}", f"--seconds={left}"):
+        for test, count in plan:
+            if found := run_test(root, test, f"--seed={first_seed}", f"--count={count}", "--seconds=inf"):
                 break
     took = _cpu_seconds() - started
-    if found is None or took > seconds:
-        print(f"{bug.name:42} SURVIVED {seconds:g} CPU-seconds", flush=True)
+    if found is None:
+        searched = ", ".join(f"{count} seeds of {test}" for test, count in plan)
+        print(f"{bug.name:42} SURVIVED {searched}", flush=True)
         return False
     seed, symptom = found
     if not passes_unmodified(root, test, seed):
         print(f"{bug.name:42} UNDECIDED: seed {seed} of {test} also fails without the bug", flush=True)
         return False
-    print(
-        f"{bug.name:42} {test:11} {seed - first_seed + 1:3} seeds {took:3.0f} CPU-seconds  {symptom[:90]}", flush=True
-    )
+    seeds = f"{seed - first_seed + 1:4} of {count:4} seeds"
+    print(f"{bug.name:42} {test:11} {seeds} {took:3.0f} CPU-seconds  {symptom[:90]}", flush=True)
     return True
 
 
@@ -199,9 +216,11 @@ def parse_arguments() -> tuple[argparse.Namespace, list[Bug]]:
     parser.add_argument("--part", type=int, nargs=2, default=(1, 1), metavar=("I", "N"), help="only part I of N")
     parser.add_argument("--bugs", metavar="FILE", help="a Python file that defines BUGS, like planted_bugs.py")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="the first seed (default: random)")
-    parser.add_argument("--seconds", type=float, default=300, help="CPU time for each bug (default: 300)")
+    parser.add_argument("--scale", type=float, default=1, help="multiplies the seeds for each bug (default: 1)")
     add_sample_options(parser)
     arguments = parser.parse_args()
+    if not 0 < arguments.scale < math.inf:
+        parser.error("--scale must be positive and finite")
     known = runpy.run_path(arguments.bugs, {"Bug": Bug})["BUGS"] if arguments.bugs else [*BUGS, *CORE_BUGS]
     if unknown := set(arguments.names) - {bug.name for bug in known}:
         parser.error(f"unknown bugs: {', '.join(sorted(unknown))}")
@@ -223,7 +242,7 @@ def main() -> int:
     with TemporaryDirectory() as folder:
         copy_sources(Path(folder))
         subprocess.run([sys.executable, "-m", "compileall", "-q", "trioetcd", "tests"], cwd=folder, check=True)
-        found = [hunt(bug, Path(folder), arguments.seed, arguments.seconds) for bug in sampled(bugs, arguments)]
+        found = [hunt(bug, Path(folder), arguments.seed, arguments.scale) for bug in sampled(bugs, arguments)]
     print(f"Found {sum(found)} of {len(found)} planted bugs.")
     return 0 if all(found) else 1
 

@@ -473,6 +473,7 @@ BUGS = [
         "reads",
         "core.log.maybe_commit(message.index, message.term)",
         "core.log.commit_to(min(message.index, core.log.last_index()))",
+        "consensus",
     ),
     Bug(
         "batches-repeated-by-current-term",
