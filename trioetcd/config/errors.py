@@ -57,8 +57,8 @@ def how_to_rejoin(member: str, peer_urls: Sequence[str] = (), *, is_listed: bool
 def how_to_copy() -> str:
     """Return instructions for a data directory that lacks files, because only some of them may have been copied."""
     return (
-        "If this is a copy, stop the original member and copy its whole data directory (and its --wal-dir, if any) "
-        "into an empty one"
+        "If you have just copied this member, stop the original and copy its whole data directory (and its --wal-dir, "
+        "if any) into an empty one"
     )
 
 
