@@ -26,7 +26,7 @@ from typing import Final, cast
 import trio
 
 from trioetcd.assembly.member import Assembly, make_hash_fetcher
-from trioetcd.config import MemberConfig, StartRefused, join_urls
+from trioetcd.config import MemberConfig, StartRefused, join_urls, with_service_stop
 from trioetcd.error_groups import first_error, sole_error
 from trioetcd.node.auth.founding import load_password
 from trioetcd.node.consensus.ticking import advance_first_election, tick_loop
@@ -38,6 +38,7 @@ from trioetcd.node.standing.reports import Yielded
 from trioetcd.node.standing.statement import Statement
 from trioetcd.node.startup.decision import Action, Decision, Refusal, Replacing
 from trioetcd.node.startup.directory import DataDirectory, Recovered, open_directory
+from trioetcd.node.startup.found_files import sync_found_files
 from trioetcd.node.startup.joining import peer_urls_to_query
 from trioetcd.node.startup.log_end import is_unused
 from trioetcd.node.startup.marks import explain_stop
@@ -79,6 +80,8 @@ async def run_member(
     if config.initial_root_password is not None:
         config = replace(config, initial_root_password=await load_password(config.initial_root_password, environment))
     with open_directory(config, environment) as directory:
+        if directory.found is not None:
+            sync_found_files(environment.filesystem, config.layout)
         if (recovered := await _start(environment, directory, stop)) is None:
             return
         if check_recovered is not None:
@@ -102,7 +105,8 @@ async def run_member(
                 directory.mark(verdict.reason, tree.last_index)
             if config.auto_replace and verdict.has_lost_directory and tree.is_unused and peer_urls_to_query(config):
                 raise StartRefused(f"{verdict.reason}. Restart it, and it replaces its former self") from None
-            raise StartRefused(explain_stop(config, verdict.reason, is_listed=verdict.is_listed)) from None
+            refusal = explain_stop(config, verdict.reason, is_listed=verdict.is_listed)
+            raise StartRefused(with_service_stop(refusal)) from None
 
 
 async def _start(environment: Environment, directory: DataDirectory, stop: trio.Event) -> Recovered | None:
@@ -111,7 +115,9 @@ async def _start(environment: Environment, directory: DataDirectory, stop: trio.
         return None
     config, peers, decision = decided
     if isinstance(decision, Refusal):
-        directory.refuse(decision)
+        # A new member that can only join founds nothing, and restarts are how it waits for its cluster.
+        can_only_join = directory.found is None and config.initial_cluster_state == "existing"
+        directory.refuse(decision if can_only_join else decision._replace(message=with_service_stop(decision.message)))
     if decision is Action.FOUND and config.initial_root_password is not None:
         config.initial_root_password.require()
     if not isinstance(decision, Replacing):
