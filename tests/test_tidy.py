@@ -100,7 +100,7 @@ BANS = (
     Ban(
         "os.open",
         "files are opened by the file system that is passed in",
-        owners=(*DISK, LIVE_FILES, "log/files.py", "cli/output_file.py", "cli/member/cluster_files.py"),
+        owners=(*DISK, LIVE_FILES, "log/files.py", "cli/output_file.py", "storage/durability.py"),
     ),
     Ban(
         "os.environ",

@@ -6,19 +6,15 @@ one of them also has the others, at least in their staged form.
 
 from __future__ import annotations
 
-import errno
-import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
 from trioetcd import presence
-from trioetcd.storage import syscalls
+from trioetcd.storage.durability import make_durable
 
 _MEMBERS: Final = "m[1-9].yaml"
 _STAGED: Final = ".trioetcd-staged"
-_CANNOT_SYNC: Final = syscalls.UNSUPPORTED_ERRNOS | {errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOENT}
-"""The folder may be read-only and lack a location file, and its parents may belong to other users."""
 
 
 def member_files(folder: Path) -> list[Path]:
@@ -35,24 +31,10 @@ def member_files(folder: Path) -> list[Path]:
 
 
 def write_together(folder: Path, contents: Mapping[str, bytes]) -> None:
-    """Create or replace files by name. A link is replaced, not followed. The names are durable after `sync(folder)`."""
+    """Create or replace files by name. A link is replaced, not followed. The caller syncs the new names."""
     staged = {name: folder / (name + _STAGED) for name in contents}
     for name, path in staged.items():
         path.write_bytes(contents[name])
-    sync(*staged.values(), folder)
+    make_durable(staged.values())
     for name, path in staged.items():
         path.replace(folder / name)
-
-
-def sync(*paths: Path) -> None:
-    """Make files or directories durable."""
-    for path in paths:
-        try:
-            descriptor = os.open(path, os.O_RDONLY)
-            try:
-                syscalls.sync_all(descriptor)
-            finally:
-                os.close(descriptor)
-        except OSError as error:
-            if error.errno not in _CANNOT_SYNC:
-                raise OSError(error.errno, error.strerror, str(path)) from error

@@ -22,7 +22,7 @@ from typing import Final, TypeVar
 import click
 
 from trioetcd import presence
-from trioetcd.cli.member.cluster_files import sync, write_together
+from trioetcd.cli.member.cluster_files import write_together
 from trioetcd.cli.output_file import output_file
 from trioetcd.config import ConfigError
 from trioetcd.config.flag import Kind
@@ -31,6 +31,7 @@ from trioetcd.config.layout import Layout
 from trioetcd.config.sources import Settings, gather, look_up
 from trioetcd.config.values import expanded
 from trioetcd.config.yaml_nodes import replace_scalars
+from trioetcd.storage.durability import make_durable
 
 T = TypeVar("T")
 
@@ -65,7 +66,7 @@ def settle(folder: Path, files: Sequence[Path], *, given: Collection[str]) -> No
                 output.write(content)
     if recorded is None or not _is_same(recorded, folder):  # last, so that an interrupted correction is repeated
         _record(folder)
-    sync(*files, folder / _LOCATION, folder, *_real(folder).parents)  # also if `cp` or an editor wrote them
+    make_durable([*files, folder / _LOCATION])  # also if `cp` or an editor wrote them
     for file in files:
         used, usual = _layout(_read(file)), Layout(folder / file.stem)
         if _exists(usual.member) and not _exists(used.member):
