@@ -67,6 +67,7 @@ def parse_arguments(benchmarks: Sequence[tuple[str, str]], arguments: Sequence[s
         "work",
         "stress",
         "flood-rates",
+        "sessions",
         "clients",
         "load",
         "maintenance",
@@ -144,7 +145,8 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
         "--scale",
         type=float,
         default=1.0,
-        help="size factor for lists, shapes, stress, rewrite, capacity, maintenance, burst, standby, "
+        help="size factor for lists, shapes, stress, sessions, rewrite, "
+        "capacity, maintenance, burst, standby, "
         "restore and browse",
     )
     add("--soak-minutes", type=float, help="run `rewrite` for this long, with live data at 70%% of the quota")

@@ -5,7 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from bench import burst, capacity, clients, fixtures, load, maintenance, restore, rewrite, standby, stress, workloads
+from bench import (
+    burst,
+    capacity,
+    clients,
+    fixtures,
+    load,
+    maintenance,
+    restore,
+    rewrite,
+    sessions,
+    standby,
+    stress,
+    workloads,
+)
 from bench.floods import report as floods
 from bench.lists import report as lists
 from bench.options import Options
@@ -31,6 +44,7 @@ BENCHMARKS = (
     Benchmark("work", "bytecodes and system calls per request, counted instead of timed", work.measure, work.page),
     Benchmark("stress", "a bystander's latency and errors during failures and overload", stress.measure, stress.page),
     Benchmark("flood-rates", "the `heavy` floods of `stress`, each alone", stress.measure_rates, floods.rates_page),
+    Benchmark("sessions", "CPU time of many sessions, and losses at a failover", sessions.measure, sessions.page),
     Benchmark("growth", "`workloads` at ten times the objects", workloads.measure_growth, workloads.page),
     Benchmark("clients", "the client library compared with other Python clients", clients.measure, clients.page),
     Benchmark("fixtures", "the pytest fixtures compared with three etcd processes", fixtures.measure, fixtures.page),
