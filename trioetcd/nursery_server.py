@@ -81,7 +81,7 @@ async def run_member(
         config = replace(config, initial_root_password=await load_password(config.initial_root_password, environment))
     with open_directory(config, environment) as directory:
         if directory.found is not None:
-            sync_found_files(environment.filesystem, config.layout)
+            await sync_found_files(environment, config.layout)
         if (recovered := await _start(environment, directory, stop)) is None:
             return
         if check_recovered is not None:

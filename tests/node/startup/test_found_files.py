@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import errno
 import shutil
+from dataclasses import replace
 from random import Random
 
 import pytest
+import trio
 
 from tests.harness.mistakes import configure
 from tests.harness.syncs import Syncs
@@ -14,6 +16,9 @@ from tests.node.maintenance.real_disks import Lines, cluster_on
 from tests.node.remedies import assert_is_voter, error_of, write_witness
 from tests.node.startup.observing import write
 from trioetcd.api import messages as m
+from trioetcd.log import null_logger
+from trioetcd.nursery_server import run_member
+from trioetcd.production.environment import production_environment
 from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.disk import CrashMode
@@ -80,3 +85,38 @@ async def test_copying_again_after_a_failed_sync(autojump_clock, tmp_path, monke
         shutil.copytree(original, member.config.data_dir)
         await member.start()
         await assert_is_voter(cluster, member)
+
+
+async def test_the_event_loop_runs_during_the_sync(autojump_clock, monkeypatch):
+    async with MemoryCluster(1) as cluster:
+        (member,) = cluster.members
+        await member.stop()
+        stop, real = trio.Event(), production_environment(member.config, log=null_logger())
+        monkeypatch.setattr(member.filesystem, "make_durable", lambda _: trio.from_thread.run_sync(stop.set))
+        await run_member(member.config, environment=replace(member._environment(), run_probe=real.run_probe), stop=stop)
+        assert stop.is_set()
+
+
+async def test_a_file_system_written_for_an_earlier_release_still_works(autojump_clock, monkeypatch):
+    log = Lines()
+    async with MemoryCluster(1, log=log.logger) as cluster:
+        (member,) = cluster.members
+        monkeypatch.delattr(type(member.filesystem), "make_durable")
+        await write_witness(cluster)
+        await member.stop()
+        await member.start()
+        await assert_is_voter(cluster, member)
+        assert log.having("has no make_durable")
+
+
+async def test_only_the_members_own_files_are_opened(autojump_clock, tmp_path, monkeypatch):
+    async with cluster_on(tmp_path, 1, Lines()) as cluster:
+        member, _ = await stopped_with_a_table(cluster)
+        layout = member.config.layout
+        for directory in (layout.database, layout.snapshots):
+            (directory / "unreachable").symlink_to("x" * 300)
+            (directory / "alias").symlink_to(layout.database / "LOCK")
+        syncs = Syncs(monkeypatch)
+        await member.start()
+        assert syncs.missed(layout.database / "LOCK")
+        assert syncs.missed(layout.database / "CURRENT", *layout.database.glob("MANIFEST-*")) == []

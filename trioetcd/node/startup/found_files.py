@@ -13,16 +13,26 @@ from pathlib import Path
 from trioetcd.config import StartRefused
 from trioetcd.config.advice import advise
 from trioetcd.config.layout import Layout
+from trioetcd.node.environment import Environment
 from trioetcd.node.startup.ownership import CERTIFICATES, OWNER_FILE
+from trioetcd.storage.engine.leveldb_files import DATABASE_FILE_NAME
 from trioetcd.storage.filesystem import FileSystem
 from trioetcd.storage.wal import newest
 from trioetcd.storage.wal.segment import present_segments
 
 
-def sync_found_files(filesystem: FileSystem, layout: Layout) -> None:
+async def sync_found_files(environment: Environment, layout: Layout) -> None:
     """Call this once the directory is locked and its WAL is open, and before the member contacts a peer or a client."""
+    filesystem = environment.filesystem
+    if not hasattr(filesystem, "make_durable"):  # a user's own class, written before 1.2.0 added the method
+        environment.log.warning(
+            "the environment's file system has no make_durable method, so a power failure can lose files that were "
+            "just copied into the data directory"
+        )
+        return
     try:
-        filesystem.make_durable(_needed_files(filesystem, layout))
+        # A sync changes no contents, so a cancelled start need not wait for it.
+        await environment.probe(lambda: filesystem.make_durable(_needed_files(filesystem, layout)))
     except OSError as error:
         raise StartRefused(
             advise(
@@ -39,8 +49,11 @@ def _needed_files(filesystem: FileSystem, layout: Layout) -> Iterator[Path]:
     yield from (layout.data_dir / OWNER_FILE, layout.directory_id, layout.stop_mark, layout.force_note)
     for side in ("client", "peer"):
         yield from (layout.data_dir / CERTIFICATES / side / name for name in ("cert.pem", "key.pem"))
-    for directory in (layout.database, layout.snapshots):
-        # Closing any descriptor of LOCK would release LevelDB's POSIX lock on it.
-        yield from (directory / name for name in filesystem.list_directory(directory) if name != "LOCK")
+    for name in filter(DATABASE_FILE_NAME.fullmatch, filesystem.list_directory(layout.database)):
+        if name != "LOCK":  # closing any descriptor of it would release LevelDB's POSIX lock
+            yield layout.database / name
+    for name in filesystem.list_directory(layout.snapshots):
+        if name.endswith(".snap"):
+            yield layout.snapshots / name
     closed_segments = present_segments(filesystem, layout.wal)[:-1]  # opening the WAL has synced the last one
     yield from (layout.wal / str(name) for name in (*closed_segments, newest.NAME))

@@ -26,7 +26,7 @@ _TABLE_SUFFIXES: Final = (".ldb", ".sst")
 _LINKED_SUFFIXES: Final = (*_TABLE_SUFFIXES, STAGED_SUFFIX)
 _DATA_SUFFIXES: Final = (".log", *_TABLE_SUFFIXES)
 _NOT_COPIED: Final = frozenset(("LOCK", "LOG", "LOG.old"))
-_OWN_NAME: Final = re.compile(r"(CURRENT|LOCK|LOG|SYNCED|MANIFEST-\d+)(\.\w+)?|\d+\.\w+")
+DATABASE_FILE_NAME: Final = re.compile(r"(CURRENT|LOCK|LOG|SYNCED|MANIFEST-\d+)(\.\w+)?|\d+\.\w+")
 _FIRST_MANIFEST: Final = b"MANIFEST-000001\n"  # LevelDB replaces it before the creation is complete
 
 
@@ -131,4 +131,4 @@ def restrict_modes(path: Path) -> None:
 
 def _files_of(path: Path) -> list[Path]:
     """List regular files only, because a mount point may contain `lost+found`."""
-    return presence.files_in(path, own=_OWN_NAME)
+    return presence.files_in(path, own=DATABASE_FILE_NAME)
