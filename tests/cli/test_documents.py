@@ -64,6 +64,13 @@ def test_invalid_json_is_not_read_as_yaml(read, rest: str):
     assert read(text, "file.yaml").kind == read(f"---\n{text}", "pipe").kind == "a mapping"
 
 
+@pytest.mark.parametrize("comment", ["/* old */ ", "/**/ /* a\nb */", "// old\n"])
+def test_json_after_a_comment_is_not_read_as_yaml(read, comment: str):
+    with pytest.raises(Refusal, match="cannot be read as JSON"):
+        read(comment + '{"a": 1}', "pipe")
+    assert plain(read('/*: {"a": 1}', "pipe")) == {"/*": {"a": "1"}}
+
+
 @pytest.mark.parametrize("text", ["", "a: 1", "{'a': None}"])
 def test_a_file_that_is_named_json_must_be_json(read, text: str):
     with pytest.raises(Refusal, match="cannot be read as JSON"):

@@ -36,7 +36,7 @@ _TAGS: Final = {NULL, MERGE, _BINARY} | {
     f"{_STANDARD}{name}" for name in ("str", "bool", "int", "float", "timestamp", "value", "map", "seq")
 }
 _JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"|[^\s,:\[\]{}"]+|[\[\]{}]|\r\n?|\n')
-_JSON_START: Final = re.compile(r'\s*\{\s*("|//|/\*)')
+_JSON_START: Final = re.compile(r'(?:\s++|/\*(?s:.*?)\*/|//.*+)*+\{\s*("|//|/\*)')
 _NO_BREAK_SPACE: Final = "\N{NO-BREAK SPACE}"
 _QUOTED_CHARACTERS_MAX: Final = 80
 _QUOTED_KEY_CHARACTERS_MAX: Final = 1000
