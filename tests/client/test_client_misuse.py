@@ -17,6 +17,7 @@ from trioetcd.embed import blocking as embed_blocking
 from trioetcd.testing.server import MemoryServer
 
 BLOCKS = {
+    "client.history(...) as history": lambda client: client.history("k"),
     "client.watch(...) as watch": lambda client: client.watch("k"),
     "client.lease(...) as lease": lambda client: client.lease(600),
     "client.mirror(...) as mirror": lambda client: client.mirror("k"),
