@@ -7,6 +7,7 @@ import inspect
 import re
 
 import pytest
+from anyio.from_thread import start_blocking_portal
 
 from tests.client import wrappers
 from tests.client.flavors import FLAVORS, for_each_client
@@ -19,6 +20,7 @@ from trioetcd.testing.server import MemoryServer
 BLOCKS = {
     "client.history(...) as history": lambda client: client.history("k"),
     "client.watch(...) as watch": lambda client: client.watch("k"),
+    "client.history(...) as history": lambda client: client.history("k"),
     "client.lease(...) as lease": lambda client: client.lease(600),
     "client.mirror(...) as mirror": lambda client: client.mirror("k"),
     "client.snapshot(...) as snapshot": lambda client: client.snapshot(),
@@ -82,9 +84,6 @@ async def test_a_block_in_place_of_its_value_shows_the_statement_and_can_still_b
             for use in [*USES, aiter, anext] if is_async(flavor) else USES:
                 with pytest.raises((TypeError, AttributeError), match=advice(flavor, item)):
                     use(raw)
-            if is_async(flavor):
-                with pytest.raises(TypeError, match=advice(flavor, item)):
-                    await raw
             if "lease" in item:
                 with pytest.raises(TypeError, match=advice(flavor, item)):
                     await client.put("k", lease=raw)
@@ -99,9 +98,29 @@ async def test_a_lock_in_place_of_a_held_lock_shows_both_forms(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
         with pytest.raises(RuntimeError, match="`with` block, or call `acquire`"):
             _ = client.lock("l").guard
-        if is_async(flavor):
-            with pytest.raises(TypeError, match=r"`async with client.lock.*`await lock.acquire\(\)`"):
-                await client.lock("l")
+
+
+@pytest.mark.parametrize("name", ["trio", "asyncio"])
+def test_an_awaited_block_fails_and_shows_the_statement(name, etcd):
+    flavor = FLAVORS[name]
+
+    async def main():
+        async with flavor.connect(etcd.endpoints) as client:
+            for item, make in BLOCKS.items():
+                with pytest.warns(RuntimeWarning, match=advice(flavor, item)), pytest.raises(TypeError, match="await"):
+                    await make(client)
+
+    flavor.run(main)
+
+
+@pytest.mark.parametrize("name", ["trio", "asyncio"])
+def test_a_framework_that_awaits_every_awaitable_result_returns_a_block(name, etcd):
+    with (
+        start_blocking_portal(name) as portal,
+        portal.wrap_async_context_manager(portal.call(FLAVORS[name].connect, etcd.endpoints)) as client,
+        portal.wrap_async_context_manager(portal.call(client.lock, "l")) as lock,
+    ):
+        assert lock.revision > 0
 
 
 @for_each_client

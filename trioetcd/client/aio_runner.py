@@ -10,7 +10,7 @@ from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, async
 from enum import Enum, auto
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from typing import Any, Final, Self, TypeVar
 
 import trio
 
@@ -19,7 +19,6 @@ from trioetcd.api import messages as m
 from trioetcd.client.blocks import CLEANUP_SECONDS, Actor
 from trioetcd.client.core.values import V
 from trioetcd.client.facade import BaseRunner, Facade, LeaseFacade, LossFacade, MirrorFacade, NamedLockFacade, Stream
-from trioetcd.client.misuse import refuse_awaiting_lock
 from trioetcd.client.recipes.mirror import Changes, Contents
 from trioetcd.client.recipes.transaction import Attempts
 from trioetcd.client.thread import CLOSED, Block, Handle, Result, TrioThread, Work
@@ -363,9 +362,6 @@ class LeaseBase(LeaseFacade[Runner]):
 
 
 class NamedLockBase(NamedLockFacade[Runner, AbstractAsyncContextManager[object]], AsyncContextDecorator):
-    if not TYPE_CHECKING:  # type checkers must keep rejecting it
-        __await__ = refuse_awaiting_lock
-
     async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:  # noqa: FBT001, FBT002
         acquiring = self._acquiring(self.runner.occupy, is_block=False, blocking=blocking, timeout=timeout)
         with suppress(core.LockTimeout), acquiring as acquisition:

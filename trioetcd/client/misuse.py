@@ -48,11 +48,6 @@ def unguarded(context: T) -> T:
     return cast("T", context._use()) if isinstance(context, _Guard) else context
 
 
-def refuse_awaiting_lock(_lock: object) -> NoReturn:
-    """A lock object never warns, because a program may keep one that it does not need, like a `threading.Lock`."""
-    raise TypeError("a lock cannot be awaited; write `async with client.lock(...) as lock:` or `await lock.acquire()`")
-
-
 class _Guard:
     _keyword: str
     _is_unused = False  # Ctrl-C can interrupt `__init__`
@@ -103,7 +98,11 @@ class Context(_Guard):
 
 
 class AsyncContext(_Guard):
-    """A context manager of the asyncio or Trio client."""
+    """A context manager of the asyncio or Trio client.
+
+    It must not define `__await__`, even to raise an error: frameworks such as anyio await any result that has one.
+    After a mistaken `await`, the warning shows the statement.
+    """
 
     _keyword = "async with"
 
@@ -112,8 +111,5 @@ class AsyncContext(_Guard):
 
     def __aexit__(self, *error: object) -> Any:
         return self._context.__aexit__(*error)
-
-    def __await__(self) -> NoReturn:
-        raise TypeError(f"a context manager cannot be awaited; {self._advice}")
 
     __aiter__ = __anext__ = _Guard._refuse

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
@@ -14,7 +14,6 @@ from trioetcd.api import messages as m
 from trioetcd.client.blocks import Actor, Tasks, wait_cleanup
 from trioetcd.client.core.lease import Lease
 from trioetcd.client.errors import LockTimeout
-from trioetcd.client.misuse import refuse_awaiting_lock
 from trioetcd.client.recipes.key_queue import KeyQueue
 from trioetcd.client.recipes.lock import Lock
 from trioetcd.client.recipes.lock_attempt import Attempt, Turns
@@ -49,9 +48,6 @@ class NamedLock:
 
     def __repr__(self) -> str:
         return self.describe(self.state)
-
-    if not TYPE_CHECKING:  # type checkers must keep rejecting it
-        __await__ = refuse_awaiting_lock
 
     def describe(self, state: LockState) -> str:
         return f"<NamedLock {self._queue.name!r}, {state}>"
