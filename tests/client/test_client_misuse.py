@@ -18,7 +18,6 @@ from trioetcd.embed import blocking as embed_blocking
 from trioetcd.testing.server import MemoryServer
 
 BLOCKS = {
-    "client.history(...) as history": lambda client: client.history("k"),
     "client.watch(...) as watch": lambda client: client.watch("k"),
     "client.history(...) as history": lambda client: client.history("k"),
     "client.lease(...) as lease": lambda client: client.lease(600),
