@@ -147,6 +147,7 @@ row(
 # -- TTLs. The server raises a short one to its minimum.
 
 MINIMUM = 75
+row("Client.put(ttl)", lambda c, n: c.put("new", ttl=n), INVALID, INVALID, TOO_LONG, OUT_OF_RANGE)
 row("Client.lease_grant(ttl)", grant, (MINIMUM, False), (MINIMUM, False), TOO_LONG, OUT_OF_RANGE)
 row(
     "Client.lease(ttl)",
@@ -192,6 +193,13 @@ async def acquire(client: Any, seconds: int) -> bool:
     return is_held
 
 
+async def consume(client: Any, seconds: int, method: str) -> bytes:
+    queue = client.queue("q")
+    await queue.put("item")
+    taking = getattr(queue, method)(timeout=seconds)
+    return await (taking if method == "get" else entered(taking, lambda one: getattr(one, "value", one)))
+
+
 async def mirror(client: Any, wait: Callable[[Any], Awaitable[Any]]) -> bytes:
     async with client.mirror("k") as copy:
         await wait(copy)
@@ -207,6 +215,8 @@ for _name in ("lock", "read_lock", "write_lock"):
         True,
         True,
     )
+for _name in ("get", "work", "claim"):
+    row(f"Queue.{_name}(timeout)", lambda c, n, name=_name: consume(c, n, name), b"item", INVALID, b"item", b"item")
 row("NamedLock.acquire(timeout)", acquire, True, INVALID, True, True)
 row(
     "Mirror.wait_changed(since)",
