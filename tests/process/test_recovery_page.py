@@ -30,7 +30,7 @@ BLOCKS = {
     NO_QUORUM: 5,
     "Two clusters accept writes": 4,
     "The members' data differs": 2,
-    DELETED: 6,
+    DELETED: 5,
     "The root password is lost": 3,
     ALL_LOST: 3,
 }
