@@ -155,7 +155,8 @@ class Tasks:
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
-        self._scopes: set[trio.CancelScope] = set()
+        # Ordered, so that simulations are deterministic: cancelling a call wakes the task that writes its reset.
+        self._scopes: dict[trio.CancelScope, None] = {}
         self._cleanups: list[trio.Event] = []
         self.is_over = False
 
@@ -208,13 +209,13 @@ class Tasks:
     @contextmanager
     def _scope(self, *, shield: bool) -> Iterator[trio.CancelScope]:
         with trio.CancelScope(shield=shield) as scope:
-            self._scopes.add(scope)
+            self._scopes[scope] = None
             if self.is_over:
                 scope.cancel()
             try:
                 yield scope
             finally:
-                self._scopes.discard(scope)
+                del self._scopes[scope]
 
 
 class _Shielding:
