@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Any, NamedTuple
 
-from tests.client import wrappers
+from scripts import wrappers
 from trioetcd import client as core
 from trioetcd.api import messages as m
 from trioetcd.client import Compacted, LeaseNotFound, put_op

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.client import wrappers
+from scripts import wrappers
 from tests.client.flavors import FLAVORS, PATIENCE_SECONDS
 from trioetcd import client as core
 from trioetcd.client import aio, blocking

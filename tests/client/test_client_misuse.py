@@ -9,7 +9,7 @@ import re
 import pytest
 from anyio.from_thread import start_blocking_portal
 
-from tests.client import wrappers
+from scripts import wrappers
 from tests.client.flavors import FLAVORS, for_each_client
 from trioetcd import embed
 from trioetcd.client import aio

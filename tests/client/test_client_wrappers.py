@@ -8,7 +8,7 @@ from unittest.mock import Mock, create_autospec
 
 import pytest
 
-from tests.client import wrappers
+from scripts import wrappers
 from tests.client.flavors import for_each_client
 from trioetcd import client as core
 from trioetcd.client import aio, blocking, put_op
@@ -21,7 +21,7 @@ KEYS = [b"k/%03d" % number for number in range(100)]
 @pytest.mark.parametrize("module", ["aio", "blocking"])
 def test_the_generated_module_is_up_to_date(module):
     is_current = wrappers.path_of(module).read_text() == wrappers.generate(module)
-    assert is_current, "the generated wrappers are out of date: run `.venv/bin/python -m tests.client.wrappers`"
+    assert is_current, "the generated wrappers are out of date: run `.venv/bin/python -m scripts.wrappers`"
 
 
 @pytest.mark.parametrize("module", [aio, blocking], ids=["asyncio", "blocking"])

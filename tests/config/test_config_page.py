@@ -7,14 +7,14 @@ import subprocess
 
 import pytest
 
-from tests.config.flag_tables import PAGE, tables
+from scripts.flag_tables import PAGE, tables
 from tests.harness.servers import command_of, etcd_binary
 from trioetcd.config.flags import BY_NAME
 
 
 def test_the_configuration_docs_match_the_flag_definitions() -> None:
     assert PAGE.read_text().endswith(tables()), (
-        "docs/CONFIGURATION.md is out of date: run `python -m tests.config.flag_tables`"
+        "docs/CONFIGURATION.md is out of date: run `python -m scripts.flag_tables`"
     )
 
 

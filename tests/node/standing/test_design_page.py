@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 
-from tests.node.standing.rule_table import PAGE, with_current_table
+from scripts.rule_table import PAGE, with_current_table
 from trioetcd.node.standing.facts import Fact
 
 
 def test_the_table_of_rules_is_current():
     page = PAGE.read_text()
-    assert page == with_current_table(page), "run `python -m tests.node.standing.rule_table`"
+    assert page == with_current_table(page), "run `python -m scripts.rule_table`"
 
 
 def test_every_fact_is_defined():

@@ -1,4 +1,4 @@
-"""Generates the table of rules in node/standing/DESIGN.md. Run `python -m tests.node.standing.rule_table`."""
+"""Generates the table of rules in node/standing/DESIGN.md. Run `python -m scripts.rule_table`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 from trioetcd.node.standing.rules import RULES, Rule
 
-PAGE = Path(__file__).parents[3] / "trioetcd/node/standing/DESIGN.md"
+PAGE = Path(__file__).parents[1] / "trioetcd/node/standing/DESIGN.md"
 _HEADER = "| Rule | Scenario | Exact conditions | This member's verdict |\n|---|---|---|---|\n"
 
 

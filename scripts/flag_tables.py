@@ -1,4 +1,4 @@
-"""Generates the flag tables in docs/CONFIGURATION.md. Run `python -m tests.config.flag_tables` to update them."""
+"""Generates the flag tables in docs/CONFIGURATION.md. Run `python -m scripts.flag_tables` to update them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from trioetcd.config.flag import Flag, Kind
 from trioetcd.config.flags import BY_NAME, SECTIONS
 from trioetcd.config.unserved import IGNORED, REFUSED
 
-PAGE = Path(__file__).parents[2] / "docs" / "CONFIGURATION.md"
+PAGE = Path(__file__).parents[1] / "docs" / "CONFIGURATION.md"
 HEADING = "## All flags\n"
 
 
