@@ -9,7 +9,11 @@ import pytest
 import trio
 
 from tests.client.history_model import Model, change_of, changes_of
+from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.api.standby import StandbyRequest
 from trioetcd.client import Compacted, FutureRevision, RolledBack, Unavailable, Unimplemented
+from trioetcd.client.transport.methods import METHODS
+from trioetcd.node.service.standby import StandbyService
 from trioetcd.node.service.watch import WatchSession
 from trioetcd.storage.mvcc.watch_delivery import WatchDelivery
 from trioetcd.storage.mvcc.watch_hub import WatchHub
@@ -111,8 +115,27 @@ async def test_a_slow_replay_is_not_taken_for_an_end_or_a_failure(autojump_clock
         assert replay_limit["revision"] is None
 
 
+@pytest.mark.parametrize("is_root", [True, False])
+async def test_a_member_whose_replays_all_wait_is_not_refused(autojump_clock, monkeypatch, is_root):
+    """A member finishes replaying a large deletion, even for a cancelled watch, before it starts another replay."""
+
+    async def deny(*_):
+        raise ApiError.of(ErrorKind.PERMISSION_DENIED)
+
+    if not is_root:
+        monkeypatch.setattr(StandbyService, "control", deny)
+    is_ready = WatchHub._is_ready
+    async with MemoryCluster(1) as cluster:
+        client = cluster.client
+        written, busy_until = await write_five(client), trio.current_time() + 20
+        monkeypatch.setattr(WatchHub, "_is_ready", lambda *args: trio.current_time() > busy_until and is_ready(*args))
+        assert await changes_of(client, "k") == written
+
+
 async def test_a_server_that_ignores_progress_requests_is_reported(autojump_clock, monkeypatch):
     monkeypatch.setattr(WatchHub, "request_progress", lambda *_: None)
+    unknown = METHODS[StandbyRequest]._replace(json_path="/v3/unknown", grpc_path="/unknown/Unknown")
+    monkeypatch.setitem(METHODS, StandbyRequest, unknown)  # as on etcd
     async with MemoryCluster(1) as cluster:
         written = await write_five(cluster.client)
         async with cluster.client.history("k") as history:

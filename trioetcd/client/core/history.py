@@ -9,8 +9,9 @@ arrives during a replay:
     etcd since 3.4.31 and 3.5.13    drops it, so it must be repeated, which a JSON stream cannot do
     earlier versions of etcd        may respond before the events (etcd issue 15220), or never (17507), so none is sent
 
-After a silence, a replay of only the newest revision shows whether the server confirms any replay. If it does, it was
-only slow, and gets more time on a new stream.
+After a silence, a server that confirms replays was only slow, and gets more time on a new stream. On etcd, a replay of
+only the newest revision shows whether it does. On trioetcd, that probe could wait for any time behind the replay of one
+large revision, even an abandoned one, so trioetcd is recognized by its own RPC instead.
 
 etcd's gRPC proxy ignores progress requests. It also merges a replay into any other watch of the same keys after the
 first response, which skips the rest. Not even an event proves anything there, so `Watch` refuses it.
@@ -30,10 +31,19 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
+from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import Reads, pop_nowait
 from trioetcd.client.core.watch import Watch, revision_of, rolled_back
-from trioetcd.client.errors import Compacted, FutureRevision, PermissionDenied, RolledBack, Unavailable, Unimplemented
+from trioetcd.client.errors import (
+    Compacted,
+    EtcdError,
+    FutureRevision,
+    PermissionDenied,
+    RolledBack,
+    Unavailable,
+    Unimplemented,
+)
 from trioetcd.client.transport.channel import Caller
 
 _SILENCE_SECONDS: Final = 5.0
@@ -177,7 +187,16 @@ class History:
         version = tuple(map(int, re.findall(r"\d+", status.version)[:3]))
         return version >= (3, 5, 13) or (3, 4, 31) <= version < (3, 5)
 
+    async def _is_trioetcd(self) -> bool:
+        try:
+            await self._channel.call(StandbyRequest(action=Action.STATUS), StandbyResponse)
+        except EtcdError as error:  # the RPC is reserved for root, but a server that lacks it cannot say so
+            return (error.code, error.message) == ErrorKind.PERMISSION_DENIED.value
+        return True
+
     async def _ignores_progress_requests(self, current: int) -> bool:
+        if await self._is_trioetcd():
+            return False
         request = replace(self._request, start_revision=current, filters=[*m.FilterType])
         try:
             async with aclosing(await self._open_watch(request, requests_progress=True)) as watch:
