@@ -5,17 +5,14 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from typing import Any, Final, Generic, cast
+from typing import Any, Generic, cast
 
 import trio
 from trio.lowlevel import checkpoint_if_cancelled
 
 from trioetcd.api import messages as m
-from trioetcd.client.blocks import Reads, pop_nowait
+from trioetcd.client.blocks import SLICE_SECONDS, Reads, pop_nowait
 from trioetcd.client.core.values import P, Pair, V, check_value_type, decode_value
-
-_SLICE_SECONDS: Final = 0.001
-"""How often a scan lets other tasks run. Doing so for every key would cost more than decoding it."""
 
 
 class Scan(Generic[P]):
@@ -46,7 +43,7 @@ class Scan(Generic[P]):
             await checkpoint_if_cancelled()
         else:
             await self.wait_ready()
-            self._slice_ends_at = trio.current_time() + _SLICE_SECONDS
+            self._slice_ends_at = trio.current_time() + SLICE_SECONDS
         pair: P = self._pairs.popleft()
         return pair
 
