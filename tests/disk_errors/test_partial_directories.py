@@ -21,9 +21,9 @@ def utl(*words: object) -> Result:
     return CliRunner().invoke(main, ["utl", *map(str, words)])
 
 
-def restore(root: Path) -> Result:
+def restore(root: Path, *extra: str) -> Result:
     flags = "--name=m0", "--initial-cluster=m0=http://m0:2380", "--initial-advertise-peer-urls=http://m0:2380"
-    return utl("snapshot", "restore", root / "saved.snap", "--data-dir", root / "data", *flags)
+    return utl("snapshot", "restore", root / "saved.snap", "--data-dir", root / "data", *flags, *extra)
 
 
 def remove(data: Path, patterns: str) -> None:
@@ -50,9 +50,32 @@ def test_a_restore_after_only_member_was_removed(root: Path, data: Path) -> None
     assert serve(root) == State(KEYS)
 
 
+@pytest.mark.parametrize("name", ["etcd-original", "etcd-original.1"])
+def test_a_restore_keeps_the_files_from_before_a_conversion(root: Path, data: Path, name: str) -> None:
+    remove(data, "member")
+    kept = [data / name / "member/snap/db", root / "wal" / name / "0.wal"]
+    for path in kept:
+        path.parent.mkdir(parents=True)
+        path.write_text("etcd's")
+    assert restore(root, f"--wal-dir={root / 'wal'}").exit_code == 0
+    remove(data, "member")
+    assert restore(root).exit_code == 0
+    assert serve(root) == State(KEYS)
+    assert [path.read_text() for path in kept] == ["etcd's"] * 2
+
+
 @pytest.mark.parametrize(
     "name",
-    ["member/stopped", "proxy/cluster", "proxy", "restore-in-progress", "etcd-original/a", "trioetcd-format", "notes"],
+    [
+        "member/stopped",
+        "proxy/cluster",
+        "proxy",
+        "restore-in-progress",
+        "etcd-original",
+        "etcd-original.old/a",
+        "trioetcd-format",
+        "notes",
+    ],
 )
 def test_anything_else_keeps_a_directory_from_being_empty(root: Path, name: str) -> None:
     (root / "trioetcd-format").write_bytes(FORMAT)
