@@ -59,12 +59,13 @@ SHELLS = {
 }
 # Stands in for the command: completes like the real one, but only records its arguments when it is run.
 RECORDER = f"""#!/bin/sh
-if [ -n "$_TRIOETCD_COMPLETE" ]; then
+if [ -n "$_TRIOETCD_COMPLETE$_ETCDCTL_COMPLETE$_ETCDUTL_COMPLETE" ]; then
     exec {shlex.quote(sys.executable)} -c '
+import sys
 from trioetcd.cli import main
 from trioetcd.cli.ctl import key_completion
 key_completion._SECONDS_MAX = 60  # the result must not depend on machine load
-main(prog_name="trioetcd")'
+main(prog_name=sys.argv.pop())' "${{0##*/}}"
 fi
 printf '%s\\0' "$@" > arguments
 echo RECORDED
@@ -91,12 +92,12 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 @contextmanager
-def shell_session(shell: str, endpoint: str, folder: Path) -> Iterator[int]:
-    (folder / "trioetcd").write_text(RECORDER)
-    (folder / "trioetcd").chmod(0o755)
+def shell_session(shell: str, endpoint: str, folder: Path, name: str = "trioetcd") -> Iterator[int]:
+    (folder / name).write_text(RECORDER)
+    (folder / name).chmod(0o755)
     (folder / "make-ran").write_text("#!/bin/sh\ntouch RAN\n")
     (folder / "make-ran").chmod(0o755)
-    (folder / "script").write_text(CliRunner().invoke(main, ["completion", shell]).stdout)
+    (folder / "script").write_text(CliRunner().invoke(main, ["completion", shell], prog_name=name).stdout)
     (folder / ".local/share/fish/generated_completions").mkdir(parents=True)  # or fish parses every man page
     environment = {
         "PATH": f"{folder}:{os.environ['PATH']}",
@@ -111,7 +112,7 @@ def shell_session(shell: str, endpoint: str, folder: Path) -> Iterator[int]:
     command = ["setsid", "--ctty", shell, *options, "-i"]
     with subprocess.Popen(command, stdin=device, stdout=device, stderr=device, cwd=folder, env=environment) as process:
         try:
-            enter(terminal, f"{setup}; trioetcd")
+            enter(terminal, f"{setup}; {name}")
             yield terminal
         finally:
             process.kill()
@@ -141,6 +142,17 @@ def test_tab_completed_words_reach_the_command_without_shell_expansion(
             assert (tmp_path / "arguments").read_text().split("\0")[:-1] == expected
 
 
+@pytest.mark.parametrize("shell", SHELLS)
+@pytest.mark.parametrize(("name", "typed", "word"), [("etcdctl", "get val", "value"), ("etcdutl", "hashk", "hashkv")])
+def test_completion_works_under_the_names_of_etcd(
+    shell: str, name: str, typed: str, word: str, endpoint: str, tmp_path: Path
+) -> None:
+    require(shell)
+    with shell_session(shell, endpoint, tmp_path, name) as terminal:
+        enter(terminal, f"{name} {typed}\t")
+    assert (tmp_path / "arguments").read_text().split("\0")[-2] == word
+
+
 @pytest.mark.parametrize("shell", ["bash", "zsh"])
 @pytest.mark.parametrize(("before", "after"), [("`", "`"), ("`true; ", "`"), ('"`true; ', '`"'), ('"$(', ')"')])
 def test_a_tab_completed_key_is_not_executed_inside_a_command_substitution(
@@ -153,18 +165,19 @@ def test_a_tab_completed_key_is_not_executed_inside_a_command_substitution(
             assert not (tmp_path / "RAN").exists(), typed
 
 
+@pytest.mark.parametrize("name", ["trioetcd", "etcdctl"])
 def test_keys_are_not_tab_completed_in_shells_that_insert_completions_unquoted(
-    endpoint: str, monkeypatch: pytest.MonkeyPatch
+    name: str, endpoint: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Click can also generate a script for PowerShell, which inserts candidates as they are."""
     monkeypatch.setattr("trioetcd.cli.ctl.key_completion._SECONDS_MAX", 60)
     environment = {
-        "_TRIOETCD_COMPLETE": "powershell_complete",
-        "COMP_WORDS": "trioetcd get plain/",
+        f"_{name.upper()}_COMPLETE": "powershell_complete",
+        "COMP_WORDS": f"{name} get plain/",
         "COMP_CWORD": "2",
         "ETCDCTL_ENDPOINTS": endpoint,
     }
-    assert "touch" not in CliRunner().invoke(main, prog_name="trioetcd", env=environment).stdout
+    assert "touch" not in CliRunner().invoke(main, prog_name=name, env=environment).stdout
 
 
 @pytest.mark.parametrize(

@@ -91,11 +91,14 @@ def options(context: click.Context) -> None:
 
 @main.command()
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
-def completion(shell: str) -> None:
+@click.pass_context
+def completion(context: click.Context, shell: str) -> None:
     """Print a shell completion script.
 
     It completes commands, options and keys. For bash, add this to ~/.bashrc: eval "$(trioetcd completion bash)"
     """
     kind = get_completion_class(shell)
     assert kind is not None, "click has these shells"
-    click.echo(kind(main, {}, "trioetcd", "_TRIOETCD_COMPLETE").source())
+    invoked = context.find_root().info_name or ""
+    name = invoked if invoked in ("etcdctl", "etcdutl") else "trioetcd"
+    click.echo(kind(main, {}, name, f"_{name.upper()}_COMPLETE").source())

@@ -59,7 +59,7 @@ def _candidates(words: Iterable[str]) -> list[CompletionItem]:
 
 def _run(context: click.Context, read: _Read) -> None:
     """Call `read` if that is safe, and give up after an error or timeout, because completion cannot display errors."""
-    if os.environ.get("_TRIOETCD_COMPLETE", "").startswith("powershell"):
+    if "powershell_complete" in os.environ.values():  # the variable's name depends on the program's
         return  # click's script for PowerShell inserts candidates unquoted, so the shell would execute them
     given = dict(context.params)
     if any(given.get(str(option.name)) is None for option in OPTIONS):  # Click stores None for an invalid value
