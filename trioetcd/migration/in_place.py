@@ -28,9 +28,10 @@ from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.config.advice import advise
 from trioetcd.config.layout import MEMBER, Layout
 from trioetcd.log import Logger
-from trioetcd.migration.importing import Progress, import_source, wal_files
+from trioetcd.migration.importing import import_source, wal_files
 from trioetcd.node.startup.ownership import (
     CONVERTED,
+    ORIGINAL,
     OWNER_FILE,
     check_not_partial_copy,
     lock_out_etcd,
@@ -38,12 +39,12 @@ from trioetcd.node.startup.ownership import (
     needs_conversion,
 )
 from trioetcd.node.startup.restore import Identity
+from trioetcd.node.startup.restore_progress import Progress
 from trioetcd.storage.etcd_files.membership import members_of, never_had_leader
 from trioetcd.storage.etcd_files.source import Source, open_source
 from trioetcd.storage.filesystem import FileSystem
 
 _CONVERTING: Final = "trioetcd-converting"
-_ORIGINAL: Final = "etcd-original"
 _NEW: Final = "new"
 _IMPORT_FLAGS: Final = "a new --data-dir and the member's --name, --initial-advertise-peer-urls and --initial-cluster"
 
@@ -147,7 +148,7 @@ def _swap(data_dir: Path, wal_dir: Path | None, filesystem: FileSystem) -> Path:
 def _keep_as_original(filesystem: FileSystem, work: Path) -> Path:
     if presence.exists(work / _NEW):
         shutil.rmtree(work / _NEW)
-    candidates = (work.with_name(f"{_ORIGINAL}.{number}" if number else _ORIGINAL) for number in count())
+    candidates = (work.with_name(f"{ORIGINAL}.{number}" if number else ORIGINAL) for number in count())
     original = next(path for path in candidates if not presence.exists(path))
     _move(filesystem, work, original)
     return original

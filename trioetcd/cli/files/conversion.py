@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from trioetcd.cli.files.errors import explained
-from trioetcd.cli.files.etcd_files import with_progress_bar
+from trioetcd.cli.files.etcd_files import progress_bar
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.config.advice import advise
 from trioetcd.log import Logger
@@ -17,7 +17,7 @@ def convert_in_place(config: MemberConfig, filesystem: FileSystem, log: Logger) 
     """Raises `StartRefused` for every expected failure."""
     try:
         with explained():
-            convert(config, filesystem, log, progress=with_progress_bar)
+            convert(config, filesystem, log, progress=progress_bar)
     except click.ClickException as error:
         raise StartRefused(
             advise("cannot convert the etcd data directory {path}: {cause}", path=config.data_dir, cause=error.message)
