@@ -1,7 +1,8 @@
 """Compares trioetcd's client library with other Python clients on the same server.
 
 Each client runs in its own process with 64 closed-loop callers: tasks for async clients, threads for the others. If Go
-is installed, etcd's Go client also runs, on one connection, to show the server's limit.
+is installed, etcd's Go client also runs, on one connection, to show the server's limit. The servers then have
+the large revisions of an old store, which etcd cannot restore without etcdutl.
 
 A second table compares the CPU time of scans and watches in our three clients and in aetcd. A third shows what
 the queue and the lock cost the server. If `--servers` names a release or a revision, `client_versions` runs instead.
@@ -48,7 +49,7 @@ READS: Final = {
 def measure(options: Options) -> dict[str, Any]:
     if set(options.kinds) - set(KINDS):
         versions = [*dict.fromkeys([*(kind for kind in options.kinds if kind != "etcd"), OURS])]
-        with cluster(OURS, 1) as (server, _):
+        with cluster(OURS, 1, is_old=True) as (server, _):
             settings = {"items": ITEMS, "seconds": options.seconds / options.turns, "turns": options.turns}
             samples = client_versions.measure(versions, port=server.client_port, pid=server.pid, **settings)
         return {"settings": settings, "versions": samples}
@@ -65,7 +66,7 @@ def _compare_libraries(options: Options) -> dict[str, Any]:
     for kind in options.kinds:
         names = (*CLIENTS, GO) if has_go() else tuple(CLIENTS)
         samples: dict[str, dict[str, list[dict[str, float]]]] = {call: {name: [] for name in names} for call in CALLS}
-        with cluster(kind, 1) as (server, _):
+        with cluster(kind, 1, is_old=has_go()) as (server, _):
             for _ in range(options.rounds):
                 for call in CALLS:
                     for name in names:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import trustme
 
+from tests.harness import old_store
 from tests.harness.calls import wait_leader
 from tests.harness.certificates import Certificates
 from tests.harness.programs import program
@@ -65,12 +66,17 @@ def _secure(servers: list[Server], certificates: Certificates) -> None:
 
 @contextlib.contextmanager
 def cluster(
-    kind: str, members: int, *, extra: Sequence[str] = (), certificates: Certificates | None = None
+    kind: str,
+    members: int,
+    *,
+    extra: Sequence[str] = (),
+    certificates: Certificates | None = None,
+    is_old: bool = False,
 ) -> Iterator[tuple[Server, list[Server]]]:
-    """Start a cluster and yield its leader and all members."""
+    """Start a cluster and yield its leader and all members. With `is_old`, its revisions are large."""
     with tempfile.TemporaryDirectory(prefix=f"bench-{kind}-") as directory:
         servers = configure(kind, members, Path(directory), extra)
         if certificates is not None:
             _secure(servers, certificates)
-        with running(*servers):
+        with old_store.serving(servers, [(b"old", b"")], 1) if is_old else running(*servers):
             yield wait_leader(servers), servers

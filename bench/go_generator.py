@@ -70,6 +70,7 @@ class GoGenerator:
         with log_path.open("wb") as log:
             self._process = subprocess.Popen(
                 [program("workloads"), *flags, f"-value-bytes={value_bytes}"],
+                cwd=log_path.parent,
                 env=os.environ | certificates.variables,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,

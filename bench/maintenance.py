@@ -1,6 +1,6 @@
 """Maintenance of a large store, beside a steady writer: a snapshot, a hash, and a follower that has to catch up.
 
-The clusters of all servers are filled first. They then take each step in turn, as in `workloads`. The catch-up is
+All clusters start on the same old store. They take each step in turn, as in `workloads`. The catch-up is
 repeated on a tenth of the objects, to show whether the transfer depends on the size of the store.
 """
 
@@ -25,16 +25,16 @@ from bench.clusters import secured_cluster
 from bench.measure import BenchError, Usage, wait_until_idle
 from bench.options import Options
 from bench.tables import table
+from tests.harness import old_store
 from tests.harness.calls import call, status, wait_for, wait_leader
 from tests.harness.certificates import Certificates
 from tests.harness.programs import program
-from tests.harness.servers import Server, ServerError, http_connection, running
+from tests.harness.servers import Server, ServerError, http_connection
 from trioetcd import client as etcd
 
 OBJECTS = 200_000
 MISSED_UPDATES = 15_000
 """`--scale` multiplies both. etcd sends a snapshot only if the follower has missed more than 5,000."""
-OBJECTS_PER_TXN = 100
 BYSTANDER_VALUE_BYTES = 4096
 BYSTANDER_INTERVAL_SECONDS = 0.01
 STEP_SECONDS_MAX = 600.0
@@ -65,7 +65,7 @@ def measure(options: Options) -> dict[str, Any]:
 
 
 def _measure_steps(options: Options, steps: dict[str, Prepare], objects: int) -> dict[str, Any]:
-    objects = max(1, objects // OBJECTS_PER_TXN) * OBJECTS_PER_TXN
+    objects = max(100, objects)
     samples: dict[str, dict[str, list[dict[str, float]]]] = {
         step: {name: [] for name in options.kinds} for step in steps
     }
@@ -86,16 +86,8 @@ def _measure_steps(options: Options, steps: dict[str, Prepare], objects: int) ->
 def _filled(name: str, objects: int, missed_updates: int) -> Iterator[Subject]:
     with tempfile.TemporaryDirectory(prefix="bench-maintenance-") as directory:
         servers, certificates = secured_cluster(name, 3, Path(directory))
-        with running(*servers):
-            leader = wait_leader(servers)
-
-            async def create(client: etcd.Client, number: int) -> None:
-                numbers = range(number * OBJECTS_PER_TXN, (number + 1) * OBJECTS_PER_TXN)
-                await client.txn(success=[etcd.put_op(_key(one), _value(one)) for one in numbers])
-
-            trio.run(_repeat, _connect(leader, certificates), create, objects // OBJECTS_PER_TXN, 4)
-            request = {"revision": status(leader)["header"]["revision"], "physical": True}
-            call(leader, "/v3/kv/compaction", request, seconds_max=STEP_SECONDS_MAX)
+        pairs = ((_key(number).encode(), _value(number)) for number in range(objects))
+        with old_store.serving(servers, pairs, objects):
             yield Subject(name, servers, certificates, Path(directory), objects, missed_updates)
 
 

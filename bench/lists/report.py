@@ -6,6 +6,7 @@ Each store gets a fresh member of every server, and these alternate in turns as 
 from __future__ import annotations
 
 import itertools
+import json
 import math
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -21,6 +22,7 @@ from bench.measure import BenchError, precise_cpu_seconds, status_bytes, wait_un
 from bench.options import Options
 from bench.tables import Figures, Samples, comparisons, number_text
 from bench.workloads import Subject
+from tests.harness import old_store
 from tests.harness.servers import Server, running
 
 COLUMNS = {"rate": "keys/s", "cpu_us": "CPU µs/key", "anon_mb": "anonymous MB"}
@@ -58,21 +60,36 @@ def start(name: str, store: Store, options: Options, flags: Sequence[str] = ()) 
         servers, certificates = secured_cluster(name, store.members, folder)
         for server in servers:
             server.command = [*server.command, *flags]
-        stack.enter_context(running(*servers))
+        keys = math.ceil(store.keys * options.scale)
+        if store.puts_per_txn:
+            stack.enter_context(running(*servers))
         generator = GoGenerator(
             servers,
             certificates,
-            objects=math.ceil(store.keys * options.scale),
+            objects=keys,
             value_bytes=store.value_bytes,
             seconds=options.seconds,
             turns=options.turns,
             log_path=folder / "generator.log",
         )
         stack.enter_context(closing(generator))
-        generator.exchange(f"fill {store.puts_per_txn}")
-        generator.run()
+        if store.puts_per_txn:
+            generator.exchange(f"fill {store.puts_per_txn}")
+        else:
+            stack.enter_context(old_store.serving(servers, _old_objects(generator, keys, folder), keys))
+        generator.exchange("run")
         wait_until_idle([server.pid for server in servers])
         yield Subject(name, servers, generator)
+
+
+def _old_objects(generator: GoGenerator, keys: int, folder: Path) -> Iterator[tuple[bytes, bytes]]:
+    """Tell the generator which revisions to expect, and yield its keys and values in that order."""
+    (folder / "revisions.json").write_text(json.dumps(old_store.revisions(keys)))
+    generator.exchange(f"old-store {old_store.VERSION}")
+    with (folder / "objects.txt").open("rb") as lines:
+        for line in lines:
+            key, value = line.split()
+            yield key, value
 
 
 def restart(server: Server) -> None:

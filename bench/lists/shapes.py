@@ -6,7 +6,10 @@ from typing import NamedTuple
 
 
 class Store(NamedTuple):
-    """The contents of a cluster. A `value_bytes` of 0 means 1 to 8 KB, and a `puts_per_txn` of 0 the default."""
+    """The contents of a cluster. A `value_bytes` of 0 means 1 to 8 KB.
+
+    With `puts_per_txn`, the keys are written to a new store. Otherwise it is an old one (`tests/harness/old_store.py`).
+    """
 
     keys: int
     value_bytes: int = 0

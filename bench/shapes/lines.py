@@ -16,7 +16,7 @@ class Line(NamedTuple):
 
 
 _QUEUE = Store(1_000, 100, puts_per_txn=1)
-_LARGE = Store(100_000, 100, puts_per_txn=125)
+_LARGE = Store(100_000, 100)
 
 LINES = {
     "oldest": Line(_QUEUE, "oldest"),
@@ -24,7 +24,7 @@ LINES = {
     "compare-prefix": Line(_QUEUE, "compare-prefix"),
     "changed-since": Line(Store(5_000, 100, puts_per_txn=5), "changed-since"),
     "predecessor-many": Line(Store(50_000, 100, puts_per_txn=50), "predecessor"),
-    "time-to-live": Line(Store(1, 100, members=3), "time-to-live", callers=8),
+    "time-to-live": Line(Store(1, 100, puts_per_txn=1, members=3), "time-to-live", callers=8),
     "snapshot": Line(_LARGE, "snapshot"),
     "hashkv": Line(_LARGE, "hashkv"),
 }

@@ -44,6 +44,7 @@ def test_a_list_fails_when_it_reads_data_that_it_did_not_write() -> None:
     with report.start("trioetcd", store := Store(3, 100), parse("--seconds=0.1")) as subject:
         (server,) = subject.servers
         *_, stored = call(server, "/v3/kv/range", {"key": b64(b"/"), "range_end": b64(b"0")})["kvs"]
+        assert int(stored["mod_revision"]) > 1_000_000
         call(server, "/v3/kv/put", {"key": stored["key"], "value": b64(b"changed")})
         with pytest.raises(BenchError, match="wrong version"):
             report.measure_turn(subject, Shape(store))
