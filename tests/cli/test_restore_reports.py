@@ -37,6 +37,12 @@ def version(main, sub=0, suffix=b""):
     return RECORD_KEY.pack(main, b"_", sub) + suffix, encode(m.KeyValue(b"k", 2, 2, 1, b"v"))
 
 
+def write_bucket(path, name, pairs):
+    writer = BoltWriter()
+    pages = b"".join([*writer.bucket(name, pairs), writer.finish()])
+    path.write_bytes(writer.meta_pages() + pages)
+
+
 DAMAGE = {
     "unsorted revisions": (b"key", [version(3), version(2)]),
     "a repeated revision": (b"key", [version(2), version(2)]),
@@ -50,10 +56,16 @@ DAMAGE = {
 
 @pytest.mark.parametrize("name", DAMAGE)
 def test_a_damaged_snapshot_gets_a_message_and_leaves_nothing(tmp_path, name):
-    writer = BoltWriter()
-    pages = b"".join([*writer.bucket(*DAMAGE[name]), writer.finish()])
-    (tmp_path / "db").write_bytes(writer.meta_pages() + pages)
+    write_bucket(tmp_path / "db", *DAMAGE[name])
     result = restore(tmp_path, "--skip-hash-check")
     assert result.exit_code == 1
     assert "snapshot" in result.stderr.partition("Error: ")[2]
     assert not [*(tmp_path / "data").glob("*")]
+
+
+@pytest.mark.parametrize("value", [b"\x0a", b"\x0f\x00"])
+def test_the_status_of_a_damaged_snapshot_is_a_message(tmp_path, value):
+    write_bucket(tmp_path / "db", b"key", [(version(2)[0], value)])
+    result = CliRunner().invoke(main, ["utl", "snapshot", "status", str(tmp_path / "db")], catch_exceptions=False)
+    assert result.exit_code == 1
+    assert "cannot be read" in result.stderr

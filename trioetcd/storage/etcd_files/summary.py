@@ -8,9 +8,9 @@ from typing import Final, NamedTuple
 import google_crc32c
 
 from trioetcd.api import messages as m
-from trioetcd.api.proto_codec import decode
+from trioetcd.api.proto_codec import ProtoError, decode
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
-from trioetcd.storage.etcd_files.state import REVISION_BYTES, main_revision
+from trioetcd.storage.etcd_files.state import REVISION_BYTES, StateDamage, main_revision
 
 _KEY_TAG: Final = 0x0A
 _ONE_GROUP_MAX: Final = 0x7F
@@ -31,7 +31,7 @@ class DatabaseSummary(NamedTuple):
 
 
 def summarize_database(path: Path) -> DatabaseSummary:
-    """Scan a database and return its statistics. Raises `BoltDamage` or `OSError`."""
+    """Scan a database and return its statistics. Raises `BoltDamage`, `StateDamage` or `OSError`."""
     crc = revision = 0
     living: set[bytes] = set()
     with BoltReader(path) as database:
@@ -49,6 +49,9 @@ def summarize_database(path: Path) -> DatabaseSummary:
 
 def _key_of(version: bytes) -> bytes:
     """Extract the key from an encoded `KeyValue`, avoiding a full decode for short keys."""
-    if version[:1] == bytes((_KEY_TAG,)) and version[1] <= _ONE_GROUP_MAX:
+    if len(version) > 1 and version[0] == _KEY_TAG and version[1] <= _ONE_GROUP_MAX:
         return version[2 : 2 + version[1]]
-    return decode(m.KeyValue, version).key
+    try:
+        return decode(m.KeyValue, version).key
+    except ProtoError as error:
+        raise StateDamage(f"the version of a key cannot be read: {error}") from error
