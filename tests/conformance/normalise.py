@@ -1,19 +1,26 @@
-"""Masks insignificant differences between responses. Everything else is compared byte for byte.
+"""Masks differences between responses, each for a reason. Everything else is compared byte for byte.
+
+These also differ between two runs of etcd:
 
 - `cluster_id`, `member_id`: hashed from URLs and ports.
 - `raft_term`: depends on the number of elections at startup.
 - The member's own `127.0.0.1:PORT`: each server has different ports.
-- Fields in a case's `hide`: server-chosen values such as lease IDs, disk sizes, Raft indexes and the version.
-- The order of arrays in a case's `unordered`: depends on random IDs (members) or Go's map order (lease keys).
 - `Date`: the current time.
-- `Content-Length` versus chunking in unary responses: Go chooses by buffer size, and clients accept both. The length is
-  still verified.
+- `Sec-WebSocket-Accept`: derived from the client's key.
+- Spaces around the alarms in a status: Go's protobuf adds them at random in newer releases.
+
+A client can see these, so docs/DIFFERENCES.md lists them:
+
+- `Content-Length` versus chunking in unary responses: each server chooses by its own buffer size. The length is still
+  verified.
 - Stream lines over 2 KiB: Go's buffer splits them before the newline, whereas we always send one chunk.
+- `X-Accel-Buffering`: only we send it.
+- Header order: not significant in HTTP.
 - The close frame of a failed WebSocket: etcd's proxy drops the connection, whereas we send a close frame first.
 - The text of an error for invalid JSON or base64: etcd's names Go types, and differs between its releases.
-- Header order: not significant in HTTP.
-- Spaces around the alarms in a status: Go's protobuf adds them at random in newer releases.
-- Fields added after 3.5: removed when the reference is 3.5.
+
+Fields added after 3.5 are removed when the reference is 3.5. A case can also mask the fields in `MAY_HIDE`, and the
+order of the arrays in `MAY_SORT`. `v2_steps.py` has the masks of the v2 API.
 
 Revisions are compared exactly, because both servers start empty and receive the same requests in the same order. Stream
 chunks are compared individually, because each watch message is exactly one chunk.
@@ -43,7 +50,25 @@ LATER_FIELDS = (
     (re.compile(rb',"downgradeInfo":\{[^}]*\}'), b""),
     (re.compile(rb'("blob":"[^"]*"),"version":"[^"]*"'), rb"\1"),
 )
-HEADERS_IGNORED = frozenset({"date", "content-length", "transfer-encoding", "sec-websocket-accept"})
+HEADERS_IGNORED = frozenset(
+    {"date", "content-length", "transfer-encoding", "sec-websocket-accept", "x-accel-buffering"}
+)
+MAY_HIDE = {
+    *("leader", "memberID"),  # member IDs
+    *("ID", "lease", "key"),  # member IDs, and lease IDs that the server chose, which also end the keys of locks
+    "token",  # random
+    "TTL",  # the remaining time depends on how long earlier steps took
+    *("dbSize", "dbSizeInUse", "hash", "blob"),  # these describe the database's files; HashKV's hash is compared
+    *("raftIndex", "raftAppliedIndex", "raftTerm"),  # we put several writes in one entry
+    *("version", "etcdserver", "etcdcluster"),  # we report 3.7, also when the reference is 3.5
+    *("storageVersion", "message"),  # in a downgrade, etcd lowers its versions after a delay, and we keep ours
+    *("revision", "create_revision", "mod_revision", "value", "prev_kv"),  # the quotas fill at different writes
+}
+MAY_SORT = {
+    "members",  # sorted by their IDs
+    *("keys", "alarms", "errors"),  # in the order of a Go map
+    "leases",  # etcd sorts them by expiry, which depends on timing
+}
 
 
 def without_later_fields(body: bytes) -> bytes:
@@ -59,6 +84,7 @@ def normalise_body(body: bytes, server: Server, hide: Iterable[str] = ()) -> str
         body = pattern.sub(placeholder, body)
     body = re.sub(rb'("|  ?)alarm:([A-Z]+) ?"', lambda found: found[1][:1] + b"alarm:" + found[2] + b'"', body)
     for name in hide:
+        assert name in MAY_HIDE, f"add {name} to MAY_HIDE, with the reason"
         body = re.sub(rb'"%s":("[^"]*"|-?[0-9]+)' % name.encode(), b'"%s":HIDDEN' % name.encode(), body)
     body = body.replace(b"127.0.0.1:%d" % server.client_port, b"CLIENT-ADDRESS")
     body = body.replace(b"127.0.0.1:%d" % server.peer_port, b"PEER-ADDRESS")
@@ -72,6 +98,7 @@ def normalise_headers(headers: Iterable[tuple[str, str]]) -> list[str]:
 
 def sort_array(body: str, name: str) -> str:
     """Sort the elements of the flat array `name` within a body."""
+    assert name in MAY_SORT, f"add {name} to MAY_SORT, with the reason"
     start = body.find(f'"{name}":[')
     if start < 0:
         return body

@@ -74,8 +74,9 @@ class Together:
 class Watched:
     """Watch from some revision until a final put and delete, and record one event per line.
 
-    Message boundaries are ignored, because etcd reads history in the background. The watch starts `back` revisions
-    before the latest, clamped because etcd 3.5.1 delivers nothing for a negative start revision.
+    The watch starts `back` revisions before the latest, clamped because etcd 3.5.1 delivers nothing for a negative
+    start revision. Boundaries and headers are compared too, except for a watch with a start revision: etcd replays
+    every 100 ms, so the final put and delete may or may not join that response.
     """
 
     create: dict[str, Any]
@@ -98,6 +99,7 @@ class Watched:
             # Before 3.5.16 etcd loses a delete at the compacted revision (its issues 18089 and 19179).
             lost = f'"mod_revision":"{create.get("start_revision")}"'
             seen += [event for event in events(text) if '"DELETE"' not in event or lost not in event]
+            seen += [] if create.get("start_revision") else text.splitlines()
             session.saved["REV"] = str(last)  # watch responses may report an older revision, depending on timing
         session.streams.pop("watched").close()
         return seen

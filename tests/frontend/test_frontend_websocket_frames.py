@@ -51,5 +51,5 @@ async def test_a_close_frame_is_echoed_with_its_code(payload: bytes) -> None:
 @pytest.mark.parametrize("size", [3, 125, 126, (1 << 16) - 1, 1 << 16])
 async def test_an_outgoing_line_is_sent_as_one_text_frame_without_the_newline(size: int) -> None:
     client, server = memory_stream_pair()
-    await WebSocketLines(server, message_bytes_max=100).send_line(b"x" * size + b"\n")
+    await WebSocketLines(server, message_bytes_max=100).send_lines(b"x" * size + b"\n")
     assert await client.receive_some() == frame(0x81, b"x" * size, mask=b"")

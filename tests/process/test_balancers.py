@@ -12,8 +12,9 @@ import pytest
 import trio
 
 from tests.harness.relays import Relays
-from tests.harness.servers import cluster_of, free_ports, running
+from tests.harness.servers import cluster_of, free_ports, lone_member, running
 from tests.harness.tiers import require
+from tests.harness.wire import Connection, encode_request
 from trioetcd.client import EtcdError, connect
 
 SECONDS_MAX = 120
@@ -33,7 +34,7 @@ http {{
     }}
     server {{
         listen 127.0.0.1:{json};
-        proxy_http_version 1.1; proxy_buffering off;
+        {options}
         location / {{ proxy_pass http://members; proxy_next_upstream off; }}
     }}
 }}
@@ -146,7 +147,9 @@ def test_background_work_outlasts_restarts_and_partitions_behind_nginx_and_hapro
     servers = cluster_of("trioetcd", tmp_path, count=3)
     relays, (grpc, json, tcp) = PeerRelays(servers), free_ports(3)
     upstreams = " ".join(f"server 127.0.0.1:{one.client_port} max_fails=0;" for one in servers)
-    (tmp_path / "nginx.conf").write_text(NGINX.format(servers=upstreams, grpc=grpc, json=json))
+    (tmp_path / "nginx.conf").write_text(
+        NGINX.format(servers=upstreams, grpc=grpc, json=json, options="proxy_http_version 1.1;")
+    )
     backends = "\n".join(f"    server {one.name} 127.0.0.1:{one.client_port}" for one in servers)
     (tmp_path / "haproxy.cfg").write_text(HAPROXY.format(servers=backends, port=tcp))
     routes = [("nginx-grpc", grpc, "grpc"), ("nginx-json", json, "json"), ("haproxy", tcp, "auto")]
@@ -157,3 +160,21 @@ def test_background_work_outlasts_restarts_and_partitions_behind_nginx_and_hapro
         listening([haproxy, "-db", "-f", str(tmp_path / "haproxy.cfg")], tcp),
     ):
         trio.run(disturb, servers, relays, routes)
+
+
+@pytest.mark.slow
+async def test_streams_pass_through_nginx_with_its_default_buffering(tmp_path):
+    nginx, (grpc, json) = require("nginx", "/usr/sbin/nginx"), free_ports(2)
+    server = lone_member("trioetcd", tmp_path, extra=["--enable-v2"])
+    config = NGINX.format(servers=f"server 127.0.0.1:{server.client_port};", grpc=grpc, json=json, options="")
+    (tmp_path / "nginx.conf").write_text(config)
+    with running(server), listening([nginx, "-p", str(tmp_path), "-c", "nginx.conf", "-e", "stderr"], json):
+        with trio.fail_after(30):
+            async with connect(f"127.0.0.1:{json}") as client, client.mirror("k", prefix=True) as mirror:
+                await mirror.wait_synced((await client.put("k1", "v")).header.revision)
+                assert [*mirror.values()] == [b"v"]
+                async with client.history("k1") as history:
+                    assert [event.value async for event in history] == [b"v"]
+        with Connection(("127.0.0.1", json)) as v2:
+            v2.send(encode_request("GET", "/v2/keys/k?wait=true&stream=true", None))
+            assert v2.read_answer(head_only=True).status == 200

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import takewhile
 from random import Random
 
 import trio
@@ -14,6 +15,7 @@ from tests.simulation.clients import PASSWORD, Clients, Route
 from tests.simulation.model import GUEST, Model
 from tests.simulation.requests import ALL_KEYS, KEYS
 from tests.simulation.workload import BULK_KEYS
+from tests.storage.mvcc.watching import drain
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.client import Client, Compacted, EtcdError
@@ -44,13 +46,13 @@ class Crowd:
         self.close = self._stream.close
 
     def receive(self) -> None:
-        while (delivery := self._stream.take()) is not None:
+        for delivery in drain(self._stream):
             has_new_store = self._machine.store is not self._store  # a snapshot may lack the history
             assert has_new_store or not delivery.canceled, (
                 f"a watcher was canceled although it was not lagging: {delivery}"
             )
             if delivery.events:
-                first, last = self._next_revisions[delivery.watch_id], delivery.events[-1].mod_revision
+                first, last = self._next_revisions[delivery.watch_id], delivery.revision
                 missed = [one for one in self._model.events if first <= one.kv.mod_revision <= last]
                 actual, expected = (
                     [(one.kv, has_new_store or one.prev_kv) for one in events]
@@ -200,12 +202,23 @@ class Watcher:
 
     def _record(self, record: WatchRecord, response: m.WatchResponse) -> None:
         record.responses.append(response)
+        if response.events:
+            self._check_header(record, response)
         self._clients.counts["watch events" if response.events else "watch progress"] += len(response.events) or 1
         if not record.request.watch_id:
             self.revision = response.events[-1].kv.mod_revision if response.events else response.header.revision
         for event in response.events if record.request.prev_kv else ():
             is_due = event.kv.version != 1 and event.kv.mod_revision > self._model.compacted
             assert event.prev_kv or not is_due, f"a watch event lacks its previous value: {event}"
+
+    def _check_header(self, record: WatchRecord, response: m.WatchResponse) -> None:
+        """Stricter than `check_watch`, because etcd itself breaks this rule in a replay of over 1,000 revisions."""
+        last, covered = response.events[-1].kv.mod_revision, response.header.revision
+        assert last <= covered <= self._model.revision, f"a watch response has an impossible header: {response}"
+        for event in takewhile(lambda one: one.kv.mod_revision > last, reversed(self._model.events)):
+            assert event.kv.mod_revision > covered or not record.wants(event), (
+                f"a header covers an event that its watcher has yet to receive: {covered}: {event}"
+            )
 
     async def run_resuming(self, urls: list[str]) -> None:
         """Watch through the client library, which resumes on another member by itself."""

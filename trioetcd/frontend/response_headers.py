@@ -10,6 +10,8 @@ from trioetcd.net.http11 import HeaderList, Headers, prepare_head
 TEXT: Final[HeaderList] = ((b"Content-Type", b"text/plain; charset=utf-8"), (b"X-Content-Type-Options", b"nosniff"))
 JSON: Final[HeaderList] = ((b"Content-Type", b"application/json"),)
 GRPC_JSON: Final[HeaderList] = (*JSON, (b"Grpc-Metadata-Content-Type", b"application/grpc"))
+UNBUFFERED: Final[HeaderList] = ((b"X-Accel-Buffering", b"no"),)
+"""For streams. By default, nginx holds a response back until its buffer is full."""
 _ALLOWED: Final[HeaderList] = (
     (b"Access-Control-Allow-Headers", b"accept, content-type, authorization"),
     (b"Access-Control-Allow-Methods", b"POST, GET, OPTIONS, PUT, DELETE"),

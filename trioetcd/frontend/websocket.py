@@ -76,10 +76,10 @@ class WebSocketLines:
             except ClientGone:
                 return
 
-    async def send_line(self, line: bytes) -> None:
-        """Send a line as one text frame."""
-        line = line.rstrip(b"\n")
-        await self._send_frame((_text_frame_head(len(line)) + line,))
+    async def send_lines(self, *lines: bytes) -> None:
+        """Send each line as one text frame."""
+        texts = [line.rstrip(b"\n") for line in lines]
+        await self._send_frame((b"".join([_text_frame_head(len(text)) + text for text in texts]),))
 
     async def send_long_line(self, line: Parts) -> None:
         await self._send_frame(in_pieces(chain((_text_frame_head(line.size),), line.parts)))
@@ -91,11 +91,11 @@ class WebSocketLines:
 
     async def refuse(self, error: ApiError) -> None:
         """Send the error in the unary format."""
-        await self.send_line(encode_unary_error(error))
+        await self.send_lines(encode_unary_error(error))
 
     async def fail(self, error: ApiError) -> None:
         """Send the error as the final frame."""
-        await self.send_line(encode_stream_error(error))
+        await self.send_lines(encode_stream_error(error))
 
     async def finish(self) -> None:
         """Do nothing: closing the connection ends the stream."""
@@ -163,7 +163,7 @@ def serve_unary(call: Callable[[bytes, CallContext], Awaitable[None]], *, bytes_
 
 
 async def serve_not_found(wire: WebSocketLines, _: CallContext) -> None:
-    await wire.send_line(b"Not Found\n")
+    await wire.send_lines(b"Not Found\n")
 
 
 def _is_handshake(headers: Headers) -> bool:

@@ -187,7 +187,8 @@ class Replicator:
         while overdue_seconds < _RESPONSE_SECONDS_MAX:
             is_due = self._source_revision >= watch.next_revision
             with trio.move_on_after(_STALL_SECONDS):
-                return await watch.next_response()
+                await watch.wait_ready()  # unlike `next_response`, it merges all responses that have arrived
+                return watch.response_nowait()
             if is_due:
                 overdue_seconds += _STALL_SECONDS
                 if (await self.source.head()).member_id != watch.header.member_id:

@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from tests.storage.applying import do, entry
+from tests.storage.mvcc.watching import drain
 from trioetcd.api import messages as m
 from trioetcd.log import null_logger
 from trioetcd.metrics import Durations
@@ -34,7 +35,7 @@ class Crowd:
     def write(self):
         do(self.machine, PUT)
         run_to_completion(self.machine.watch_hub.catch_up_slices())
-        while (delivery := self.stream.take()) is not None:
+        for delivery in drain(self.stream):
             assert not delivery.canceled
             assert all(event.prev_kv for event in delivery.events if event.kv.version > 1)
             self.events[delivery.watch_id] += len(delivery.events)
@@ -86,7 +87,7 @@ def test_every_lagging_watcher_makes_progress(machine):
     for _ in range(20):
         do(machine, PUT, PUT)
         run_to_completion(machine.watch_hub.catch_up_slices(limit=1))
-    served = {delivery.watch_id for delivery in iter(crowd.stream.take, None) if delivery.events}
+    served = {delivery.watch_id for delivery in drain(crowd.stream) if delivery.events}
     assert served == set(range(9))
 
 

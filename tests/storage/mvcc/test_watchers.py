@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
+from itertools import chain, islice
 from types import SimpleNamespace
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.storage.mvcc.watching import World, delete, drain, put, watch
+from tests.storage.mvcc.watching import World, delete, drain, put, responses_in, watch
 from trioetcd.api import messages as m
 from trioetcd.slicing import run_to_completion
 from trioetcd.storage.mvcc.watch_stream import WatchDelivery, WatchStream, split_delivery
@@ -352,10 +353,7 @@ class Reader:
         self.left_behind: set[int] = set()  # as in etcd, the client can still cancel it and gets a response
 
     def read(self, world: World, count: int) -> None:
-        for _ in range(count):
-            delivery = self.stream.take()
-            if delivery is None:
-                return
+        for delivery in chain.from_iterable(map(responses_in, islice(iter(self.stream.take, None), count))):
             response = delivery.response(m.ResponseHeader())
             if response.created:
                 request = self.asked.pop(0)

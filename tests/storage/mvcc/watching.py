@@ -7,6 +7,7 @@ from trioetcd.api import messages as m
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.records import decode_record
+from trioetcd.storage.mvcc.watch_burst import Burst
 from trioetcd.storage.mvcc.watch_stream import WatchDelivery, WatchStream
 
 
@@ -51,11 +52,12 @@ def delete(key: bytes, range_end: bytes = b"") -> m.DeleteRangeRequest:
     return m.DeleteRangeRequest(key=key, range_end=range_end)
 
 
+def responses_in(taken: WatchDelivery | Burst) -> list[WatchDelivery]:
+    return [*taken.deliveries()] if isinstance(taken, Burst) else [taken]
+
+
 def drain(stream: WatchStream) -> list[WatchDelivery]:
-    taken = []
-    while (delivery := stream.take()) is not None:
-        taken.append(delivery)
-    return taken
+    return [delivery for taken in iter(stream.take, None) for delivery in responses_in(taken)]
 
 
 def watch(**fields: object) -> m.WatchCreateRequest:

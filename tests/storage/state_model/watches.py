@@ -10,6 +10,7 @@ from random import Random
 
 from tests.simulation.model import Model
 from tests.simulation.requests import Requests
+from tests.storage.mvcc.watching import responses_in
 from trioetcd.api import messages as m
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.watch_stream import INVALID_ID, WatchDelivery, WatchStream, split_delivery
@@ -83,10 +84,11 @@ class WatchClient:
     def receive(self, count: int = _UNLIMITED) -> bool:
         """Check up to `count` responses, and return whether there were any. Like a sender, wait to be woken first."""
         for number in range(count):
-            if not self._is_woken or (delivery := self.stream.take()) is None:
+            if not self._is_woken or (taken := self.stream.take()) is None:
                 self._is_woken = False
                 return number > 0
-            self._check(delivery)
+            for delivery in responses_in(taken):
+                self._check(delivery)
         return True
 
     def _check(self, delivery: WatchDelivery) -> None:
@@ -144,7 +146,7 @@ class WatchClient:
         self._reached["watch events"] += len(delivery.events)
         events, request = delivery.response(m.ResponseHeader()).events, watch.record.request
         assert delivery.revision >= events[-1].kv.mod_revision, f"a header is older than its events: {delivery}"
-        expected = self._take_until(watch, events[-1].kv.mod_revision)
+        expected = self._take_until(watch, delivery.revision)
         assert [(one.type, one.kv) for one in events] == [(one.type, one.kv) for one in expected], (
             f"wrong watch events: {request}: expected {expected}, got {events}"
         )

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from trioetcd.fairness.flows import Client, current_flow
 from trioetcd.frontend.paths import decode_path
-from trioetcd.frontend.response_headers import JSON
+from trioetcd.frontend.response_headers import JSON, UNBUFFERED
 from trioetcd.frontend.v2.encoding import EncodedEvents, NodeEncoder, encode_action, encode_event
 from trioetcd.frontend.v2.forms import Parameters, has_form
 from trioetcd.frontend.v2.responses import Responder, counted, read_body
@@ -186,7 +186,8 @@ class KeysHandler:
         with self._keys.watching(
             change.path, recursive=change.recursive, stream=parsed.stream, since=parsed.wait_index
         ) as waiting:
-            await connection.start_stream_prepared(self._responder.head(request, 200, self._fields(index)))
+            fields = (*self._fields(index), *UNBUFFERED)
+            await connection.start_stream_prepared(self._responder.head(request, 200, fields))
             await connection.send_head()
             while (event := await _next_event(waiting, client)) is not None:
                 encoded = self._encoded.of(event)

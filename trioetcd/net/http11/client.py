@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import select
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 import h11
@@ -112,6 +112,7 @@ class ClientExchange:
         self._stream = stream
         self._h11 = connection
         self._bytes_max = response_bytes_max
+        self._end: h11.EndOfMessage | None = None  # if `receive_buffered` has reached it
 
     async def send_head(self, method: str, target: str, headers: list[tuple[bytes, bytes]], body: bytes | None) -> None:
         """Send the request line, headers and optional body in one write."""
@@ -147,6 +148,17 @@ class ClientExchange:
         event = await self._next_data()
         return b"" if event is None else bytes(event.data)
 
+    def receive_buffered(self) -> bytes:
+        """Return as much more of the body as has been read from the socket. Its end is left to `receive_some`."""
+        parts = []
+        with suppress(h11.RemoteProtocolError):  # h11 raises another one at the next call
+            while self._h11.their_state is h11.SEND_BODY and (event := self._h11.next_event()) is not h11.NEED_DATA:
+                if isinstance(event, h11.Data):
+                    parts.append(event.data)
+                elif isinstance(event, h11.EndOfMessage):
+                    self._end = event
+        return b"".join(parts)
+
     async def receive_body(self) -> bytes:
         """Wait for the rest of the response."""
         parts: list[bytes] = []
@@ -159,7 +171,7 @@ class ClientExchange:
         return b"".join(parts)
 
     async def _next_data(self) -> h11.Data | None:
-        event = await self._next_event()
+        event = self._end or await self._next_event()
         assert isinstance(event, h11.Data | h11.EndOfMessage), f"call receive_head first; got {event}"
         return event if isinstance(event, h11.Data) else None
 

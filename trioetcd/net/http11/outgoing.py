@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import chain
 
 import trio
@@ -33,9 +34,11 @@ class Outgoing:
         head, self._pending_head = self._pending_head, b""
         await self.send(head)
 
-    async def send_chunk(self, data: bytes) -> None:
+    async def send_chunks(self, chunks: Sequence[bytes]) -> None:
         head, self._pending_head = self._pending_head, b""
-        await self.send(head + (b"%x\r\n%b\r\n" % (len(data), data) if self._chunked else data))
+        if self._chunked:
+            chunks = [b"%x\r\n%b\r\n" % (len(data), data) for data in chunks]
+        await self.send(head + b"".join(chunks))
 
     async def send_long_chunk(self, chunk: Parts) -> None:
         head, self._pending_head = self._pending_head, b""

@@ -13,7 +13,7 @@ Simple requests are served inline, without waking the connection's task: they ar
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
 import trio
@@ -335,8 +335,12 @@ class ServerConnection:
 
     async def send_chunk(self, data: bytes) -> None:
         """Send non-empty `data` as one chunk in one write."""
-        assert data, "an empty chunk would end the response: use end_stream"
-        await self._outgoing.send_chunk(data)
+        await self.send_chunks((data,))
+
+    async def send_chunks(self, chunks: Sequence[bytes]) -> None:
+        """Send non-empty chunks in one write."""
+        assert all(chunks), "an empty chunk would end the response: use end_stream"
+        await self._outgoing.send_chunks(chunks)
 
     async def send_long_chunk(self, chunk: Parts) -> None:
         """Like `send_chunk`, but copy only one piece of the chunk at a time."""
