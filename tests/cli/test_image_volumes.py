@@ -173,7 +173,7 @@ def test_the_images_directory_replaces_an_empty_default_on_no_volume(
     monkeypatch.chdir("/")
     settings = chosen(*mounts, files=[f"{one}/member" for one in data], data_dir_suffix="etcd", **source)
     assert str(member_config(settings, data_dir_suffix="etcd").data_dir.absolute()) == expected
-    found = [one for one in settings.warnings if "are ignored" not in one or "ETCD_DATA_DIR" in one]
+    found = [one for one in settings.warnings if not one.startswith("--config-file") or "ETCD_DATA_DIR" in one]
     assert all(part in warning for part, warning in zip(warnings, found, strict=True))
 
 
