@@ -40,10 +40,15 @@ def pop_and_shrink(shard: dict[bytes, V], key: bytes) -> V | None:
     """Remove a key if it is present, and rebuild a mostly empty shard, because a dict never shrinks on removal."""
     value = shard.pop(key, None)
     if shard.__sizeof__() > _SPARSE_BYTES * (len(shard) + 8):
-        items = dict(shard.items())
-        shard.clear()
-        shard.update(items)
+        rebuild(shard)
     return value
+
+
+def rebuild(shard: dict[bytes, V]) -> None:
+    """Release the slots of removed keys."""
+    items = dict(shard.items())
+    shard.clear()
+    shard.update(items)
 
 
 def untracked(items: list[T]) -> list[T]:
@@ -133,6 +138,11 @@ class SortedKeys(Sequence[bytes]):
         if number == len(self._parts):
             return self._count
         return (number and self._positions().before(number)) + bisect_left(self._parts[number], key)
+
+    def stored(self, key: bytes) -> bytes:
+        """Return the set's own object for a key that it contains."""
+        part = self._parts[bisect_left(self._lasts, key)]
+        return part[bisect_left(part, key)]
 
     def between(self, start: bytes, end: bytes | None, limit: int) -> list[bytes]:
         """Return the first `limit` keys of [start, end)."""

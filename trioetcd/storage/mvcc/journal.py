@@ -3,7 +3,7 @@
 Every page of a paged list reports how many keys remain, at the revision of the first page. The index has the
 current count, and the journal has the change since then. Updates do not change a count and are not recorded.
 
-The journal is bounded, and starts empty after a restart or a large deletion. Reads at older revisions scan their range.
+The journal is bounded, and starts empty after a restart or a large deletion. Older revisions use `range_counts.py`.
 """
 
 from __future__ import annotations

@@ -1,0 +1,65 @@
+"""The estimate of the index's memory follows every kind of change, and the index keeps within it."""
+
+from __future__ import annotations
+
+import tracemalloc
+from random import Random
+
+import pytest
+
+from tests.storage.applying import do
+from trioetcd.api import messages as m
+from trioetcd.slicing import run_to_completion
+from trioetcd.storage.engine.memory import MemoryEngine
+from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.mvcc.index import KeyIndex
+from trioetcd.storage.mvcc.revision import revision
+from trioetcd.storage.mvcc.usage import index_costs, measure_history
+
+
+@pytest.fixture
+def traced():
+    tracemalloc.start()
+    yield tracemalloc.get_traced_memory
+    tracemalloc.stop()
+
+
+def test_a_compaction_frees_what_was_predicted_and_a_restart_has_the_same_estimate():
+    random, machine = Random(1), StateMachine.open(engine=MemoryEngine())
+    store, footprint = machine.store, machine.store.index.footprint
+    for _ in range(30):
+        for _ in range(20):
+            key = b"k" * random.randint(1, 12)
+            deletions = m.DeleteRangeRequest(key), m.DeleteRangeRequest(key, key + b"kkk")
+            do(machine, random.choice([m.PutRequest(key), m.PutRequest(key), *deletions]))
+        assert run_to_completion(machine.scan(machine.engine)).keys.footprint == footprint
+        history = run_to_completion(measure_history(store, costs=index_costs, records_per_slice=random.randint(1, 4)))
+        main, freed_bytes = history.find_revision(random.randint(1, history.size_bytes))
+        expected = footprint.history_bytes - freed_bytes
+        do(machine, m.CompactionRequest(main))
+        store.compaction.finish()
+        assert footprint.history_bytes == expected
+
+
+@pytest.mark.parametrize("is_loaded", [False, True])
+@pytest.mark.parametrize("count", [2, 3, 4])
+def test_a_key_is_stored_once(is_loaded, count, traced):
+    def build():
+        records = ((bytes(1_000_000), revision(main, 0, tombstone=main == 3)) for main in range(1, count + 1))
+        if is_loaded:
+            return run_to_completion(KeyIndex.build(records))
+        index = KeyIndex()
+        for key, rev in records:
+            index.add(key, rev)
+        return index
+
+    index = build()
+    assert traced()[0] < 1_200_000
+    assert index.live_count + index.dead_count == 1
+
+
+def test_a_compaction_does_not_copy_the_revisions_that_it_keeps(request):
+    index = run_to_completion(KeyIndex.build((b"hot", revision(main, 0)) for main in range(1, 20_001)))
+    traced = request.getfixturevalue("traced")
+    assert len(index.compact(b"hot", 2001)) == 2000
+    assert traced()[1] < 3 * 8 * 2000
