@@ -10,6 +10,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from tests.harness.calls import wait_for
+from tests.harness.cgroups import child_cgroup, joining_command, own_cgroups
 from tests.harness.namespaces import network_of, require_namespaces
 from tests.harness.tiers import Unavailable, require
 from tests.kubelet.downloads import Downloads
@@ -17,7 +18,6 @@ from tests.kubelet.downloads import Downloads
 ADDRESS = "10.244.0.1"
 SECONDS_MAX = 1200.0
 
-_CGROUPS = Path("/sys/fs/cgroup")
 _CONTROLLERS = {"blkio", "cpu", "cpuacct", "cpuset", "devices", "freezer", "memory", "pids"}
 _LIMITS = {
     "memory.limit_in_bytes": "6G",
@@ -43,20 +43,13 @@ nft 'add table ip probe; add chain ip probe out { type nat hook output priority 
 def require_kernel() -> None:
     """Raise `Unavailable` unless this machine can run a node."""
     require_namespaces()
-    if missing := _CONTROLLERS - {one for hierarchy in _own_cgroups() for one in hierarchy.split(",")}:
+    if missing := _CONTROLLERS - {one for hierarchy in own_cgroups(_CONTROLLERS) for one in hierarchy.split(",")}:
         raise Unavailable(f"the node needs cgroup v1, with writable hierarchies for {', '.join(sorted(missing))}")
     if "overlay" not in Path("/proc/filesystems").read_text().split():
         raise Unavailable("the node needs overlayfs")
     require("ip"), require("nft")
     if subprocess.run(["unshare", "--net", "sh", "-c", _NETWORK_FEATURES], check=False).returncode:
         raise Unavailable("the node needs bridges, veth, br_netfilter, and nftables with NAT")
-
-
-def _own_cgroups() -> dict[str, Path]:
-    """Return this process's group in each hierarchy that the node needs, such as `cpu,cpuacct`."""
-    rows = (line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines())
-    groups = {name: _CGROUPS / name / path[1:] for _, name, path in rows if _CONTROLLERS & set(name.split(","))}
-    return {name: group for name, group in groups.items() if os.access(group, os.W_OK)}
 
 
 class Node:
@@ -121,9 +114,9 @@ def running_node(downloads: Downloads, folder: Path) -> Iterator[Node]:
     """Run the block in the network of a new node, whose files are in the empty `folder`."""
     (logs := folder / "logs").mkdir()
     with ExitStack() as cgroups, ExitStack() as daemons:
-        groups = {name: cgroups.enter_context(_cgroup(parent)) for name, parent in _own_cgroups().items()}
-        moves = "".join(f"echo $$ >'{group}/cgroup.procs'; " for group in groups.values())
-        joining = ["sh", "-ec", f'{moves}exec "$@"', "sh"]
+        parents = own_cgroups(_CONTROLLERS)
+        groups = {name: cgroups.enter_context(child_cgroup(parent, _LIMITS)) for name, parent in parents.items()}
+        joining = joining_command(groups.values())
         boot = [
             "sh",
             Path(__file__).with_name("boot.sh"),
@@ -138,22 +131,3 @@ def running_node(downloads: Downloads, folder: Path) -> Iterator[Node]:
             assert first.stdout.readline() == b"up\n", "the node did not start"
             with network_of(_child_of(first)):
                 yield Node(_child_of(first), joining, logs, daemons)
-
-
-@contextmanager
-def _cgroup(parent: Path) -> Iterator[Path]:
-    """Create a group below this process's own, whose limits therefore still apply."""
-    (group := parent / f"trioetcd-kubelet-{os.getpid()}").mkdir()
-    try:
-        inherited = {
-            name: (parent / name).read_text() for name in ("cpuset.cpus", "cpuset.mems") if (group / name).exists()
-        }
-        for name, value in (inherited | _LIMITS).items():
-            if (group / name).exists():
-                (group / name).write_text(value)
-        yield group
-    finally:
-        for inner, _, _ in os.walk(group, topdown=False):
-            tasks = Path(inner, "tasks")
-            wait_for(lambda tasks=tasks: not tasks.read_text() or None, f"{inner} to be empty", seconds_max=60)
-            Path(inner).rmdir()

@@ -24,6 +24,7 @@ def traced():
     tracemalloc.stop()
 
 
+@pytest.mark.slow
 def test_a_compaction_frees_what_was_predicted_and_a_restart_has_the_same_estimate():
     random, machine = Random(1), StateMachine.open(engine=MemoryEngine())
     store, footprint = machine.store, machine.store.index.footprint

@@ -32,7 +32,7 @@ LIVE_PERCENT_MAX: Final = 88
 """With more live data than this, a compaction would cost nearly all history and leave almost no space for writes."""
 POLL_SECONDS: Final = 0.2
 RETRY_SECONDS: Final = 5.0
-_RETRY_FACTOR: Final = 10  # a store that stays full spends at most a tenth of its time on measuring
+RETRY_FACTOR: Final = 10  # a store that stays full spends at most a tenth of its time on measuring
 
 
 class QuotaCompactor:
@@ -55,7 +55,7 @@ class QuotaCompactor:
             await trio.sleep(POLL_SECONDS)
             started, limit_bytes = trio.current_time(), self._quota.limit_bytes
             if limit_bytes is not None and self._is_due(limit_bytes) and not await self._compact(limit_bytes):
-                await trio.sleep(max(RETRY_SECONDS, _RETRY_FACTOR * (trio.current_time() - started)))
+                await trio.sleep(max(RETRY_SECONDS, RETRY_FACTOR * (trio.current_time() - started)))
 
     def _is_due(self, limit_bytes: int) -> bool:
         machine = self._machine

@@ -1,0 +1,1 @@
+"""The release check of memory: `python -m tests memory`."""

@@ -1,0 +1,35 @@
+"""Checks the estimate of the index's memory, and a real member under a real memory limit."""
+# ruff: noqa: T201
+
+from __future__ import annotations
+
+import argparse
+import sys
+
+from tests.harness.releases import RELEASES
+from tests.harness.tiers import SKIPPED_EXIT_CODE, Unavailable
+from tests.memory.estimate import check_estimate
+from tests.memory.limit import check_limit
+from tests.memory.workloads import WORKLOADS
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests memory", description=__doc__)
+    parser.add_argument("check", nargs="?", choices=("estimate", "limit"), help="default: both")
+    parser.add_argument("--workload", choices=WORKLOADS, default="locks", help="what the member under the limit gets")
+    parser.add_argument("--limit-mib", type=int, default=256)
+    parser.add_argument("--release", choices=RELEASES, help="run an earlier release under the limit")
+    arguments = parser.parse_args()
+    try:
+        if arguments.check != "limit":
+            check_estimate()
+        if arguments.check != "estimate":
+            check_limit(WORKLOADS[arguments.workload], arguments.limit_mib << 20, arguments.release)
+    except Unavailable as error:
+        print(f"SKIPPED: {error}", file=sys.stderr)
+        return SKIPPED_EXIT_CODE
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
