@@ -98,6 +98,7 @@ def test_listing_a_bucket_follows_s3_continuation_tokens(url: str, relay: Relay)
 
 def test_create_never_overwrites_an_existing_object(url: str) -> None:
     store = Bucket(url)
+    assert store.probe_exclusion()
     store.create("object", b"first")
     store.create("object", b"first")
     with pytest.raises(FileExistsError):
@@ -108,6 +109,15 @@ def test_create_never_overwrites_an_existing_object(url: str) -> None:
     assert (store.read("object", 1, 100), store.read("empty", 0, 100)) == ((b"irst", 5), (b"", 0))
     with pytest.raises(FileNotFoundError):
         store.read("missing", 0, 1)
+
+
+@pytest.mark.parametrize("status", ["501 Not Implemented", "400 Bad Request"])
+def test_a_server_that_rejects_conditional_writes_gets_plain_ones(url: str, relay: Relay, status: str) -> None:
+    relay.intercept = lambda head: error_response(status, "NotImplemented") if b"if-none-match:" in head else None
+    store = Bucket(url)
+    assert not store.probe_exclusion()
+    store.create("object", b"data")
+    assert store.read("object", 0, 4).data == b"data"
 
 
 def test_a_slow_but_progressing_upload_does_not_hit_the_stall_timeout(

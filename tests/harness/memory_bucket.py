@@ -46,6 +46,9 @@ class MemoryBucket:
         if self.objects.setdefault(name, data) != data:
             raise FileExistsError(errno.EEXIST, "already exists", self.locate(name))
 
+    def probe_exclusion(self) -> bool:
+        return True
+
     def staging(self) -> AbstractContextManager[BufferedIOBase]:
         return tempfile.TemporaryFile()
 

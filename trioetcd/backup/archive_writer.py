@@ -52,7 +52,7 @@ class GenerationWriter:
         self._encrypted = b""  # kept for a retry, because encryption is randomized
         self._summary: Summary | None = None  # of the last segment, until it is stored
         self._history_count = 0
-        self._written: dict[str, int] = {}  # the sizes of the files that a restore needs
+        self._written = {MANIFEST: len(msgspec.json.encode(manifest))}  # the sizes of the files that a restore needs
         self._audit = Audit(store, self.name)
 
     @property
@@ -86,8 +86,7 @@ class GenerationWriter:
         self._audit.check(self._written.copy())
 
     def write_manifest(self) -> None:
-        self._create(MANIFEST, data := msgspec.json.encode(self.manifest))
-        self._written[MANIFEST] = len(data)
+        self._create(MANIFEST, msgspec.json.encode(self.manifest))
 
     def write_witness(self, witness: Revision) -> None:
         self._create(self.manifest.witness_name, self._sealed(msgspec.msgpack.encode(witness)))

@@ -19,12 +19,14 @@ from io import BufferedIOBase
 from math import inf
 from typing import Final, NamedTuple, TypeVar
 
+import msgspec
 import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.backup.archive import BackupError, Manifest, WrongKey
 from trioetcd.backup.archive_writer import GenerationWriter
+from trioetcd.backup.claim import claim
 from trioetcd.backup.clock import SteadyClock
 from trioetcd.backup.continuity import find_witness, furthest, last_history
 from trioetcd.backup.generation import Archive, Generation
@@ -117,6 +119,7 @@ class Backup:
         self._newest_since = trio.current_time()  # when the current generation was created, or the backup started
         self._repair_at, self._repair_delay = -inf, DoublingDelay(CHECK_SECONDS, schedule.snapshot_seconds)
         self._last_number = 0
+        self._needs_claims = False  # the store lets two writers replace each other's files
         self._backoff = DoublingDelay(*_BACKOFF_SECONDS)
         self._snapshot_problem = ""
         self._write_failures = self._gaps = 0
@@ -151,6 +154,7 @@ class Backup:
         """Back up until cancelled. Raises `BackupError`, permanent `EtcdError`s, and errors in opening the store."""
         with self._store.lock():
             await self._takeover.ignore_existing()
+            await retry(self._probe_store, self._note_probe_error)
             resumed = await self._runtime.run_blocking(self._resume)
             async with background() as nursery:
                 nursery.start_soon(self._takeover.run)
@@ -167,16 +171,33 @@ class Backup:
                     if not waiting.cancelled_caught:
                         await self._try_next_generation(nursery)
 
+    async def _probe_store(self) -> None:
+        try:
+            self._needs_claims = not await self._runtime.run_blocking(self._store.probe_exclusion)
+        except OSError:
+            if trio.current_time() >= self._expire_at:  # a full destination can make room only by deleting
+                self._check_encryption(await self._runtime.run_blocking(self._last_generation))
+                await self._delete_expired()
+            raise
+        self._snapshot_problem = ""
+        if self._needs_claims:
+            self._runtime.log.info("the destination does not support If-None-Match, so each start takes a new snapshot")
+
+    def _check_encryption(self, last: Generation | None) -> None:
+        if last is not None and last.manifest.is_encrypted and self._encrypt is None:
+            raise BackupError(f"{self._store.locate()} is encrypted: pass --recipient, or use a new destination")
+
     def _resume(self) -> tuple[GenerationWriter, Position, History] | None:
         last = self._last_generation()
         if last is None:
             return None
-        if last.manifest.is_encrypted and self._encrypt is None:
-            raise BackupError(f"{self._store.locate()} is encrypted: pass --recipient, or use a new destination")
+        self._check_encryption(last)
         try:
             if isinstance(last, Remains):
                 raise last.problem
             if self._encrypt is not None:  # without a private key, the last position is unreadable
+                return None
+            if self._needs_claims:  # its writer may still be running
                 return None
             self._store.sync_folder(last.name)  # new changes are useless without its snapshot
             writer, position = GenerationWriter.resume(self._store, last, segment_bytes=self._schedule.segment_bytes)
@@ -278,12 +299,10 @@ class Backup:
                     return
             relation = _relate(previous, gap, snapshot, source.cluster_id)
             witness = snapshot.witness if relation is Relation.UNKNOWN else None
-            await retry(self._takeover.check, self._note_snapshot_error)  # a new history would outrank the newer backup
-            number = await self._persist(self._next_number)
             manifest = Manifest(
                 format=2,
                 source_id=source.cluster_id,
-                history=number if running is None else running.manifest.history,
+                history=0 if running is None else running.manifest.history,
                 created_ms=created_ms,
                 position=position if self._encrypt is None else position._replace(checksum=0),
                 is_encrypted=self._encrypt is not None,
@@ -294,11 +313,8 @@ class Backup:
                 has_summaries=True,
                 has_witness=witness is not None,
             )
-            writer = GenerationWriter(
-                self._store, number, manifest, encrypt=self._encrypt, segment_bytes=self._schedule.segment_bytes
-            )
-            self._takeover.note_own(number, manifest.history)
-            await self._persist(writer.write_manifest)
+            writer = await self._create_generation(manifest)
+            self._takeover.note_own(writer.number, writer.manifest.history)
             if witness is not None:
                 await self._persist(partial(writer.write_witness, witness))
             if snapshot.history:  # a second copy, which can still prove continuity if the manifest is lost
@@ -312,11 +328,29 @@ class Backup:
         if current is not None:
             await _check_successor(running, successor, current.revision)
             await self._retire(current, successor)
-        if manifest.history == number:
+        if running is None:
             self._restart_at = trio.current_time() + _RESTART_SECONDS
         if previous is not None:
             self._report_break(previous, gap, relation, snapshot)
         self._current, self._snapshot_at, self._newest_since = successor, created_at, created_at
+
+    async def _create_generation(self, draft: Manifest) -> GenerationWriter:
+        """Write the manifest under the next free number. If its history is 0, that number starts a new one."""
+        random = self._runtime.random
+        while True:
+            await retry(self._takeover.check, self._note_snapshot_error)  # a new history would outrank the newer backup
+            number = await self._persist(self._next_number)
+            manifest = msgspec.structs.replace(draft, history=draft.history or number)
+            writer = GenerationWriter(
+                self._store, number, manifest, encrypt=self._encrypt, segment_bytes=self._schedule.segment_bytes
+            )
+            if not self._needs_claims:
+                await self._persist(writer.write_manifest)
+                return writer
+            if await self._persist(partial(claim, self._store, writer, random.randbytes(16).hex())):
+                return writer
+            self._runtime.log.warning("another backup has claimed a generation; skipping it", generation=writer.name)
+            await trio.sleep(random.uniform(0, RETRY_SECONDS))  # or two rivals could lose every number
 
     def _postpone_repair(self, *, is_damaged: bool) -> None:
         """If the store loses a snapshot immediately, it will probably lose the next one too."""
@@ -405,6 +439,10 @@ class Backup:
     def _note_write_error(self, error: OSError) -> None:
         self._write_failures += 1
         self._runtime.log.warning("failed to save changes; retrying", error=str(error))
+
+    def _note_probe_error(self, error: OSError) -> None:
+        self._note_write_error(error)
+        self._snapshot_problem = f"the destination cannot be written to: {error}"
 
     def _note_snapshot_error(self, error: Exception) -> None:
         self._write_failures += 1

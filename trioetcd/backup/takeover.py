@@ -1,7 +1,8 @@
 """Stops a backup once a newer one has taken over its destination.
 
 A bucket has no lock, and a lock file would outlive a crash. Unencrypted backups collide, because they resume the same
-generation, but an encrypted one always starts its own. So each backup watches for the generations of others.
+generation, but with encryption, or without conditional writes, each starts its own. So each backup watches for the
+generations of others.
 
 `Manifest.history` is the number of the first generation in an unbroken run, so it orders the backups by their start,
 whichever of them took the last snapshot. A backup yields only to a higher one, so two never yield to each other. It
@@ -31,7 +32,7 @@ class Takeover:
         self._ignored = set(await self._runtime.run_blocking(self._archive.stored_numbers))
 
     def note_own(self, number: int, history: int) -> None:
-        """Record a generation of this backup. A new one must be recorded before its manifest is written."""
+        """Record a generation of this backup. A new one must be recorded before its snapshot is written."""
         self._history = history
         self._ignored.add(number)
 

@@ -55,7 +55,11 @@ class Store(Protocol):
         ...
 
     def create(self, name: str, data: bytes) -> None:
-        """Create a small file. Raises `FileExistsError` if a concurrent writer has created it with other content."""
+        """Create a small file. May raise `FileExistsError` if a concurrent writer has created it with other content."""
+        ...
+
+    def probe_exclusion(self) -> bool:
+        """Return whether `lock` or `create` keeps writers from replacing each other's files. Call this first."""
         ...
 
     def staging(self) -> AbstractContextManager[BufferedIOBase]:

@@ -52,6 +52,9 @@ class Directory:
         _FS.make_directory(path.parent)
         replace_file(_FS, path, data)  # the lock excludes other writers, so an existing file is a failed attempt
 
+    def probe_exclusion(self) -> bool:
+        return True
+
     def append(self, name: str, offset: int, data: bytes) -> None:
         """Durably write `data` at `offset`, the end of the last successful write."""
         with closing(_FS.open(self._path / name)) as file:
