@@ -7,8 +7,8 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
 
+import msgspec
 from fastapi import FastAPI
 
 from trioetcd.client import EtcdError
@@ -17,8 +17,7 @@ from trioetcd.client.aio import Client, connect
 logger = logging.getLogger(__name__)
 
 
-@dataclass
-class Config:
+class Config(msgspec.Struct, forbid_unknown_fields=True):  # or a misspelled field would reset its setting
     greeting: str = "Hello"
 
 

@@ -45,3 +45,14 @@ def test_configuration_follows_a_failover_and_survives_an_outage(etcd_cluster, h
     etcd_cluster.kill(1)
     etcd_cluster.kill(2)
     assert http() == "Hi, world!"
+
+
+def test_a_misspelled_field_keeps_the_previous_configuration(etcd_cluster, http):
+    http("PUT", "/greeting/Hey")
+    with etcd_cluster.connect() as client:
+        client.put("config", {"greting": "Hi"})
+    deadline = time.monotonic() + 30
+    while "config" not in app.state.mirror.errors:
+        assert http() == "Hey, world!"
+        assert time.monotonic() < deadline
+    assert http() == "Hey, world!"
