@@ -71,6 +71,27 @@ def test_json_after_a_comment_is_not_read_as_yaml(read, comment: str):
     assert plain(read('/*: {"a": 1}', "pipe")) == {"/*": {"a": "1"}}
 
 
+@pytest.mark.parametrize("name", ["appsettings.json", "pipe"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        '{"a": "http://a/*",\n// "b": "hunter2"\n}',
+        '\n/* hunter2 */ {"a": 1}',
+        '{"a": [1,],\n"b": 2// hunter2\n}',
+        '{"a": "\\"//"}\r\n// hunter2',
+    ],
+)
+def test_a_comment_in_json_is_named_and_yaml_is_not_advised(read, text: str, name: str):
+    with pytest.raises(Refusal, match=r"as JSON: there is a comment in line 2; remove all comments$"):
+        read(text, name)
+
+
+@pytest.mark.parametrize("text", ["a: //host/*", '{"a": http://host/*}', '{"a": "//",}'])
+def test_slashes_in_a_value_are_no_comment(read, text: str):
+    with pytest.raises(Refusal, match=r"end its name with \.yaml"):
+        read(text, "file.json")
+
+
 @pytest.mark.parametrize("text", ["", "a: 1", "{'a': None}"])
 def test_a_file_that_is_named_json_must_be_json(read, text: str):
     with pytest.raises(Refusal, match="cannot be read as JSON"):
