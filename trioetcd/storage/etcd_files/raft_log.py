@@ -35,6 +35,10 @@ class RaftLogDamage(Exception):
     """etcd's WAL is corrupt or incomplete."""
 
 
+class RaftLogGap(RaftLogDamage):
+    """The WAL lacks some of the requested entries. It may have been purged, or a leader's snapshot replaced them."""
+
+
 class RaftLog(NamedTuple):
     """The entries after a given index, and the Raft state stored with them.
 
@@ -103,10 +107,10 @@ class _Entries:
         position = entry.Index - self._after - 1
         if position > len(self.kept):
             if not self.kept:
-                raise RaftLogDamage(
+                raise RaftLogGap(
                     f"{self._directory} begins with entry {entry.Index}, but the database ends with {self._after}"
                 )
-            raise RaftLogDamage(f"{place} has entry {entry.Index} after entry {self.kept[-1].Index}")
+            raise RaftLogGap(f"{place} has entry {entry.Index} after entry {self.kept[-1].Index}")
         if position >= 0:
             self.kept[position : position + 1] = [entry]
         self.count = max(position + 1, 0)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Iterator
+import re
+from collections.abc import Container, Iterator
 from contextlib import contextmanager
 from hashlib import sha256
 from pathlib import Path
@@ -13,7 +14,7 @@ from trioetcd import presence
 from trioetcd.storage import syscalls
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
-from trioetcd.storage.etcd_files.raft_log import RaftLog, begins_with_first_entry, read_log
+from trioetcd.storage.etcd_files.raft_log import RaftLog, RaftLogGap, begins_with_first_entry, read_log
 from trioetcd.storage.etcd_files.state import position
 from trioetcd.storage.etcd_files.v2_store import V2Snapshot, newest_snapshot
 
@@ -62,15 +63,11 @@ def open_source(path: Path, *, wal_directory: Path | None = None, check_hash: bo
         with unused(file), BoltReader(file) as database:
             wal_directory = wal_directory or file.parent.parent / "wal"
             v2, applied = newest_snapshot(file.parent), position(database).index
-            if v2.index > applied and presence.exists(received := file.with_name(f"{v2.index:016x}.snap.db")):
-                raise SourceRefused(f"etcd stopped while installing {received}: start it once, or use another member")
-            has_later = v2.index > 0 or begins_with_first_entry(wal_directory)  # a copy may lack the snapshot file
-            if not has_later and presence.matching(file.parent, "*.snap"):
-                raise SourceRefused(
-                    f"every .snap file in {file.parent} is damaged: use another member, or remove those files to "
-                    "continue without the v2 keys"
-                )
-            log = read_log(wal_directory, min(v2.index, applied) if has_later else applied)
+            if v2.index > applied:
+                _check_installed(file.parent, [v2.index])
+            log = _read_needed_log(wal_directory, file.parent, database, v2)
+            # Without a .snap file, only the commit index shows that etcd had accepted a leader's snapshot.
+            _check_installed(file.parent, range(max(applied, log.last[1]) + 1, log.committed + 1))
             if not log.member_id:
                 raise SourceRefused(f"the WAL in {wal_directory} is empty or was not written by etcd")
             yield Source(database, log, v2, wal_directory)
@@ -79,6 +76,34 @@ def open_source(path: Path, *, wal_directory: Path | None = None, check_hash: bo
         if check_hash:
             _check_hash(path)
         yield Source(database, RaftLog([], 0, ""), V2Snapshot(0, {}))
+
+
+def _check_installed(directory: Path, indexes: Container[int]) -> None:
+    """Raise `SourceRefused` if a received database with one of these indexes has yet to replace the current one."""
+    for received in directory.iterdir():
+        if (match := re.fullmatch(r"([0-9a-f]{16})\.snap\.db", received.name)) and int(match[1], 16) in indexes:
+            raise SourceRefused(f"etcd stopped while installing {received}: start it once, or use another member")
+
+
+def _read_needed_log(wal_directory: Path, snap_directory: Path, database: BoltReader, v2: V2Snapshot) -> RaftLog:
+    """Read from the v2 snapshot if the WAL continues it, and otherwise only the entries that the database lacks.
+
+    A copy may lack the .snap files. etcd after 3.7 writes none, so any that it has are left from an earlier release.
+    """
+    applied, files = position(database).index, presence.matching(snap_directory, "*.snap")
+    if v2.index or begins_with_first_entry(wal_directory):
+        try:
+            return read_log(wal_directory, min(v2.index, applied))
+        except RaftLogGap:
+            is_without_v2 = b"storageVersion" in dict(database.items(b"meta"))  # since 3.6
+            if v2.index and not (is_without_v2 and max(files).name.endswith(f"-{v2.index:016x}.snap")):
+                raise
+    if files and not v2.index:
+        raise SourceRefused(
+            f"every .snap file in {snap_directory} is damaged: use another member, or remove those files to "
+            "continue without the v2 keys"
+        )
+    return read_log(wal_directory, applied)
 
 
 @contextmanager
