@@ -72,6 +72,30 @@ async def test_a_lease_that_expires_during_a_long_import_is_granted_again(autoju
         assert (await cluster.client.get("149")).count == 1
 
 
+@pytest.mark.parametrize("max_txn_ops", [1, 4, 128])
+async def test_only_missing_keeps_a_key_that_is_created_just_before_its_transaction(
+    autojump_clock: MockClock, capsys: pytest.CaptureFixture[str], max_txn_ops: int
+):
+    """The last key's lease ends too, so the batch is repeated after some of its parts were written."""
+
+    class Racing:
+        def __getattr__(self, name):
+            return getattr(client, name)
+
+        async def txn(self, **operations):
+            if not (await client.get("3")).count:
+                await client.put("3", "later")
+                await client.lease_revoke(7)
+            return await client.txn(**operations)
+
+    lines = [LeaseLine(7, 60), *(KeyLine(b"%d" % one, b"old", 7 * (one == 9)) for one in range(10))]
+    async with MemoryCluster(1, max_txn_ops=max_txn_ops) as cluster:
+        client = cluster.client
+        await export_import._import_counted(Racing(), lines, only_missing=True)
+        assert [pair.value async for pair in client.scan("", prefix=True)] == [b"old"] * 3 + [b"later"] + [b"old"] * 6
+    assert capsys.readouterr().err == "imported 9 keys\n1 keys already existed, and were left unchanged\n"
+
+
 async def test_a_key_that_outlives_its_lease_during_the_export_is_not_omitted(autojump_clock: MockClock):
     class Renewing:
         def __getattr__(self, name):
@@ -117,6 +141,11 @@ def test_an_export_at_an_earlier_revision_keeps_a_key_whose_lease_has_ended(tmp_
             LeaseLine(2, 60),
             KeyLine(b"c", b"old", 2),
         ]
+
+        assert run("export", "--rev=2").stderr.endswith("export again with --skip-ended-leases:\n  'a'\n  'b'\n")
+        skipping = run("export", "--rev=2", "--skip-ended-leases")
+        assert skipping.stdout.splitlines() == exported.splitlines()[2:]
+        assert skipping.stderr == "exported 1 keys\nskipped 2 keys whose leases have ended:\n  'a'\n  'b'\n"
 
         (file := tmp_path / "keys.jsonl").write_text(exported)
         run("compaction", 3)

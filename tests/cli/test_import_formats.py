@@ -264,3 +264,24 @@ def test_a_value_over_the_limit_of_the_server_names_its_key(size: int):
         ):
             assert f"'{key}'" in run(server, line, json.dumps(content), code=1).stderr
             assert take_keys(server) == {}
+
+
+@pytest.mark.parametrize(
+    ("flags", "text"),
+    [
+        ("", '{"key": "a", "value": "old"}\n{"key": "b", "value": ""}'),
+        ("", json.dumps(DUMP)),
+        ("--format map", 'a:\nb: ""'),
+    ],
+    ids=["export", "dump", "map"],
+)
+def test_only_missing_leaves_existing_keys_unchanged(server: MemoryServer, flags: str, text: str):
+    run(server, "put a later")
+    output = run(server, f"import --only-missing {flags}", text).output
+    assert output == "imported 1 keys\n1 keys already existed, and were left unchanged\n"
+    assert take_keys(server) == {b"a": b"later", b"b": b""}
+
+
+def test_only_missing_names_a_value_that_is_too_large(server: MemoryServer):
+    text = json.dumps({"key": "large", "value": "v" * 1_600_000})
+    assert "the value of 'large' has 1,600,000 bytes" in run(server, "import --only-missing", text, code=1).stderr

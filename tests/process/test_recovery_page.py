@@ -5,13 +5,15 @@ from __future__ import annotations
 import re
 import shutil
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
+import trio
 
 from tests.harness.servers import REPOSITORY
 from tests.process.page import Page
+from trioetcd.client import LeaseLost, connect
 from trioetcd.storage.engine.binding import plyvel
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -226,6 +228,29 @@ def test_deleted_keys_are_put_back_from_the_history_and_from_a_snapshot(page: Pa
     page.wait_serving(serve)
     page.run(copy)
     assert_recovered(page, {"app/a": "1", "app/b": "2", "other": "3"})
+
+
+async def test_undoing_a_deletion_frees_a_lock_delivers_a_claimed_item_and_keeps_a_later_write(page: Page) -> None:
+    async def hold(block, *, task_status) -> None:
+        with suppress(LeaseLost):
+            async with block:
+                task_status.started()
+                await trio.sleep_forever()
+
+    history, put_back = page.blocks(DELETED)[:2]
+    async with connect(page.environment["ETCDCTL_ENDPOINTS"].split(",")) as client:
+        queue = client.queue("app/jobs")
+        await queue.put("job")
+        async with trio.open_nursery() as holders:
+            await holders.start(hold, client.lock("app/lock", ttl=600))
+            await holders.start(hold, queue.work(ttl=600))
+            await client.delete("app/", prefix=True)
+        await client.put("app/a", "later")
+        deleted_at = int(re.search(r"(\d+)\tDELETE\tapp/a\n", await trio.to_thread.run_sync(page.run, history))[1])
+        await trio.to_thread.run_sync(page.run, f"REVISION={deleted_at - 1}\n{put_back}")
+        async with client.lock("app/lock", timeout=30), queue.work(timeout=30) as item:
+            assert item == b"job"
+        assert (await client.get("app/a")).kvs[0].value == b"later"
 
 
 def test_a_lost_root_password_is_replaced(page: Page) -> None:

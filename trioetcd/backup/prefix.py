@@ -9,7 +9,7 @@ An interrupted run can therefore be repeated, and its plan is the remainder.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import AsyncGenerator, Callable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from enum import Enum
@@ -20,8 +20,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from trioetcd.api import messages as m
-from trioetcd.client import Client, InvalidArgument, LeaseNotFound, mod_revision_of, prefix_end, put_op, txn_op
-from trioetcd.client.batches import grant_missing
+from trioetcd.client import Client, LeaseNotFound, mod_revision_of, prefix_end, put_op, txn_op
+from trioetcd.client.batches import grant_missing, send_nested, write_in_parts
 from trioetcd.storage.machine import StateMachine
 
 _PAGE_KEYS: Final = 100
@@ -132,28 +132,21 @@ def _ttls(batch: list[SavedKey]) -> dict[int, int]:
 async def _write_batch(
     client: Client, batch: list[SavedKey], plan: Plan, report: Callable[[bytes, bool], None]
 ) -> None:
-    async def send(request: m.TxnRequest) -> m.TxnResponse:
+    async def write(ops: Sequence[m.RequestOp]) -> None:
         try:
-            return await client.txn(compare=request.compare, success=request.success)
+            results = await send_nested(client, ops)
         except LeaseNotFound:  # a lease that still existed has expired since
             await grant_missing(client, _ttls(batch))
-            return await client.txn(compare=request.compare, success=request.success)
+            results = await send_nested(client, ops)
+        for has_succeeded in results:
+            report(next(unreported).key, has_succeeded)
 
+    unreported = iter(batch)
     guarded = [
         m.TxnRequest([mod_revision_of(key) == plan.writes[key]], [put_op(key, value, lease=lease)])
         for key, value, lease, _ in batch
     ]
-    if len(batch) == 1:  # nesting it would count as another operation
-        report(batch[0].key, (await send(guarded[0])).succeeded)
-        return
-    try:
-        response = await send(m.TxnRequest(success=[*map(txn_op, guarded)]))
-    except InvalidArgument:  # the cluster may have a lower limit on size or operations
-        for half in (batch[: len(batch) // 2], batch[len(batch) // 2 :]):
-            await _write_batch(client, half, plan, report)
-        return
-    for one, result in zip(batch, response.responses, strict=True):
-        report(one.key, result.response_txn is not None and result.response_txn.succeeded)
+    await write_in_parts(write, [*map(txn_op, guarded)])
 
 
 def _batches(keys: Iterator[SavedKey]) -> Iterator[list[SavedKey]]:

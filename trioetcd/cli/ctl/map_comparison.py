@@ -20,8 +20,8 @@ _READS_MAX: Final = 100
 _PLAIN: Final = frozenset(range(0x20, 0x7F)) - frozenset(b"\\'\"")
 
 
-async def differing(client: Client, mapping: KeyMap) -> list[KeyLine]:
-    """Return the keys that are missing, have another value, or would expire with a lease.
+async def differing(client: Client, mapping: KeyMap, *, only_missing: bool) -> list[KeyLine]:
+    """Return the keys that are missing and, unless `only_missing`, those that have another value or a lease.
 
     Raises `Refusal` if a blank, which may be a template's unset variable, would erase a value.
     """
@@ -29,10 +29,10 @@ async def differing(client: Client, mapping: KeyMap) -> list[KeyLine]:
 
     async def compare(ops: Sequence[m.RequestOp]) -> None:
         for pair in await _read(client, ops):
-            if pair.value and (blank := mapping.blanks.get(pair.key)) is not None:
+            if not only_missing and pair.value and (blank := mapping.blanks.get(pair.key)) is not None:
                 problem = 'which would erase its value in the cluster; if you mean that, write ""'
                 raise mapping.document.error(blank.line, f"{_describe(pair.key, blank)}, {problem}")
-            if (pair.key, pair.value, pair.lease) == wanted[pair.key]:
+            if only_missing or (pair.key, pair.value, pair.lease) == wanted[pair.key]:
                 del wanted[pair.key]
 
     await _in_batches(compare, (m.RangeRequest(key=key) for key in mapping.keys))
