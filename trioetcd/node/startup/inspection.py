@@ -16,6 +16,7 @@ from trioetcd.config.layout import Layout
 from trioetcd.log import Logger
 from trioetcd.node.standing.sides import difference
 from trioetcd.node.standing.statement import Statement
+from trioetcd.node.startup.bootstrap import check_log_follows_restore
 from trioetcd.node.startup.log_end import read_log_end
 from trioetcd.node.startup.marks import read_directory_id, read_mark
 from trioetcd.node.startup.ownership import OWN_NAME, OWNER_FILE, check_not_truncated_by_etcd, check_owner, owner_of
@@ -248,6 +249,7 @@ class StoppedMember:
         if not log.start.index <= (applied := machine.applied.index) <= log.last_index:
             what = f"it has entries {log.start.index} to {log.last_index}, but the database is at {applied}"
             raise WalDamage(self._wal_dir, 0, what)
+        check_log_follows_restore(self._layout, log.start.index, machine)
 
     def how_to_salvage(self) -> str:
         """Return the advice for a damaged WAL."""
