@@ -5,6 +5,8 @@ An HTTP/1.1 connection carries one call at a time, so calls that overlap need se
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 import trio
@@ -26,14 +28,24 @@ class IdleConnections:
     def __init__(self) -> None:
         self.capacity = 1
         self._kept: list[tuple[GuardedStream, ClientConnection]] = []  # the most recently used is last
+        self._expected_calls = 0
         self._was_added = Signal()
         self._is_running = False
+
+    @contextmanager
+    def expecting_call(self) -> Iterator[None]:
+        """Keep one more connection while a call waits for others to finish, or it would have to open a new one."""
+        self._expected_calls += 1
+        try:
+            yield
+        finally:
+            self._expected_calls -= 1
 
     def take(self) -> tuple[GuardedStream, ClientConnection] | None:
         return self._kept.pop() if self._kept else None
 
     async def keep_or_close(self, stream: GuardedStream, connection: ClientConnection) -> None:
-        if connection.reusable and self._is_running and len(self._kept) < self.capacity:
+        if connection.reusable and self._is_running and len(self._kept) < self.capacity + self._expected_calls:
             self._kept.append((stream, connection))
             self._was_added.set()
         else:
