@@ -22,7 +22,7 @@ from tests.harness.servers import free_ports
 from tests.harness.wire import Connection
 from tests.net.tls.authority import connected
 from tests.net.tls.handshakes import CA, revocation_list, serving, shake
-from trioetcd.client import Tls
+from trioetcd.cli.client_tls import client_tls
 from trioetcd.client.transport.secure import SecureConnector
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.net.sockets import take_socket
@@ -72,13 +72,15 @@ async def test_a_listener_reports_the_files_that_it_has_loaded_and_its_clients(t
     assert "failed to reload TLS files" in lines.text
 
 
-async def test_the_client_keeps_its_certificate_while_the_renewed_one_is_not_valid_yet(tmp_path: Path) -> None:
+@pytest.mark.parametrize("skips_verify", [False, True])
+@pytest.mark.parametrize(("first_day", "presented"), [(1, "old"), (-1, "new")])
+async def test_the_client_presents_a_renewed_certificate_once_it_is_valid(tmp_path, skips_verify, first_day, presented):
     own, ca = issue_for_days(CA, tmp_path / "own", name="own", days=(-1, 100)), NamedFile("ca", tmp_path / "ca.pem")
     CA.cert_pem.write_to_path(ca.path)
     server, _ = serving(TlsConfig(own=KeyPair(*(NamedFile("own", one) for one in own)), trusted_ca=ca))
-    cert, key = issue_for_days(CA, tmp_path / "app", name="valid", days=(-1, 50))
-    connector = SecureConnector(Tls(ca=ca.path, cert=cert, key=key), has_grpc=False)
-    issue_for_days(CA, tmp_path / "app", name="premature", days=(1, 50))
+    cert, key = issue_for_days(CA, tmp_path / "app", name="old", days=(-1, 50))
+    connector = SecureConnector(client_tls(*map(str, (ca.path, cert, key)), skips_verify=skips_verify), has_grpc=False)
+    issue_for_days(CA, tmp_path / "app", name="new", days=(first_day, 50))
     dialed, accepted = await connected()
     async with trio.open_nursery() as nursery:
 
@@ -88,7 +90,7 @@ async def test_the_client_keeps_its_certificate_while_the_renewed_one_is_not_val
         nursery.start_soon(accept)
         stream = await connector.secure(take_socket(dialed), "localhost")
     await trio.aclose_forcefully(stream)
-    assert [one.name for one in server.expiries(time.time()) if one.kind == "presented"] == ["valid"]
+    assert [one.name for one in server.expiries(time.time()) if one.kind == "presented"] == [presented]
 
 
 async def test_a_presented_certificate_counts_until_it_is_renewed_or_unused(autojump_clock, tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import ssl
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -19,8 +18,8 @@ from cryptography.hazmat.primitives.serialization import (
 
 from tests.net.tls.authority import Authority
 from tests.net.tls.handshakes import load
-from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.settings import tls_of
+from trioetcd.client.transport.secure import SecureConnector
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.net.tls.contexts import server_context
 from trioetcd.net.tls.files import BadFile, read_certificates, read_key
@@ -170,7 +169,8 @@ def test_commands_read_the_files_in_the_same_way_if_they_skip_verification(pair:
     certificate, key = (file.path for file in pair)
     for path in (certificate, key):
         path.write_bytes(path.read_text().replace("\n", "\r").encode("utf-16"))
-    assert isinstance(tls_of("", str(certificate), str(key), skips_verify=True), ssl.SSLContext)
+    tls = tls_of("", str(certificate), str(key), skips_verify=True)
+    SecureConnector(tls, has_grpc=True)
     key.write_bytes(b"")
-    with pytest.raises(Refusal, match="is empty; expected a private key"):
-        tls_of("", str(certificate), str(key), skips_verify=True)
+    with pytest.raises(ValueError, match="is empty; expected a private key"):
+        SecureConnector(tls, has_grpc=True)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ssl
 from http import HTTPStatus
 from typing import Final
 
@@ -22,7 +21,7 @@ class PageMissing(OSError):
 
 
 async def fetch_page(
-    tls: Tls | ssl.SSLContext | None,
+    tls: Tls | None,
     endpoint: str,
     path: str,
     *,

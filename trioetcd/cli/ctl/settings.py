@@ -6,7 +6,6 @@ A flag overrides its `ETCDCTL_*` variable, whereas etcdctl rejects setting both.
 from __future__ import annotations
 
 import shlex
-import ssl
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -59,7 +58,7 @@ class Settings:
     is_write_out_default: bool = False
     is_hex: bool
     credentials: tuple[str, str] | None = field(repr=False)
-    tls: Tls | ssl.SSLContext | None = None
+    tls: Tls | None = None
     certificate: str = ""
     """The value of --cert."""
     token: str = field(default="", repr=False)
@@ -234,9 +233,7 @@ def credentials_of(user: str, password: str, *, prompt: str = "Password") -> tup
     return (name, inline) if colon else (user, prompt_password(prompt))
 
 
-def tls_of(
-    ca: str, cert: str, key: str, *, skips_verify: bool = False, is_clear: bool = True
-) -> Tls | ssl.SSLContext | None:
+def tls_of(ca: str, cert: str, key: str, *, skips_verify: bool = False, is_clear: bool = True) -> Tls | None:
     """Like `client_tls`, but raise `Refusal`."""
     try:
         return client_tls(ca, cert, key, skips_verify=skips_verify, is_clear=is_clear)

@@ -9,7 +9,6 @@ The first `size` members to register form the cluster.
 from __future__ import annotations
 
 import shlex
-import ssl
 from collections.abc import Mapping
 from typing import Final
 
@@ -141,7 +140,7 @@ def _members(keys: Keys, size: int, discovery: KeyDiscovery) -> tuple[InitialMem
     return members
 
 
-def _tls(discovery: KeyDiscovery) -> Tls | ssl.SSLContext | None:
+def _tls(discovery: KeyDiscovery) -> Tls | None:
     """As in etcd, any TLS flag also makes https the default for endpoints without a scheme."""
     files = (discovery.authorities, discovery.certificate, discovery.key)
     try:

@@ -144,7 +144,7 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
             ServiceManager(os.environ, log=log).notify("READY=1")
 
 
-def _member_tls(options: Mapping[str, Any]) -> Tls | ssl.SSLContext | None:
+def _member_tls(options: Mapping[str, Any]) -> Tls | None:
     return client_tls(
         options["cacert"], options["cert"], options["key"], skips_verify=options["insecure_skip_tls_verify"]
     )

@@ -23,3 +23,7 @@ class Tls:
     def __post_init__(self) -> None:
         if self.key is not None and self.cert is None:
             raise ValueError(f"key={str(self.key)!r} requires cert, the matching certificate")
+
+
+class UnverifiedTls(Tls):
+    """Accepts any server certificate, for `--insecure-skip-tls-verify`."""
