@@ -13,6 +13,7 @@ from random import Random
 import pytest
 import trio
 
+from tests.harness.cycles import assert_no_cycles, collector_off, is_connection
 from tests.node.auth.auth_calls import set_up
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
@@ -215,13 +216,8 @@ async def test_concurrent_puts_share_one_fsync_and_a_later_burst_of_fewer_puts_i
 
 @pytest.fixture
 def no_collector() -> Iterator[None]:
-    """Disable the collector, so that only reference counting frees objects, and hide existing objects from `gc`."""
-    gc.collect()
-    gc.freeze()
-    gc.disable()
-    yield
-    gc.enable()
-    gc.unfreeze()
+    with collector_off():
+        yield
 
 
 def live_connection_types() -> set[str]:
@@ -252,3 +248,37 @@ async def test_closed_connections_are_freed_without_garbage_collection(network: 
         with trio.fail_after(10):
             while live_connection_types():  # noqa: ASYNC110 # no event tells
                 await trio.sleep(0.01)
+
+
+@pytest.mark.slow
+async def test_refused_input_leaves_no_cycles(network: AnyPort) -> None:
+    def post(path: bytes, body: bytes, framing: bytes = b"") -> bytes:
+        framing = framing or b"Content-Length: %d" % len(body)
+        return b"POST %b HTTP/1.1\r\nHost: a\r\n%b\r\n\r\n%b" % (path, framing, body)
+
+    paths = (b"/v3/watch", b"/v3/kv/put", b"/v3/lease/keepalive", b"/v2/keys/a", b"/v2/members", b"/unknown")
+    openings = [
+        b"not HTTP\r\n\r\n",
+        b"PUT /v2/members/1 HTTP/1.1\r\nHost: a\r\n\r\n",
+        b"DELETE /v2/members/1 HTTP/1.1\r\nHost: a\r\n\r\n",
+        b"DELETE /v2/members/x HTTP/1.1\r\nHost: a\r\n\r\n",
+        *(post(path, b"not JSON") * 4 for path in paths),
+        *(post(path, b'{"key":"aw==","lease":9}') * 4 + b"not HTTP\r\n\r\n" for path in paths),
+        *(post(path, b"not a chunk\r\n", b"Transfer-Encoding: chunked") for path in paths),
+        *(post(path, b"{", b"Content-Length: 2") for path in paths),
+        HTTP2 + b"\xff" * 9,
+        HTTP2 + GRPC_WATCH + b"\xff" * 9,
+        HTTP2 + GRPC_WATCH[:-5] + b"\xff" * 5,
+        HTTP2 + GRPC_WATCH[:-9] + b"\xff" * 9,
+    ]
+    async with MemoryCluster(1, enable_v2=True):
+        with collector_off():
+            for opening in openings:
+                async with await trio.open_tcp_stream("127.0.0.1", network.last_port) as stream:
+                    await stream.send_all(opening)
+                    await trio.testing.wait_all_tasks_blocked(0.005)
+                    await stream.send_eof()
+                    async for _ in stream:
+                        pass
+            await trio.sleep(3 * max(_TICK_SECONDS, _SWEEP_SECONDS))
+            assert_no_cycles(is_connection)

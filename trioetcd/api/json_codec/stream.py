@@ -8,6 +8,7 @@ from typing import Final, Generic, TypeVar
 from trioetcd.api.json_codec import decoder as json_decode
 from trioetcd.api.json_codec.scanner import LONG_BYTES, SPACE, JsonError, Scanner
 from trioetcd.slicing import run_to_completion
+from trioetcd.stored_errors import detached
 
 T = TypeVar("T")
 
@@ -37,13 +38,13 @@ class StreamDecoder(Generic[T]):
     def feed_in_slices(self, data: bytes) -> Generator[None, None, list[T]]:
         """Like `feed`, but yield every few milliseconds."""
         if self.error is not None:
-            raise self.error
+            raise detached(self.error)
         self._buffer += data
         messages: list[T] = []
         try:
             yield from self._decode_complete_values(messages)
         except JsonError as error:
-            self.error = error
+            self.error = detached(error)
             self._buffer.clear()
             if not messages:
                 raise
@@ -52,7 +53,7 @@ class StreamDecoder(Generic[T]):
     def finish(self) -> list[T]:
         """Decode any remaining input at EOF. Raises JsonError if it is incomplete."""
         if self.error is not None:
-            raise self.error
+            raise detached(self.error)
         rest = bytes(self._buffer.strip(SPACE))
         self._buffer.clear()
         return [json_decode.decode(self._cls, rest)] if rest else []

@@ -267,7 +267,10 @@ async def open_lease(*, channel: Caller, grant: m.LeaseGrantRequest, random: Ran
         if lease._may_revoke:
             await _release(lease, random, is_reusable=grant.ID != 0)
     if error is not None:
-        raise error
+        try:
+            raise error
+        finally:
+            del error  # its traceback refers to this frame
     if lease.lost.is_set():
         raise lease.lost_error()
 

@@ -67,6 +67,7 @@ class Snapshot:
     async def _close(self) -> None:
         await self._reads.aclose()
         self._chunks.clear()
+        self._failure = None  # its traceback refers to this snapshot
 
 
 @asynccontextmanager

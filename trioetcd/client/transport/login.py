@@ -49,6 +49,9 @@ class Logins:
                 await self._start(login)
             if not login.done.is_set():
                 await login.done.wait()
+            may_retry = not is_new and isinstance(login.error, Unavailable) and trio.current_time() < deadline
+            if login.error is not None and not may_retry:
+                raise login.error
         except trio.Cancelled:
             if trio.current_time() - login.started_at >= STALL_SECONDS:
                 login.has_stalled = True
@@ -56,9 +59,8 @@ class Logins:
             raise
         finally:
             login.waiters -= 1
-        may_retry = not is_new and isinstance(login.error, Unavailable) and trio.current_time() < deadline
-        if login.error is not None and not may_retry:
-            raise login.error
+            if not login.waiters:
+                login.error = None  # its traceback refers to this frame, and so to the callers' requests
 
     def _is_abandoned(self, login: _Login) -> bool:
         """A lease's renewal leaves a silent endpoint without cancelling its request."""
@@ -82,8 +84,9 @@ class Logins:
                 for other in self._pending:
                     other.scope.cancel()
         except Exception as error:  # noqa: BLE001 # raised in the waiting calls
-            login.error = error
-            if not login.waiters:
+            if login.waiters:
+                login.error = error
+            else:
                 LOGGER.warning("cannot log in: %r", error)
         finally:
             self._pending.remove(login)

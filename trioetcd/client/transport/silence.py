@@ -16,6 +16,7 @@ import trio
 from trioetcd.client.blocks import Tasks
 from trioetcd.client.transport import ServerSilent
 from trioetcd.client.transport.contact import Contact
+from trioetcd.stored_errors import detached
 
 _SILENCE_SECONDS: Final = 5.0
 _SLOWEST_BYTES_PER_SECOND: Final = 4096
@@ -44,7 +45,7 @@ class Expectation:
                 self._scope.cancel()
             yield
         if self._scope.cancelled_caught and self._error is not None:
-            raise self._error
+            raise detached(self._error)
 
     def give_up(self, error: Exception) -> None:
         self._error = error

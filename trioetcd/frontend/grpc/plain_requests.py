@@ -91,13 +91,16 @@ class _PlainCall(TaskCall):
             self._http1.finish()
 
     async def run(self) -> None:
-        with self.scope:
-            near, far = open_pipe()
-            async with near, trio.open_nursery() as nursery:
-                self._http1 = self._make_http1(far)
-                nursery.start_soon(self._http1.run)
-                await self._exchange(ClientConnection(near, host=_host_of(self._stream.head).decode()))
-                nursery.cancel_scope.cancel()
+        try:
+            with self.scope:
+                near, far = open_pipe()
+                async with near, trio.open_nursery() as nursery:
+                    self._http1 = self._make_http1(far)
+                    nursery.start_soon(self._http1.run)
+                    await self._exchange(ClientConnection(near, host=_host_of(self._stream.head).decode()))
+                    nursery.cancel_scope.cancel()
+        finally:
+            self._stream.owner = None  # the cycle would keep the connection alive after it has closed
 
     async def _exchange(self, connection: ClientConnection) -> None:
         head = self._stream.head

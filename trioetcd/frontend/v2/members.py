@@ -88,9 +88,9 @@ class MembersHandler:
         return member_json(Member(added.member.ID, "", tuple(added.member.peerURLs)))
 
     async def _change(self, connection: ServerConnection, request: Request, text: str) -> None:
-        missing = _Refused(404, f"No such member: {text}")
+        missing = f"No such member: {text}"
         if not _ID.fullmatch(text):
-            raise missing
+            raise _Refused(404, missing)
         number = int(text, 16)
         if request.method == "DELETE" and self._services.members.is_removed(number):
             raise _Refused(410, f"Member permanently removed: {number:x}")
@@ -101,7 +101,7 @@ class MembersHandler:
             else:
                 await self._call_cluster("MemberRemove", m.MemberRemoveRequest(ID=number))
         except ApiError as error:
-            raise missing from error
+            raise _Refused(404, missing) from error
 
     async def _call_cluster(self, name: str, request: object) -> Any:
         """Change the membership through the v3 cluster service. Raises `ApiError` if the member does not exist."""

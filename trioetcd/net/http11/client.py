@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import select
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import Final
 
 import h11
@@ -151,12 +151,14 @@ class ClientExchange:
     def receive_buffered(self) -> bytes:
         """Return as much more of the body as has been read from the socket. Its end is left to `receive_some`."""
         parts = []
-        with suppress(h11.RemoteProtocolError):  # h11 raises another one at the next call
+        try:
             while self._h11.their_state is h11.SEND_BODY and (event := self._h11.next_event()) is not h11.NEED_DATA:
                 if isinstance(event, h11.Data):
                     parts.append(event.data)
                 elif isinstance(event, h11.EndOfMessage):
                     self._end = event
+        except h11.RemoteProtocolError as error:  # h11 raises another one at the next call
+            error.__traceback__ = None  # as in `_next_event`
         return b"".join(parts)
 
     async def receive_body(self) -> bytes:
@@ -180,7 +182,7 @@ class ClientExchange:
             try:
                 event = self._h11.next_event()
             except h11.RemoteProtocolError as error:
-                raise self._translated(error) from error
+                raise self._translated(error) from error.with_traceback(None)  # h11 raises it with a reference cycle
             if event is h11.NEED_DATA:
                 self._h11.receive_data(bytes(await self._stream.receive_some(RECEIVE_BYTES)))
             elif isinstance(event, h11.ConnectionClosed) or event is h11.PAUSED:

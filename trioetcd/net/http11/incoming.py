@@ -7,6 +7,7 @@ import trio
 from trioetcd.net.http11.messages import RECEIVE_BYTES, BadBody, BadRequest, BodyTooLarge, ClientGone, Limits, Request
 from trioetcd.net.http11.request_reader import RequestReader
 from trioetcd.net.sockets import InlineReceiver, InlineStream
+from trioetcd.stored_errors import detached
 
 
 class Incoming:
@@ -127,7 +128,7 @@ class Incoming:
 
     def _raise_error(self) -> None:
         if self.reader.error is not None:
-            raise self.reader.error
+            raise detached(self.reader.error)
 
 
 class _DisconnectWatcher:
