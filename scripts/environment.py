@@ -4,7 +4,7 @@ This runs before anything is installed, so it uses only the standard library. Th
 that the environment should use. Every step can be repeated, so the next `make` completes a setup that has failed or
 was interrupted.
 """
-# ruff: noqa: S603, T201
+# ruff: noqa: T201
 
 from __future__ import annotations
 
