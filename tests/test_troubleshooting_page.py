@@ -13,6 +13,7 @@ PAGE = "".join((REPOSITORY / "docs" / name).read_text() for name in ("TROUBLESHO
 IN_PROSE = (
     *("etcdserver: no leader", "etcdserver: request timed out", "the member exited with an error"),
     *("the disk is almost full", "rejected connection on client endpoint", "history conflict"),
+    *("cluster ID mismatch", "context deadline exceeded"),
 )
 ASSEMBLED = {
     "rejected connection on client endpoint": "rejected connection on … endpoint",
