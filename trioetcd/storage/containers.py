@@ -11,6 +11,7 @@ it (30 ms for 800,000 keys). `PyObject_GC_UnTrack` hides such a list from the co
 from __future__ import annotations
 
 import ctypes
+import gc
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, chain, islice, repeat
@@ -21,6 +22,7 @@ from trioetcd.slicing import Slices
 _untrack = ctypes.pythonapi.PyObject_GC_UnTrack
 _untrack.argtypes = (ctypes.py_object,)
 _untrack.restype = None
+_TRACKS_ALL_DICTS: Final = gc.is_tracked({})  # from Python 3.14 on
 
 
 T = TypeVar("T", bytes, int)
@@ -46,7 +48,7 @@ def pop_and_shrink(shard: dict[bytes, V], key: bytes) -> V | None:
 
 def rebuild(shard: dict[bytes, V]) -> None:
     """Release the slots of removed keys."""
-    items = dict(shard.items())
+    items = dict(shard)
     shard.clear()
     shard.update(items)
 
@@ -55,6 +57,13 @@ def untracked(items: list[T]) -> list[T]:
     """Hide a list from the garbage collector and return it. It must never hold containers."""
     _untrack(items)
     return items
+
+
+def store_untracked(shard: dict[bytes, list[T]], key: bytes, items: list[T]) -> None:
+    """Store an untracked list in a dict of plain values, without making the collector scan that dict."""
+    shard[key] = untracked(items)
+    if not _TRACKS_ALL_DICTS:
+        _untrack(shard)
 
 
 class _Offsets:

@@ -37,6 +37,7 @@ def test_a_bulk_loaded_key_index_is_not_tracked_by_the_gc() -> None:
     index = run_to_completion(KeyIndex.build(iter(records)))
     assert index.live_count == 50_000
     assert tracked_lists() - before <= 2  # the lists of maximums for live and dead keys
+    assert {gc.is_tracked(shard) for shard in index._newest} == {gc.is_tracked({})}
 
 
 def test_a_list_hidden_from_the_gc_behaves_like_a_normal_list() -> None:
