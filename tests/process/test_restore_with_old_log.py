@@ -15,7 +15,7 @@ from trioetcd.client import blocking
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
 
-FIRST_RELEASES = {"restored": "0.1.0", "forced": "0.1.0", "converted": "0.1.0", "resynced": "0.4.0"}
+FIRST_RELEASES = {"restored": "0.1.0", "forced": "0.2.0", "converted": "0.3.0", "resynced": "0.4.0"}
 
 
 def run(program: list[str], *words: object, code: int = 0) -> str:
@@ -40,7 +40,7 @@ def save_and_delete(program: list[str], member: Server) -> Path:
     member.use_program(program)
     with running(member), blocking.connect([member.client_url]) as client:
         client.put("k", "v")
-        run(program, "snapshot", "save", snapshot, f"--endpoints={member.client_url}")
+        run(trioetcd_command(), "snapshot", "save", snapshot, f"--endpoints={member.client_url}")
         client.delete("k")
     shutil.rmtree(member.data_dir)
     return snapshot
