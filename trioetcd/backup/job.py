@@ -336,7 +336,6 @@ class Backup:
 
     async def _create_generation(self, draft: Manifest) -> GenerationWriter:
         """Write the manifest under the next free number. If its history is 0, that number starts a new one."""
-        random = self._runtime.random
         while True:
             await retry(self._takeover.check, self._note_snapshot_error)  # a new history would outrank the newer backup
             number = await self._persist(self._next_number)
@@ -347,10 +346,10 @@ class Backup:
             if not self._needs_claims:
                 await self._persist(writer.write_manifest)
                 return writer
-            if await self._persist(partial(claim, self._store, writer, random.randbytes(16).hex())):
+            if await self._persist(partial(claim, self._store, writer, self._runtime.random.randbytes(16).hex())):
                 return writer
             self._runtime.log.warning("another backup has claimed a generation; skipping it", generation=writer.name)
-            await trio.sleep(random.uniform(0, RETRY_SECONDS))  # or two rivals could lose every number
+            await trio.sleep(self._runtime.random.uniform(0, RETRY_SECONDS))  # or two rivals could lose every number
 
     def _postpone_repair(self, *, is_damaged: bool) -> None:
         """If the store loses a snapshot immediately, it will probably lose the next one too."""
