@@ -9,6 +9,7 @@ import trio
 
 from trioetcd.log import Logger
 from trioetcd.metrics import Durations
+from trioetcd.node.background.write_pace import WritePace
 from trioetcd.parking import Signal
 from trioetcd.storage.machine import StateMachine
 
@@ -24,12 +25,14 @@ class Compactor:
         wall_seconds: Callable[[], float],
         log: Logger,
         is_urgent: Callable[[], bool],
+        is_memory_short: Callable[[], bool] = lambda: False,
     ) -> None:
         self._machine = machine
         self._durations = durations
         self._wall_seconds = wall_seconds
         self._log = log
         self._is_urgent = is_urgent
+        self._is_memory_short = is_memory_short
         self._started = 0.0  # of the compaction in progress
         self.last_finished_at = 0.0  # Unix time
         self._scheduled = Signal()
@@ -52,10 +55,14 @@ class Compactor:
         while True:
             await self._scheduled.wait()
             self._started = self._durations.clock()
-            while self._run_slice():
+            pace = WritePace(self._machine.counts)
+            while self._run_slices(pace.take_slices()):
                 self._waiters.unpark_all()  # a stream of new compactions may keep this loop running
                 await trio.sleep(PAUSE_SECONDS)
             self._waiters.unpark_all()
+
+    def _run_slices(self, count: int) -> bool:
+        return all(self._run_slice() for _ in range(count if self._is_memory_short() else 1))
 
     def _run_slice(self) -> bool:
         """Hash or compact one slice of keys, and return whether more work remains."""

@@ -15,6 +15,7 @@ import trio
 
 from trioetcd.log import Logger
 from trioetcd.node.background.auto_compaction import expire_history, may_compact
+from trioetcd.node.background.write_pace import WritePace
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.space.memory_monitor import MemoryMonitor
@@ -62,7 +63,8 @@ class MemoryCompactor:
         """Return False if it is useless to check again soon."""
         store = self._machine.store
         compacted = store.compact_revision
-        history = await run_slices(measure_history(store, costs=index_costs), has_priority=True)
+        slices = WritePace(store.counts).merge(measure_history(store, costs=index_costs))
+        history = await run_slices(slices, has_priority=True)
         if not await self._is_due() or self._machine.store is not store or store.compact_revision != compacted:
             return True
         # No compaction can free the keys that the newest revision has deleted.
