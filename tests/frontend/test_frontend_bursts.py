@@ -46,6 +46,24 @@ def test_a_burst_is_encoded_like_separate_responses(seed):
         assert lines == [json_codec.encode_stream_result(json_codec.encode(one)) for one in expected]
 
 
+def test_streams_that_differ_only_in_their_watch_ids_share_the_encoding(monkeypatch):
+    events = tuple(SharedEvent(m.KeyValue(b"k", 2, revision), m.KeyValue(b"old")) for revision in (2, 3))
+    divided, responses, encoder = [], Burst.responses, ResponseEncoder()
+    monkeypatch.setattr(Burst, "responses", lambda burst: divided.append(burst) or responses(burst))
+    for watch_id in range(0, 300, 7):
+        prev_kv = bool(watch_id % 2)
+        burst = BurstMessage((7, 8, 9), Burst(events, ((watch_id, prev_kv, False),) * 2, 0))
+        expected = [
+            m.WatchResponse(
+                m.ResponseHeader(7, 8, one.mod_revision, 9), watch_id, events=[one.message(with_prev=prev_kv)]
+            )
+            for one in events
+        ]
+        assert encoder.encode(burst)[0] == b"".join(frame_message(proto_codec.encode(one)) for one in expected)
+        assert json_burst(burst) == [json_codec.encode_stream_result(json_codec.encode(one)) for one in expected]
+    assert len(divided) == 4  # for each format, with and without previous versions
+
+
 @pytest.mark.parametrize("fragment_bytes", [600, 20_000])
 def test_a_response_that_fits_into_a_burst_needs_no_fragments(fragment_bytes):
     large = 2**63 - 1
