@@ -20,7 +20,7 @@ async def test_a_current_watcher_shares_a_broadcast_only_after_its_replay(autoju
 
     @asynccontextmanager
     async def open_watch(*_):
-        yield SimpleNamespace(send=lambda _: None, receive=received.receive)
+        yield SimpleNamespace(send=lambda _: None, receive=received.receive, last_size=1, has_buffered=False)
 
     async def respond(watch_id, revision, *events):
         await wait_all_tasks_blocked()

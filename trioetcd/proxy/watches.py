@@ -7,10 +7,11 @@ from the member's history once the queue has drained.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from itertools import chain
+from itertools import chain, groupby
+from operator import attrgetter
 from typing import Final
 
 import trio
@@ -19,18 +20,27 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.proto_codec import encoded_size
 from trioetcd.client.transport.auth_session import STALE_TOKEN
+from trioetcd.net.sockets.pieces import PIECE_BYTES
 from trioetcd.node.calls import CallContext
-from trioetcd.node.methods import InlineSender, OpenWatch, WatchMessage
+from trioetcd.node.methods import BurstMessage, InlineSender, OpenWatch, WatchMessage
 from trioetcd.parking import Signal
-from trioetcd.proxy.broadcasts import Broadcaster, Topic, Watcher
+from trioetcd.proxy.broadcasts import Broadcast, Broadcaster, Topic, Update, Watcher
 from trioetcd.proxy.upstream import Upstream
-from trioetcd.storage.mvcc.watch_delivery import EventPool, SharedEvent, WatchDelivery, split_delivery
+from trioetcd.storage.mvcc.watch_burst import Burst, Recipient
+from trioetcd.storage.mvcc.watch_delivery import (
+    EventPool,
+    SharedEvent,
+    WatchDelivery,
+    split_delivery,
+    unsplit_bytes_max,
+)
 from trioetcd.storage.mvcc.watch_stream import INVALID_ID
 
 _PENDING_REQUESTS_MAX: Final = 1_000
 _QUEUED_BYTES_MAX: Final = 10 << 20
 _ENTRY_BYTES: Final = 512  # approximate memory per queue entry, and per watcher in an entry
 _RECIPIENT_BYTES: Final = 16
+_BURST_RECIPIENT_BYTES: Final = 64
 _FILTER_OF: Final[dict[int, int]] = {m.EventType.PUT: m.FilterType.NOPUT, m.EventType.DELETE: m.FilterType.NODELETE}
 _DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 _RESUMABLE: Final = (*STALE_TOKEN, ErrorKind.REQUEST_TOO_MANY_REQUESTS.message)
@@ -93,8 +103,8 @@ class ProxiedWatch(OpenWatch):
         self._canceled_ids: set[int] = set()  # as on a member, these stay reserved until the client cancels them
         self._next_id = 0
         # Messages are built lazily, so that one event for thousands of watchers is one entry.
-        self._queue: deque[tuple[Iterator[WatchMessage], int]] = deque()
-        self._sending: Iterator[WatchMessage] = iter(())
+        self._queue: deque[tuple[Iterator[WatchMessage | BurstMessage], int]] = deque()
+        self._sending: Iterator[WatchMessage | BurstMessage] = iter(())
         self._queued_bytes = 0
         self._queued = Signal()
         self._failure: ApiError | None = None
@@ -117,7 +127,7 @@ class ProxiedWatch(OpenWatch):
             self._pending.append(watcher)
             self._broadcaster.subscribe([watcher])
 
-    async def receive(self, _: InlineSender | None = None) -> WatchMessage:
+    async def receive(self, _: InlineSender | None = None) -> WatchMessage | BurstMessage:
         """Wait for the next response, which is never sent inline. Raises the `ApiError` that ended the stream."""
         while self._failure is None:
             if (message := next(self._sending, None)) is not None:
@@ -178,19 +188,27 @@ class ProxiedWatch(OpenWatch):
     ) -> None:
         """Queue events, or a progress notification if there are none."""
         if self._queued_bytes >= _QUEUED_BYTES_MAX:
-            for watcher in watchers if events else ():
-                watcher.next_revision = max(watcher.unsent_revision, events[0].mod_revision)
-                self._broadcaster.unsubscribe(watcher)
-                self._paused[watcher] = None
+            if events:
+                self._pause(watchers, events[0].mod_revision)
             return
         starts = [watcher.unsent_revision if events else watcher.next_revision for watcher in watchers]
-        end = (events[-1].mod_revision if events else header.revision) + 1
-        for watcher in watchers:
-            watcher.next_revision = max(watcher.next_revision, end)
-            watcher.unsent_revision = max(watcher.unsent_revision, end)
-        messages = self._messages(watchers, starts, header, events)
-        if (first := next(messages, None)) is not None:  # an empty entry could block `accepts_more` indefinitely
-            self._enqueue(chain([first], messages), size_bytes + _RECIPIENT_BYTES * len(watchers))
+        _advance(watchers, (events[-1].mod_revision if events else header.revision) + 1)
+        self._enqueue(self._messages(watchers, starts, header, events), size_bytes + _RECIPIENT_BYTES * len(watchers))
+
+    def handle_updates(self, origin: tuple[int, int, int], updates: Mapping[Broadcast, Sequence[Update]]) -> None:
+        """Queue one response per watcher and update, in revision order."""
+        if self._queued_bytes >= _QUEUED_BYTES_MAX:
+            for broadcast, own in updates.items():
+                self._pause(list(broadcast.by_session[self]), own[0].revision)
+            return
+        starts: dict[Broadcast, dict[Watcher, int]] = {}
+        for broadcast, own in updates.items():
+            starts[broadcast] = {watcher: watcher.unsent_revision for watcher in broadcast.by_session[self]}
+            _advance(starts[broadcast], own[-1].revision + 1)
+        ordered = sorted(chain.from_iterable(updates.values()), key=attrgetter("revision"))
+        size_bytes = sum(map(attrgetter("size_bytes"), ordered)) + _ENTRY_BYTES * len(ordered)
+        size_bytes += _BURST_RECIPIENT_BYTES * sum(map(len, starts.values()))
+        self._enqueue(self._bursts(origin, starts, ordered), size_bytes)
 
     def maybe_report_progress(self, header: m.ResponseHeader) -> bool:
         """Relay the member's progress response if it covers every watcher, and return whether it did."""
@@ -237,6 +255,12 @@ class ProxiedWatch(OpenWatch):
         self._next_id += 1
         return self._next_id - 1
 
+    def _pause(self, watchers: Sequence[Watcher], revision: int) -> None:
+        for watcher in watchers:
+            watcher.next_revision = max(watcher.unsent_revision, revision)
+            self._broadcaster.unsubscribe(watcher)
+            self._paused[watcher] = None
+
     def _resume(self) -> None:
         by_topic: dict[Topic, list[Watcher]] = {}
         for watcher in self._paused:
@@ -248,10 +272,25 @@ class ProxiedWatch(OpenWatch):
     def _respond(self, header: m.ResponseHeader, delivery: WatchDelivery) -> None:
         self._enqueue(iter([WatchMessage(header, delivery)]), 0)
 
-    def _enqueue(self, messages: Iterator[WatchMessage], size_bytes: int) -> None:
-        self._queue.append((messages, _ENTRY_BYTES + size_bytes))
+    def _enqueue(self, messages: Iterator[WatchMessage | BurstMessage], size_bytes: int) -> None:
+        if (first := next(messages, None)) is None:  # an empty entry could block `accepts_more` indefinitely
+            return
+        self._queue.append((chain([first], messages), _ENTRY_BYTES + size_bytes))
         self._queued_bytes += _ENTRY_BYTES + size_bytes
         self._queued.set()
+
+    def _bursts(
+        self, origin: tuple[int, int, int], starts: Mapping[Broadcast, Mapping[Watcher, int]], updates: Sequence[Update]
+    ) -> Iterator[WatchMessage | BurstMessage]:
+        bytes_max = min(PIECE_BYTES, unsplit_bytes_max(self._fragment_bytes_max))
+        cluster_id, member_id, term = origin
+        for is_small, group in groupby(updates, lambda update: update.size_bytes <= bytes_max):
+            if is_small:
+                yield from (BurstMessage(origin, burst) for burst in _pack(starts, group, bytes_max))
+            else:
+                for revision, broadcast, events, _ in group:
+                    header = m.ResponseHeader(cluster_id, member_id, revision, term)
+                    yield from self._messages([*starts[broadcast]], [*starts[broadcast].values()], header, events)
 
     def _messages(
         self, watchers: Sequence[Watcher], starts: list[int], header: m.ResponseHeader, events: Sequence[SharedEvent]
@@ -270,3 +309,32 @@ class ProxiedWatch(OpenWatch):
                 )
                 for piece in split_delivery(delivery, self._fragment_bytes_max, size_of):
                     yield WatchMessage(header if piece is delivery else replace(header, revision=piece.revision), piece)
+
+
+def _advance(watchers: Iterable[Watcher], end: int) -> None:
+    for watcher in watchers:
+        watcher.next_revision = max(watcher.next_revision, end)
+        watcher.unsent_revision = max(watcher.unsent_revision, end)
+
+
+def _pack(
+    starts: Mapping[Broadcast, Mapping[Watcher, int]], updates: Iterable[Update], bytes_max: int
+) -> Iterator[Burst]:
+    """Pack the responses to the watchers in `starts` into bursts of at most `bytes_max`."""
+    events: list[SharedEvent] = []
+    recipients: list[Recipient] = []
+    total_bytes = 0
+    for revision, broadcast, shared, size_bytes in updates:
+        for watcher, start in starts[broadcast].items():
+            filters = watcher.request.filters
+            wanted = [one for one in shared if _FILTER_OF[one.type] not in filters] if filters else shared
+            if revision < start or not wanted:
+                continue
+            if total_bytes + size_bytes > bytes_max:
+                yield Burst(tuple(events), tuple(recipients), total_bytes)
+                events, recipients, total_bytes = [], [], 0
+            events += wanted
+            recipients += [watcher.recipient] * len(wanted)
+            total_bytes += size_bytes
+    if events:
+        yield Burst(tuple(events), tuple(recipients), total_bytes)

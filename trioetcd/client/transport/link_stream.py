@@ -64,3 +64,7 @@ class LinkStream(Messages):
     @property
     def last_size(self) -> int:
         return cast("OpenMessages", self._messages).last_size
+
+    @property
+    def has_buffered(self) -> bool:
+        return cast("OpenMessages", self._messages).has_buffered
