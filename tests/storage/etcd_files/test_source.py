@@ -57,6 +57,18 @@ def test_an_outdated_snap_file_is_accepted_only_if_no_v2_write_can_be_missing(tm
         read(tmp_path)
 
 
+@pytest.mark.parametrize("earlier", [[], [1, 2, 3]], ids=["joined", "fell behind"])
+def test_a_gap_without_a_snap_file_is_refused_if_it_can_hide_v2_keys(tmp_path: Path, earlier: list[int]) -> None:
+    create(tmp_path, [*earlier, 306, 307], has_v2=True)
+    with pytest.raises(SourceRefused, match=r"no intact \.snap file"):
+        read(tmp_path)
+    add_snap_file(tmp_path, 305, is_damaged=True)
+    with pytest.raises(SourceRefused, match=r"no intact \.snap file"):
+        read(tmp_path)
+    add_snap_file(tmp_path, 305)
+    assert read(tmp_path) == [306, 307]
+
+
 def test_a_gap_after_the_end_of_the_database_is_refused(tmp_path: Path) -> None:
     create(tmp_path, [306, 307], applied=300)
     with pytest.raises(RaftLogDamage, match="begins with entry 306, but the database ends with 300"):

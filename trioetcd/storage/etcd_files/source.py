@@ -94,8 +94,13 @@ def _read_needed_log(wal_directory: Path, snap_directory: Path, database: BoltRe
     if v2.index or begins_with_first_entry(wal_directory):
         try:
             return read_log(wal_directory, min(v2.index, applied))
-        except RaftLogGap:
+        except RaftLogGap as gap:
             is_without_v2 = b"storageVersion" in dict(database.items(b"meta"))  # since 3.6
+            if not v2.index and not is_without_v2:
+                raise SourceRefused(
+                    f"{snap_directory} has no intact .snap file, and the WAL lacks earlier entries, so any v2 keys "
+                    "would be lost: copy that directory again with its .snap files, or use another member"
+                ) from gap
             if v2.index and not (is_without_v2 and max(files).name.endswith(f"-{v2.index:016x}.snap")):
                 raise
     if files and not v2.index:
