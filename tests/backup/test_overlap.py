@@ -90,6 +90,11 @@ def test_only_a_refusal_to_replace_the_probe_counts_as_a_result(serve):
     def refuse(error, *_, **__):
         raise error
 
+    def create_only(name, data, **options):
+        if name in store.list():
+            raise PermissionDeniedError("objects cannot be replaced")
+        Server.put(server, name, data, **options)
+
     server, store = serve("ignores")
     server.put = partial(refuse, PermissionDeniedError("read-only"))
     with pytest.raises(PermissionError):
@@ -100,8 +105,28 @@ def test_only_a_refusal_to_replace_the_probe_counts_as_a_result(serve):
         server.put = partial(refuse, GenericError(f"status code: {status}"))
         with pytest.raises(OSError, match=str(status)):
             store.probe_exclusion()
-    server.put = partial(refuse, PermissionDeniedError("objects cannot be replaced"))
-    assert not store.probe_exclusion()
+    server.put = create_only
+    for _ in range(3):
+        assert not store.probe_exclusion()
+
+
+@pytest.mark.parametrize("refusals", [1, 2, 3])
+@pytest.mark.parametrize("condition", CONDITIONS)
+async def test_a_temporary_refusal_of_all_writes_does_not_change_the_result(autojump_clock, serve, condition, refusals):
+    def put(*arguments, **options):
+        if errors:
+            raise errors.pop()
+        Server.put(server, *arguments, **options)
+
+    async def probe():
+        return store.probe_exclusion()
+
+    server, store = serve(condition)
+    store.probe_exclusion()
+    server.put, errors = put, [PermissionDeniedError("QuotaExceeded")] * refusals
+    assert await retry(probe, lambda _: None) == (condition == "obeys")
+    errors.clear()
+    store.create("object", b"data")
 
 
 @pytest.mark.slow
