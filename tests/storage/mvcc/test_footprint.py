@@ -64,3 +64,17 @@ def test_a_compaction_does_not_copy_the_revisions_that_it_keeps(request):
     traced = request.getfixturevalue("traced")
     assert len(index.compact(b"hot", 2001)) == 2000
     assert traced()[1] < 3 * 8 * 2000
+
+
+@pytest.mark.slow
+def test_a_compaction_spreads_the_rebuilding_of_shards_evenly(monkeypatch):
+    """With millions of keys, rebuilding many shards in consecutive slices would cause an election."""
+    keys = [b"%016x" % number for number in range(100_000)]
+    records = ((key, revision(main, sub)) for main in (2, 3) for sub, key in enumerate(keys))
+    index, rebuilt = run_to_completion(KeyIndex.build(records, None)), []
+    monkeypatch.setattr("trioetcd.storage.mvcc.index.rebuild", rebuilt.append)
+    for start in range(0, 15_000, 500):
+        rebuilt.clear()
+        for key in keys[start : start + 500]:
+            index.compact(key, 3)
+        assert 0 < sum(map(len, rebuilt)) < 20 * 500
