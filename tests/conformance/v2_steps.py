@@ -6,6 +6,7 @@
 - A few seconds of any `ttl` above 50: depends on how long earlier steps took.
 - The order of `nodes`, unless `sorted` is requested: depends on Go's map order.
 - The order of `members`: sorted by ID.
+- `X-Accel-Buffering` on a watch: only we send it, for nginx.
 """
 
 from __future__ import annotations
@@ -112,7 +113,8 @@ class Wait:
         session.asked["wait"] = connection
         connection.send(filled(V2("GET", self.target), session).encoded())
         status, reason, headers = connection.read_head()
-        seen = [f"{status} {reason}", *sorted(name for name, _ in headers if name != "content-length")]
+        names = (name for name, _ in headers if name not in ("content-length", "x-accel-buffering"))
+        seen = [f"{status} {reason}", *sorted(names)]
         seen += [f"{name}: {value}" for name, value in headers if name == "x-etcd-index"]
         for change in self.changes:
             seen += change.run(session)
