@@ -19,7 +19,7 @@ from tests.process.progress import (
     check_everything_is_there,
     load,
     progress,
-    wait_for_entries,
+    raft_index,
     wait_until,
 )
 from tests.process.upgrading import let_lead, restart_as, start_as
@@ -38,6 +38,19 @@ def applied_snapshots(server: Server) -> int:
     return server.log_path.read_text().count('"applied snapshot"')
 
 
+def compacted_index(server: Server) -> int:
+    return max(map(int, re.findall(r'"compact.index": ?(\d+)', server.log_path.read_text())), default=0)
+
+
+def restart_from_a_snapshot(server: Server, command: list[str], others: list[Server]) -> None:
+    """On a busy host, the others may compact their logs late, and a running member may need snapshots too."""
+    server.stop()
+    snapshots, missed = applied_snapshots(server), raft_index(others) + ENTRIES_BEHIND
+    wait_until("the others to compact their logs", lambda: min(map(compacted_index, others)) >= missed)
+    start_as(server, command)
+    wait_until(f"{server.name} to apply a snapshot", lambda: applied_snapshots(server) > snapshots)
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_a_cluster_is_upgraded_member_by_member(tmp_path: Path, earlier: list[str]) -> None:
@@ -51,10 +64,7 @@ def test_a_cluster_is_upgraded_member_by_member(tmp_path: Path, earlier: list[st
             progress(writers, 20)
             for server, version, leader in ((first, trioetcd_command(), third), (second, earlier, first)):
                 let_lead(leader, servers)
-                server.stop()
-                wait_for_entries([one for one in servers if one is not server], ENTRIES_BEHIND)
-                start_as(server, version)
-                wait_until(f"{server.name} to apply a snapshot", lambda server=server: applied_snapshots(server) == 1)
+                restart_from_a_snapshot(server, version, [one for one in servers if one is not server])
                 progress(writers, 20)
             restart_as(first, earlier)
             progress(writers, 20)
