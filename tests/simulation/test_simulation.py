@@ -21,6 +21,7 @@ from tests.simulation.planted_bugs import BUGS, Bug
 from tests.simulation.run import run_world
 from tests.simulation.world import KINDS, LIMITS, STORM_LIMITS, Fault, draw_world
 from trioetcd.raft.types import Message, MessageType
+from trioetcd.storage.mvcc.cache import CACHE_BYTES_DEFAULT
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
@@ -69,7 +70,12 @@ def test_disk_errors_reach_each_task_that_uses_the_disk(monkeypatch, task):
     }
     schedule = {number: Fault(1.0 + 9 * number, "break_task", "leader", 0.1) for number in range(2)}
     worlds = (replace(draw_world(seed), size=3, has_auth=False, schedule=schedule) for seed in range(2, 22, 2))
-    reports = (run_world(replace(world, settings=world.settings | settings)) for world in worlds)
+    no_cache = {  # otherwise, reads hardly ever reach the disk
+        f"trioetcd.storage.mvcc.{name}": CACHE_BYTES_DEFAULT
+        for name in ("cache._OVERHEAD_BYTES", "list_cache._ENTRY_BYTES")
+    }
+    worlds = (replace(world, settings=world.settings | settings, limits=world.limits | no_cache) for world in worlds)
+    reports = map(run_world, worlds)
     assert any(report.states[f"disk error in {task}"] for report in reports)
 
 
