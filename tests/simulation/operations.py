@@ -513,7 +513,8 @@ class Operations(Faults):
                     async for piece in pieces:
                         file.write(piece)
                 if member.is_running and member.parts is run:  # after a restart it may still be replaying its log
-                    assert summarize_database(Path(file.name)).revision >= revision, (
+                    # A new store is at revision 1 without any record, so its summary says 0.
+                    assert max(1, summarize_database(Path(file.name)).revision) >= revision, (
                         "a snapshot is missing a deletion that was acknowledged before the snapshot began"
                     )
 
