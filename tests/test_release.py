@@ -93,7 +93,7 @@ def test_a_changed_identity_rule_requires_the_whole_matrix(tmp_path):
         {name: check for name, check in checks.items() if check.words[0] == "starts"}
         for checks in (routine_checks(0, needs_whole_matrix=True), FULL)
     ]
-    assert starts[0] == starts[1]
+    assert [*starts[0].items()] == [*starts[1].items()], "the comparisons must follow the checks that rewrite the table"
     assert starts[0].keys() >= {f"starts {name}" for name in SUITES}
 
 
