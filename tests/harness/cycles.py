@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import inspect
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -29,7 +30,23 @@ def is_connection(one: object) -> bool:
 
 def assert_no_cycles(is_wanted: Callable[[object], bool]) -> None:
     cycles = _cycles_holding(is_wanted)
+    if _generators_keep_their_callers():
+        cycles = [one for one in cycles if "GeneratorContextManager.__" not in one]
     assert not cycles, "".join(f"\ncycle: {one}" for one in cycles)
+
+
+def _generators_keep_their_callers() -> bool:
+    """Detect CPython's bug gh-100964, which affects 3.12 and the early releases of 3.13 and 3.14.
+
+    With it, any `@contextmanager` that catches an exception leaves a cycle, even Trio's `fail_after`. Such a cycle is
+    as young as its exception, so it does not have to wait for a full collection.
+    """
+
+    def generate() -> Iterator[FrameType | None]:
+        yield inspect.currentframe()
+
+    [frame] = generate()
+    return frame is not None and frame.f_back is not None
 
 
 def _cycles_holding(is_wanted: Callable[[object], bool]) -> list[str]:
