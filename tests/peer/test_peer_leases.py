@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from unittest.mock import AsyncMock
+
 import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
 from trioetcd.api import messages as m
 from trioetcd.api import proto_codec
+from trioetcd.config import MemberConfig
 from trioetcd.net.http11 import ClientConnection
 from trioetcd.node.protocols import ForwardFailed
-from trioetcd.peer.leases import LeaseForwarder
+from trioetcd.peer.leases import LOOKUPS_MAX, LOOKUPS_PATH, LeaseForwarder, Lookups
 
 
 @pytest.fixture
@@ -79,6 +83,66 @@ async def test_a_time_to_live_request_is_forwarded_to_the_leader(pair, autojump_
     )
     assert (await forwarder.time_to_live(2, m.LeaseTimeToLiveRequest(ID=7, keys=True))).keys == [b"a", b"b"]
     assert await forwarder.time_to_live(2, m.LeaseTimeToLiveRequest(ID=8)) == m.LeaseTimeToLiveResponse(ID=8, TTL=-1)
+
+
+async def never_respond(_):
+    await trio.sleep_forever()
+
+
+@pytest.fixture
+async def busy_pair(pair, cluster):
+    """Like `pair`, but individual lookups never finish, and as many as possible are in flight."""
+    forwarder, two = pair
+    two.handler.lease_time_to_live = never_respond
+    for _ in range(LOOKUPS_MAX):
+        cluster.nursery.start_soon(forwarder.time_to_live, 2, m.LeaseTimeToLiveRequest(ID=7))
+    await wait_all_tasks_blocked()
+    return pair
+
+
+async def test_a_lookup_never_shares_the_result_of_a_batch_that_was_already_sent(busy_pair, autojump_clock):
+    forwarder, two = busy_pair
+    results = []
+
+    async def respond_slowly(requests):
+        responses = [m.LeaseTimeToLiveResponse(TTL=two.handler.leases[one.ID]) for one in requests]
+        await trio.sleep(1)
+        return responses
+
+    async def look_up():
+        results.append(await forwarder.time_to_live(2, m.LeaseTimeToLiveRequest(ID=7)))
+
+    two.handler.lease_time_to_live_many = respond_slowly
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(look_up)
+        await trio.sleep(0.5)
+        two.handler.leases[7] = 30
+        nursery.start_soon(look_up)
+        nursery.start_soon(look_up)
+    assert [one.TTL for one in results] == [60, 30, 30]
+    assert results[1] is not results[2]
+
+
+async def test_a_silent_batch_of_lookups_fails_in_time_for_a_retry(busy_pair, autojump_clock):
+    forwarder, two = busy_pair
+    two.handler.lease_time_to_live_many = never_respond
+    with trio.fail_after(MemberConfig().request_timeout_seconds - 1), pytest.raises(ForwardFailed):
+        await forwarder.time_to_live(2, m.LeaseTimeToLiveRequest(ID=7))
+
+
+async def test_a_batch_of_lookups_fails_if_results_are_missing(busy_pair, autojump_clock):
+    forwarder, two = busy_pair
+    two.handler.lease_time_to_live_many = AsyncMock(return_value=[])
+    with pytest.raises(ForwardFailed, match="0 results for 1 leases"):
+        await forwarder.time_to_live(2, m.LeaseTimeToLiveRequest(ID=7))
+
+
+async def test_a_batch_of_lookups_needs_a_valid_body_and_a_leader(pair, cluster, autojump_clock):
+    longest = m.LeaseTimeToLiveRequest(ID=-1, keys=True)
+    assert (await post(cluster, LOOKUPS_PATH, proto_codec.encode(Lookups([longest] * 3000)))).status == 200
+    assert (await post(cluster, LOOKUPS_PATH, b"\xff")).status == 400
+    pair[1].handler.leads = False
+    assert (await post(cluster, LOOKUPS_PATH, b"\x0a\x02\x08\x07")).status == 400
 
 
 async def test_a_non_leader_rejects_forwarded_lease_requests(pair, autojump_clock):

@@ -108,6 +108,7 @@ def for_peers(server: Server) -> list[bytes]:
         post("/raft/snapshot", len(messages).to_bytes(8, "big") + messages + b"state" * 100, *fields),
         post("/leases", b"\x08\x4d", *fields),
         post("/leases/internal", b"\x0a\x04\x08\x4d\x10\x01", *fields),
+        post("/leases/lookups", b"\x0a\x04\x08\x4d\x10\x01" * 2, *fields),
         post("/leases/batch", b"[77, 78]", *fields),
         upgrade(f"/raft/stream/append/{own['id']:x}", *fields) + frame(2, messages),
         upgrade(f"/raft/stream/message/{own['id']:x}", *fields) + frame(2, messages),
