@@ -86,17 +86,23 @@ def test_a_simulation_runs_with_a_warning_if_the_scheduler_cannot_be_seeded(monk
 
 
 def test_hpack_exposes_its_integer_codec() -> None:
-    """Used by `net/http2/blocks.py` and `net/http2/headers.py`. The example is from RFC 7541, C.1.2."""
+    """Used by `blocks.py`, `decoder.py` and `headers.py` in `net/http2`. The example is from RFC 7541, C.1.2."""
     assert hpack.hpack.encode_integer(1337, 5) == b"\x1f\x9a\x0a"
     assert hpack.hpack.decode_integer(b"\x1f\x9a\x0a\xff", 5) == (1337, 3)
 
 
 def test_hpack_exposes_its_huffman_codec() -> None:
-    """Used by `net/http2/headers.py`. The example is from RFC 7541, C.4.2."""
+    """Used by `net/http2/decoder.py` and `net/http2/headers.py`. The example is from RFC 7541, C.4.2."""
     codes = hpack.huffman_constants
     encoded = hpack.huffman.HuffmanEncoder(codes.REQUEST_CODES, codes.REQUEST_CODES_LENGTH).encode(b"no-cache")
     assert encoded.hex() == "a8eb10649cbf"
     assert hpack.huffman_table.decode_huffman(encoded) == b"no-cache"
+
+
+def test_hpack_exposes_its_static_table() -> None:
+    """Used by `net/http2/decoder.py`. The table is in RFC 7541, appendix A."""
+    table = hpack.table.HeaderTable.STATIC_TABLE
+    assert (len(table), table[1]) == (61, (b":method", b"GET"))
 
 
 def test_pyopenssl_connections_expose_their_openssl_objects() -> None:
@@ -146,4 +152,4 @@ def test_only_allowlisted_modules_import_library_internals() -> None:
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.ImportFrom) and internal.match(node.module or "")
     }
-    assert importers == {"net/http2/blocks.py", "net/http2/headers.py", "net/tls/openssl.py"}
+    assert importers == {"net/http2/blocks.py", "net/http2/decoder.py", "net/http2/headers.py", "net/tls/openssl.py"}

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from hpack import Decoder, HPACKError
-
 from trioetcd.net.http2 import frames as f
 from trioetcd.net.http2.blocks import TABLE_SIZE_0
+from trioetcd.net.http2.decoder import Decoder
 from trioetcd.net.http2.frames import ConnectionFault, ErrorCode
 from trioetcd.net.http2.headers import DECODED_BYTES_MAX, HeaderBlockCache, RequestHeaders, decode_head
 
@@ -66,10 +65,7 @@ class HeaderReader:
     def skip(self, block: bytes) -> None:
         """Discard a block while keeping the HPACK table in sync."""
         if not self._is_stateless:
-            try:
-                self._own_decoder().decode(block, raw=True)
-            except (HPACKError, IndexError) as error:
-                raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, str(error)) from error
+            self._own_decoder().decode(block)
 
     def _decode(self, block: bytes) -> tuple[RequestHeaders, bytes | None]:
         """Decode a block that may refer to the dynamic table.
@@ -91,7 +87,7 @@ class HeaderReader:
 
     def _own_decoder(self) -> Decoder:
         if self._decoder is None:
-            self._decoder = Decoder(max_header_list_size=DECODED_BYTES_MAX)
+            self._decoder = Decoder(fields_bytes_max=DECODED_BYTES_MAX)
             if self._first_block is not None:
                 self.skip(self._first_block)
         return self._decoder

@@ -13,20 +13,20 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-from hpack import Decoder, HPACKError, OversizedHeaderListError
+from hpack import HPACKError
 from hpack.hpack import decode_integer
 from hpack.huffman import HuffmanEncoder
 from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 from hpack.huffman_table import decode_huffman
 
-from trioetcd.net.http2.frames import ConnectionFault, ErrorCode, StreamFault
+from trioetcd.net.http2.decoder import Decoder, field_bytes
+from trioetcd.net.http2.frames import ErrorCode, StreamFault
 
 HEADER_LIST_BYTES_MAX: Final = 65_536
 """The maximum header list size, as defined in RFC 9113 section 6.5.2. It allows for a 60 kB token."""
 DECODED_BYTES_MAX: Final = 4 * HEADER_LIST_BYTES_MAX
 """Oversized headers are still decoded up to this size, which keeps the HPACK table in sync so that only their stream
 fails. Larger headers close the connection."""
-_FIELD_OVERHEAD_BYTES: Final = 32
 
 _CACHED_HEADS_MAX: Final = 4096
 _CACHED_BLOCK_BYTES_MAX: Final = 4096
@@ -67,9 +67,7 @@ class HeaderBlockCache:
         self._known: Final[dict[bytes, RequestHeaders]] = {}
         self._cuts: dict[bytes, _Cut] = {}
         self._marks = () if varying is None else _encodings_of_name(varying)
-        self._decoder = Decoder(max_header_list_size=DECODED_BYTES_MAX)
-        self._decoder.header_table_size = 0
-        self._decoder.max_allowed_table_size = 0
+        self._decoder = Decoder(fields_bytes_max=DECODED_BYTES_MAX, table_bytes_max=0)
 
     def __len__(self) -> int:
         return len(self._known) + len(self._cuts)
@@ -147,15 +145,8 @@ def decode_string(encoded: bytes) -> bytes:
 
 def decode_head(decoder: Decoder, block: bytes) -> RequestHeaders:
     """Decode and validate a request header block."""
-    try:
-        fields = tuple((bytes(name), bytes(value)) for name, value in decoder.decode(block, raw=True))
-    except OversizedHeaderListError as error:
-        raise ConnectionFault(
-            ErrorCode.ENHANCE_YOUR_CALM, f"the header fields are larger than {DECODED_BYTES_MAX} bytes"
-        ) from error
-    except (HPACKError, IndexError) as error:
-        raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, str(error)) from error
-    if sum(len(name) + len(value) + _FIELD_OVERHEAD_BYTES for name, value in fields) > HEADER_LIST_BYTES_MAX:
+    fields = tuple(decoder.decode(block))
+    if sum(map(field_bytes, fields)) > HEADER_LIST_BYTES_MAX:
         raise StreamFault(ErrorCode.FRAME_SIZE_ERROR, "the header list is too large")  # the code that grpc-go uses
     head = RequestHeaders(fields)
     _check(head)
