@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from base64 import urlsafe_b64encode
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeGuard
@@ -79,6 +80,9 @@ class SignedTokens:
         except Exception:  # noqa: BLE001 # this can run inside a Raft round, where an exception would stop the member
             return None
         return _read_claims(parts["payload"]) if is_signed else None
+
+    def hold(self, token: str) -> AbstractContextManager[None]:  # noqa: ARG002 # required by TokenProvider
+        return nullcontext()
 
     def choose(self) -> str:
         return ""

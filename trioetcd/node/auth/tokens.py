@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from random import Random
 from typing import Protocol
@@ -21,6 +22,10 @@ class TokenProvider(TokenStore, Protocol):
 
     def find(self, token: str, revision: int) -> AuthInfo | None:
         """Return the token's user, or None if it is unknown or expired. `revision` is the current auth revision."""
+        ...
+
+    def hold(self, token: str) -> AbstractContextManager[None]:
+        """Count a valid token as in use for the whole block. It can still be revoked, or reach a fixed expiry time."""
         ...
 
     def choose(self) -> str:
@@ -44,6 +49,9 @@ class NoTokens(NoTokenStore):
 
     def find(self, token: str, revision: int) -> AuthInfo | None:  # noqa: ARG002 # required by TokenProvider
         return None
+
+    def hold(self, token: str) -> AbstractContextManager[None]:  # noqa: ARG002 # required by TokenProvider
+        return nullcontext()
 
     def choose(self) -> str:
         return ""
