@@ -90,7 +90,7 @@ async def test_a_key_that_is_written_after_the_plan_is_skipped(autojump_clock: M
     plan = await make_plan(client, saved, overwrites=True, show=lambda *_: None)
     for key in "ab":
         await client.put(f"p/{key}", "newest")
-    await write_keys(client, saved, plan, reports.__setitem__)
+    await write_keys(client, saved, plan, lambda one, is_written: reports.update({one.key: is_written}))
     assert reports == {b"p/a": False, b"p/b": False, b"p/c": True}
     assert [one.value for one in (await client.get("p/", prefix=True)).kvs] == [b"newest", b"newest", b"old"]
 
@@ -164,7 +164,7 @@ async def test_keys_are_restored_into_a_cluster_with_lower_limits(autojump_clock
         await client.delete("p/", prefix=True)
         plan = await make_plan(client, saved, overwrites=False, show=lambda *_: None)
         await client.put("p/7", "changed after the plan")
-        await write_keys(client, saved, plan, written.__setitem__)
+        await write_keys(client, saved, plan, lambda one, is_written: written.update({one.key: is_written}))
         assert written == {b"p/%d" % number: number != 7 for number in range(40)}
         values = [one.value for one in (await client.get("p/", prefix=True)).kvs]
         assert sorted(values) == [b"changed after the plan", *[b"v" * 100] * 39]

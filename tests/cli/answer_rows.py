@@ -83,8 +83,8 @@ write("put --ttl", "600 k v", "OK", after=("export", '"ttl": 600}\n{"key": "k"')
 write("del", "k", "^1\n", before=_KEY, after=("get k", "^$"))
 write("txn", "", "SUCCESS", stdin='version("k") = "0"\n\nput k v\n\n\n', after=("get k", "k\nv"))
 write("compaction", "2", "compacted revision 2", before=_KEY)
-write("import", "", "imported 1 keys", stdin=_LEASED, after=("export", '"ttl": 600}\n{"key": "k"'))
-write("import --format", "map", "imported 1 keys\n1 keys were", before=_KEY, stdin="k: v\nl: w", after=("get l", "w"))
+write("import", "", "imported 1 key\n", stdin=_LEASED, after=("export", '"ttl": 600}\n{"key": "k"'))
+write("import --format", "map", "imported 1 key\n1 key was", before=_KEY, stdin="k: v\nl: w", after=("get l", "w"))
 write("lease grant", "600", "granted", after=("lease list", "found 1 leases"))
 
 

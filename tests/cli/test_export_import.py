@@ -93,7 +93,11 @@ async def test_only_missing_keeps_a_key_that_is_created_just_before_its_transact
         client = cluster.client
         await export_import._import_counted(Racing(), lines, only_missing=True)
         assert [pair.value async for pair in client.scan("", prefix=True)] == [b"old"] * 3 + [b"later"] + [b"old"] * 6
-    assert capsys.readouterr().err == "imported 9 keys\n1 keys already existed, and were left unchanged\n"
+    assert capsys.readouterr().err == (
+        "imported 9 keys\n1 key already existed, and was left unchanged\n"
+        "Warning: kept 1 key with a value that differs from the file's. "
+        "A program may have recreated such keys with its defaults:\n  '3'\n"
+    )
 
 
 async def test_a_key_that_outlives_its_lease_during_the_export_is_not_omitted(autojump_clock: MockClock):
@@ -145,7 +149,7 @@ def test_an_export_at_an_earlier_revision_keeps_a_key_whose_lease_has_ended(tmp_
         assert run("export", "--rev=2").stderr.endswith("export again with --skip-ended-leases:\n  'a'\n  'b'\n")
         skipping = run("export", "--rev=2", "--skip-ended-leases")
         assert skipping.stdout.splitlines() == exported.splitlines()[2:]
-        assert skipping.stderr == "exported 1 keys\nskipped 2 keys whose leases have ended:\n  'a'\n  'b'\n"
+        assert skipping.stderr == "exported 1 key\nskipped 2 keys whose leases have ended:\n  'a'\n  'b'\n"
 
         (file := tmp_path / "keys.jsonl").write_text(exported)
         run("compaction", 3)

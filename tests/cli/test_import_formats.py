@@ -62,7 +62,7 @@ def test_a_dump_is_imported_without_its_leased_keys_and_only_if_it_is_complete(s
     assert "without --keys-only" in run(server, "import", bare, code=3).stderr
     assert take_keys(server) == {}
     assert "lacks 3 keys" in run(server, "import", filtered).stderr
-    assert run(server, "import", complete).output.startswith("imported 3 keys\nskipped 1 keys with a lease")
+    assert run(server, "import", complete).output.startswith("imported 3 keys\nskipped 1 key with a lease")
     assert take_keys(server) == keys
 
 
@@ -172,7 +172,7 @@ def test_a_blank_is_an_empty_value_but_does_not_erase_one(server: MemoryServer, 
         error = run(server, "import --format map", f"a: 2\nweb:\n  tls: {blank}", code=3).stderr
         assert ("line 3: 'web/tls' " in error, 'write ""' in error, "hunter2" in error) == (True, True, False)
         assert [pair.value for pair in client.get("", prefix=True).kvs] == [b"1", b"hunter2"]
-    assert run(server, "import --format map", 'web:\n  tls: ""').output == "imported 1 keys\n"
+    assert run(server, "import --format map", 'web:\n  tls: ""').output == "imported 1 key\n"
     assert take_keys(server) == {b"a": b"1", b"web/tls": b""}
 
 
@@ -278,7 +278,11 @@ def test_a_value_over_the_limit_of_the_server_names_its_key(size: int):
 def test_only_missing_leaves_existing_keys_unchanged(server: MemoryServer, flags: str, text: str):
     run(server, "put a later")
     output = run(server, f"import --only-missing {flags}", text).output
-    assert output == "imported 1 keys\n1 keys already existed, and were left unchanged\n"
+    assert output == (
+        "imported 1 key\n1 key already existed, and was left unchanged\n"
+        "Warning: kept 1 key with a value that differs from the file's. "
+        "A program may have recreated such keys with its defaults:\n  'a'\n"
+    )
     assert take_keys(server) == {b"a": b"later", b"b": b""}
 
 

@@ -78,6 +78,8 @@ class Plan:
     writes: dict[bytes, int] = field(default_factory=dict)
     """The keys to write, and their modification revisions in the cluster, which are 0 for missing keys."""
     leased_writes: int = 0
+    ended_leases: set[int] = field(default_factory=set)
+    """The leases that `write_keys` has had to grant again so far."""
 
 
 async def make_plan(
@@ -118,10 +120,10 @@ async def _side_by_side(client: Client, saved: SavedKeys) -> AsyncGenerator[tupl
         old = next(remaining, None)
 
 
-async def write_keys(client: Client, saved: SavedKeys, plan: Plan, report: Callable[[bytes, bool], None]) -> None:
+async def write_keys(client: Client, saved: SavedKeys, plan: Plan, report: Callable[[SavedKey, bool], None]) -> None:
     """Carry out a plan. `report` gets each key, and False if it was skipped because it has changed since."""
     for batch in _batches(one for one in saved if one.key in plan.writes):
-        await grant_missing(client, _ttls(batch))
+        plan.ended_leases |= await grant_missing(client, _ttls(batch))
         await _write_batch(client, batch, plan, report)
 
 
@@ -130,16 +132,16 @@ def _ttls(batch: list[SavedKey]) -> dict[int, int]:
 
 
 async def _write_batch(
-    client: Client, batch: list[SavedKey], plan: Plan, report: Callable[[bytes, bool], None]
+    client: Client, batch: list[SavedKey], plan: Plan, report: Callable[[SavedKey, bool], None]
 ) -> None:
     async def write(ops: Sequence[m.RequestOp]) -> None:
         try:
             results = await send_nested(client, ops)
         except LeaseNotFound:  # a lease that still existed has expired since
-            await grant_missing(client, _ttls(batch))
+            plan.ended_leases |= await grant_missing(client, _ttls(batch))
             results = await send_nested(client, ops)
         for has_succeeded in results:
-            report(next(unreported).key, has_succeeded)
+            report(next(unreported), has_succeeded)
 
     unreported = iter(batch)
     guarded = [

@@ -15,6 +15,7 @@ import msgspec
 from trioetcd import garbage
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.json_lines import ACCEPTED_FORMATS, KeyLine
+from trioetcd.cli.ctl.key_reports import count_keys
 from trioetcd.cli.process.interrupts import raise_if_interrupted
 
 DUMP_CHARACTERS_MAX: Final = 2**30
@@ -78,7 +79,7 @@ def _require_complete(response: _Response) -> None:
     if response.header is None and not pairs:
         raise _invalid(f"the input has no keys; {ACCEPTED_FORMATS}")
     if response.more:
-        raise _invalid(f"the dump was cut short after {len(pairs):,} keys; create it again without --limit")
+        raise _invalid(f"the dump was cut short after {count_keys(len(pairs))}; create it again without --limit")
     if response.count and not pairs:
         raise _invalid("the dump has a count, but no keys; create it again without --count-only or a filter")
     if pairs and not any(pair.value for pair in pairs):

@@ -11,6 +11,7 @@ from trioetcd.api import messages as m
 from trioetcd.cli.ctl.documents import Value, quote_key
 from trioetcd.cli.ctl.json_lines import KeyLine
 from trioetcd.cli.ctl.key_map import KeyMap, join
+from trioetcd.cli.ctl.key_reports import KeyList, count_keys
 from trioetcd.cli.ctl.settings import Settings
 from trioetcd.client import Client, PermissionDenied, prefix_end
 from trioetcd.client.batches import write_in_parts
@@ -20,9 +21,10 @@ _READS_MAX: Final = 100
 _PLAIN: Final = frozenset(range(0x20, 0x7F)) - frozenset(b"\\'\"")
 
 
-async def differing(client: Client, mapping: KeyMap, *, only_missing: bool) -> list[KeyLine]:
+async def differing(client: Client, mapping: KeyMap, *, only_missing: bool, kept: KeyList) -> list[KeyLine]:
     """Return the keys that are missing and, unless `only_missing`, those that have another value or a lease.
 
+    With `only_missing`, the keys that have another value are added to `kept`.
     Raises `Refusal` if a blank, which may be a template's unset variable, would erase a value.
     """
     wanted = mapping.keys.copy()
@@ -32,6 +34,8 @@ async def differing(client: Client, mapping: KeyMap, *, only_missing: bool) -> l
             if not only_missing and pair.value and (blank := mapping.blanks.get(pair.key)) is not None:
                 problem = 'which would erase its value in the cluster; if you mean that, write ""'
                 raise mapping.document.error(blank.line, f"{_describe(pair.key, blank)}, {problem}")
+            if only_missing and pair.value != wanted[pair.key].value:
+                kept.add(pair.key)
             if only_missing or (pair.key, pair.value, pair.lease) == wanted[pair.key]:
                 del wanted[pair.key]
 
@@ -49,12 +53,12 @@ async def warnings_for(client: Client, settings: Settings, mapping: KeyMap) -> l
     in_lists = await search.trees([*mapping.lists, *await _emptied_lists(search, mapping)])
     doubled = await search.ranges((key, b"") for key in mapping.doubled)
     for found, problem in (
-        (in_lists, "the cluster's lists have {:,} keys that the file lacks, and programs will still read them"),
-        (doubled, "{:,} keys also exist with two slashes in a row, and those are no longer updated"),
+        (in_lists, "the cluster's lists have {} that the file lacks, which programs will still read"),
+        (doubled, "the cluster also has {} with two slashes in a row, which the file no longer updates"),
     ):
         if outdated := sorted(found - mapping.keys.keys()):
             command = " &&\n  ".join(_delete_command(settings, key) for key in outdated)
-            warnings.append(f"{problem.format(len(outdated))}. To remove them, run:\n  {command}")
+            warnings.append(f"{problem.format(count_keys(len(outdated)))}. To remove them, run:\n  {command}")
     if search.denied:
         warnings.append(f"outdated keys may go unreported: you have no permission to read {quote_key(search.denied)}")
     return warnings
