@@ -168,7 +168,6 @@ def test_a_crash_at_any_operation_is_recoverable_and_loses_no_synced_entry(image
     assert opens > 1000
 
 
-@pytest.mark.slow
 def test_a_crash_during_appends_that_zero_fill_blocks_loses_no_synced_entry() -> None:
     scenario = Scenario(scale=40)
     scenario.run()
@@ -359,3 +358,8 @@ def test_the_wal_matches_its_model_through_random_writes_and_faults() -> None:
     steps = sum(map(wal_model.run_seed, range(20)), Counter())
     outcomes = {"page served", "gap refused", "purged refused", "damage refused"}
     assert steps.keys() == wal_model.WEIGHTS.keys() | outcomes
+
+
+@pytest.mark.parametrize("seed", range(20, 28))
+def test_a_quick_sample_of_other_seeds_matches_the_model(seed: int) -> None:
+    assert wal_model.run_seed(seed)

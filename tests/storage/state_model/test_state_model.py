@@ -15,6 +15,11 @@ def test_the_state_machine_matches_its_model():
     assert [state for state in states if not reached[state]] == []
 
 
+@pytest.mark.parametrize("seed", range(20, 28))
+def test_a_quick_sample_of_other_seeds_matches_the_model(seed):
+    assert run_seed(seed)
+
+
 @pytest.mark.parametrize("name", LIMITS)
 def test_each_overridden_constant_exists_and_differs_from_its_override_values(name):
     assert resolve_name(name) not in LIMITS[name]
