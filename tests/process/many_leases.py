@@ -24,7 +24,8 @@ from tests.harness.programs import program
 from tests.harness.relays import Relays
 from tests.harness.servers import Server, cluster_of, free_ports, healthy, running
 
-ROUTES = ("leader", "follower", "proxy")
+ROUTES = {"leader": 10_000, "follower": 10_000, "proxy": 5_000}
+"""The number of leases on each route. docs/PROXY.md states the proxy's."""
 LOADS = (
     ("put", "--val-size=1024", "--key-space-size=1000"),
     ("range", "\x01", "\x7f", "--limit=10"),
@@ -68,7 +69,8 @@ def run(route: str, arguments: argparse.Namespace) -> bool:
         targets = ",".join(member.client_url for member in members)
         flags = f"--endpoints={targets}", "--conns=3", f"--clients={arguments.clients}", "--total=10000000"
         loads = [stack.enter_context(background(program("benchmark"), *load, *flags)) for load in LOADS]
-        variables = {"ENDPOINTS": url, "LEASES": str(arguments.leases), "KEEP_SECONDS": str(arguments.seconds)}
+        leases = arguments.leases or ROUTES[route]
+        variables = {"ENDPOINTS": url, "LEASES": str(leases), "KEEP_SECONDS": str(arguments.seconds)}
         began = time.monotonic()
         command = [program("clientv3"), "-test.run=^TestManyLeases$", "-test.v", "-test.timeout=10m"]
         done = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, check=False)
@@ -76,7 +78,7 @@ def run(route: str, arguments: argparse.Namespace) -> bool:
         assert all(load.poll() is None for load in loads), "a load generator exited before the run ended"
         writes = int(status(members[0])["header"]["revision"])
         reads = sum_metric(members, "etcd_mvcc_range_total")
-        print(f"{route}: {writes / seconds:.0f} writes and {reads / seconds:.0f} reads per second")
+        print(f"{route}: {leases} leases, {writes / seconds:.0f} writes and {reads / seconds:.0f} reads per second")
         cores = [sum_metric([member], "process_cpu_seconds_total") / seconds for member in members]
         print("CPU of the members, in cores:", *(f"{one:.2f}" for one in cores))
         print(done.stdout, flush=True)
@@ -86,7 +88,7 @@ def run(route: str, arguments: argparse.Namespace) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.process.many_leases", description=__doc__)
     parser.add_argument("--route", action="append", choices=ROUTES, help="default: all")
-    parser.add_argument("--leases", type=int, default=10_000)
+    parser.add_argument("--leases", type=int, help=f"default: {ROUTES}")
     parser.add_argument("--seconds", type=int, default=30, help="how long to keep the leases, whose TTL is 10 s")
     parser.add_argument("--rtt-ms", type=float, default=50, help="the round-trip time between members")
     parser.add_argument("--clients", type=int, default=128, help="the number of writers, and of readers")
