@@ -51,10 +51,10 @@ def measure(options: Options) -> dict[str, Any]:
         with running(member):
             for server in servers.values():  # the first use of a tree compiles it
                 _restore(snapshot, server)
-                _run([*_client(server), "get", "a", f"--endpoints={member.client_url}"])
+                _run([*client_command(server), "get", "a", f"--endpoints={member.client_url}"])
             for line, arguments in GETS.items():
                 words = ["get", *arguments, f"--endpoints={member.client_url}"]
-                _, expected = _run([*_client(member), *words])
+                _, expected = _run([*client_command(member), *words])
                 alternate(line, _GETS_PER_TURN * options.turns, partial(_get, words, expected))
         for line, (keys, value_bytes) in RESTORES.items():
             _write(snapshot, math.ceil(keys * options.scale), value_bytes)
@@ -71,12 +71,12 @@ def _write(snapshot: Path, keys: int, value_bytes: int) -> None:
     os.sync()
 
 
-def _client(server: Server) -> Sequence[str]:
+def client_command(server: Server) -> Sequence[str]:
     return server.command[: server.command.index("serve")] if "serve" in server.command else [str(program("etcdctl"))]
 
 
 def _get(words: Sequence[str], expected: bytes, server: Server) -> Figures:
-    figures, output = _run([*_client(server), *words])
+    figures, output = _run([*client_command(server), *words])
     if not output or output != expected:
         raise BenchError(f"`{' '.join(words)}` printed nothing, or not what etcdctl prints")
     return figures

@@ -20,6 +20,7 @@ from bench import (
     stress,
     workloads,
 )
+from bench.distance import report as distance
 from bench.floods import report as floods
 from bench.lists import report as lists
 from bench.options import Options
@@ -46,6 +47,7 @@ BENCHMARKS = (
     Benchmark("stress", "a bystander's latency and errors during failures and overload", stress.measure, stress.page),
     Benchmark("flood-rates", "the `heavy` floods of `stress`, each alone", stress.measure_rates, floods.rates_page),
     Benchmark("sessions", "CPU time of many sessions, and losses at a failover", sessions.measure, sessions.page),
+    Benchmark("distance", "round trips across regions, and a narrow link", distance.measure, distance.page),
     Benchmark("growth", "`workloads` at ten times the objects", workloads.measure_growth, workloads.page),
     Benchmark("clients", "the client library compared with other Python clients", clients.measure, clients.page),
     Benchmark("commands", "`get` and restores, compared with etcdctl and etcdutl", commands.measure, commands.page),

@@ -1,0 +1,38 @@
+"""The `distance` benchmark completes every line, over links that are as slow as it says."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from bench.distance import report, transfer
+from bench.options import parse_arguments
+from tests.harness.relays import Link, Relays
+from tests.harness.servers import lone_member, running
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_no_line_is_faster_than_its_link_allows() -> None:
+    arguments = ["distance", "--servers=trioetcd", "--scale=0.1", "--turns=1"]
+    results = report.measure(parse_arguments([("distance", "")], arguments))
+    *wide, download, upload = (sample for (sample,) in results["samples"]["trioetcd"].values())
+    assert len(wide) == 11
+    assert min(sample["round_trips"] for sample in wide) >= 1
+    assert min(*download.values(), *upload.values()) >= 0.04
+    assert "failed" not in report.page(results)
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_a_relay_limits_the_bandwidth_in_both_directions(tmp_path) -> None:
+    server, relays = lone_member("trioetcd", tmp_path), Relays([])
+    url = relays.client_url(server, Link(bytes_per_second=4 * transfer.VALUE_BYTES))
+    with running(server), relays.running():
+        for direction in ("upload", "download"):
+            assert trio.run(transfer.main, url, direction, "key", "1", "alone") >= 1 / 4
+
+
+def test_the_table_shows_ranges_and_failures() -> None:
+    turns = [{"round_trips": 9, "failed": 2}, {"round_trips": 1, "failed": 0}, {"round_trips": 2, "failed": 3}]
+    assert "2.0 (1.0 to 9.0); 5 failed in 3 turns" in report.page({"samples": {"etcd": {"line": turns}}})

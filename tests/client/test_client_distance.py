@@ -1,0 +1,100 @@
+"""Large transfers between the client and a distant member, on a virtual clock."""
+
+from __future__ import annotations
+
+import math
+from contextlib import asynccontextmanager
+from functools import partial
+from statistics import mean
+
+import pytest
+import trio
+
+from bench.distance.transfer import waits_beside
+from trioetcd.client import connect
+from trioetcd.testing.cluster import MemoryCluster
+
+pytestmark = pytest.mark.slow
+
+MB = 1_000_000
+NARROW = 5 * MB / 8
+
+
+@asynccontextmanager
+async def distant_client(rtt_seconds, bytes_per_second=math.inf):
+    """Yield a cluster and a connected client. Only HTTP/2's windows limit the data in transit."""
+
+    async def deliver(arrive):
+        await trio.sleep(rtt_seconds / 2)
+        arrive()
+
+    def transit(source, target, arrive):
+        if "far" in (source, target):
+            nursery.start_soon(deliver, arrive)
+        else:
+            arrive()
+
+    cluster = MemoryCluster(1)
+    cluster.network.transit, cluster.network.buffer_bytes = transit, 100 * MB
+    async with trio.open_nursery() as nursery, cluster:
+        (member,) = cluster.members
+        cluster.network.limit_bandwidth("far", member.name, bytes_per_second)
+        dial = partial(cluster.network.dial, "far", member.client_url)
+        async with connect(member.client_url, open_stream=lambda _: dial(), transport="grpc") as client:
+            await client.get("small")
+            yield cluster, client
+
+
+async def upload(client, megabytes, value_bytes=100_000):
+    async with trio.open_nursery() as nursery:
+        for number in range(megabytes * MB // value_bytes):
+            nursery.start_soon(client.put, f"large/{number}", bytes(value_bytes))
+
+
+async def download(client, megabytes):
+    assert sum(len(kv.value) for kv in (await client.get("large/", prefix=True)).kvs) == megabytes * MB
+
+
+async def seconds_of(awaitable):
+    began = trio.current_time()
+    await awaitable
+    return trio.current_time() - began
+
+
+async def test_a_download_of_48_mb_takes_few_round_trips(autojump_clock):
+    async with distant_client(0.1) as (cluster, client):
+        await upload(cluster.client, 48, MB)
+        assert await seconds_of(download(client, 48)) / 0.1 < 9
+        began = trio.current_time()
+        async with client.snapshot() as snapshot:
+            assert sum([len(chunk) async for chunk in snapshot]) > 48 * MB
+        assert (trio.current_time() - began) / 0.1 < 9
+
+
+@pytest.mark.parametrize(("value_bytes", "round_trips_max"), [(100_000, 8), (MB, 15)])
+async def test_an_upload_of_30_mb_takes_few_round_trips(autojump_clock, value_bytes, round_trips_max):
+    async with distant_client(0.1) as (_, client):
+        assert await seconds_of(upload(client, 30, value_bytes)) / 0.1 < round_trips_max
+
+
+@pytest.mark.parametrize(("transfer", "mean_seconds", "worst_seconds"), [(download, 1.18, 1.72), (upload, 4.8, 9.6)])
+async def test_small_calls_on_a_narrow_link_wait_no_longer_than_with_fixed_windows(
+    autojump_clock, transfer, mean_seconds, worst_seconds
+):
+    """The times are those of 1.3.0, whose windows were fixed at 1 MiB."""
+    async with distant_client(0.04, NARROW) as (cluster, client):
+        await upload(cluster.client, 6, MB)
+        waits = await waits_beside(partial(transfer, client, 6), client)
+    assert mean(waits["get"]) < 1.1 * mean_seconds
+    assert max(waits["get"]) < 1.1 * worst_seconds
+    assert max(waits["watch"]) < 1.1 * 1.7
+
+
+async def test_the_window_for_uploads_falls_back_when_the_link_slows_down(autojump_clock):
+    async with distant_client(0.04) as (cluster, client):
+        assert await seconds_of(upload(client, 10)) / 0.04 < 6
+        cluster.network.limit_bandwidth("far", cluster.members[0].name, NARROW)
+        await upload(client, 8)  # uses up the credit that the fast link earned
+        with trio.move_on_after(0.1):
+            await upload(client, 6)
+        assert await seconds_of(client.get("small")) < 1.1 * (1 << 20) / NARROW
