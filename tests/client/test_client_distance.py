@@ -1,4 +1,4 @@
-"""Large transfers between the client and a distant member, on a virtual clock."""
+"""What distance and narrow links cost a client, on a virtual clock."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import pytest
 import trio
 
 from bench.distance.transfer import waits_beside
+from tests.node.distance import distant_cluster
 from trioetcd.client import connect
 from trioetcd.testing.cluster import MemoryCluster
 
@@ -98,3 +99,14 @@ async def test_the_window_for_uploads_falls_back_when_the_link_slows_down(autoju
         with trio.move_on_after(0.1):
             await upload(client, 6)
         assert await seconds_of(client.get("small")) < 1.1 * (1 << 20) / NARROW
+
+
+@pytest.mark.parametrize(("voters", "round_trips"), [(3, 1), (5, 2)])
+async def test_a_follower_reads_in_one_round_trip_if_it_forms_a_majority_with_the_leader(
+    autojump_clock, voters, round_trips
+):
+    async with distant_cluster(voters, 0.1) as cluster:
+        client = cluster.others(await cluster.wait_leader())[0].client
+        await client.get("small")
+        await trio.sleep(1)
+        assert await seconds_of(client.get("small")) / 0.1 == pytest.approx(round_trips, abs=0.1)
