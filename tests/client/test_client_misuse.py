@@ -10,6 +10,7 @@ import pytest
 from anyio.from_thread import start_blocking_portal
 
 from scripts import wrappers
+from tests.client.blocks import BLOCKS
 from tests.client.flavors import FLAVORS, for_each_client
 from trioetcd import embed
 from trioetcd.client import aio
@@ -17,19 +18,6 @@ from trioetcd.embed import aio as embed_aio
 from trioetcd.embed import blocking as embed_blocking
 from trioetcd.testing.server import MemoryServer
 
-BLOCKS = {
-    "client.watch(...) as watch": lambda client: client.watch("k"),
-    "client.history(...) as history": lambda client: client.history("k"),
-    "client.lease(...) as lease": lambda client: client.lease(600),
-    "client.mirror(...) as mirror": lambda client: client.mirror("k"),
-    "client.snapshot(...) as snapshot": lambda client: client.snapshot(),
-    "client.register(...) as registration": lambda client: client.register("r", "v"),
-    "election.campaign(...) as leadership": lambda client: client.election("e").campaign(),
-    "election.observe(...) as leaders": lambda client: client.election("e").observe(),
-    "barrier.hold(...)": lambda client: client.barrier("b").hold(),
-    "queue.work(...) as item": lambda client: client.queue("q").work(),
-    "queue.claim(...) as claim": lambda client: client.queue("q").claim(),
-}
 USES = [iter, next, len, dict, lambda one: one.id, lambda one: one["k"], lambda one: "k" in one]
 
 
