@@ -23,6 +23,7 @@ from tests.client.routing_proxy import proxy_for
 from tests.harness.calls import wait_for
 from tests.harness.servers import free_ports
 from trioetcd.api import messages as m
+from trioetcd.client.blocking import connect
 from trioetcd.testing.server import MemoryServer
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(400)]
@@ -158,6 +159,35 @@ def test_the_fastapi_service_survives_a_leader_kill_and_an_outage_and_hands_over
             assert seconds < 6, "a lease of 10 s that is renewed every 3.3 s was left to expire"
             until("uvicorn to replace the worker", lambda: client.get("cleanup/", prefix=True).count == 2)
         assert client.leases().leases == []
+
+
+@pytest.mark.parametrize("server", ["gunicorn", "uvicorn"])
+def test_two_workers_share_an_embedded_member(project, tmp_path, server):
+    page, (port, member_port) = (ROOT / "docs/EMBEDDING.md").read_text(), free_ports(2)
+    (code,) = re.findall(r"^```python workers\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
+    (command,) = re.findall(rf"^python launch.py ({server} .*)$", page, re.MULTILINE)
+    (tmp_path / "launch.py").write_text(code.replace("2379", str(member_port)))
+    variables = {
+        "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
+        "PYTHONPATH": environment(project)["PYTHONPATH"],
+        "UVICORN_PORT": str(port),
+        "GUNICORN_CMD_ARGS": f"--bind 127.0.0.1:{port} --no-control-socket",
+    }
+
+    def do_both_workers_watch():
+        with ThreadPoolExecutor(4) as pool:  # a Django worker opens its mirror for its first request
+            assert {status for status, _ in pool.map(request, [port] * 4, ["/greeting"] * 4)} == {200}
+        return b"\netcd_debugging_mvcc_watch_stream_total 2" in request(member_port, "/metrics")[1]
+
+    with started(f"launch {command}", tmp_path, [], **variables) as (process, log):
+        until("the port", lambda: request(port, "/greeting")[0] == 200)
+        until("both workers", do_both_workers_watch)
+        with connect(f"http://127.0.0.1:{member_port}") as client:
+            client.put("config/greeting", "Hi")
+        until("the new greeting", lambda: all(b"Hi" in request(port, "/greeting")[1] for _ in range(10)))
+        process.terminate()
+        assert process.wait(PATIENCE_SECONDS) == 0
+        assert "Traceback" not in log()
 
 
 class Service(NamedTuple):
