@@ -79,6 +79,17 @@ def test_compact_discards_history() -> None:
             anonymous.get("k")
 
 
+@pytest.mark.slow
+def test_auto_compaction_follows_a_clock_that_advances_in_steps_of_six_minutes() -> None:
+    with MemoryServer(auto_compaction_retention="1h") as etcd, etcd.connect() as client:
+        client.put("k", "1")
+        client.put("k", "2")
+        for _ in range(20):
+            etcd.advance(360)
+        with pytest.raises(Compacted):
+            client.get("k", revision=2)
+
+
 def test_mutual_tls_works_with_etcd3gw_and_grpcio() -> None:
     with MemoryServer(tls="mutual") as etcd:
         tls = etcd.tls
@@ -170,13 +181,14 @@ def test_misuse_of_the_fixture_raises_a_clear_error() -> None:
 
 PROJECT = """
 import sys
-import pytest
+import pytest, trio
 
 def test_the_plugin_imports_no_server():
     assert not {"trioetcd.api", "trioetcd.client", "trioetcd.node"} & set(sys.modules)
 
 def test_fails(etcd):
     assert "pytest" not in repr(sys.modules["trioetcd.nursery_server"].__loader__)
+    assert "ready to serve" in etcd.logs()
     etcd.kill(0)
     assert False
 
@@ -188,8 +200,12 @@ async def test_seeded(virtual_etcd, etcd_seed):
 
 @pytest.mark.etcd(size=1, virtual_timeout=5)
 async def test_hangs(virtual_etcd):
-    async with virtual_etcd.connect() as client:
-        await client.queue("empty").get()
+    async with virtual_etcd.connect() as client, client.lock("l"), trio.open_nursery() as nursery:
+        nursery.start_soon(consume, client, "child")
+        await consume(client, "parent")
+
+async def consume(client, name):
+    await client.queue(name).get()
 
 async def test_skips(virtual_etcd):
     pytest.skip()
@@ -219,12 +235,42 @@ def test_a_failing_test_reports_member_logs_and_a_seed_to_reproduce_the_failure(
     assert "test: kill  member=m0" in first.split("- etcd member logs")[1].split("test_seeded")[0]
     assert "Reproduce it with --etcd-seed=1" in first
     assert "still running after 5 virtual seconds" in first
+    waits = first.split("still running after")[1].split("member logs")[0]
+    assert 'in test_hangs\n    await consume(client, "parent")' in waits
+    assert waits.count("in consume\n    await client.queue(name).get()") == 2
+    assert waits.count('File "') == 3
+    assert "ready to serve client requests" not in first
     assert "must be an argument of an `async def` test" in first
     assert "ExceptionGroup" not in first
     again = run("--etcd-seed=1", "-k", "seeded", "-p", "pytest_trio.plugin", "-o", "trio_mode=true")
     assert "1 failed, 5 deselected" in again
     assert "leader" in seeded_log(again)
     assert seeded_log(again) == seeded_log(first)
+
+
+FAILED_START = """
+import pytest
+from trioetcd.testing.cluster import MemoryCluster
+
+del MemoryCluster.wait_leader
+
+def test_real(etcd):
+    pass
+
+@pytest.mark.etcd(size=1)
+async def test_virtual(virtual_etcd):
+    pass
+"""
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_a_failed_start_reports_its_log(tmp_path: Path) -> None:
+    (tmp_path / "test_app.py").write_text(FAILED_START)
+    command = [sys.executable, "-m", "pytest", "--tb=short", "-p", "trioetcd.testing.fixtures"]
+    environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    output = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False).stdout
+    assert [" m0" in section.splitlines()[1] for section in output.split("member logs")[1:]] == [True, True], output
 
 
 MISUSED = """

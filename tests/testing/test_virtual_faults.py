@@ -6,6 +6,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from trioetcd.client import EtcdError
 from trioetcd.testing.virtual import VirtualEtcd
 
 HOUR = 3600
@@ -24,6 +25,17 @@ async def test_nothing_waits_for_a_write_that_started_on_a_slow_disk(autojump_cl
         elif ending == "kill":
             await etcd.kill(0)
     assert trio.current_time() < 60
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["kill", "partition", "pause"])
+async def test_a_fault_of_a_clients_only_member_fails_its_calls(autojump_clock: MockClock, fault: str) -> None:
+    async with VirtualEtcd().running() as etcd, etcd.connect(0, timeout=10) as client:
+        await client.put("k")
+        await getattr(etcd, fault)(0)
+        for call in (client.put, client.get):
+            with pytest.raises(EtcdError):
+                await call("k")
 
 
 async def test_learners_do_not_count_toward_the_quorum(autojump_clock: MockClock) -> None:

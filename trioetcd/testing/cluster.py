@@ -76,6 +76,7 @@ class MemoryCluster:
         log: Logger | None = None,
         start: bool = True,
         client_urls: Sequence[Url] = (),
+        _on_start: Callable[[MemoryMember], None] = lambda _: None,
         **overrides: Any,
     ) -> None:
         self.network = MemoryNetwork()
@@ -89,6 +90,7 @@ class MemoryCluster:
         self._log = log
         self._start = start
         self._client_urls = client_urls
+        self._on_start = _on_start
         self._overrides = overrides
         self._running: AbstractAsyncContextManager[None] = self._run()
 
@@ -131,6 +133,7 @@ class MemoryCluster:
             wal_segment_bytes=self._wal_segment_bytes,
             slice_size=self._slice_size,
             log=None if self._log is None else self._log.bind(logger=name),
+            _on_start=self._on_start,
         )
 
     def _config(self, number: int, **joining: Any) -> MemberConfig:
