@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import base64
 import logging
+import os
 import re
+import threading
 from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from importlib import metadata
 from pathlib import Path
 
@@ -18,6 +21,7 @@ from tests.embed.flavors import EMBED
 from tests.harness.servers import free_ports
 from tests.proxy.rig import create, proxied
 from trioetcd.api import messages as m
+from trioetcd.backup.stores.bucket import Bucket
 from trioetcd.client import EtcdError
 from trioetcd.testing.virtual import VirtualEtcd
 
@@ -86,6 +90,31 @@ async def test_peers_and_the_proxy(autojump_clock: object, caplog: pytest.LogCap
             await follower.call(m.LeaseTimeToLiveRequest(ID=(await follower.lease_grant(60)).ID, keys=True))
     assert "trio-websocket" in caplog.text
     assert leaks(caplog.text + etcd.logs(), password) == []
+
+
+@pytest.mark.slow
+def test_the_s3_library(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+    tokens = []
+
+    class FailingBucket(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            tokens.append(self.headers["x-amz-security-token"])
+            self.send_error(503 if len(tokens) == 1 else 403)  # the library retries the first
+
+    for name in [name for name in os.environ if name.startswith("AWS_") or name.lower().endswith("_proxy")]:
+        monkeypatch.delenv(name)
+    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"):
+        monkeypatch.setenv(name, PASSWORD)
+    with HTTPServer(("127.0.0.1", 0), FailingBucket) as server:
+        monkeypatch.setenv("AWS_ENDPOINT", f"http://127.0.0.1:{server.server_port}")
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        try:
+            with pytest.raises(OSError, match="403") as caught:
+                Bucket("s3://backups").list()
+        finally:
+            server.shutdown()
+    assert tokens == [PASSWORD] * 2
+    assert leaks(caplog.text + str(caught.value), PASSWORD) == []
 
 
 async def test_the_hosts_own_use_of_hpack_is_still_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
