@@ -6,7 +6,6 @@ renewal. A response therefore always proves that the lease existed, and the clie
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -83,35 +82,41 @@ class KeepAlives:
 
     async def _renew(self, keys: Sequence[tuple[int, CallContext]], context: CallContext) -> None:
         """Send the renewals of these leases until none is waiting."""
-        while pending := deque(self._unsent.pop(key) for key in keys if key in self._unsent):
-            while pending:
+        while pending := {key[0]: self._unsent.pop(key) for key in keys if key in self._unsent}:
+            while requests := [renewal.request for renewal in pending.values()]:
                 progress = Progress(self._recent)
-                send = partial(self._send, [renewal.request for renewal in pending], context, progress.note_response)
+                send = partial(self._send, requests, context, progress.note_response)
                 try:
-                    for response in await self._upstream.with_failover(
-                        send, progress.wait_until_stalled, progress.limit
-                    ):
-                        pending.popleft().finish(response)
+                    responses = await self._upstream.with_failover(send, progress.wait_until_stalled, progress.limit)
                 except ApiError as error:
-                    for _ in range(1 if error == _DENIED else len(pending)):  # a denial concerns only one lease
-                        pending.popleft().finish(error)
+                    for request in requests[:1] if error == _DENIED else requests:  # a denial concerns only one lease
+                        pending.pop(request.ID).finish(error)
+                else:
+                    for lease_id, response in responses.items():
+                        pending.pop(lease_id).finish(response)
         self._running.difference_update(keys)
 
     async def _send(
         self, requests: Sequence[m.LeaseKeepAliveRequest], context: CallContext, note_response: Callable[[], None]
-    ) -> list[m.LeaseKeepAliveResponse]:
-        """Return the responses to the leading requests, or raise the `ApiError` of the first one."""
-        responses: list[m.LeaseKeepAliveResponse] = []
+    ) -> dict[int, m.LeaseKeepAliveResponse]:
+        """Return at least one response, by lease ID, or raise the `ApiError` of the first request.
+
+        Members respond in the order of the requests, but etcd's gRPC proxy does not.
+        """
+        responses: dict[int, m.LeaseKeepAliveResponse] = {}
         if len(requests) > 1:
+            lease_ids = {request.ID for request in requests}
             with suppress(*STREAM_ERRORS):  # the call below fails over to another member, or reports the error
                 async with self._upstream.open_stream(_RPC, requests[0], context) as stream:
                     for request in requests[1:]:
                         stream.send(request)
                     while len(responses) < len(requests) and (response := await stream.receive()) is not None:
+                        if response.ID not in lease_ids:
+                            break
                         self._upstream.observe(response.header)
-                        responses.append(response)
+                        responses[response.ID] = response
                         note_response()
         if not responses:
-            responses.append(await self._upstream.call(_RPC, requests[0], context))
+            responses[requests[0].ID] = await self._upstream.call(_RPC, requests[0], context)
             note_response()
         return responses
