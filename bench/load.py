@@ -1,6 +1,7 @@
 """Puts, ranges and transactions through the JSON API of one member, with bodies of varying size.
 
-etcd translates JSON to gRPC in a gateway, so these ratios do not apply to gRPC clients.
+etcd translates JSON to gRPC in a gateway, so these ratios do not apply to gRPC clients. A second table shows the cost
+of many watchers (`json_watchers.py`).
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+from bench import json_watchers
 from bench.clusters import configure
 from bench.generator import Loop, send_all
 from bench.measure import cpu_seconds, percentile, status_bytes, wait_until_idle
@@ -55,6 +57,7 @@ def measure(options: Options) -> dict[str, Any]:
     setup = [http_request("/v3/kv/put", _put_body(key, random)) for key in KEYS]
     requests = {call: [make(random) for _ in range(REQUESTS)] for call, make in CALLS.items()}
     samples: Samples = {name: {call: [] for call in CALLS} for name in options.kinds}
+    watches: Samples = {name: {"watch": []} for name in options.kinds}
     for _ in range(options.rounds):
         with ExitStack() as stack:
             servers = {}
@@ -66,7 +69,10 @@ def measure(options: Options) -> dict[str, Any]:
             for call, turn in itertools.product(CALLS, range(options.turns)):
                 for name in options.kinds[::-1] if turn % 2 else options.kinds:
                     samples[name][call].append(_turn(servers[name], requests[call], options.seconds / options.turns))
-    return {"settings": {"seconds": options.seconds, "rounds": options.rounds}, "samples": samples}
+            for turn in range(options.turns):
+                for name in options.kinds[::-1] if turn % 2 else options.kinds:
+                    watches[name]["watch"].append(json_watchers.turn(servers[name], options.seconds / options.turns))
+    return {"settings": {"seconds": options.seconds, "rounds": options.rounds}, "samples": samples, "watches": watches}
 
 
 def _turn(server: Server, requests: Sequence[bytes], seconds: float) -> Figures:
@@ -83,4 +89,6 @@ def _turn(server: Server, requests: Sequence[bytes], seconds: float) -> Figures:
 
 
 def page(result: dict[str, Any]) -> str:
-    return comparisons(result["samples"], {call: (call, str(CONNECTIONS)) for call in CALLS})
+    calls = comparisons(result["samples"], {call: (call, str(CONNECTIONS)) for call in CALLS})
+    watches = comparisons(result["watches"], {"watch": ("watch", str(json_watchers.WATCHERS))}, json_watchers.COLUMNS)
+    return f"{calls}\n\n{watches}"

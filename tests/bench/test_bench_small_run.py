@@ -33,4 +33,7 @@ def test_the_benchmark_command_measures_a_running_member(tmp_path: Path) -> None
         "range",
         "txn",
     ]
+    (watch,) = load["watches"]["trioetcd"]["watch"]
+    assert watch["cpu_us"] > 0
+    assert 0 < watch["p50_ms"] <= watch["p99_ms"]
     assert "load took" in done.stdout
