@@ -1,4 +1,4 @@
-"""Checks the estimate of the index's memory, and a real member under a real memory limit."""
+"""Checks the estimate of the index's memory, and real members under a real memory limit."""
 # ruff: noqa: T201
 
 from __future__ import annotations
@@ -10,21 +10,24 @@ from tests.harness.releases import RELEASES
 from tests.harness.tiers import SKIPPED_EXIT_CODE, Unavailable
 from tests.memory.estimate import check_estimate
 from tests.memory.limit import check_limit
+from tests.memory.transfer import check_transfer
 from tests.memory.workloads import WORKLOADS
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests memory", description=__doc__)
-    parser.add_argument("check", nargs="?", choices=("estimate", "limit"), help="default: both")
-    parser.add_argument("--workload", choices=WORKLOADS, default="locks", help="what the member under the limit gets")
-    parser.add_argument("--limit-mib", type=int, default=256)
+    parser.add_argument("check", nargs="?", choices=("estimate", "limit", "transfer"), help="default: all")
+    parser.add_argument("--workload", choices=WORKLOADS, default="locks", help="the writes of `limit`")
+    parser.add_argument("--limit-mib", type=int, default=256, help="`transfer` accepts 0 for no limit")
     parser.add_argument("--release", choices=RELEASES, help="run an earlier release under the limit")
     arguments = parser.parse_args()
     try:
-        if arguments.check != "limit":
+        if arguments.check in (None, "estimate"):
             check_estimate()
-        if arguments.check != "estimate":
+        if arguments.check in (None, "limit"):
             check_limit(WORKLOADS[arguments.workload], arguments.limit_mib << 20, arguments.release)
+        if arguments.check in (None, "transfer"):
+            check_transfer(arguments.limit_mib << 20, arguments.release)
     except Unavailable as error:
         print(f"SKIPPED: {error}", file=sys.stderr)
         return SKIPPED_EXIT_CODE

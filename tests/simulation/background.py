@@ -12,7 +12,7 @@ from tests.simulation.health import compaction_seconds
 from tests.simulation.member import ThreadedMember
 from tests.simulation.operations import MEMBERS_MAX, Rig
 from tests.simulation.world import World
-from trioetcd.node.consensus import write_behind
+from trioetcd.node.consensus import holds, write_behind
 from trioetcd.node.lessor import _BUCKET_SECONDS, _SPREAD_RATE, RETRY_SECONDS
 from trioetcd.raft.progress import ProgressState
 from trioetcd.storage.mvcc.watch_hub import WatchHub
@@ -118,11 +118,35 @@ class BackgroundChecks:
                 _STEP_DOWN_SECONDS,
                 lambda: (member.parts.leadership.term, member.late_messages) > before,
             )
-        if member.is_leader and _awaits_finished_transfer(member):
+        if member.is_leader and self._awaits_finished_transfer(member):
             yield "resuming replication after a snapshot transfer", _POLL_SECONDS / 2, lambda: False
+        yield from self._hold_jobs(member)
         if not (member.is_slower_than(self._world.disk_seconds) or self._processor.slow_slices):
             yield from self._storage_jobs(member)
             yield from self._watch_jobs(member)
+
+    def _receivers(self, member: ThreadedMember) -> set[int]:
+        return {one.message.to for one, sender in self._monitor.transfers.items() if sender is member.parts.snapshotter}
+
+    def _awaits_finished_transfer(self, leader: ThreadedMember) -> bool:
+        """Return whether replication to a follower is paused for a snapshot that is not being sent."""
+        sending, followers = self._receivers(leader), leader.parts.raw_node._core.tracker.progress
+        return any(one.state is ProgressState.SNAPSHOT and to not in sending for to, one in followers.items())
+
+    def _hold_jobs(self, member: ThreadedMember) -> Iterator[_Job]:
+        """WAL segments are held only by a leader, for a live member. `check_at_rest` covers one that has caught up."""
+        parts, late_messages = member.parts, member.late_messages
+        for to, hold in parts.holds._holds.items():
+
+            def is_over(to: int = to, hold: object = hold) -> bool:
+                return parts.holds._holds.get(to) is not hold or member.late_messages > late_messages
+
+            is_down = not any(one.id == to for one in self._cluster.running) and to not in self._receivers(member)
+            if to not in parts.raw_node.status().progress:
+                yield f"releasing the WAL for former follower {to:x}", 2 * member.config.tick_seconds, is_over
+            elif is_down and "tick" not in vars(parts.raw_node):
+                seconds = (holds.SILENT_ELECTIONS + 1) * member.config.election_timeout_ms / 1000 + _POLL_SECONDS
+                yield f"releasing the WAL for dead follower {to:x}", seconds, is_over
 
     def _lacks_quorum(self, leader: ThreadedMember) -> bool:
         if "tick" in vars(leader.parts.raw_node):
@@ -154,13 +178,6 @@ class BackgroundChecks:
         hub = member.parts.machine.watch_hub
         if positions := _ready_positions(hub):
             yield "a lagging watcher", _POLL_SECONDS / 2, lambda: _ready_positions(hub) != positions
-
-
-def _awaits_finished_transfer(leader: ThreadedMember) -> bool:
-    """Return whether replication to a follower is paused for a snapshot that is not being sent."""
-    sending = {to for to, transfer in leader.parts.snapshotter._transfers.items() if not transfer.is_closed}
-    followers = leader.parts.raw_node._core.tracker.progress
-    return any(one.state is ProgressState.SNAPSHOT and to not in sending for to, one in followers.items())
 
 
 def _ready_positions(hub: WatchHub) -> dict[Watcher, int]:

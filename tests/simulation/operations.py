@@ -299,9 +299,10 @@ class Operations(Faults):
         await (self.kill if member.disk_seconds else self.kill_during_io)(member, seconds)
 
     async def _break_transfer(self, member: MemoryMember, _: float) -> None:
+        """Drop the connection, or kill the receiver for so long that the leader must release its WAL segments."""
         with trio.move_on_after(2):
             await self._monitor.wait_for("snapshot arriving")
-        await self.drop(member)
+        await (self.drop(member) if self._random.random() < 0.5 else self.kill(member, 3.5))
 
     async def freeze(self, member: MemoryMember, seconds: float) -> None:
         """Partition a member and stop its Raft clock, so that a leader does not notice that it was deposed."""

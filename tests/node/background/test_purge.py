@@ -30,7 +30,8 @@ class Segments(Files):
         self.removed: list[str] = []
         self.marker = WalSnapshot()
 
-    untrack_oldest = Files.purge
+    def untrack_oldest(self, max_files: int, *, first_held: None) -> list[str]:
+        return self.purge(max_files)
 
     def remove(self, names: Sequence[str]) -> None:
         self.removed += names
@@ -38,7 +39,15 @@ class Segments(Files):
 
 async def test_old_wal_and_snapshot_files_are_purged_every_30_seconds(autojump_clock: MockClock) -> None:
     wal, snapshots = Segments("1", "2", "3"), Files("a", "b", "c", "d")
-    purge = Purge(wal=wal, snapshots=snapshots, max_wals=2, max_snapshots=1, run_blocking=inline, log=null_logger())
+    purge = Purge(
+        wal=wal,
+        snapshots=snapshots,
+        max_wals=2,
+        first_held=lambda: None,
+        max_snapshots=1,
+        run_blocking=inline,
+        log=null_logger(),
+    )
     async with trio.open_nursery() as nursery:
         await nursery.start(purge.run)
         await trio.sleep(29)
@@ -53,6 +62,14 @@ async def test_old_wal_and_snapshot_files_are_purged_every_30_seconds(autojump_c
 
 async def test_a_retention_limit_of_zero_keeps_all_wal_and_snapshot_files() -> None:
     wal, snapshots = Segments("1", "2"), Files("a", "b")
-    purge = Purge(wal=wal, snapshots=snapshots, max_wals=0, max_snapshots=0, run_blocking=inline, log=null_logger())
+    purge = Purge(
+        wal=wal,
+        snapshots=snapshots,
+        max_wals=0,
+        first_held=lambda: None,
+        max_snapshots=0,
+        run_blocking=inline,
+        log=null_logger(),
+    )
     await purge.purge_once()
     assert (wal.names, snapshots.names) == (["1", "2"], ["a", "b"])
