@@ -14,6 +14,7 @@ from tempfile import NamedTemporaryFile
 import trio
 
 from tests.node.faults import Faults
+from tests.node.lagging import end_holds
 from tests.simulation import watchers
 from tests.simulation.alarms import Alarms
 from tests.simulation.clients import TIMEOUT_SECONDS, Clients
@@ -123,6 +124,7 @@ class Operations(Faults):
                     nursery.start_soon(self.slow_engine, member, 0.8)
                 await trio.sleep(random.uniform(0, 0.15))
                 deaf[member] += 1
+                end_holds(self._cluster)
                 await trio.sleep(0.3)
                 deaf[member] -= 1
             await trio.sleep(random.uniform(0, 0.4))
@@ -150,9 +152,25 @@ class Operations(Faults):
 
     async def miss_damaged(self, member: MemoryMember, _: float) -> None:
         """Make a follower miss entries whose segments are damaged."""
+        if self._random.random() < 0.5:
+            await self.abandon_transfer(member, self._random.choice([0, 3.3]))
         with self._damaged_wals():
             await self._miss_writes(self._random.choice(self._cluster.others(self._cluster.leader()) or [member]))
             await trio.sleep(0.7)
+
+    async def abandon_transfer(self, member: MemoryMember, seconds: float) -> None:
+        """Kill a follower as its snapshot arrives, and move leadership after `seconds`. Each must end the hold."""
+        behind = self._random.choice(self._cluster.others(self._cluster.leader()) or [member])
+        with self._damaged_wals():
+            await self._miss_writes(behind)
+            with trio.move_on_after(1) as waiting:
+                await self._monitor.wait_for("snapshot arriving")
+        if not waiting.cancelled_caught:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self.kill, behind, 3.5)
+                self._monitor.note("transfer abandoned")
+                await trio.sleep(seconds)
+                await self.rotate_leader(member, 0.3)
 
     def _damaged_wals(self) -> ExitStack:
         with ExitStack() as stack:
@@ -299,10 +317,9 @@ class Operations(Faults):
         await (self.kill if member.disk_seconds else self.kill_during_io)(member, seconds)
 
     async def _break_transfer(self, member: MemoryMember, _: float) -> None:
-        """Drop the connection, or kill the receiver for so long that the leader must release its WAL segments."""
         with trio.move_on_after(2):
             await self._monitor.wait_for("snapshot arriving")
-        await (self.drop(member) if self._random.random() < 0.5 else self.kill(member, 3.5))
+        await self.drop(member)
 
     async def freeze(self, member: MemoryMember, seconds: float) -> None:
         """Partition a member and stop its Raft clock, so that a leader does not notice that it was deposed."""

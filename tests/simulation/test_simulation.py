@@ -51,6 +51,17 @@ def test_a_run_that_focuses_on_the_archive_serves_entries_from_the_wal():
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("leader_seconds", [0, 3.3])
+def test_wal_segments_are_released_after_abandoned_transfers(leader_seconds):
+    """Whether the follower needs a snapshot depends on the seed."""
+    settings = {"snapshot_count": 3, "snapshot_catchup_entries": 1, "quota_backend_bytes": 0}
+    schedule = {0: Fault(1.0, "abandon_transfer", "leader", leader_seconds)}
+    worlds = (replace(draw_world(seed), size=3, has_auth=False, schedule=schedule) for seed in range(2, 22, 2))
+    reports = (run_world(replace(world, settings=world.settings | settings)) for world in worlds)
+    assert any(report.states["transfer abandoned"] for report in reports)
+
+
+@pytest.mark.slow
 def test_a_run_that_focuses_on_latency_has_one_fault_and_bounds_its_requests():
     report = run_world(draw_world(1, "latency"))
     assert report.faults == {"flood": 1}
