@@ -4,7 +4,7 @@
 next one is due only after new history has filled the freed memory.
 
 The leader compacts down to 75% of its limit. If that would take more than the older half of the history, it frees only
-that half.
+that half, and repeats this while the member is still full.
 """
 
 from __future__ import annotations
