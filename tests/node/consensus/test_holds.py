@@ -130,6 +130,20 @@ async def test_a_follower_that_responds_keeps_its_segments_while_its_disk_stalls
         assert await transfer.finish() == 1
 
 
+async def test_a_follower_that_stops_acknowledging_gets_a_larger_but_bounded_window(autojump_clock, monkeypatch):
+    monkeypatch.setattr("trioetcd.node.consensus.holds.INFLIGHT_BYTES_MAX", 2_000_000)
+    async with slow_transfer(monkeypatch, disk_seconds=0.01) as transfer:
+        await transfer.write(50)
+        transfer.leader.thread_seconds = 0.1  # delays its reads of the WAL
+        transfer.may_finish.set()
+        await transfer.cluster.wait_for(lambda: transfer.log.having("applied snapshot"), "the installation")
+        transfer.follower.stall_disk()
+        await trio.sleep(10)
+        progress = transfer.leader.parts.raw_node.status().progress[transfer.follower.id]
+        assert 2_000_000 < progress.inflight_bytes < 2_000_000 + LOG_BYTES // 6 + SEGMENT_BYTES
+        transfer.follower.release_disk()
+
+
 async def test_too_many_writes_need_a_second_snapshot(autojump_clock, monkeypatch):
     async with slow_transfer(monkeypatch) as transfer:
         await transfer.fill_and_purge()
