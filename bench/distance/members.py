@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import trio
 
@@ -17,12 +18,16 @@ from tests.harness.calls import wait_leader
 from tests.harness.relays import Relays
 from tests.harness.servers import Server, running
 from trioetcd.api import messages as m
-from trioetcd.client import Client, EtcdError, connect
+from trioetcd.client import EtcdError
+from trioetcd.client.transport.grpc_transport import GrpcConnection
+from trioetcd.client.transport.methods import METHODS
 
 RTT_SECONDS = 0.1
 LOOKUPS = 400
 _SECONDS_MAX = 120
 _TTL = 3600
+
+Call = Callable[[object], Awaitable[Any]]
 
 
 class _UncutRelays(Relays):
@@ -50,15 +55,19 @@ def serving(kind: str, folder: Path, scale: float) -> Iterator[dict[str, Callabl
         yield lines
 
 
-def _measure(servers: list[Server], request: Callable[[Client], Awaitable[Figures]], *, is_at_leader: bool) -> Figures:
+def _measure(servers: list[Server], request: Callable[[Call], Awaitable[Figures]], *, is_at_leader: bool) -> Figures:
     leader = wait_leader(servers)
     server = leader if is_at_leader else next(one for one in servers if one is not leader)
 
     async def run() -> Figures:
+        # A `Client` would repeat a read that fails, and so hide the failure.
+        connection = GrpcConnection(await trio.open_tcp_stream(*server.address), scheme="http", authority=server.name)
         with trio.fail_after(_SECONDS_MAX):
-            async with connect(server.client_url, transport="grpc", retry_seconds=0) as client:
-                await client.get("key", serializable=True)
-                return await request(client)
+            async with trio.open_nursery() as nursery:
+                await nursery.start(connection.run)
+                result = await request(lambda message: connection.call(METHODS[type(message)], message, None))
+                nursery.cancel_scope.cancel()
+        return result
 
     figures = trio.run(run)
     if wait_leader(servers) is not leader:
@@ -75,57 +84,58 @@ async def _timed(*calls: Callable[[], Awaitable[object]]) -> Figures:
     return {"round_trips": (trio.current_time() - began) / RTT_SECONDS}
 
 
-async def _put(client: Client) -> Figures:
-    return await _timed(partial(client.put, "key", "value"))
+async def _put(call: Call) -> Figures:
+    return await _timed(partial(call, m.PutRequest(key=b"key", value=b"value")))
 
 
-async def _get(client: Client) -> Figures:
-    return await _timed(partial(client.get, "key"))
+async def _get(call: Call) -> Figures:
+    return await _timed(partial(call, m.RangeRequest(key=b"key")))
 
 
-async def _renew(client: Client) -> Figures:
-    renew = partial(client.lease_keep_alive, (await client.lease_grant(_TTL)).ID)
+async def _renew(call: Call) -> Figures:
+    (lease,) = await _grant(call, 1)
+    renew = partial(call, m.LeaseKeepAliveRequest(ID=lease))
     await renew()  # a follower may have to connect to the leader first
     return await _timed(renew)
 
 
-async def _hand_over(client: Client) -> Figures:
+async def _hand_over(call: Call) -> Figures:
     """Measure from the holder's Unlock request to the waiter's Lock response."""
-    holder, waiter = await _grant(client, 2)
+    holder, waiter = await _grant(call, 2)
     name, acquired = b"lock%x" % holder, trio.Event()
-    held = await client.call(m.LockRequest(name=name, lease=holder))
+    held = await call(m.LockRequest(name=name, lease=holder))
 
     async def wait() -> None:
-        await client.call(m.LockRequest(name=name, lease=waiter))
+        await call(m.LockRequest(name=name, lease=waiter))
         acquired.set()
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(wait)
         await trio.sleep(5 * RTT_SECONDS)
-        return await _timed(partial(client.call, m.UnlockRequest(key=held.key)), acquired.wait)
+        return await _timed(partial(call, m.UnlockRequest(key=held.key)), acquired.wait)
 
 
-async def _look_up(count: int, client: Client) -> Figures:
+async def _look_up(count: int, call: Call) -> Figures:
     failed = 0
 
     async def look_up(lease: int) -> None:
         nonlocal failed
         try:
-            response = await client.lease_time_to_live(lease)
+            response = await call(m.LeaseTimeToLiveRequest(ID=lease))
         except EtcdError:
             failed += 1
         else:
             failed += lease != response.ID or response.TTL <= 0
 
-    figures = await _timed(*[partial(look_up, lease) for lease in await _grant(client, count)])
+    figures = await _timed(*[partial(look_up, lease) for lease in await _grant(call, count)])
     return figures | {"failed": failed}
 
 
-async def _grant(client: Client, count: int) -> list[int]:
+async def _grant(call: Call, count: int) -> list[int]:
     leases = []
 
     async def grant() -> None:
-        leases.append((await client.lease_grant(_TTL)).ID)
+        leases.append((await call(m.LeaseGrantRequest(TTL=_TTL))).ID)
 
     async with trio.open_nursery() as nursery:
         for _ in range(count):
