@@ -17,10 +17,10 @@ from typing import Any
 
 from bench.clusters import KINDS, configure
 from bench.commands import client_command
-from bench.distance import transfer
 from bench.distance.members import RTT_SECONDS
 from bench.measure import BenchError, run_generator
 from bench.tables import Figures
+from tests.harness import transfer
 from tests.harness.relays import Link, Relays
 from tests.harness.releases import extract_earlier_version
 from tests.harness.servers import REPOSITORY, running

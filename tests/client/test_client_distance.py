@@ -10,7 +10,7 @@ from statistics import mean
 import pytest
 import trio
 
-from bench.distance.transfer import waits_beside
+from tests.harness.transfer import waits_beside
 from tests.node.distance import distant_cluster
 from trioetcd.client import connect
 from trioetcd.testing.cluster import MemoryCluster

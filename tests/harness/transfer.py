@@ -2,6 +2,7 @@
 
 It imports only the client library, so that `PYTHONPATH` can select an earlier version of that.
 """
+# ruff: noqa: T201
 
 from __future__ import annotations
 
