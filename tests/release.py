@@ -1,6 +1,6 @@
 """Runs the long checks that CI leaves out, and prints one summary.
 
-The matrices and the random runs get a seeded share of a fixed CPU time, which is planned for two hours on two cores.
+The matrices and the random runs get a seeded share of a fixed CPU time, which is planned for 130 minutes on two cores.
 `--full` runs them completely. If an identity rule has changed since the previous release, the matrix of starts is
 always complete.
 
