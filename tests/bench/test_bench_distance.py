@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 import trio
 
-from bench.distance import report, transfer
+from bench.distance import report
 from bench.options import parse_arguments
+from tests.harness import transfer
 from tests.harness.relays import Link, Relays
 from tests.harness.servers import lone_member, running
 
