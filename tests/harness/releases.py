@@ -25,6 +25,7 @@ RELEASES = {
     "1.1.0": "748ac5d8057fe80476decee26ff516f0f0ad3c4c",
     "1.2.0": "89de7a20b78785c22d02ea63eee591548b0c1b94",
     "1.3.0": "008f78827a6436054b4fbc76d6f63fe047764366",
+    "1.4.0": "f5e473f786c44b5a5d9e01cc520997ee32e5b9d4",
 }
 PREVIOUS = [*RELEASES][-1]
 
