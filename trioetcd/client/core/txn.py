@@ -1,11 +1,12 @@
 """Builders for the comparisons and operations of a transaction.
 
 ```python
-await client.txn(
-    compare=[version_of("lock") == 0],
-    success=[put_op("lock", "mine")],
-    failure=[get_op("lock")],
+response = await client.txn(
+    compare=[version_of("config/color") == 0],
+    success=[put_op("config/color", "blue")],
+    failure=[get_op("config/color")],
 )
+print("created" if response.succeeded else "it exists")
 ```
 """
 

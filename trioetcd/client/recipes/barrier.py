@@ -27,8 +27,8 @@ class Barrier:
         """Hold the barrier for the duration of the block.
 
         Raises FailedPrecondition if it is already held. The barrier's key has a lease of `ttl` seconds, so it is also
-        released if this process dies. If the lease is lost or the key is deleted, the block is cancelled and
-        LeaseLost is raised.
+        released that long after this process dies. A restarted process should therefore call `wait` first. If the lease
+        is lost or the key is deleted, the block is cancelled and LeaseLost is raised.
         """
         async with self._calls.lease(ttl) as lease:
             created = await self._calls.txn(
