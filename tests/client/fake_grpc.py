@@ -34,6 +34,8 @@ class GrpcCall:
         self.path = PATHS[stream.head.path]
         self.headers = {NAMES.get(name, name): value for name, value in stream.head.fields}
         self.departed = trio.Event()
+        self.half_closed = trio.Event()
+        self.is_started = False
         self._server = server
         self._stream = stream
         self._has_begun = False
@@ -119,6 +121,11 @@ class GrpcServer:
         except* (trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # the client or the test closed the connection
 
+    def _start(self, call: GrpcCall, nursery: trio.Nursery) -> None:
+        if not call.is_started:
+            call.is_started = True
+            nursery.start_soon(self._handler, call)
+
     async def _run(self) -> None:
         async with trio.open_nursery() as nursery:
             await self.flush()
@@ -126,14 +133,17 @@ class GrpcServer:
                 for event in self.http.receive(bytes(data)):
                     if isinstance(event, Stream):
                         event.owner = GrpcCall(self._member, self, event)
+                        if event.ended:
+                            event.owner.half_closed.set()
                         if event.ended or event.body:
-                            nursery.start_soon(self._handler, event.owner)
+                            self._start(event.owner, nursery)
                     elif isinstance(event, StreamReset):
                         event.stream.owner.departed.set()
                     elif isinstance(event, DataReceived):
                         event.stream.body += event.data
                         if event.ended:
-                            nursery.start_soon(self._handler, event.stream.owner)
+                            event.stream.owner.half_closed.set()
+                            self._start(event.stream.owner, nursery)
                 self.http.ack_pings()
                 await self.flush()
             nursery.cancel_scope.cancel()

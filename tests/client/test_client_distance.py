@@ -22,8 +22,8 @@ NARROW = 5 * MB / 8
 
 
 @asynccontextmanager
-async def distant_client(rtt_seconds, bytes_per_second=math.inf):
-    """Yield a cluster and a connected client. Only HTTP/2's windows limit the data in transit."""
+async def distant_client(rtt_seconds, bytes_per_second=math.inf, *, buffer_bytes=100 * MB):
+    """Yield a cluster and a connected client. By default, only HTTP/2's windows limit the data in transit."""
 
     async def deliver(arrive):
         await trio.sleep(rtt_seconds / 2)
@@ -36,7 +36,7 @@ async def distant_client(rtt_seconds, bytes_per_second=math.inf):
             arrive()
 
     cluster = MemoryCluster(1)
-    cluster.network.transit, cluster.network.buffer_bytes = transit, 100 * MB
+    cluster.network.transit, cluster.network.buffer_bytes = transit, buffer_bytes
     async with trio.open_nursery() as nursery, cluster:
         (member,) = cluster.members
         cluster.network.limit_bandwidth("far", member.name, bytes_per_second)
@@ -78,17 +78,27 @@ async def test_an_upload_of_30_mb_takes_few_round_trips(autojump_clock, value_by
         assert await seconds_of(upload(client, 30, value_bytes)) / 0.1 < round_trips_max
 
 
-@pytest.mark.parametrize(("transfer", "mean_seconds", "worst_seconds"), [(download, 1.18, 1.72), (upload, 4.8, 9.6)])
+@pytest.mark.parametrize(("transfer", "mean_seconds", "worst_seconds"), [(download, 1.18, 1.72), (upload, 1.6, 2.5)])
 async def test_small_calls_on_a_narrow_link_wait_no_longer_than_with_fixed_windows(
     autojump_clock, transfer, mean_seconds, worst_seconds
 ):
-    """The times are those of 1.3.0, whose windows were fixed at 1 MiB."""
+    """A call waits for one window of 1 MiB, and during an upload also for the next credit."""
     async with distant_client(0.04, NARROW) as (cluster, client):
         await upload(cluster.client, 6, MB)
         waits = await waits_beside(partial(transfer, client, 6), client)
     assert mean(waits["get"]) < 1.1 * mean_seconds
     assert max(waits["get"]) < 1.1 * worst_seconds
     assert max(waits["watch"]) < 1.1 * 1.7
+
+
+@pytest.mark.parametrize(("value_bytes", "seconds_max"), [(MB, 0.5), (10_000, 2)])
+async def test_a_renewal_overtakes_the_queued_puts_of_its_client(autojump_clock, value_bytes, seconds_max):
+    async with distant_client(0.04, NARROW, buffer_bytes=65_536) as (_, client), trio.open_nursery() as nursery:
+        lease = (await client.lease_grant(60)).ID
+        nursery.start_soon(upload, client, 6, value_bytes)
+        for _ in range(3):
+            await trio.sleep(0.5)
+            assert await seconds_of(client.lease_keep_alive(lease)) < seconds_max
 
 
 async def test_the_window_for_uploads_falls_back_when_the_link_slows_down(autojump_clock):

@@ -35,8 +35,7 @@ async def download(client: Client, prefix: str, count: int) -> None:
 async def waits_beside(transfer: Callable[[], Awaitable[None]], client: Client) -> dict[str, list[float]]:
     """Return the latencies of small requests during a transfer.
 
-    The client sends its oldest stream first, so a get waits for all the puts before it, whatever the window. A watch is
-    created on a stream that is already open, so it waits only for the data that the window has admitted.
+    A get opens a new stream, while a watch is created on a stream that is already open and older than the transfer.
     """
     waits: dict[str, list[float]] = {"get": [], "watch": []}
     done = trio.Event()

@@ -17,7 +17,8 @@ class Method(NamedTuple):
     """Describes one RPC.
 
     `is_streamed` means that the server sends a stream of responses. `has_one_request` means that the client must
-    half-close the stream after its request, because the server may wait for that.
+    half-close the stream after its request, because the server may wait for that. Otherwise it must not do so before it
+    has the response.
     """
 
     response: type[Any]

@@ -94,7 +94,7 @@ class Collector:
             data = b"\0" + len(request).to_bytes(4) + request
             call = connection.open(encode_block(fields), data, ends=True, is_fully_read=True)
             while not call.is_closed:
-                if connection.has_output:
+                while connection.has_output:
                     await stream.send_all(connection.take_output())
                 received = await stream.receive_some(65_536)
                 if not received:

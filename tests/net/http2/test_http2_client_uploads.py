@@ -1,0 +1,105 @@
+"""The order in which the HTTP/2 client frames large and small requests."""
+
+from __future__ import annotations
+
+from itertools import groupby
+
+from tests.net.http2.rig import split
+from trioetcd.net.http2 import ClientConnection, encode_block
+from trioetcd.net.http2 import frames as f
+
+REQUEST = encode_block([(b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/a"), (b":authority", b"x")])
+MB = 1_000_000
+
+
+def connected(*, window=100 * MB, stream_window=100 * MB):
+    client = ClientConnection()
+    client.receive(f.settings({f.Setting.INITIAL_WINDOW_SIZE: stream_window}))
+    client.receive(f.window_update(0, window - f.WINDOW_DEFAULT))
+    client.take_output()
+    return client
+
+
+def request(client, size):
+    return client.open(REQUEST, bytes(size), ends=True, is_fully_read=True)
+
+
+def drain(client):
+    """Return the stream ID and the size of each run of DATA frames."""
+    output = b""
+    while client.has_output:
+        output += client.take_output()
+    frames = [(stream_id, len(payload)) for kind, _, stream_id, payload in split(output) if kind == f.DATA]
+    return [(stream_id, sum(size for _, size in run)) for stream_id, run in groupby(frames, key=lambda one: one[0])]
+
+
+def respond(client, stream):
+    client.confirm_upload(client.receive(f.frame(f.HEADERS, f.END_HEADERS | f.END_STREAM, stream.id, b"")))
+
+
+def test_a_small_request_overtakes_large_ones_which_stay_in_order():
+    client = connected()
+    first, second = request(client, MB), request(client, MB)
+    assert len(client.take_output()) < 66_000
+    small = request(client, 10_000)
+    assert drain(client) == [(small.id, 10_000), (first.id, MB - 65_536), (second.id, MB)]
+
+
+def test_a_tiny_request_gets_the_next_credit_of_an_exhausted_connection():
+    client = connected(window=100_000)
+    large = request(client, 150_000)
+    assert drain(client) == [(large.id, 100_000)]
+    medium, tiny = request(client, 10_000), request(client, 20)
+    assert drain(client) == []
+    client.receive(f.window_update(0, MB))
+    assert drain(client) == [(tiny.id, 20), (large.id, 50_000), (medium.id, 10_000)]
+
+
+def test_a_stream_without_credit_keeps_its_place_and_blocks_no_other():
+    client = connected(stream_window=100_000)
+    first, second = request(client, 300_000), request(client, 300_000)
+    assert drain(client) == [(first.id, 100_000), (second.id, 100_000)]
+    client.receive(f.window_update(second.id, 50_000) + f.window_update(first.id, 50_000))
+    assert drain(client) == [(first.id, 50_000), (second.id, 50_000)]
+    client.receive(f.settings({f.Setting.INITIAL_WINDOW_SIZE: MB}))
+    assert drain(client) == [(first.id, 150_000), (second.id, 150_000)]
+
+
+def test_the_rest_of_a_cancelled_request_is_not_sent():
+    client = connected()
+    first, second = request(client, MB), request(client, MB)
+    client.take_output()
+    client.cancel(first)
+    assert drain(client) == [(second.id, MB)]
+
+
+def test_the_messages_of_one_stream_stay_in_order_and_its_end_needs_no_credit():
+    client = connected(window=2 * 65_536)
+    stream = client.open(REQUEST, bytes(2 * 65_536 - 1), ends=False, is_fully_read=False)
+    client.send(stream, b"!")
+    client.send(stream, b"", ends=True)
+    output = client.take_output() + client.take_output()
+    assert split(output)[-2:] == [(f.DATA, 0, stream.id, b"!"), (f.DATA, f.END_STREAM, stream.id, b"")]
+    assert not client.has_output
+
+
+def test_the_response_to_a_call_that_overtook_an_upload_does_not_confirm_it():
+    client = connected()
+    large = request(client, MB)
+    client.take_output()
+    small = request(client, 20)
+    drain(client)
+    respond(client, small)
+    assert client.upload_bytes == MB
+    respond(client, large)
+    assert client.upload_bytes == 0
+
+
+def test_the_response_to_a_later_call_confirms_a_cancelled_upload():
+    client = connected()
+    large = request(client, MB)
+    client.take_output()
+    client.cancel(large)
+    assert client.upload_bytes == 65_536
+    respond(client, request(client, 20))
+    assert client.upload_bytes == 0
