@@ -7,8 +7,10 @@ If one of these tests fails after an upgrade, adapt the module that it names bef
 from __future__ import annotations
 
 import ast
+import logging
 import re
 import sys
+import threading
 import tomllib
 from pathlib import Path
 from types import SimpleNamespace
@@ -85,10 +87,9 @@ def test_a_simulation_runs_with_a_warning_if_the_scheduler_cannot_be_seeded(monk
         assert simulate(sleep) == 60
 
 
-def test_hpack_exposes_its_integer_codec() -> None:
-    """Used by `blocks.py`, `decoder.py` and `headers.py` in `net/http2`. The example is from RFC 7541, C.1.2."""
-    assert hpack.hpack.encode_integer(1337, 5) == b"\x1f\x9a\x0a"
-    assert hpack.hpack.decode_integer(b"\x1f\x9a\x0a\xff", 5) == (1337, 3)
+def test_logging_exposes_its_lock() -> None:
+    """Used by `client/log.py`. Without it, closing a client waits longer for a handler that the caller blocks."""
+    assert isinstance(logging._lock, type(threading.RLock()))
 
 
 def test_hpack_exposes_its_huffman_codec() -> None:
@@ -152,4 +153,4 @@ def test_only_allowlisted_modules_import_library_internals() -> None:
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.ImportFrom) and internal.match(node.module or "")
     }
-    assert importers == {"net/http2/blocks.py", "net/http2/decoder.py", "net/http2/headers.py", "net/tls/openssl.py"}
+    assert importers == {"net/http2/decoder.py", "net/http2/headers.py", "net/tls/openssl.py"}

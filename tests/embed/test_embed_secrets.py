@@ -30,7 +30,7 @@ TOKEN = re.compile(r"(?<![A-Za-z])[A-Za-z]{16}\.\d+|eyJ[\w-]+\.[\w-]+\.")
 """A simple token or a JWT."""
 
 LIBRARIES_THAT_LOG = {
-    "hpack": "its decoder, encoder and table log headers, so we use only its integer and Huffman codecs",
+    "hpack": "its decoder, encoder and table log headers, so we use only its static table and Huffman codec",
     "prometheus-client": "only its Graphite bridge, which we do not use",
     "structlog": "only what we pass to it",
     "trio": "errors of accept(), instruments and abandoned generators",

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from hpack.hpack import encode_integer
+from trioetcd.net.http2.integers import encode_integer
 
 _STATUS_200: Final = b"\x88"
 _FIRST_INDEX: Final = 62
@@ -61,7 +61,7 @@ def encode_block(fields: Sequence[tuple[bytes, bytes]], *, status: int | None = 
 
 
 def _string(text: bytes) -> bytes:
-    return bytes(encode_integer(len(text), 7)) + text
+    return encode_integer(len(text), 7) + text
 
 
 class Table:

@@ -2,7 +2,7 @@
 
 The obvious choice is `hpack.Decoder`. It logs every block and field at DEBUG, and quotes blocks in its errors, so a
 host program's log would contain auth tokens. Silencing its loggers would change the host's logging configuration. So
-hpack provides only the static table and the codecs for integers and strings.
+hpack provides only the static table and the Huffman codec.
 
     1xxxxxxx   a field from the tables, by index
     01xxxxxx   a name's index (or 0 and a name), then a value; the field enters the dynamic table
@@ -16,18 +16,17 @@ from collections import deque
 from typing import Final
 
 from hpack import HPACKError
-from hpack.hpack import decode_integer
 from hpack.huffman_table import decode_huffman
 from hpack.table import HeaderTable
 
 from trioetcd.net.http2.blocks import TABLE_BYTES
 from trioetcd.net.http2.frames import ConnectionFault, ErrorCode
+from trioetcd.net.http2.integers import read_integer
 
 Field = tuple[bytes, bytes]
 
 _STATIC_TABLE: Final = HeaderTable.STATIC_TABLE
 _FIELD_OVERHEAD_BYTES: Final = 32
-_INTEGER_BYTES_MAX: Final = 6  # enough for 32 bits
 
 
 class Decoder:
@@ -100,10 +99,9 @@ def field_bytes(field: Field) -> int:
 
 def _read_integer(block: bytes, at: int, prefix_bits: int) -> tuple[int, int]:
     try:
-        number, used = decode_integer(block[at : at + _INTEGER_BYTES_MAX], prefix_bits)
-    except HPACKError:
-        raise _invalid("an integer is truncated or too long") from None
-    return number, at + used
+        return read_integer(block, at, prefix_bits)
+    except ValueError as error:
+        raise _invalid(str(error)) from None
 
 
 def _read_string(block: bytes, at: int) -> tuple[bytes, int]:

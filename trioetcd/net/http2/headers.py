@@ -14,13 +14,13 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 
 from hpack import HPACKError
-from hpack.hpack import decode_integer
 from hpack.huffman import HuffmanEncoder
 from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 from hpack.huffman_table import decode_huffman
 
 from trioetcd.net.http2.decoder import Decoder, field_bytes
 from trioetcd.net.http2.frames import ErrorCode, StreamFault
+from trioetcd.net.http2.integers import read_integer
 
 HEADER_LIST_BYTES_MAX: Final = 65_536
 """The maximum header list size, as defined in RFC 9113 section 6.5.2. It allows for a 60 kB token."""
@@ -122,13 +122,12 @@ def _is_boundary(block: bytes, position: int) -> bool:
         while at < position:
             first = block[at]
             bits = 7 if first & 0x80 else 6 if first & 0x40 else 5 if first & 0x20 else 4
-            index, used = decode_integer(block[at : at + 8], bits)
-            at += used
+            index, at = read_integer(block, at, bits)
             if bits in (4, 6):
                 for _ in range(1 if index else 2):
-                    size, used = decode_integer(block[at : at + 8], 7)
-                    at += used + size
-    except HPACKError:
+                    size, at = read_integer(block, at, 7)
+                    at += size
+    except ValueError:
         return False
     return at == position
 
