@@ -15,7 +15,7 @@ import pytest
 import trio
 
 from tests.client.flavors import FLAVORS, for_each_client
-from trioetcd.client import blocks
+from trioetcd.client import blocks, log
 from trioetcd.client.core import lease
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
@@ -33,6 +33,7 @@ def etcd():
 
 
 def logged(caplog, level):
+    log.flush()
     return [one.getMessage() for one in caplog.records if one.name == "trioetcd.client" and one.levelno == level]
 
 

@@ -28,7 +28,7 @@ from tests.client import stress
 from tests.client.stress_hosts import Host, hosts
 from tests.harness.relays import Relays
 from tests.harness.servers import Server, cluster_of, running
-from trioetcd.client import Client, EtcdError, blocking, connect
+from trioetcd.client import Client, EtcdError, blocking, connect, log
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 WAIT_SECONDS_MAX = 120.0
@@ -141,6 +141,7 @@ async def run_programs(
     assert not nursery.cancel_scope.cancelled_caught, (
         "timed out waiting for the watch, mirror and election observer clients to see the final write"
     )
+    await in_thread(log.flush)
     history.doubts = [message for message in caplog.messages if "may have lost" in message]
     await in_thread(with_client, stress.check, history, hosts)
     print(f"{len(history.completed)} operations, {len(history.totals)} totals, {len(history.stored)} items")  # noqa: T201

@@ -24,7 +24,7 @@ import trio
 from tests.client.flavors import FLAVORS, for_each_client
 from tests.harness.servers import lone_member, running
 from trioetcd.api import messages as m
-from trioetcd.client import FutureRevision, InvalidValue, decode_value, put_op
+from trioetcd.client import FutureRevision, InvalidValue, decode_value, log, put_op
 from trioetcd.client.core.values import encode_value
 from trioetcd.client.core.watch import Revisions
 from trioetcd.testing.server import MemoryServer
@@ -155,6 +155,7 @@ async def test_a_value_that_does_not_decode_is_reported_and_does_not_end_the_mir
             ]
             assert ["k/early" in mirror.errors, "k/good" in mirror.errors] == [True, False]
             assert mirror.errors["k/late"] is mirror.errors.get("k/late") is mirror.errors[b"k/late"]
+            log.flush()
             assert ["k/early" in caplog.text, "k/late" in caplog.text] == [True, True]
             with pytest.raises(InvalidValue, match="the value of b'k/late' is not a Job") as raised:
                 await client.get_value("k/late", value_type=Job)

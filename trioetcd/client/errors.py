@@ -130,7 +130,7 @@ class LeaseLost(EtcdError):
 
 
 class LockTimeout(EtcdError):
-    """The lock was still held by another client when the timeout expired."""
+    """The lock was still held when the timeout expired. Its holder may be the same client, or even the caller."""
 
     def __init__(self, message: str) -> None:
         super().__init__(Code.DEADLINE_EXCEEDED, message)

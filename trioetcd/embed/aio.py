@@ -27,6 +27,7 @@ def embed(
     **settings: object,
 ) -> AbstractAsyncContextManager[Client]:
     """Like `trioetcd.embed.embed`, with an asyncio client."""
+    member.standard_logger()
     running = partial(
         member.embed, data_dir, credentials=credentials, wait_ready=wait_ready, join=join, join_tls=join_tls, **settings
     )

@@ -28,6 +28,7 @@ def embed(
     **settings: object,
 ) -> Iterator[Client]:
     """Like `trioetcd.embed.embed`, with a blocking client. If the member fails, the next call raises its error."""
+    member.standard_logger()
     thread = TrioThread(name="trioetcd member")
     try:
         runner = Runner(thread, None)

@@ -17,6 +17,7 @@ from functools import cache
 from pathlib import Path
 from random import Random
 
+from trioetcd.client.misuse import needs_with
 from trioetcd.storage.filesystem import DirectoryInUse, FileIdentity
 from trioetcd.testing.disk_content import CrashMode, Inode, NameChange, surviving_names
 
@@ -107,6 +108,7 @@ class MemoryFileSystem:
         for directory in sorted(directories & {change.directory for change in self._name_changes}, reverse=True):
             self.sync_directory(directory)
 
+    @needs_with
     @contextmanager
     def lock(self, path: Path, /) -> Iterator[None]:
         """Hold an exclusive lock on `path`. Raises DirectoryInUse if it is already locked."""

@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
-import logging
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -34,6 +33,7 @@ from typing import Annotated, Any, ClassVar, Final, NamedTuple, get_args, get_or
 import msgspec
 
 from trioetcd.client.core.type_aliases import target_of
+from trioetcd.client.log import LOGGER
 
 UNUSABLE_TYPE: Final = (TypeError, NameError, AttributeError, SyntaxError, RecursionError)
 """Raised for a type that has no decoder, or whose annotations cannot be evaluated."""
@@ -124,7 +124,7 @@ def _pydantic_codec(kind: Any, parts: list[Any]) -> Codec:
             decode=lambda data: _validate(adapter.validate_python, as_data(unvalidated.decode(data)))
         )
     if any(_holds_bytes(part) for part in parts if part is kind or field_types(part) if not is_model(part)):
-        logging.getLogger("trioetcd.client").warning(_MIXED_BYTES, kind)
+        LOGGER.warning(_MIXED_BYTES, kind)
     return Codec(partial(adapter.dump_json, round_trip=True, warnings=False), partial(_validate, adapter.validate_json))
 
 

@@ -36,8 +36,8 @@ from trioetcd.client.blocks import (
     wait_cleanup,
 )
 from trioetcd.client.errors import EtcdError, LeaseLost, LeaseNotFound
+from trioetcd.client.log import LOGGER
 from trioetcd.client.transport.channel import Caller, ClientClosed, LimitedWait
-from trioetcd.client.transport.contact import LOGGER
 from trioetcd.client.transport.failures import is_final, is_over_limit
 from trioetcd.delays import DoublingDelay
 from trioetcd.error_groups import sole_error

@@ -112,7 +112,7 @@ class KeyQueue:
         found = await self.persist(self.candidates)
         while ahead := [pair for pair in found.kvs if pair.create_revision < place.revision]:
             if trio.current_time() >= deadline:
-                raise LockTimeout(f"the lock {self.name!r} is held by another client")
+                raise LockTimeout(f"the lock {self.name!r} is still held")
             with trio.move_on_at(deadline):
                 await self._wait_gone(max(ahead, key=_CREATED), seen_at=revision_of(found))
             found = await self.persist(self.candidates)

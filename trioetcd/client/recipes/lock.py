@@ -29,11 +29,16 @@ class Lock(Ownership):
 
 @asynccontextmanager
 async def open_lock(
-    *, queue: KeyQueue, lease: AbstractAsyncContextManager[Lease], timeout: float | None, deadline: float
+    *,
+    queue: KeyQueue,
+    lease: AbstractAsyncContextManager[Lease],
+    timeout: float | None,
+    deadline: float,
+    may_wait: bool = True,
 ) -> AsyncIterator[Lock]:
     """Hold a lock, and keep its lease alive, for the duration of the block. `timeout` expires at `deadline`."""
     with expecting_responses(queue.channel, deadline, f"a lock with timeout={timeout}") as acquiring:
-        async with lease as kept, queue.own(kept, b"", deadline=deadline) as place:
+        async with lease as kept, queue.own(kept, b"", deadline=deadline if may_wait else -math.inf) as place:
             acquiring.deadline = math.inf
             if acquiring.cancel_called:  # too late to lift the deadline
                 await trio.lowlevel.checkpoint()

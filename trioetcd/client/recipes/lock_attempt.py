@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Final
+from typing import Any, Final
 
 import trio
 
@@ -15,12 +16,23 @@ from trioetcd.client.recipes.key_queue import KeyQueue
 from trioetcd.client.recipes.lock import Lock, open_lock
 from trioetcd.client.recipes.timeouts import check_timeout, deadline_after
 
+REENTERED: Final = "this lock is not reentrant, and the caller is already inside its `with` block"
+
 
 class Turns:
     """What the attempts of one lock object share."""
 
-    def __init__(self, queue: KeyQueue, open_lease: Callable[[], AbstractAsyncContextManager[Lease]]) -> None:
+    def __init__(
+        self,
+        queue: KeyQueue,
+        open_lease: Callable[[], AbstractAsyncContextManager[Lease]],
+        *,
+        is_shared: bool,
+        blocks: list[Any],
+    ) -> None:
         self.queue = queue
+        self.is_shared = is_shared
+        self.blocks = blocks
         self._open_lease = open_lease
         self._turn = trio.Semaphore(1)
         self._count = 0
@@ -66,7 +78,10 @@ class Attempt:
         self.actor: Final = actor
         self.turn = 0
         """Orders the attempts of one object, once they have had their turns."""
+        self.blocks: Final = turns.blocks
+        """The acquisitions that hold the object, or a copy of it for a decorated call, in a `with` block."""
         self._turns = turns
+        self._may_wait = True
         self._timeout = timeout
         self._lock: Lock | None = None
         self._keeps_turn = False
@@ -86,6 +101,13 @@ class Attempt:
         """True if the next caller need not wait for this attempt to clean up."""
         return self._lock is not None and self._lock.lost and not self._keeps_turn
 
+    def refuse_endless_wait(self) -> None:
+        """The caller already holds the lock. A reader waits only if a writer is queued, which `hold` finds out."""
+        if self._timeout in (None, math.inf):
+            if not self._turns.is_shared:
+                raise RuntimeError(REENTERED)
+            self._may_wait = False
+
     @asynccontextmanager
     async def hold(self, *, keeps_turn: bool) -> AsyncIterator[Lock]:
         """Hold the lock during the block. With `keeps_turn`, a success makes other callers wait for `pass_turn`."""
@@ -94,12 +116,18 @@ class Attempt:
         self.turn = await turns.take(self, deadline)
         try:
             lease = turns.replace_lease()
-            async with open_lock(queue=turns.queue, lease=lease, timeout=timeout, deadline=deadline) as lock:
+            async with open_lock(
+                queue=turns.queue, lease=lease, timeout=timeout, deadline=deadline, may_wait=self._may_wait
+            ) as lock:
                 self._keeps_turn, self._lock = keeps_turn, lock
                 try:
                     yield lock
                 finally:
                     self._has_exited = True
+        except LockTimeout:
+            if self._may_wait or self._lock is not None:
+                raise
+            raise RuntimeError(REENTERED) from None
         finally:
             if not self._keeps_turn:
                 self.pass_turn()

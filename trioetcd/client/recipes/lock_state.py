@@ -13,6 +13,9 @@ others wait for it, and `release` raises RuntimeError, as does acquiring the obj
 A lost acquisition stays until it is released or a new one succeeds. If the new one belongs to another running caller,
 the earlier caller still sees its own, so that it can neither use nor release the lock of its successor.
 
+A decorated call holds a copy of the object, so that concurrent calls of a reader overlap. Between an object and its
+copies, acquiring raises that RuntimeError only if it would wait forever.
+
 This module is the callers' side, and any thread may use it. `lock_attempt` is the side of the Trio thread.
 """
 
@@ -22,17 +25,16 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from enum import Enum, auto
-from typing import Final, Generic, Literal, TypeVar
+from typing import Final, Generic, Literal, Self, TypeVar
 
 from trioetcd.client.blocks import Actor
-from trioetcd.client.recipes.lock_attempt import Attempt
+from trioetcd.client.recipes.lock_attempt import REENTERED, Attempt
 
 LockState = Literal["free", "waiting", "held", "lost", "releasing"]
 FindActor = Callable[[], Actor]
 
 NOT_ACQUIRED: Final = "this lock object has not been acquired; enter it in a `with` block, or call `acquire` first"
 _HELD_BY_BLOCK: Final = "this lock is held by a `with` block, which releases it on exit"
-_REENTERED: Final = "this lock is not reentrant, and the caller is already inside its `with` block"
 
 
 class Phase(Enum):
@@ -66,9 +68,18 @@ class Acquisition(ABC):
         self.phase = Phase.RELEASING
         return True
 
+    def unlist(self) -> None:
+        """Let the callers of other copies wait for this acquisition, because it is about to end."""
+        with suppress(ValueError):  # it is no block, or not listed anymore
+            self.attempt.blocks.remove(self)
+
     @abstractmethod
     def encloses_caller(self) -> bool:
         """Return True inside the acquisition's own `with` block."""
+
+    def holds_up(self, later: Self) -> bool:  # noqa: ARG002 # subclasses compare the callers
+        """Return True if this block cannot exit while the caller waits for `later`, and nothing ends that wait."""
+        return self.encloses_caller()
 
     @abstractmethod
     def end(self) -> None:
@@ -113,11 +124,16 @@ class Acquisitions(Generic[A]):
     def acquiring(self, acquisition: A) -> Iterator[None]:
         """The block enters `attempt.hold`. If it succeeds, the lock is held."""
         if (newest := self.newest) is not None and newest.encloses_caller():
-            raise RuntimeError(_REENTERED)
+            raise RuntimeError(REENTERED)
+        blocks: list[A] = acquisition.attempt.blocks
+        if any(one.phase is Phase.OWNED and one.holds_up(acquisition) and not one.is_lost for one in blocks.copy()):
+            acquisition.attempt.refuse_endless_wait()
         try:
             self._all.append(acquisition)
             yield
             acquisition.phase = Phase.OWNED
+            if acquisition.is_block:
+                blocks.append(acquisition)
             self._forget_earlier(
                 acquisition, lambda actor: actor == acquisition.attempt.actor or not actor.is_running()
             )
@@ -158,5 +174,6 @@ class Acquisitions(Generic[A]):
             self._remove(acquisition)
 
     def _remove(self, acquisition: A) -> None:
+        acquisition.unlist()
         with suppress(ValueError):  # another thread has just done so
             self._all.remove(acquisition)

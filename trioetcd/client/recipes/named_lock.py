@@ -6,13 +6,14 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from types import TracebackType
-from typing import Final
+from typing import Any, Final
 
 import trio
 
 from trioetcd.api import messages as m
 from trioetcd.client.blocks import Actor, Tasks, wait_cleanup
 from trioetcd.client.core.lease import Lease
+from trioetcd.client.decorators import F, decorate
 from trioetcd.client.errors import LockTimeout
 from trioetcd.client.recipes.key_queue import KeyQueue
 from trioetcd.client.recipes.lock import Lock
@@ -25,8 +26,12 @@ _CLOSED: Final = "this client is closed"
 class NamedLock:
     """A reusable lock; created by `Client.lock`, `Client.read_lock` and `Client.write_lock`.
 
-    Use it in an `async with` block, or call `acquire` and `release`. It is not reentrant. Tasks may share the object,
-    but it has one holder at a time, so each concurrent reader of a read-write lock needs its own object.
+    Use it in an `async with` block, or call `acquire` and `release`. Tasks may share the object, but it has one holder
+    at a time, so each concurrent reader of a read-write lock needs its own object. As a decorator, it holds the lock
+    while the function's body runs.
+
+    Locks are not reentrant. Entering this object inside its own block raises RuntimeError, as does a nested call of a
+    function that it decorates if that call would wait forever. Two objects for one name wait for each other.
     """
 
     def __init__(
@@ -37,13 +42,16 @@ class NamedLock:
         open_lease: Callable[[], AbstractAsyncContextManager[Lease]],
         timeout: float | None,
         tasks: Tasks | None,
+        _blocks: list[Any] | None = None,
     ) -> None:
         self._queue = queue
         self._holders = holders
         self._open_lease = open_lease
         self._timeout = timeout
         self._tasks = tasks
-        self._turns = Turns(queue, open_lease)
+        self._turns = Turns(
+            queue, open_lease, is_shared=queue is not holders, blocks=[] if _blocks is None else _blocks
+        )
         self._acquisitions: Acquisitions[_WithBlock | _Keeper] = Acquisitions()
 
     def __repr__(self) -> str:
@@ -51,6 +59,9 @@ class NamedLock:
 
     def describe(self, state: LockState) -> str:
         return f"<NamedLock {self._queue.name!r}, {state}>"
+
+    def __call__(self, function: F) -> F:
+        return decorate(function, self.copy, is_async=True)
 
     async def __aenter__(self) -> Lock:
         block = _WithBlock(self.attempt())
@@ -132,13 +143,14 @@ class NamedLock:
         return Attempt(self._turns, actor or _current_actor(), seconds)
 
     def copy(self) -> NamedLock:
-        """Return another object for the same lock."""
+        """Return an object for one call of a function that this object decorates."""
         return NamedLock(
             queue=self._queue,
             holders=self._holders,
             open_lease=self._open_lease,
             timeout=self._timeout,
             tasks=self._tasks,
+            _blocks=self._turns.blocks,
         )
 
     @property

@@ -14,8 +14,8 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.client.blocks import PATIENCE_SECONDS, Tasks, wait_cleanup
 from trioetcd.client.errors import EtcdError, Unavailable
+from trioetcd.client.log import LOGGER
 from trioetcd.client.transport.channel import ClientClosed
-from trioetcd.client.transport.contact import LOGGER
 from trioetcd.client.transport.failures import Meaning, meaning_of
 
 Write = Callable[[bytes, bytes], Awaitable[object]]

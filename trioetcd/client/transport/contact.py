@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import logging
 import math
 from typing import Final
 
 import trio
 
-LOGGER: Final = logging.getLogger("trioetcd.client")
-LOGGER.addHandler(logging.NullHandler())  # a library prints nothing unless the program configures logging
+from trioetcd.client.log import LOGGER
 
 _SUSPECT_SECONDS: Final = 30.0
 STALL_SECONDS: Final = 1.0

@@ -14,7 +14,8 @@ import trio
 
 from trioetcd.api.errors import Code
 from trioetcd.client.errors import Unavailable
-from trioetcd.client.transport.contact import LOGGER, STALL_SECONDS
+from trioetcd.client.log import LOGGER
+from trioetcd.client.transport.contact import STALL_SECONDS
 from trioetcd.client.transport.link import Link
 from trioetcd.client.transport.links import Links
 

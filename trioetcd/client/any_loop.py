@@ -1,0 +1,61 @@
+"""Waits for the Trio thread in whichever event loop runs a coroutine that a blocking block decorates."""
+
+from __future__ import annotations
+
+import math
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+import trio
+
+from trioetcd.client.thread import Result, wait_any
+
+
+def current_task() -> object:
+    """Return the current task of Trio or asyncio, or None."""
+    if trio.lowlevel.in_trio_task():
+        return trio.lowlevel.current_task()
+    with suppress(RuntimeError):  # no loop is running
+        return None if (asyncio := _asyncio()) is None else asyncio.current_task()
+    return None
+
+
+async def await_any(results: Sequence[Result[Any]], seconds: float | None) -> None:
+    """Wait until one of the results is done, for at most `seconds`. Any other loop than these two is blocked."""
+    if trio.lowlevel.in_trio_task():
+        await _wait_in_trio(results, math.inf if seconds is None else max(seconds, 0))
+    elif current_task() is not None:
+        await _wait_in_asyncio(results, seconds)
+    else:
+        wait_any(results, seconds)
+
+
+async def _wait_in_trio(results: Sequence[Result[Any]], seconds: float) -> None:
+    token, done = trio.lowlevel.current_trio_token(), trio.Event()
+
+    def wake() -> None:
+        with suppress(trio.RunFinishedError):  # no task is left to notify
+            token.run_sync_soon(done.set)
+
+    with Result.notifying(results, wake), trio.move_on_after(seconds):
+        await done.wait()
+
+
+async def _wait_in_asyncio(results: Sequence[Result[Any]], seconds: float | None) -> None:
+    asyncio = _asyncio()
+    loop, done = asyncio.get_running_loop(), asyncio.Event()
+
+    def wake() -> None:
+        with suppress(RuntimeError):  # the loop is closed, so no task is left to notify
+            loop.call_soon_threadsafe(done.set)
+
+    with Result.notifying(results, wake), suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await done.wait()
+
+
+def _asyncio() -> Any:
+    """Avoid the slow import. A program that runs asyncio's loop has already imported it."""
+    return sys.modules.get("asyncio")
