@@ -1,6 +1,29 @@
-"""The Raft consensus core: a deterministic state machine with no clock, disk, network or logger.
+"""Raft: makes several members agree on one ordered log, although members crash and messages are lost.
 
-`RawNode` is the entry point. `DESIGN.md` maps sections of the Raft thesis to modules.
+Read `DESIGN.md` first. It teaches Raft in about twenty minutes, and needs no knowledge of the paper or of etcd.
+
+This package is a deterministic state machine with no clock, disk, network or logger. The server's Raft loop
+(`node/consensus/driver.py`) feeds it, and does the work that it returns:
+
+    tick, message, proposal --> RawNode --> step.step --> handler --> Core --> Ready: save, send, apply
+
+`RawNode` is the entry point. `step.step` checks a message's term, and looks up a handler by the member's role and the
+message's type. A handler is a plain function that changes the `Core`, which holds all state, and queues messages on it.
+The next `Ready` hands those to the caller.
+
+    to see where                        read
+    a vote is granted                   election.handle_vote
+    a member becomes leader             election.handle_vote_response
+    a write enters the leader's log     proposals.try_append
+    a follower passes a write on        forwarding.forward_proposal
+    a follower accepts entries          follower.handle_append
+    an entry is committed               replication.maybe_commit
+    a response waits for the disk       core.Core.send
+    a read is confirmed                 reads.handle_read_index
+    the set of voters changes           membership.apply_conf_change
+
+In the code, start with `types.py`, which explains every message, and then `core.py`, `step.py` and `election.py`. Skip
+anything that is marked "tests only": the server never runs it. "Thesis" is Diego Ongaro's dissertation on Raft.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ def entries_applied(core: Core, entries: Sequence[Entry]) -> None:
 
 
 def applied_to(core: Core, index: int) -> None:
-    """Advance the applied index. A leader also proposes leaving an auto-leave joint configuration when due."""
+    """Advance the applied index. A leader also proposes leaving a joint configuration when due (tests only)."""
     log = core.log
     if log.unstable.snapshot is not None:
         log.unstable.stable_snapshot_to(index)

@@ -1,6 +1,9 @@
 """Configuration changes: one voter at a time (thesis 4.1) or by joint consensus (4.3).
 
 `Changer` returns a new configuration and progress map, or raises `ConfChangeRefused`. It never mutates its inputs.
+
+The server changes one member at a time, so `Changer.simple` is the part to read. Joint consensus is for tests only:
+`enter_joint`, `leave_joint`, the outgoing voters and `learners_next`.
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
 """A member's Raft state and the operations shared by all message handlers.
 
     module          responsibility                                          thesis
-    election        campaigning, voting, pre-vote, check-quorum             3.4, 3.6.1, 6.2, 9.6
+    election        campaigning, voting, pre-vote                           3.4, 3.6.1, 4.2.3, 9.6
     replication     sending appends, committing                             3.5, 3.6.2, 10.2.1
+    responses       the leader's handling of acknowledgements               3.5, 3.7
     follower        receiving appends, heartbeats and snapshots             3.5, 5
-    heartbeat       sending heartbeats                                      3.4
+    heartbeat       sending heartbeats, check-quorum                        3.4, 6.2
     reads           ReadIndex                                               6.4
     transfer        leadership transfer, forgetting a leader                3.10
     proposals       appending proposals                                     3.2
@@ -38,7 +39,7 @@ from trioetcd.raft.types import (
 )
 
 _VOTING = frozenset({MessageType.VOTE, MessageType.VOTE_RESP, MessageType.PRE_VOTE, MessageType.PRE_VOTE_RESP})
-_TERMLESS = frozenset({MessageType.PROP, MessageType.READ_INDEX})  # forwarded requests are valid in any term
+_TERMLESS = frozenset({MessageType.PROP, MessageType.READ_INDEX})  # valid in any term; but see `forwarding`
 _AFTER_SAVE = frozenset({MessageType.APP_RESP, MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP})
 
 
@@ -48,9 +49,9 @@ class Core:
     def __init__(self, config: Config) -> None:
         self.config = config
         self.id = config.id
-        self.term = 0
-        self.vote = NO_NODE
-        self.lead = NO_NODE
+        self.term = 0  # the latest term that this member has seen; never decreases
+        self.vote = NO_NODE  # the candidate that it voted for in this term
+        self.lead = NO_NODE  # the leader of this term, if known
         self.state = StateType.FOLLOWER
         self.log = RaftLog(storage=config.storage, max_applying_size_bytes=config.applying_size_bytes_max)
         self.tracker = Tracker(
@@ -59,7 +60,7 @@ class Core:
 
         self.messages: list[Message] = []  # outgoing messages that do not depend on unsaved state
         self.messages_after_save: list[Message] = []  # votes and acknowledgements, some of them to this member
-        self.read_states: list[ReadState] = []  # reads
+        self.read_states: list[ReadState] = []  # reads: confirmed since the last Ready
         self.events: tuple[ElectionEvent, ...] = ()  # decisions to explain, since the last Ready
 
         self.election_elapsed = 0  # ticks since the last leader contact, or the last quorum check if leader
@@ -68,7 +69,7 @@ class Core:
 
         self.transferee = NO_NODE  # transfer: target of the current leadership transfer
         self.pending_conf_index = 0  # proposals: upper bound on the index of any unapplied configuration change
-        self.uncommitted_size = 0  # proposals: payload of the leader's uncommitted entries, an estimate
+        self.uncommitted_size = 0  # proposals: payload that this leader appended and has not applied, an estimate
         self.next_forward = config.first_forward_number  # forwarding: the next proposal's number; 0 if not numbered
         self.last_forwards: dict[int, int] = {}  # forwarding: the number that this leader last appended, by sender
         self.ordered_term = 0  # forwarding: the latest term whose leader reported that it checks numbers
@@ -104,7 +105,7 @@ class Core:
 
     def acknowledge_append(self, to: int, index: int) -> None:
         """Queue the response that this member's log matches the leader's up to `index`."""
-        self.messages_after_save.append(Message(APP_RESP, to, self.id, self.term, 0, index))
+        self.messages_after_save.append(Message(APP_RESP, to=to, from_=self.id, term=self.term, index=index))
 
     def explain(self, kind: EventKind, term: int, *members: int, is_pre_vote: bool = False) -> None:
         """Record a decision about an election for the next Ready."""

@@ -1,4 +1,13 @@
-"""Leader election (thesis 3.4, 3.6.1) and pre-vote (9.6)."""
+"""Leader election (thesis 3.4, 3.6.1) and pre-vote (9.6).
+
+    candidate                                   voter
+    tick_election: the timer expires
+    campaign                --- VOTE ------->   handle_vote: grants or refuses
+    handle_vote_response    <-- VOTE_RESP ---
+    become_leader, once a majority has granted
+
+With pre-vote, the same exchange runs first as PRE_VOTE and PRE_VOTE_RESP, which change no term or vote.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +64,7 @@ def become_leader(core: Core) -> None:
     own.recent_active = True
     # Assume that an unapplied configuration change exists, because scanning the log could be expensive.
     core.pending_conf_index = core.log.last_index()
-    append(core, [Entry(0, 0)])
+    append(core, [Entry(term=0, index=0)])  # `append` fills in the term and index
 
 
 def _refuse_from(core: Core, state: StateType, to: StateType) -> None:
@@ -146,7 +155,7 @@ def _voters(core: Core, *, granted: bool) -> list[int]:
 
 
 def in_lease(core: Core, message: Message) -> bool:
-    """Return whether to ignore a vote request because the leader was active within the last timeout (thesis 6.2)."""
+    """Return whether to ignore a vote request because the leader was active within the last timeout (thesis 4.2.3)."""
     return (
         core.config.check_quorum
         and core.lead != NO_NODE
@@ -158,11 +167,14 @@ def in_lease(core: Core, message: Message) -> bool:
 def handle_vote(core: Core, message: Message) -> None:
     """Grant or reject a vote or a (non-binding) pre-vote.
 
+    A member votes for one candidate per term, so a term has at most one leader. It votes only for a log that is at
+    least as up to date as its own, so that leader has every committed entry. `step` has already compared the terms.
+
     Learners also vote: a learner may not know yet that it was promoted, and its vote may be needed for a quorum.
     """
     can_vote = (
-        core.vote == message.from_
-        or (core.vote == NO_NODE and core.lead == NO_NODE)
+        core.vote == message.from_  # a repeated request
+        or (core.vote == NO_NODE and core.lead == NO_NODE)  # the term is still open
         or (message.type == MessageType.PRE_VOTE and message.term > core.term)
     )
     response = _RESPONSE[message.type]

@@ -1,14 +1,15 @@
 """Errors raised by the Raft core.
 
-A `RaftError` is recoverable and leaves the core unchanged. A `RaftInvariantError` indicates a bug or lost durable data.
-The member must then stop, because it could otherwise acknowledge entries that it does not have.
+A `RaftError` is recoverable: the core has refused one request or message, and its log is unchanged. It may still have
+adopted the message's term. A `RaftInvariantError` indicates a bug or lost durable data. The member must then stop,
+because it could otherwise acknowledge entries that it does not have.
 """
 
 from __future__ import annotations
 
 
 class RaftError(Exception):
-    """Base class for recoverable errors, which leave the core unchanged."""
+    """Base class for recoverable errors, which leave the log unchanged."""
 
 
 class ProposalDropped(RaftError):
@@ -56,7 +57,7 @@ class SnapshotOutOfDate(StorageError):
 
 
 class SnapshotTemporarilyUnavailable(StorageError):
-    """A snapshot is still being created. Retry later."""
+    """A snapshot is still being created. Retry later. Tests only: the server's storage never raises this."""
 
 
 class RaftInvariantError(Exception):

@@ -45,7 +45,9 @@ def handle_heartbeat(core: Core, message: Message) -> None:
     _follow_sender(core, message)
     core.log.commit_to(message.commit)
     note_heartbeat(core, message)
-    core.messages.append(Message(HEARTBEAT_RESP, message.from_, core.id, core.term, context=message.context))
+    core.messages.append(
+        Message(HEARTBEAT_RESP, to=message.from_, from_=core.id, term=core.term, context=message.context)
+    )
 
 
 def handle_snapshot(core: Core, message: Message) -> None:

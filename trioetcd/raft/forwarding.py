@@ -1,7 +1,8 @@
 """Forwarding of proposals from a follower to the leader (thesis 6.2).
 
 A forwarded proposal can be lost, delayed or duplicated, and its sender receives no response. With
-`Config.first_forward_number`, the sender can still learn from the log that a proposal will never commit:
+`Config.first_forward_number`, which the server always sets, the sender can still learn from the log that a proposal
+will never commit:
 
 - The proposal carries the sender's term. `step` ignores messages from earlier terms and only the term's leader receives
   the proposal, so it is appended in that term or not at all.
@@ -25,14 +26,21 @@ def forward_proposal(core: Core, message: Message) -> None:
     """Forward a proposal to the leader, or raise `ProposalDropped`."""
     if core.lead == NO_NODE:
         raise ProposalDropped(f"member {core.id} has no leader in term {core.term}")
-    if core.config.disable_proposal_forwarding:
+    if core.config.disable_proposal_forwarding:  # tests only
         raise ProposalDropped(f"member {core.id} does not forward to the leader {core.lead} of term {core.term}")
     if message.term:
         raise ProposalDropped(f"member {core.id} is not the leader of term {message.term}")
     if core.next_forward and message.from_ == core.id:
-        forward = Message(MessageType.PROP, core.lead, core.id, core.term, 0, core.next_forward)
-        forward.entries = message.entries
-        core.messages.append(forward)
+        core.messages.append(
+            Message(
+                MessageType.PROP,
+                to=core.lead,
+                from_=core.id,
+                term=core.term,
+                index=core.next_forward,
+                entries=message.entries,
+            )
+        )
         core.next_forward += 1
     else:
         core.send(replace(message, to=core.lead))

@@ -20,9 +20,18 @@ def broadcast_heartbeat(core: Core, context: bytes, *, quorum: Collection[int] =
     for member, progress in core.tracker.progress.items():
         if member != core.id:
             commit = min(progress.match, committed)
-            beat = Message(HEARTBEAT, member, core.id, core.term, 0, lowest_accepted(core, member), commit)
-            beat.context, beat.may_wait = context, bool(quorum) and member not in quorum
-            core.messages.append(beat)
+            core.messages.append(
+                Message(
+                    HEARTBEAT,
+                    to=member,
+                    from_=core.id,
+                    term=core.term,
+                    index=lowest_accepted(core, member),
+                    commit=commit,
+                    context=context,
+                    may_wait=bool(quorum) and member not in quorum,
+                )
+            )
             progress.sent_commit = commit
 
 

@@ -1,4 +1,4 @@
-"""The sliding window of unacknowledged appends to a follower (thesis 10.2.1)."""
+"""The sliding window of unacknowledged appends to a follower (thesis 10.2.2)."""
 
 from __future__ import annotations
 

@@ -15,14 +15,26 @@ from trioetcd.raft.unstable import Unstable
 class RaftLog:
     """A combined view of stored and unstable entries.
 
+                 first_index     applied     applying     committed         last_index
+                 v                     v            v             v                  v
+    | compacted  |  applied            |  being     |  waiting to |  may still be    |
+    |            |                     |  applied   |  be applied |  replaced        |
+
+    |  snapshot  |  in `LogStorage`: durable                           |  `Unstable` |
+                                                                       ^
+                                                                       unstable.offset
+
     Invariant: applied <= applying <= committed <= last_index. The first three never decrease.
+
+    The two rows are independent. `unstable.offset` can be below `committed`, because a quorum of other members can
+    commit an entry before this member has saved it.
     """
 
     def __init__(self, *, storage: LogStorage, max_applying_size_bytes: int = NO_LIMIT) -> None:
         self._storage = storage
         self.unstable = Unstable(offset=storage.last_index() + 1)
         compacted = storage.first_index() - 1
-        self.committed = compacted  # known to be saved by a quorum
+        self.committed = compacted  # known to be committed: no future leader can replace these entries
         self.applying = compacted  # delivered to the state machine
         self.applied = compacted  # reported as applied
         self.max_applying_size_bytes = max_applying_size_bytes
@@ -213,7 +225,8 @@ class RaftLog:
     def next_committed(self, *, allow_unstable: bool) -> Sequence[Entry]:
         """Return the next committed entries to apply, within the limit on outstanding bytes.
 
-        A quorum can commit entries before they are durable locally. These are included only with `allow_unstable`.
+        A quorum can commit entries before they are durable locally. These are included only with `allow_unstable`,
+        which is for synchronous storage (tests only).
         """
         end = self._appliable_index(allow_unstable) + 1
         if self.applying + 1 >= end:

@@ -40,7 +40,7 @@ def switch(core: Core, configuration: Configuration, progress: ProgressMap) -> C
     if core.state is StateType.LEADER:
         own = progress.get(core.id)
         if own is None or own.is_learner:
-            if core.config.step_down_on_removal:
+            if core.config.step_down_on_removal:  # tests only
                 core.explain(EventKind.REMOVED, core.term)
                 core.become_follower(core.term, NO_NODE)
         else:

@@ -1,12 +1,27 @@
-"""The leader's replication state for one follower (thesis 3.5, 10.2.1).
+"""The leader's replication state for one follower (thesis 3.5, 10.2.2).
 
-PROBE      the match point is unknown: send one append, then wait for an append or heartbeat response
-REPLICATE  the match point is known: pipeline appends up to the window limit
-SNAPSHOT   the required entries are compacted: send no appends while a snapshot is in flight
+The leader divides its own log by what it knows about the follower:
 
-PROBE --accepted--> REPLICATE --rejected, unreachable--> PROBE
-PROBE, REPLICATE --next is compacted--> SNAPSHOT --reported--> PROBE
-SNAPSHOT --acknowledged an index that the log continues from--> REPLICATE
+                            match                next
+                                v                v
+    |  saved by the follower    |  in flight     |  not sent yet  |
+
+A new leader knows nothing, so it starts with `match` at 0, and guesses that `next` is just past the end of its log.
+While it probes, the entries between the two are not in flight, but unknown.
+
+    PROBE      the match point is unknown: send one append, then wait for an append or heartbeat response
+    REPLICATE  the match point is known: pipeline appends up to the window limit
+    SNAPSHOT   the required entries are compacted: send no appends while a snapshot is in flight
+
+                 +-------+ ------- append accepted --------> +-----------+
+    new leader ->| PROBE |                                   | REPLICATE |
+                 +-------+ <-- rejected, or unreachable ---- +-----------+
+                   |   ^                                        ^     |
+         `next` is |   | transfer ended       follower has      |     | `next` is
+         compacted |   |                      acknowledged it   |     | compacted
+                   |   +------------ +----------+ --------------+     |
+                   +---------------> | SNAPSHOT | <-------------------+
+                                     +----------+
 """
 
 from __future__ import annotations

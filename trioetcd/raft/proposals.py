@@ -41,6 +41,7 @@ def try_append(core: Core, entries: Sequence[Entry]) -> str | None:
             break
     size = payload_size(entries)
     total = core.uncommitted_size + size
+    # Tests only: the server sets no limit here, but holds proposals back according to `RawNode.unapplied_bytes`.
     # Always accept empty entries. Accept a proposal of any size if nothing else is uncommitted.
     if core.uncommitted_size > 0 and size > 0 and total > core.config.uncommitted_size_bytes_max:
         return f"{total} bytes would be uncommitted, more than {core.config.uncommitted_size_bytes_max}"
@@ -57,7 +58,7 @@ def _validated(core: Core, entries: Sequence[Entry]) -> list[Entry]:
     for index, entry in enumerate(entries, last_index + 1):
         if entry.type != EntryType.NORMAL:
             if _is_refused(core, entry) and not core.config.disable_conf_change_validation:
-                entry = Entry(0, 0)
+                entry = Entry(term=0, index=0)
             else:
                 core.pending_conf_index = index
         validated.append(entry)
@@ -72,6 +73,6 @@ def _is_refused(core: Core, entry: Entry) -> bool:
 
 
 def note_applied(core: Core, entries: Sequence[Entry]) -> None:
-    """Stop counting applied entries toward the uncommitted size limit."""
+    """Stop counting applied entries in `Core.uncommitted_size`."""
     if core.uncommitted_size:
         core.uncommitted_size = max(core.uncommitted_size - payload_size(entries), 0)

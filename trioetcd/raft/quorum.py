@@ -1,7 +1,9 @@
 """Commit index and vote calculations for simple and joint quorums (thesis 3.4, 3.6, 4.3).
 
-A joint quorum requires both majorities to agree. An empty voter set agrees to everything, so a joint quorum with one
-empty half behaves like the other half.
+A quorum is a majority of the voters, so any two quorums share a member.
+
+A joint quorum (tests only) requires two majorities to agree. An empty voter set agrees to everything, so a joint quorum
+with one empty half behaves like the other half. In the server, the outgoing half is always empty.
 """
 
 from __future__ import annotations

@@ -5,10 +5,12 @@
         if node.has_ready():
             ready = node.ready()
             ...process it in the order that `Ready` documents...
-            node.advance(ready)            # synchronous storage
-            node.step(response)            # asynchronous: each response when its work is done
+            node.step(response)            # for each response of a save or an apply, when that work is done
 
-All methods are synchronous and not thread-safe. A `RaftError` leaves the state unchanged.
+The server's version of this loop is `node/consensus/driver.py`. With synchronous storage, which is for tests only,
+`advance` replaces the last line.
+
+All methods are synchronous and not thread-safe. A `RaftError` leaves the log unchanged.
 """
 
 from __future__ import annotations
@@ -70,11 +72,13 @@ class RawNode:
         self._async = config.async_storage_writes
         self._last_soft_state = core.soft_state()
         self._last_hard_state = core.hard_state()
-        self._accepted: Ready | None = None  # the Ready awaiting `advance`; synchronous storage only
+        self._commit_at_change = 0  # the commit index when the latest configuration change was applied
+
+        # Synchronous storage (tests only):
+        self._accepted: Ready | None = None  # the Ready awaiting `advance`
         self._accepted_term = 0  # the term when `_accepted` was returned
         self._accepted_last = _NO_ENTRY  # the last unstable entry at that time
         self._on_advance: list[Message] = []  # self-addressed messages to deliver in `advance`
-        self._commit_at_change = 0  # the commit index when the latest configuration change was applied
         self._advanced_to = 0  # index of the last committed entry or snapshot passed to `advance`
 
     # -- inputs -------------------------------------------------------------------------------------------------
@@ -108,7 +112,7 @@ class RawNode:
     def propose_conf_change(self, change: ConfChange | ConfChangeV2) -> None:
         """Propose a configuration change. May raise `ProposalDropped`.
 
-        Unless validation is disabled, a change that is not currently allowed is replaced with an empty entry.
+        The leader silently replaces a change that is not currently allowed with an empty entry.
         """
         self._propose(conf_change_entry(change))
 
@@ -173,7 +177,7 @@ class RawNode:
         step.step(self._core, Message(MessageType.SNAP_STATUS, from_=member, reject=not ok))
 
     def set_election_timeout(self, ticks: int) -> None:
-        """Override the randomized election timeout until the next role change. Intended for tests."""
+        """Tests only: override the randomized election timeout until the next role change."""
         self._core.election_timeout = ticks
 
     # -- outputs ------------------------------------------------------------------------------------------------
@@ -213,7 +217,7 @@ class RawNode:
         committed = log.next_committed(allow_unstable=not self._async) if log.applying < log.committed else ()
         now: Sequence[Message] = core.messages
         after: Sequence[Message] = ()
-        if not self._async:
+        if not self._async:  # tests only
             now, after = self._sync_messages(ballot_changed=ballot_changed)
         elif entries or hard_state or snapshot or core.messages_after_save:
             core.messages.append(append_request(core, entries, hard_state, snapshot))
@@ -238,9 +242,11 @@ class RawNode:
         )
         core.messages, core.messages_after_save, core.read_states = [], [], []
         core.events = ()
-        if not self._async:
+        if not self._async:  # tests only
             self._await_advance(ready)
         return ready
+
+    # -- synchronous storage (tests only) -----------------------------------------------------------------------
 
     def _await_advance(self, ready: Ready) -> None:
         log = self._core.log

@@ -1,4 +1,4 @@
-"""Linearizable reads without a log entry: ReadIndex (thesis 6.4), confirmed by a quorum or by the leader's lease.
+"""Linearizable reads without a log entry: ReadIndex (thesis 6.4).
 
 A read is safe if, after it began, a quorum was still in the leader's term. Two members confirm this without a
 heartbeat: the leader, by handling the request, and the requester, by accepting the response (it ignores responses from
@@ -42,7 +42,7 @@ def release_reads_before_commit(core: Core) -> None:
 
 
 def _confirm_or_respond(core: Core, request: Message) -> None:
-    lease = core.config.read_only_option is ReadOnlyOption.LEASE_BASED
+    lease = core.config.read_only_option is ReadOnlyOption.LEASE_BASED  # tests only
     # Only voters count: a removed leader keeps leading, but the remaining voters may have elected another.
     if lease or core.tracker.vote_result({core.id: True, request.from_: True}) is VoteResult.WON:
         _respond(core, request, core.log.committed)

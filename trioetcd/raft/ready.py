@@ -12,19 +12,23 @@ from trioetcd.raft.types import Entry, HardState, Message, ReadState, Snapshot, 
 class Ready(NamedTuple):
     """A batch of work for the caller.
 
-    With synchronous storage, follow these steps and then call `RawNode.advance`:
+    With asynchronous storage, as in the server, `messages_now` holds all the work:
+
+    - A message to `LOCAL_APPEND_THREAD` holds state to save, and the responses to deliver once it is durable.
+    - A message to `LOCAL_APPLY_THREAD` holds entries to apply, and the response to deliver afterward.
+    - Send the other messages immediately, but hold a VOTE until all saves so far are durable, including this Ready's.
+      Otherwise a candidate that crashes could win the same term twice and append different entries at the same index.
+
+    Deliver `read_states` to waiting readers. `entries`, `hard_state`, `snapshot` and `committed_entries` only repeat
+    the contents of the storage messages.
+
+    With synchronous storage (tests only), follow these steps and then call `RawNode.advance`:
 
     1. Send `messages_now`. This may overlap with step 2.
     2. Save `snapshot` (replacing the log), `entries` (replacing any overlapping suffix) and `hard_state`.
        An fsync is required only if `must_sync` is set or there is a snapshot.
     3. Send `messages_after_save`.
     4. Apply `snapshot`, then `committed_entries`, and deliver `read_states` to waiting readers.
-
-    With asynchronous storage, `messages_now` holds all messages. Those addressed to `LOCAL_APPEND_THREAD` and
-    `LOCAL_APPLY_THREAD` carry the work of steps 2 and 4 and the responses to deliver afterward. `entries`,
-    `hard_state`, `snapshot` and `committed_entries` are then informational. Hold a VOTE until the accompanying
-    STORAGE_APPEND is durable. Otherwise a candidate that crashes could win the same term twice and append different
-    entries at the same index.
     """
 
     soft_state: SoftState | None
@@ -41,12 +45,13 @@ class Ready(NamedTuple):
     """Entries to apply. They are already saved or are included in `entries`."""
     messages_now: Sequence[Message]
     messages_after_save: Sequence[Message]
+    """Tests only. With asynchronous storage this is empty, and the `responses` of a STORAGE_APPEND take its place."""
     must_sync: bool
-    """Whether to fsync before sending `messages_after_save`. Set for new entries, a new term or a vote."""
+    """Whether there are new entries, a new term or a vote, which need an fsync. A snapshot always needs one."""
     events: Sequence[ElectionEvent]
     """Decisions about elections, for the log. They are not work, so they wait for a Ready that has some."""
 
     @property
     def messages(self) -> list[Message]:
-        """All messages, in sending order."""
+        """Tests only: all messages, in sending order."""
         return [*self.messages_now, *self.messages_after_save]

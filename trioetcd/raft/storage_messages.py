@@ -4,7 +4,8 @@
     STORAGE_APPLY   to LOCAL_APPLY_THREAD    committed entries to apply
 
 Each thread must process all its messages in order, delivering a message's `responses` when the work is done. A
-STORAGE_APPEND without responses needs no fsync.
+STORAGE_APPEND without responses needs no fsync. The threads are only addresses: in the server, `RaftDriver` gives the
+first kind of work to `WalWriter`, and the second to the `Applier` task.
 
 An append response carries the term to avoid an ABA problem. While entries A are being saved, a second leader can
 replace them with B, and a third can restore A. When the first save completes, the log matches it, but the queued save
@@ -41,12 +42,12 @@ def append_request(
     responses = tuple(core.messages_after_save)
     unsaved = core.log.unstable.entries
     if unsaved or snapshot is not None:
-        saved = Message(_APPEND_RESP, core.id, LOCAL_APPEND_THREAD, core.term, snapshot=snapshot)
+        saved = Message(_APPEND_RESP, to=core.id, from_=LOCAL_APPEND_THREAD, term=core.term, snapshot=snapshot)
         if unsaved:
             saved.log_term, saved.index, _, _ = unsaved[-1]
         responses += (saved,)
     request = Message(
-        _APPEND, LOCAL_APPEND_THREAD, core.id, entries=tuple(entries), snapshot=snapshot, responses=responses
+        _APPEND, to=LOCAL_APPEND_THREAD, from_=core.id, entries=tuple(entries), snapshot=snapshot, responses=responses
     )
     if hard_state is not None:
         request.term, request.vote, request.commit = hard_state
@@ -56,5 +57,5 @@ def append_request(
 def apply_request(core: Core, entries: Sequence[Entry]) -> Message:
     """Build the STORAGE_APPLY message for `entries`, including its response."""
     committed = tuple(entries)
-    report = Message(_APPLY_RESP, core.id, LOCAL_APPLY_THREAD, entries=committed)
-    return Message(_APPLY, LOCAL_APPLY_THREAD, core.id, entries=committed, responses=(report,))
+    report = Message(_APPLY_RESP, to=core.id, from_=LOCAL_APPLY_THREAD, entries=committed)
+    return Message(_APPLY, to=LOCAL_APPLY_THREAD, from_=core.id, entries=committed, responses=(report,))

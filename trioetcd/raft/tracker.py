@@ -15,8 +15,9 @@ from trioetcd.raft.types import ConfState
 class Configuration:
     """The sets of voters and learners (thesis 4.1, 4.3). Learners never count toward a quorum.
 
-    The configuration is joint while it has outgoing voters. A demoted outgoing voter stays in `learners_next` until the
-    joint state ends, so no member is both a voter and a learner.
+    In the server, `incoming` holds all voters. Joint configurations, which also have outgoing voters, are for tests
+    only. A demoted outgoing voter stays in `learners_next` until the joint state ends, so no member is both a voter and
+    a learner.
     """
 
     incoming: frozenset[int] = frozenset()

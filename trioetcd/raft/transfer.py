@@ -14,7 +14,7 @@ from trioetcd.raft.types import NO_NODE, Message, MessageType
 
 
 def handle_transfer_leader(core: Core, message: Message) -> None:
-    """Transfer leadership to the message's sender as soon as its log has caught up.
+    """Transfer leadership to the member in `from_` as soon as its log has caught up.
 
     Proposals are dropped until the transfer completes or an election timeout passes.
     """
@@ -57,5 +57,5 @@ def handle_timeout_now(core: Core, _message: Message) -> None:
 
 def handle_forget_leader(core: Core, _message: Message) -> None:
     """Forget the leader so that votes can be granted immediately, unless reads depend on the leader lease."""
-    if core.config.read_only_option is not ReadOnlyOption.LEASE_BASED:
+    if core.config.read_only_option is not ReadOnlyOption.LEASE_BASED:  # lease reads are for tests only
         core.lead = NO_NODE
