@@ -101,6 +101,54 @@ def test_entry_of_an_earlier_term_is_not_committed_by_counting_replicas() -> Non
     assert new.core.log.committed == old_index + 1
 
 
+def test_leader_never_replaces_its_own_entries() -> None:
+    group = TestGroup((1, 2, 3))
+    leader = group.elect(1)
+    group.cut_off(1)
+    for data in (b"a", b"b"):
+        leader.node.propose(data)
+        group.settle()
+    assert leader.core.log.committed == 2
+    assert [(entry.index, entry.data) for entry in leader.core.log.entries(3, 100)] == [(3, b"a"), (4, b"b")]
+
+
+def test_follower_appends_nothing_after_an_entry_that_differs_from_the_leaders() -> None:
+    group = TestGroup((1, 2, 3))
+    deposed = group.elect(1)
+    group.cut_off(1)
+    deposed.node.propose(b"lost")
+    group.elect(2)
+    leader = group.elect(3)  # its first append follows index 3, where member 1 has an entry of another term
+    group.heal()
+    leader.node.tick()
+    group.settle()
+    assert [entry.term for entry in leader.core.log.entries(2, 100)] == [1, 2, 3]
+    assert deposed.core.log.entries(2, 100) == leader.core.log.entries(2, 100)
+
+
+def test_follower_applies_only_the_committed_part_of_its_log() -> None:
+    follower = TestMember(2, ConfState(voters=(1, 2, 3)))
+    entries = (Entry(term=1, index=2, data=b"committed"), Entry(term=1, index=3, data=b"not yet"))
+    follower.step(Message(MessageType.APP, to=2, from_=1, term=1, index=1, log_term=1, commit=2, entries=entries))
+    assert follower.data() == [b"committed"]
+
+
+def test_deposed_leader_never_applies_its_uncommitted_entries() -> None:
+    """A heartbeat arrives before the log is repaired, while the new leader's commit index covers the conflict."""
+    group = TestGroup((1, 2, 3))
+    deposed = group.elect(1)
+    group.cut_off(1)
+    deposed.node.propose(b"lost")
+    group.settle()
+    group.elect(2)
+    group.lost = lambda message: message.type is MessageType.APP
+    group[2].node.tick()
+    group.settle()
+    assert deposed.core.lead == 2
+    assert deposed.core.log.last_index() == group[2].core.log.committed
+    assert deposed.data() == []
+
+
 def test_diverging_logs_are_reconciled_one_term_at_a_time() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)

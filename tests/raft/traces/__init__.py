@@ -4,4 +4,6 @@ The command language is that of the transcripts of `etcd-io/raft` (interaction, 
 
     python -m tests.raft.traces PATH...            compare; the last line is `N passed, N failed`
     python -m tests.raft.traces --rewrite PATH...  regenerate the expected output
+
+The same `Group` produces the runs in the Raft lesson: see `tests/raft/lesson/`.
 """

@@ -26,6 +26,7 @@ from trioetcd.raft import (
     RaftError,
     RawNode,
     ReadOnlyOption,
+    Ready,
     Snapshot,
     SnapshotMetadata,
     decode_conf_change_entry,
@@ -41,7 +42,7 @@ class Refused(Exception):
 
 
 class Options(TypedDict, total=False):
-    """Options of `add-nodes`."""
+    """The settings that `add-nodes` or the lesson can give to a member."""
 
     async_storage_writes: bool
     max_inflight_msgs: int
@@ -51,13 +52,16 @@ class Options(TypedDict, total=False):
     disable_conf_change_validation: bool
     read_only_option: ReadOnlyOption
     step_down_on_removal: bool
+    max_size_per_msg: int
+    delay_commit_notices: bool
+    first_forward_number: int
 
 
 class Storage(MemoryStorage):
     """Storage whose snapshot is the state at the last applied entry."""
 
     def __init__(self, first: Snapshot) -> None:
-        super().__init__()
+        super().__init__(snapshot=first)
         self.history = [first]
 
     def snapshot(self) -> Snapshot:
@@ -79,20 +83,21 @@ class Member:
     def __init__(self, member: int, first: Snapshot, options: Options) -> None:
         self.id = member
         self.storage = Storage(first)
-        if not first.is_empty:
-            self.storage.apply_snapshot(first)
         self.is_async = options.get("async_storage_writes", False)
-        settings: Options = {"max_inflight_msgs": 2**31 - 1, **options}
+        self._settings: Options = {"max_inflight_msgs": 2**31 - 1, "max_size_per_msg": NO_LIMIT, **options}
+        self.start()
+
+    def start(self) -> None:
+        """Start from the contents of storage. Anything that was only in memory is lost, as in a crash."""
         self.node = RawNode(
             Config(
-                id=member,
+                id=self.id,
                 election_tick=ELECTION_TICK,
                 heartbeat_tick=HEARTBEAT_TICK,
                 storage=self.storage,
-                random=random.Random(member),
-                applied=first.metadata.index,
-                max_size_per_msg=NO_LIMIT,
-                **settings,
+                random=random.Random(self.id),
+                applied=self.storage.snapshot().metadata.index,
+                **self._settings,
             )
         )
         self.append_work: deque[Message] = deque()
@@ -107,6 +112,11 @@ class Member:
             raise Refused("can't apply snapshot and entries at the same time")
         else:
             self.storage.apply_snapshot(snapshot)
+
+
+def is_local(message: Message) -> bool:
+    """Return whether a message stays within its member."""
+    return message.from_ == message.to or message.from_ in _THREADS or message.to in _THREADS
 
 
 class Group:
@@ -149,7 +159,7 @@ class Group:
 
     # -- work -----------------------------------------------------------------------------------------------------
 
-    def process_ready(self, member: Member) -> None:
+    def process_ready(self, member: Member) -> Ready:
         ready = member.node.ready()
         self.print(describe.ready(ready))
         if not member.is_async:
@@ -164,6 +174,7 @@ class Group:
                 self.messages.append(message)
         if not member.is_async:
             member.node.advance(ready)
+        return ready
 
     def process_append(self, member: Member) -> None:
         if not member.append_work:
@@ -200,10 +211,9 @@ class Group:
         return taken
 
     def _is_meant(self, message: Message, to: int, message_type: str | None, *, to_drop: bool) -> bool:
-        is_local = message.from_ == message.to or message.from_ in _THREADS or message.to in _THREADS
         return (
             message.to == to
-            and not (to_drop and is_local)
+            and not (to_drop and is_local(message))
             and message_type in (None, describe.message_type_name(message))
         )
 

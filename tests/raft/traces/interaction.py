@@ -301,7 +301,7 @@ def _deliver_msgs(group: Group, arguments: Arguments) -> None:
         group.print("no messages")
 
 
-def _each(work: Callable[[Group, Member], None], doing: str) -> Callable[[Group, Arguments], None]:
+def _each(work: Callable[[Group, Member], object], doing: str) -> Callable[[Group, Arguments], None]:
     """Process each member in turn, with a heading for each if there are several."""
 
     def command(group: Group, arguments: Arguments) -> None:

@@ -1,0 +1,15 @@
+"""Finds the runs in the lesson's page, and replaces them with the core's current behavior."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from tests.raft.lesson.runs import RUNS
+
+PAGE = Path(__file__).parents[3] / "trioetcd/raft/DESIGN.md"
+RUN = re.compile(r"^<!-- run: (\w+) -->\n```text\n.*?^```$", re.MULTILINE | re.DOTALL)
+
+
+def with_current_runs(page: str) -> str:
+    return RUN.sub(lambda run: f"<!-- run: {run[1]} -->\n```text\n{RUNS[run[1]]().text()}\n```", page)
