@@ -22,3 +22,14 @@ def test_entries_are_dropped_while_it_is_full_and_admitted_again_later(monkeypat
         assert mailbox.put(PROPOSAL)
         while mailbox.take_nowait(bytes_target=bytes_target):
             continue
+
+
+@pytest.mark.parametrize("kept", [0, 2, 6])
+def test_dropped_appends_free_exactly_their_share_of_the_limit(monkeypatch, kept: int) -> None:
+    monkeypatch.setattr("trioetcd.peer.mailbox.BYTES_MAX", 4_000)
+    mailbox, append = Mailbox(capacity=100), Message(MessageType.APP, entries=PROPOSAL.entries)
+    for _ in range(2):
+        assert all(map(mailbox.put, [append, *[PROPOSAL] * kept, *[append] * (7 - kept)]))
+        assert mailbox.drop_appends() == 8 - kept
+        assert [mailbox.put(PROPOSAL) for _ in range(9 - kept)] == [True] * (8 - kept) + [False]
+        assert mailbox.take_nowait(bytes_target=100_000) == [PROPOSAL] * 8

@@ -9,7 +9,7 @@ from typing import Final
 import trio
 
 from trioetcd.peer.framing import message_size
-from trioetcd.raft.types import Message
+from trioetcd.raft.types import APP, Message
 
 BYTES_MAX: Final = 128 << 20
 """Twice a leader's window, so it drops only what Raft has given up on or sent again, as behind a slow link."""
@@ -77,6 +77,14 @@ class Mailbox:
             advanced = (*batch, *islice(waiting, _UNMEASURED))[_UNMEASURED:]
             self._behind_bytes -= sum(message_size(message) for message in advanced if message.entries)
         return batch
+
+    def drop_appends(self) -> int:
+        """Drop the queued appends and return their count. Other messages keep their order."""
+        count = len(self.waiting)
+        self.waiting = deque(message for message in self.waiting if message.type is not APP)
+        behind = islice(self.waiting, _UNMEASURED, None)
+        self._behind_bytes = sum(message_size(message) for message in behind if message.entries)
+        return count - len(self.waiting)
 
     def clear(self) -> int:
         """Drop all queued messages and return their count."""

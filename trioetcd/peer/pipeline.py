@@ -37,6 +37,10 @@ class Pipeline:
         """Queue a message, or drop it and return False if its queue is full."""
         return (self._ordered if message.type in _ORDERED else self._unordered).put(message)
 
+    def drop_appends(self) -> int:
+        """Drop the queued appends and return their count."""
+        return self._ordered.drop_appends()
+
     async def run(self) -> None:
         """Post batches until cancelled."""
         async with trio.open_nursery() as nursery:
