@@ -13,7 +13,7 @@ import trio
 from tests.node.maintenance.real_disks import Lines
 from trioetcd.node.background import purge
 from trioetcd.node.consensus.snapshotting import IncomingSnapshot
-from trioetcd.node.space.disk_monitor import DATABASE_RESERVE_BYTES
+from trioetcd.node.space import disk_monitor
 from trioetcd.storage.wal.segment import present_segments
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
@@ -57,6 +57,10 @@ class Transfer:
         self.may_finish.set()
         await self.cluster.wait_converged()
         return len(self.log.having("sending a snapshot"))
+
+    def blames_the_disk(self) -> bool:
+        (line,) = self.log.having("a follower needs a snapshot")
+        return "disk space" in line["reason"]
 
 
 @asynccontextmanager
@@ -150,13 +154,22 @@ async def test_too_many_writes_need_a_second_snapshot(autojump_clock, monkeypatc
         await transfer.write(8 * LOG_BYTES // VALUE_BYTES)
         await transfer.wait_released(3)
         assert await transfer.finish() == 2
+        assert not transfer.blames_the_disk()
 
 
-async def test_segments_are_released_within_seconds_when_the_disk_fills(autojump_clock, monkeypatch):
+@pytest.mark.parametrize("then", ["nothing", "space is freed", "too many writes"])
+async def test_segments_are_released_within_seconds_when_the_disk_fills(autojump_clock, monkeypatch, then):
+    """The log blames the disk only if more space would have avoided the second snapshot."""
     free_bytes = 1 << 40
     monkeypatch.setattr("trioetcd.testing.disk.MemoryFileSystem.free_bytes", lambda *_: free_bytes)
     async with slow_transfer(monkeypatch) as transfer:
         await transfer.fill_and_purge()
-        free_bytes = DATABASE_RESERVE_BYTES + 5 * SEGMENT_BYTES
+        free_bytes = disk_monitor.DATABASE_RESERVE_BYTES + 5 * SEGMENT_BYTES
         await transfer.wait_released(4)
+        if then == "space is freed":
+            free_bytes = 1 << 40
+            await trio.sleep(2 * disk_monitor.INTERVAL_SECONDS)
+        elif then == "too many writes":
+            await transfer.write(8 * LOG_BYTES // VALUE_BYTES)
         assert await transfer.finish() == 2
+        assert transfer.blames_the_disk() == (then != "too many writes")

@@ -33,6 +33,7 @@ SILENT_ELECTIONS: Final = 10
 class _Hold:
     after: int  # the follower needs this entry's term, and all later entries
     silent_ticks: int = 0
+    unheld_sequence: int | None = None  # of its first segment, if it needed too many when it last had them all
 
 
 class Holds:
@@ -52,6 +53,7 @@ class Holds:
         self._wal = wal
         self._raft_log = raft_log
         self._segment_bytes = segment_bytes
+        self._segments_max = self.bytes_max // segment_bytes + 2  # the first and the last are partial
         self._spare_bytes = spare_bytes
         self._silent_ticks_max = SILENT_ELECTIONS * election_ticks
         self._holds: dict[int, _Hold] = {}
@@ -87,8 +89,20 @@ class Holds:
 
         The disk must have space for as many again: a full disk stops the leader, and another snapshot does not.
         """
-        count_max = self.bytes_max // self._segment_bytes + 2  # the first and the last are partial
+        count_max = self._segments_max
         if (spare_bytes := self._spare_bytes()) is not None:
             count_max = min(count_max, spare_bytes // self._segment_bytes)
-        needed = (self._wal.segments_from(hold.after) for hold in self._holds.values())
-        return min((names[0] for names in needed if 0 < len(names) <= count_max), default=None)
+        held = []
+        for hold in self._holds.values():
+            if names := self._wal.segments_from(hold.after):
+                hold.unheld_sequence = names[0].sequence if len(names) > count_max else None
+                if hold.unheld_sequence is None:
+                    held.append(names[0])
+        return min(held, default=None)
+
+    def lacked_disk_space(self, member: int) -> bool:
+        """Return whether a follower's hold gave up its segments, and would still have them on a larger disk."""
+        if (hold := self._holds.get(member)) is None or hold.unheld_sequence is None:
+            return False
+        newest = self._wal.segments_from(self._raft_log.last_index())
+        return bool(newest) and newest[-1].sequence - hold.unheld_sequence < self._segments_max
