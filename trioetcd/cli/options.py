@@ -8,7 +8,8 @@ from typing import Any, Final
 
 import click
 
-from trioetcd.cli.tokens import is_boolean, scan
+from trioetcd.cli.foreign_flags import client_url_remedy, is_port_flag, is_ui_flag
+from trioetcd.cli.tokens import Token, is_boolean, scan
 from trioetcd.config.errors import ConfigError
 from trioetcd.config.flag import Flag, Kind, Support
 from trioetcd.config.flags import BY_NAME, FLAGS, SECTIONS
@@ -57,7 +58,7 @@ class ServeCommand(click.Command):
 
         Every error includes the usage line, which click would omit for a missing value.
         """
-        if unknown := list(_unknown_flags(self.params, args)):
+        if unknown := list(self._unknown_flags(args)):
             raise click.UsageError("\n".join(unknown), ctx)
         if any(isinstance(param, click.Argument) for param in self.params):
             args = _with_boolean_values(self.params, args)
@@ -66,6 +67,27 @@ class ServeCommand(click.Command):
         except click.UsageError as error:
             error.ctx = error.ctx or ctx
             raise
+
+    def port_remedy(self, token: Token, args: Sequence[str]) -> str:
+        """Return the advice for a `--port` flag."""
+        return client_url_remedy(token, args, {one.flag.lstrip("-") for one in scan(self.params, args)})
+
+    def _unknown_flags(self, args: Sequence[str]) -> Iterator[str]:
+        """Report each unknown flag. If there are any, also report invalid values of the known flags."""
+        given: dict[str, str] = {}
+        is_misread = False
+        for token in scan(self.params, args):
+            _, _, flag, option, value = token
+            if flag in _HELP:
+                return
+            if flag and option is None:
+                is_misread = True
+                hint = f"; {self.port_remedy(token, args)}" if is_port_flag(flag) else _suggestion(flag)
+                yield f"unknown flag {flag}{hint}"
+            elif isinstance(option, FlagOption):
+                given[flag.lstrip("-")] = "true" if value is None and is_boolean(option) else value or ""
+        if is_misread:
+            yield from _wrong_values(given)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the supported flags by section."""
@@ -92,22 +114,6 @@ def _with_boolean_values(params: Iterable[click.Parameter], args: list[str]) -> 
     return spelled
 
 
-def _unknown_flags(params: Iterable[click.Parameter], args: Sequence[str]) -> Iterator[str]:
-    """Report each unknown flag. If there are any, also report invalid values of the known flags."""
-    given: dict[str, str] = {}
-    is_misread = False
-    for _, _, flag, option, value in scan(params, args):
-        if flag in _HELP:
-            return
-        if flag and option is None:
-            is_misread = True
-            yield f"unknown flag {flag}{_suggestion(flag)}"
-        elif isinstance(option, FlagOption):
-            given[flag.lstrip("-")] = "true" if value is None and is_boolean(option) else value or ""
-    if is_misread:
-        yield from _wrong_values(given)
-
-
 def _wrong_values(given: Mapping[str, str]) -> Iterable[str]:
     from trioetcd.config.build import member_config  # noqa: PLC0415 # help does not need it
     from trioetcd.config.sources import look_up  # noqa: PLC0415 # as above
@@ -121,7 +127,8 @@ def _wrong_values(given: Mapping[str, str]) -> Iterable[str]:
 
 def _suggestion(name: str) -> str:
     served = [one for one, flag in BY_NAME.items() if flag.support is Support.SERVED]
-    return "".join(f"; did you mean --{one}?" for one in get_close_matches(name.lstrip("-"), served, n=1))
+    similar = ["enable-ui"] if is_ui_flag(name) else get_close_matches(name.lstrip("-"), served, n=1)
+    return "".join(f"; did you mean --{one}?" for one in similar)
 
 
 def _attribute(name: str) -> str:

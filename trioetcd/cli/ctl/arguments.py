@@ -15,6 +15,7 @@ from typing import Any
 import click
 
 from trioetcd.cli.ctl.exits import Exit, Refusal
+from trioetcd.cli.foreign_flags import write_out_remedy
 from trioetcd.cli.tokens import is_boolean, scan
 from trioetcd.go_values import BOOLEANS
 
@@ -87,7 +88,7 @@ class CtlCommand(click.Command):
         except Unreadable:
             raise
         except click.UsageError as error:
-            raise self._refusal_of(error, ctx) from error
+            raise self._refusal_of(error, ctx, args) from error
         ctx.params |= {name: False for name, is_on in switches.items() if not is_on and name in ctx.params}
         if more:
             click.echo(f"Warning: ignored: {' '.join(more)}", err=True)
@@ -131,9 +132,11 @@ class CtlCommand(click.Command):
                 err=True,
             )
 
-    def _refusal_of(self, error: click.UsageError, ctx: click.Context) -> Unreadable:
+    def _refusal_of(self, error: click.UsageError, ctx: click.Context, args: list[str]) -> Unreadable:
         match error:
             case click.NoSuchOption():
+                if remedy := write_out_remedy(error.option_name, self.params, args):
+                    return Unreadable(f"unknown flag: {error.option_name}; {remedy}", Exit.ERROR, ctx)
                 suggestion = f"; did you mean {' or '.join(error.possibilities)}?" if error.possibilities else ""
                 value = "" if error.option_name.startswith("--") else "; put -- before a value that starts with a dash"
                 return Unreadable(f"unknown flag: {error.option_name}{suggestion}{value}", Exit.ERROR, ctx)

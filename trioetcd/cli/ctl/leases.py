@@ -9,6 +9,7 @@ from trioetcd.cli.ctl.command import Invocation, connected, printing
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.keys import lease_id
 from trioetcd.cli.ctl.output.terminal import escape_text
+from trioetcd.cli.ctl.seconds import PlainSeconds
 from trioetcd.cli.ctl.settings import CtlGroup
 from trioetcd.client import LeaseLost
 from trioetcd.client.core.lease import keep_existing
@@ -20,7 +21,7 @@ def lease() -> None:
 
 
 @lease.command(needs="lease grant command needs TTL argument")
-@click.argument("ttl", type=int)
+@click.argument("ttl", type=PlainSeconds())
 @connected
 async def grant(call: Invocation, ttl: int) -> None:
     """Grant a lease of TTL seconds."""

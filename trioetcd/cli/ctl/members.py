@@ -12,6 +12,7 @@ from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, connected, unbounded
 from trioetcd.cli.ctl.exits import bad_arguments
 from trioetcd.cli.ctl.keys import CONSISTENCIES
+from trioetcd.cli.ctl.member_ids import member_id
 from trioetcd.cli.ctl.replace_member import replace
 from trioetcd.cli.ctl.settings import CtlGroup
 from trioetcd.client import Client, EtcdError
@@ -20,14 +21,6 @@ from trioetcd.client import Client, EtcdError
 @click.group(cls=CtlGroup)
 def member() -> None:
     """Manage cluster membership."""
-
-
-def member_id(text: str) -> int:
-    """Parse a hexadecimal member ID."""
-    try:
-        return int(text, 16)
-    except ValueError as error:
-        raise bad_arguments(f"bad member ID arg {text!r}, expecting ID in Hex") from error
 
 
 def _urls(text: str) -> list[str]:
@@ -76,8 +69,8 @@ def _double_quoted(text: str) -> str:
 @connected
 async def remove(call: Invocation, member_text: str) -> None:
     """Remove MEMBER (hexadecimal)."""
-    number = member_id(member_text)
-    call.display.show(await call.client.call(m.MemberRemoveRequest(ID=number)), member=number)
+    async with member_id(call, member_text) as number:
+        call.display.show(await call.client.call(m.MemberRemoveRequest(ID=number)), member=number)
 
 
 @member.command(needs="member ID is not provided")
@@ -86,9 +79,9 @@ async def remove(call: Invocation, member_text: str) -> None:
 @connected
 async def update(call: Invocation, member_text: str, peer_urls: str) -> None:
     """Change the peer URLs of MEMBER (hexadecimal)."""
-    number = member_id(member_text)
-    request = m.MemberUpdateRequest(ID=number, peerURLs=_urls(peer_urls))
-    call.display.show(await call.client.call(request), member=number)
+    async with member_id(call, member_text) as number:
+        request = m.MemberUpdateRequest(ID=number, peerURLs=_urls(peer_urls))
+        call.display.show(await call.client.call(request), member=number)
 
 
 @member.command("replace")
@@ -109,8 +102,8 @@ async def replace_member(call: Invocation, old: str, peer_urls: str) -> None:
 @connected
 async def promote(call: Invocation, member_text: str) -> None:
     """Promote the learner MEMBER (hexadecimal) to a voter."""
-    number = member_id(member_text)
-    call.display.show(await call.client.call(m.MemberPromoteRequest(ID=number)), member=number)
+    async with member_id(call, member_text) as number:
+        call.display.show(await call.client.call(m.MemberPromoteRequest(ID=number)), member=number)
 
 
 @member.command("list", ignores_more=True)
@@ -126,10 +119,10 @@ async def list_members(call: Invocation, consistency: str) -> None:
 @connected
 async def move_leader(call: Invocation, member_text: str) -> None:
     """Transfer leadership to MEMBER (hexadecimal). --endpoints must include the current leader."""
-    target = member_id(member_text)
-    endpoint, leader = await _find_leader(call)
-    async with call.at(endpoint) as client:
-        call.display.show(await client.call(m.MoveLeaderRequest(targetID=target)), leader=leader, target=target)
+    async with member_id(call, member_text) as target:
+        endpoint, leader = await _find_leader(call)
+        async with call.at(endpoint) as client:
+            call.display.show(await client.call(m.MoveLeaderRequest(targetID=target)), leader=leader, target=target)
 
 
 async def _find_leader(call: Invocation) -> tuple[str, int]:

@@ -1,4 +1,4 @@
-"""Option types that accept both a number of seconds, such as `30`, and a duration, such as `30s`."""
+"""Parameter types for a time, which users give as a number of seconds, such as `30`, or a duration, such as `30s`."""
 
 from __future__ import annotations
 
@@ -37,6 +37,27 @@ class WholeSeconds(click.types.IntParamType):
         if self._must_be_positive and seconds < 1:
             self.fail("the time must be at least 1 second", param, ctx)
         return seconds
+
+
+class PlainSeconds(click.types.IntParamType):
+    """A TTL that etcd's tools accept only as a number. The error for a duration gives that number."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        text = str(value).strip()
+        try:
+            seconds = _whole_seconds(text)
+        except (ValueError, OverflowError):
+            self.fail(f"{value!r} is not a whole number of seconds; expected a value such as 600", param, ctx)
+        if text[-1].isalpha():
+            self.fail(f"expected a number of seconds; for {text}, use {seconds}", param, ctx)
+        return seconds
+
+
+class PlainSecondsRange(click.IntRange):
+    """Like `PlainSeconds`, with bounds."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        return super().convert(PlainSeconds().convert(value, param, ctx), param, ctx)
 
 
 def _whole_seconds(text: str) -> int:

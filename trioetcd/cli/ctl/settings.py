@@ -20,6 +20,7 @@ from trioetcd.cli.client_tls import client_tls
 from trioetcd.cli.ctl.arguments import CtlCommand, OneOf, Unreadable, is_etcdctl
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.stdin import read_line
+from trioetcd.cli.foreign_flags import write_out_remedy
 from trioetcd.cli.leading import LeadingOption, defer_unknown, take_leading
 from trioetcd.go_values import duration_seconds
 
@@ -146,7 +147,12 @@ class CtlGroup(click.Group):
     leading: tuple[LeadingOption, ...] = OPTIONS
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        args = take_leading(ctx, defer_unknown(ctx, args, self.leading), self.leading)
+        try:
+            args = take_leading(ctx, defer_unknown(ctx, args, self.leading), self.leading)
+        except click.NoSuchOption as error:
+            if remedy := write_out_remedy(error.option_name, self.leading, args):
+                error.message = f"unknown flag: {error.option_name}; {remedy}"
+            raise
         if not args and not ctx.resilient_parsing:  # resilient parsing means shell completion
             click.echo(ctx.get_help())
             ctx.exit()

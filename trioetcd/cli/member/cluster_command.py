@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
 from trioetcd.cli.options import FlagOption, ServeCommand, given_flags, write_section
+from trioetcd.cli.tokens import Token
 
 MEMBERS_MAX: Final = 9
 
 
 class _ClusterCommand(ServeCommand):
     """Accepts all `serve` flags but omits them from its help."""
+
+    def port_remedy(self, token: Token, args: Sequence[str]) -> str:  # noqa: ARG002 # no flag can replace it here
+        return "leave it out, because the members choose free ports and print them"
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         own = [one for one in self.get_params(ctx) if isinstance(one, click.Option) and not isinstance(one, FlagOption)]

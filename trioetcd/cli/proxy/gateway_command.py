@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from trioetcd.cli.ctl.settings import Duration
+from trioetcd.cli.foreign_flags import ProxyCommand
 from trioetcd.cli.leading import FlagsAnywhere
 
 
@@ -13,7 +14,7 @@ def gateway() -> None:
     """Forward TCP connections to the members of a cluster."""
 
 
-@gateway.command("start")
+@gateway.command("start", cls=ProxyCommand)
 @click.option("--endpoints", default="127.0.0.1:2379", show_default=True, help="Comma-separated member addresses.")
 @click.option("--listen-addr", default="127.0.0.1:23790", show_default=True, help="Address to listen on.")
 @click.option(

@@ -7,7 +7,9 @@ from typing import Any, Final
 
 import click
 
+from trioetcd.cli.ctl.seconds import PlainSecondsRange
 from trioetcd.cli.ctl.settings import Duration
+from trioetcd.cli.foreign_flags import ProxyCommand
 from trioetcd.cli.leading import FlagsAnywhere
 from trioetcd.config.tls import SELF_SIGNED_YEARS_MAX, TLS_VERSIONS
 
@@ -74,7 +76,7 @@ def _options(command: Callable[..., Any]) -> Callable[..., Any]:
     for name, default, text in reversed(_DURATIONS):
         command = click.option(f"--{name}", default=default, type=Duration(), show_default=True, help=text)(command)
     for name, number, maximum, text in reversed(_NUMBERS):
-        kind = click.IntRange(0, maximum)
+        kind = (PlainSecondsRange if name.endswith("-ttl") else click.IntRange)(0, maximum)
         command = click.option(f"--{name}", default=number, type=kind, show_default=bool(number), help=text)(command)
     for name, text in reversed(_SWITCHES):  # Go also accepts --auto-tls=true
         command = click.option(f"--{name}", is_flag=False, flag_value="true", default=False, type=bool, help=text)(
@@ -90,7 +92,7 @@ def grpc_proxy() -> None:
     """Reduce the load of many clients on a cluster."""
 
 
-@grpc_proxy.command("start")
+@grpc_proxy.command("start", cls=ProxyCommand)
 @_options
 @click.option("--tls-min-version", default="TLS1.2", type=click.Choice(TLS_VERSIONS), help="Minimum TLS version.")
 @click.option("--tls-max-version", default="", type=click.Choice(("", *TLS_VERSIONS)), help="Maximum TLS version.")
