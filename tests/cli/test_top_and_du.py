@@ -97,6 +97,14 @@ def test_top_shows_the_release_of_each_member() -> None:
     assert (head.split()[-1], row.split()[-1]) == ("RELEASE", __version__)
 
 
+def test_top_shows_no_fsync_latency_for_a_member_that_has_synced_nothing() -> None:
+    with MemoryServer() as server:
+        line = ["top", f"--endpoints={server.endpoints[0]}", "--interval=10ms", "--once"]
+        head, row = CliRunner().invoke(main, line).stdout.splitlines()
+    assert "SYNC p99" in head
+    assert " 0 ms" not in row
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("refused", [None, "status", "metrics"])
 def test_another_member_at_an_advertised_url_is_not_taken_for_its_owner(

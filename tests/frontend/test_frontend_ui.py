@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+import pytest
+import trio
 from trio.testing import MockClock
 
 from trioetcd import json_text
@@ -67,6 +69,38 @@ async def test_one_member_reports_the_status_of_all_members(autojump_clock: Mock
         errors = {one["id"]: one.get("error") for one in overview["members"]}
         assert errors.pop(f"{other.id:x}")
         assert set(errors.values()) == {None}
+
+
+async def test_a_new_leader_reports_no_lag_for_a_member_that_it_has_not_heard_from(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(3, enable_ui=True) as cluster:
+
+        async def lags() -> dict[str, int]:
+            await trio.sleep(5)
+            overview = json_text.loads((await get(cluster, leader, "/ui/overview")).body)
+            return next(one["overview"]["behind"] for one in overview["members"] if one["id"] == overview["id"])
+
+        former = await cluster.wait_leader()
+        await former.kill()
+        leader = await cluster.wait_leader()
+        assert await lags() == {f"{one.id:x}": 0 for one in cluster.others(former)}
+        await former.start()
+        assert await lags() == {f"{one.id:x}": 0 for one in cluster.members}
+        await former.kill()
+        await leader.client.put("key", "value")
+        assert (await lags())[f"{former.id:x}"] == 1
+
+
+@pytest.mark.parametrize(("address", "shown"), [(("10.0.0.2", 80), "10.0.0.2:80"), (("::1", 80, 0, 0), "[::1]:80")])
+async def test_an_error_names_an_address_as_host_and_port(
+    autojump_clock: MockClock, monkeypatch, address: tuple, shown: str
+) -> None:
+    async def refuse(*_: object) -> None:
+        raise ConnectionRefusedError(f"Error connecting to {address!r}: Connection refused")
+
+    async with MemoryCluster(2, enable_ui=True) as cluster:
+        monkeypatch.setattr("trioetcd.peer.overviews.get", refuse)
+        overview = json_text.loads((await get(cluster, cluster.members[0], "/ui/overview")).body)
+        assert overview["members"][1]["error"] == f"Error connecting to {shown}: Connection refused"
 
 
 async def test_a_peer_that_lacks_the_ui_overview_endpoint_is_shown_as_up_with_no_status_details(

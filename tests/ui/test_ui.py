@@ -76,8 +76,7 @@ async def test_the_ui_finds_edits_and_watches_keys_and_shows_a_member_failure(
         await page.open(f"http://127.0.0.1:{server.client_port}/ui")
         await page.wait("document.querySelector('#state').textContent === 'All 3 members are up'")
         assert await page.value("document.querySelectorAll('.member.leads').length") == 1
-        facts = await page.value("[...document.querySelectorAll('.member dl div')].map(e => e.textContent)")
-        assert facts.count(f"Release{__version__}") == 3
+        assert await page.value(texts(".member .release")) == [f"trioetcd {__version__}"] * 3
 
         await page.click("document.querySelector('nav a[href=\"#/keys\"]')")
         await page.click("document.querySelector('#prefix')")

@@ -45,7 +45,7 @@ _COLUMNS: Final[_Columns] = {
     "RANGE/s": ("ranges_per_second", "{:.0f}".format),
     "TXN/s": ("txns_per_second", "{:.0f}".format),
     "WATCHERS": ("watchers", str),
-    "SYNC p99": ("fsync_p99_seconds", lambda seconds: f"{seconds * 1000:.0f} ms"),
+    "SYNC p99": ("fsync_p99_seconds", lambda seconds: f"{seconds * 1000:.0f} ms" if seconds else ""),  # 0: no syncs
     "SLOW/s": ("slow_per_second", "{:.1f}".format),
     "CPU": ("cpu_cores", "{:.0%}".format),
     "MEMORY": ("memory_bytes", human_bytes),

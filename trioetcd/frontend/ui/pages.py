@@ -49,7 +49,7 @@ class StaticFiles:
     is_stream = False
 
     def __init__(self) -> None:
-        self._files = {PATH + file.name: _load(file.name, file.read_bytes()) for file in _static_files()}
+        self._files = {PATH + name: _load(name, body) for name, body in _BODIES.items()}
         self._files[PATH] = self._files[PATH + "index.html"]
         self._not_found = prepare_head(404, TEXT)
 
@@ -88,13 +88,17 @@ def ui_routes(*, overview: GetOverview) -> dict[str, Route]:
     }
 
 
-def _static_files() -> list[Any]:
-    return [file for file in files(__package__).joinpath("static").iterdir() if _suffix(file.name) in _TYPES]
-
-
 def _load(name: str, body: bytes) -> _File:
     return _File(prepare_head(200, ((b"Content-Type", _TYPES[_suffix(name)]), *_SECURITY_HEADERS)), body)
 
 
 def _suffix(name: str) -> str:
     return name[name.rfind(".") :]
+
+
+_BODIES: Final = {
+    file.name: file.read_bytes()
+    for file in files(__package__).joinpath("static").iterdir()
+    if _suffix(file.name) in _TYPES
+}
+"""Read on import, like code, because a member uses only the file system of its `Environment`."""

@@ -7,6 +7,7 @@ hold 64-bit integers.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, Protocol
 
@@ -27,6 +28,8 @@ FRESH_SECONDS: Final = 0.5
 
 STATUS_TIMEOUT_SECONDS: Final = 1.0
 """How long to wait for a member before showing it as unreachable."""
+
+_SOCKET_ADDRESS: Final = re.compile(r"\('([^']+)', (\d+)(?:, \d+)*\)")
 
 Overview = Mapping[str, Any]
 
@@ -99,10 +102,15 @@ class MemberOverview:
         }
 
     def _behind(self) -> Mapping[str, int]:
-        """Return each member's replication lag in entries. Empty unless this member is the leader."""
+        """Return each member's replication lag in entries. Empty unless this member is the leader.
+
+        A new leader sets every `match` to 0, so it does not know the lag of a member that has yet to acknowledge it.
+        """
         progress = self._components.raw_node.status().progress
         own = progress.get(self._components.leadership.member_id)
-        return {} if own is None else {f"{member:x}": max(own.match - one.match, 0) for member, one in progress.items()}
+        if own is None:
+            return {}
+        return {f"{member:x}": max(own.match - one.match, 0) for member, one in progress.items() if one.match}
 
     def _round_trips(self) -> Mapping[str, Any]:
         return {
@@ -177,6 +185,11 @@ class ClusterOverview:
             with step_timeout(STATUS_TIMEOUT_SECONDS, "connecting", lookup_seconds=STATUS_TIMEOUT_SECONDS):
                 return {"overview": await self._source.fetch(member.peer_urls)}
         except (NotReached, TimeoutError) as error:
-            return {"error": str(error)}
+            return {"error": _with_plain_addresses(str(error))}
         except HasNoOverview:
             return {"is_silent": True}
+
+
+def _with_plain_addresses(message: str) -> str:
+    """Trio's errors print a socket address as a tuple. Write it as `host:port`."""
+    return _SOCKET_ADDRESS.sub(lambda one: f"[{one[1]}]:{one[2]}" if ":" in one[1] else f"{one[1]}:{one[2]}", message)

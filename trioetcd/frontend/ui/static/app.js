@@ -2,7 +2,7 @@
 
 import { ApiError, hasToken, login, logout } from "./api.js";
 import { ClientsView } from "./clients.js";
-import { ClusterView, certificateNotice, standbyNotice, summary } from "./cluster.js";
+import { ClusterView, certificateNotice, quorumNotice, standbyNotice, summary } from "./cluster.js";
 import { h, setText } from "./dom.js";
 import { KeysView } from "./keys.js";
 import { LeasesView } from "./leases.js";
@@ -78,6 +78,7 @@ function onOverview(cluster, error) {
     state.className = "state bad";
     setText(state, "This member is not responding");
     main.classList.add("stale");
+    views.cluster.interrupt();
     notice("gone", "warn", "Showing the last known state. Try the dashboard on another member:", elsewhere);
     return;
   }
@@ -95,6 +96,7 @@ function onOverview(cluster, error) {
     const raised = cluster.alarms.some((one) => one.alarm === name);
     notice(name, raised ? "bad" : null, ALARMS[name]);
   }
+  notice("quorum", ...quorumNotice(cluster));
   notice("standby", ...standbyNotice(cluster));
   notice("certificate", ...certificateNotice(cluster));
   views.cluster.update(cluster);

@@ -1,4 +1,4 @@
-// The cluster: a card for each member, and plots of the last three minutes.
+// The cluster: a card for each member, and plots of up to three minutes since the page was opened.
 
 import { standbyOf } from "./api.js";
 import { count, duration, figure, h, plural, setText, size } from "./dom.js";
@@ -10,9 +10,10 @@ const PLOTS = {
   writes: { title: "Writes", unit: "per second", about: "Puts and deletes applied by each member; the rates differ only if a member lags" },
   write_ms: { title: "Write latency", unit: "ms", about: "Time to commit and apply a write: p50 (solid) and p99 (dashed)" },
   sync_ms: { title: "WAL fsync latency", unit: "ms", about: "Time to sync the write-ahead log: p50 (solid) and p99 (dashed)" },
-  round_trip_ms: { title: "Round-trip time to leader", unit: "ms", about: "Mean round trip between the leader and each other member", keeps: true },
-  behind: { title: "Replication lag", unit: "entries", about: "Log entries that a member has not yet acknowledged to the leader" },
+  round_trip_ms: { title: "Round-trip time to leader", unit: "ms", about: "Mean round trip between the leader and each other member" },
+  behind: { title: "Replication lag", unit: "entries", about: "Log entries that a member has not yet acknowledged to the leader", isCount: true },
 };
+const ROUND_TRIP_AGE_MS_MAX = 10_000; // a member probes each peer every four seconds
 
 export class ClusterView {
   constructor() {
@@ -20,11 +21,12 @@ export class ClusterView {
     this.cards = new Map();
     this.colors = new Map();
     this.before = new Map();
+    this.roundTrips = new Map(); // member ID -> the latest measurement: { leaderId, at, ms }
     this.plots = Object.fromEntries(Object.entries(PLOTS).map(([name, what]) => [name, new Plot(what)]));
     this.members = h("ul", { class: "members" });
     this.element = h("div", {},
       h("h2", { class: "sr-only" }, "Members"), this.members,
-      h("h2", { class: "sr-only" }, "Last three minutes"),
+      h("h2", { class: "sr-only" }, "Plots"),
       h("div", { class: "plots" }, ...Object.values(this.plots).map((plot) => plot.element)));
   }
 
@@ -39,14 +41,14 @@ export class ClusterView {
       const overview = member.overview;
       const name = member.name || member.id;
       const before = this.before.get(member.id);
-      const values = { ...change(before, overview), ...seenByLeader(member, leader, this.before.get(leader?.id)) };
+      const values = { ...change(before, overview), behind: lagOf(member, leader), round_trip_ms: this.roundTrip(member, leader, now) };
       if (overview?.clock_seconds !== before?.clock_seconds || !overview) {
         for (const [plot, view] of Object.entries(this.plots)) {
-          view.add(member.id, name, color, values[plot] ?? null, now, Boolean(overview));
-          view.add(`${member.id} 99`, "p99", color, values[`${plot}_99`] ?? null, now, Boolean(overview));
+          view.add(member.id, name, color, values[plot] ?? null, now);
+          view.add(`${member.id} 99`, "p99", color, values[`${plot}_99`] ?? null, now);
         }
       }
-      this.card(member, color).update(member, leader, cluster.id);
+      this.card(member, color).update(member, cluster);
     }
     for (const member of cluster.members) this.before.set(member.id, member.overview);
     for (const plot of Object.values(this.plots)) {
@@ -57,7 +59,25 @@ export class ClusterView {
       if (ids.has(id)) continue;
       card.element.remove();
       this.cards.delete(id);
+      this.roundTrips.delete(id);
     }
+  }
+
+  /** Leave a gap in the plots, because an overview could not be fetched. */
+  interrupt() {
+    for (const plot of Object.values(this.plots)) plot.interrupt(Date.now());
+  }
+
+  /** The current leader's latest round trip to a member, or null. Probes are less frequent than overviews. */
+  roundTrip(member, leader, now) {
+    if (!leader || isDown(member)) return null;
+    const [trips, earlier] = [leader, this.before.get(leader.id)].map((overview) => overview?.round_trips[member.id]);
+    if (trips?.count > earlier?.count) {
+      const ms = (1000 * (trips.sum_seconds - earlier.sum_seconds)) / (trips.count - earlier.count);
+      this.roundTrips.set(member.id, { leaderId: leader.id, at: now, ms });
+    }
+    const latest = this.roundTrips.get(member.id);
+    return latest?.leaderId === leader.id && now - latest.at <= ROUND_TRIP_AGE_MS_MAX ? latest.ms : null;
   }
 
   card(member, color) {
@@ -84,15 +104,20 @@ function leaderOf(cluster) {
   return cluster.members.find((member) => member.id === id)?.overview ?? null;
 }
 
-/** A member's replication lag and round-trip time, as the leader measures them. */
-function seenByLeader(member, leader, before) {
-  if (!leader || leader.id === member.id) return { behind: leader ? 0 : null, round_trip_ms: null };
-  const [trips, earlier] = [leader.round_trips[member.id], before?.round_trips?.[member.id]];
-  const times = (trips?.count ?? 0) - (earlier?.count ?? 0);
-  return {
-    behind: leader.behind[member.id] ?? null,
-    round_trip_ms: times > 0 ? (1000 * (trips.sum_seconds - (earlier?.sum_seconds ?? 0))) / times : null,
-  };
+/** The number of entries that a member has yet to acknowledge, or null if no leader knows it. */
+function lagOf(member, leader) {
+  const behind = leader?.behind[member.id];
+  return behind < leader?.commit_index ? behind : null; // a leader before 1.5.0 reports an unknown lag as its whole log
+}
+
+/** A short description of a running member's replication. */
+function replicationOf(member, cluster) {
+  const leaderId = leaderIdOf(cluster);
+  if (!leaderId || !member.overview.leader) return "No leader";
+  if (leaderId === member.id) return "Healthy";
+  const behind = lagOf(member, leaderOf(cluster));
+  if (behind === null) return "Lag unknown";
+  return behind > 1000 ? `${plural(behind, "entry", "entries")} behind` : "In sync";
 }
 
 const isDown = (member) => !member.overview && !member.is_silent;
@@ -100,6 +125,9 @@ const isDown = (member) => !member.overview && !member.is_silent;
 class Card {
   constructor(color) {
     this.name = h("h3");
+    this.release = h("span", { class: "release" });
+    this.id = h("span", { title: "Member ID" });
+    this.address = h("span", { title: "Client address" });
     this.role = h("span", { class: "role" });
     this.health = h("p", { class: "health" });
     this.facts = {};
@@ -107,7 +135,8 @@ class Card {
     this.part = h("span");
     this.meter = h("span", { class: "meter", role: "meter", "aria-label": "Database quota used", "aria-valuemin": 0, "aria-valuemax": 100 }, this.part);
     this.disk = h("p", { class: "disk" }, this.meter, h("span"));
-    this.element = h("li", { class: `member panel color-${color}` }, h("header", {}, this.name, this.role), this.health, this.list, this.disk);
+    this.element = h("li", { class: `member panel color-${color}` }, h("header", {}, this.name, this.release, this.role),
+      h("p", { class: "identity" }, this.id, " ", this.address), this.health, this.list, this.disk);
   }
 
   fact(name, text) {
@@ -118,13 +147,16 @@ class Card {
     setText(this.facts[name], text);
   }
 
-  update(member, leader, own) {
+  update(member, cluster) {
     const overview = member.overview;
+    const isLeader = leaderIdOf(cluster) === member.id;
     setText(this.name, member.name || "not started yet");
-    this.name.title = `${member.id}${member.client_urls.length ? ` at ${member.client_urls.join(", ")}` : ""}`;
+    setText(this.release, overview?.program ?? "");
+    setText(this.id, member.id);
+    setText(this.address, member.client_urls.map((url) => url.replace(/^https?:\/\//, "")).join(", "));
     this.element.classList.toggle("down", isDown(member));
-    this.element.classList.toggle("leads", Boolean(overview) && leader?.id === member.id);
-    const role = member.is_learner ? "learner" : leader?.id === member.id ? "leader" : "follower";
+    this.element.classList.toggle("leads", isLeader);
+    const role = member.is_learner ? "learner" : isLeader ? "leader" : "follower";
     setText(this.role, isDown(member) ? "down" : role);
     this.list.hidden = this.disk.hidden = !overview;
     if (member.is_silent) {
@@ -137,17 +169,15 @@ class Card {
       return;
     }
     this.downSince = null;
-    const behind = leader?.behind[member.id] ?? 0;
-    const lag = !overview.leader ? "No leader" : role === "leader" ? "Healthy" : behind > 1000 ? `${plural(behind, "entry", "entries")} behind` : "In sync";
-    setText(this.health, `${lag}, up for ${duration(overview.up_seconds)}${member.id === own ? ", serving this page" : ""}`);
-    this.fact("Release", overview.program.replace("trioetcd ", ""));
+    const serving = member.id === cluster.id ? ", serving this page" : "";
+    setText(this.health, `${replicationOf(member, cluster)}, up for ${duration(overview.up_seconds)}${serving}`);
     this.fact("Term", count(overview.term));
     this.fact("Revision", count(overview.revision));
     this.fact("Applied index", count(overview.applied_index));
     this.fact("Keys", count(overview.keys));
-    if (overview.standby || this.facts["Standby lag"]) this.fact("Standby lag", standbyLag(overview.standby));
     this.fact("Watchers", count(overview.watchers));
     this.fact("Pending writes", count(overview.proposals_pending));
+    if (overview.standby || this.facts["Standby lag"]) this.fact("Standby lag", standbyLag(overview.standby));
     if (overview.certificate) this.fact("Certificates", timeLeft(overview.certificate));
     const used = overview.database_in_use_bytes ?? overview.database_bytes; // members before 0.3.0 report only the latter
     const part = overview.quota_bytes ? used / overview.quota_bytes : 0;
@@ -161,12 +191,28 @@ class Card {
   }
 }
 
+/** The numbers of voters that are up, that exist and that a quorum needs. Null if there is or can be a leader. */
+export function lostQuorum(cluster) {
+  const voters = cluster.members.filter((member) => !member.is_learner);
+  const up = voters.filter((member) => !isDown(member)).length;
+  const needed = Math.floor(voters.length / 2) + 1;
+  return leaderIdOf(cluster) || up >= needed ? null : { up, all: voters.length, needed };
+}
+
+/** Return the severity and text of the banner about a lost quorum. The severity is null if there is a quorum. */
+export function quorumNotice(cluster) {
+  const lost = lostQuorum(cluster);
+  if (!lost) return [null, ""];
+  return ["bad", `A quorum needs ${lost.needed} of the ${lost.all} voting members, but only ${lost.up} can be reached from here. `
+    + "Keys and leases cannot be changed, and any that are shown may be out of date. Start or reconnect the members that are down."];
+}
+
 /** Return the severity and a short description of the cluster's health. */
 export function summary(cluster) {
-  const voters = cluster.members.filter((member) => !member.is_learner);
   const down = cluster.members.filter(isDown);
-  const up = voters.filter((member) => !isDown(member)).length;
-  if (!leaderIdOf(cluster)) return ["bad", up > voters.length / 2 ? "Electing a leader" : `No quorum: ${up} of ${voters.length} members are up`];
+  const lost = lostQuorum(cluster);
+  if (lost) return ["bad", `No quorum: ${lost.up} of ${lost.all} members ${lost.up === 1 ? "is" : "are"} up`];
+  if (!leaderIdOf(cluster)) return ["bad", "Electing a leader"];
   if (down.length) return ["warn", `${down.length} of ${cluster.members.length} members down, quorum intact`];
   return ["good", cluster.members.length === 1 ? "The member is up" : `All ${cluster.members.length} members are up`];
 }

@@ -3,6 +3,7 @@
 import { accessOf } from "./access.js";
 import { call, watch } from "./api.js";
 import { compare, fromBase64, parseKey, preview, showKey, toBase64 } from "./bytes.js";
+import { lostQuorum } from "./cluster.js";
 import { count, h, plural, reconcile, setText } from "./dom.js";
 import { folderOf, listFolder, matches, rangeOf, searchFolder } from "./folders.js";
 import { KeyPane } from "./key.js";
@@ -136,6 +137,7 @@ export class KeysView {
 
   async follow(prefix, signal) {
     if (this.search) setText(this.found, "Searching…");
+    else if (this.problem.hidden && !this.rows.size) setText(this.found, "Loading…");
     const listing = this.search ? searchFolder(prefix, this.search, this.limit, signal) : listFolder(prefix, this.limit, signal);
     const { rows, total = 0, next, revision } = await listing.finally(() => void this.pane.catchUp());
     Object.assign(this, { rows, total, next });
@@ -234,6 +236,12 @@ export class KeysView {
     }
   }
 
+  reasonFor(error) {
+    if (/permission denied/.test(error.message)) return "You do not have permission to read these keys.";
+    if (this.cluster && lostQuorum(this.cluster)) return "Keys cannot be read without a quorum. They will appear when it is back.";
+    return error.message;
+  }
+
   explain(error) {
     const readable = this.access.readable ?? [];
     setText(this.found, "");
@@ -241,7 +249,7 @@ export class KeysView {
     this.list.replaceChildren();
     this.more.hidden = true;
     this.problem.hidden = false;
-    this.problem.replaceChildren(h("p", {}, /permission denied/.test(error.message) ? "You do not have permission to read these keys." : error.message));
+    this.problem.replaceChildren(h("p", {}, this.reasonFor(error)));
     if (!readable.length) return;
     this.problem.append(h("p", {}, "You can read these prefixes:"), h("ul", {}, ...readable.map((one) => h("li", {},
       h("button", { type: "button", class: "link", onclick: () => this.go({ prefix: showKey(one.key), key: null }) }, showKey(one.key))))));

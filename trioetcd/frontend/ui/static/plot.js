@@ -1,30 +1,33 @@
 // A time-series plot with one line per member. The legend repeats the values as text for screen readers.
 
-import { duration, figure, h, setText, svg } from "./dom.js";
+import { count, duration, figure, h, setText, svg } from "./dom.js";
 
 const WINDOW_MS = 180_000;
 const FIRST_WINDOW_MS = 30_000; // the window starts short so that a new plot does not look empty
 const WIDTH = 600;
 const HEIGHT = 120;
+const LEVELS = [1, 0.5, 0]; // the grid lines from top to bottom, as parts of the range
+const levelFormat = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 2 });
 
 export class Plot {
-  /** With `keeps`, a value is repeated until the next sample, for metrics that are measured infrequently. */
-  constructor({ title, unit, about, keeps = false }) {
+  /** With `isCount`, the values are whole numbers. */
+  constructor({ title, unit, about, isCount = false }) {
     this.lines = new Map(); // id -> { name, color, points: [[time, value or null]], path, value }
     this.unit = unit;
-    this.keeps = keeps;
+    this.isCount = isCount;
     this.cursor = null; // the time under the pointer
     this.began = Date.now();
-    this.top = h("span", { class: "top-value" });
+    this.levels = LEVELS.map(() => h("span"));
     this.mark = svg("line", { class: "cursor", y1: 0, y2: HEIGHT, visibility: "hidden" });
     this.drawing = svg("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": "true" },
-      ...[0, 0.5, 1].map((part) => svg("line", { class: "grid", x1: 0, x2: WIDTH, y1: part * HEIGHT, y2: part * HEIGHT })), this.mark);
+      ...LEVELS.map((part) => svg("line", { class: "grid", x1: 0, x2: WIDTH, y1: part * HEIGHT, y2: part * HEIGHT })), this.mark);
     this.legend = h("ul", { class: "legend" });
     this.when = h("span", { class: "when" });
     this.area = h("div", { class: "area", tabIndex: 0, role: "group", "aria-label": `${title}: use the left and right arrow keys to move through time` },
-      this.drawing, this.top);
+      this.drawing);
     this.element = h("section", { class: "plot panel" },
-      h("header", {}, h("h3", { title: about }, title), h("span", { class: "unit" }, unit), this.when), this.area, this.legend);
+      h("header", {}, h("h3", { title: about }, title), h("span", { class: "unit" }, unit), this.when),
+      h("div", { class: "chart" }, h("div", { class: "levels", "aria-hidden": "true" }, ...this.levels), this.area), this.legend);
     this.area.addEventListener("pointermove", (event) => {
       const box = this.area.getBoundingClientRect();
       this.point(Date.now() - this.window * (1 - (event.clientX - box.left) / box.width));
@@ -46,24 +49,30 @@ export class Plot {
   }
 
   /** Append a point; null is a gap. `id` is a member ID, followed by a space and a suffix for a dashed second line. */
-  add(id, name, color, value, now, isUp) {
+  add(id, name, color, value, now) {
     let line = this.lines.get(id);
     if (!line && value === null) return;
     if (!line) {
-      const path = svg("path", { class: `line color-${color}${id.includes(" ") ? " high" : ""}` });
+      const look = `color-${color}${id.includes(" ") ? " high" : ""}`;
+      const path = svg("path", { class: `line ${look}` });
       const text = h("b");
       const label = h("span");
       this.drawing.insertBefore(path, this.mark);
-      const item = h("li", { class: `color-${color}` }, label, " ", text);
+      const item = h("li", { class: look }, label, " ", text);
       item.style.order = color;
       this.legend.append(item);
       line = { path, text, label, item, points: [] };
       this.lines.set(id, line);
     }
     setText(line.label, name);
-    if (value === null && this.keeps && isUp && line.points.length) value = line.points.at(-1)[1];
     line.points.push([now, value]);
     while (line.points.length > 2 && line.points[1][0] < now - WINDOW_MS) line.points.shift();
+  }
+
+  /** End every line, so that it is not drawn across a time without samples. */
+  interrupt(now) {
+    for (const { points } of this.lines.values()) if (points.at(-1)[1] !== null) points.push([now, null]);
+    this.draw(now);
   }
 
   /** Remove the lines of members that are not in `ids`. */
@@ -83,8 +92,9 @@ export class Plot {
 
   draw(now) {
     const values = [...this.lines.values()].flatMap((line) => line.points.map(([, value]) => value ?? 0));
-    const top = nice(Math.max(0, ...values));
-    setText(this.top, top.toLocaleString("en"));
+    let top = nice(Math.max(0, ...values));
+    if (this.isCount) top += top % 2; // keeps the midpoint whole
+    LEVELS.forEach((part, at) => setText(this.levels[at], levelFormat.format(part * top)));
     const { window } = this;
     const x = (time) => WIDTH * (1 - (now - time) / window);
     for (const line of this.lines.values()) {
@@ -96,7 +106,7 @@ export class Plot {
       }
       line.path.setAttribute("d", path);
       const at = this.cursor === null ? line.points.at(-1) : nearest(line.points, this.cursor);
-      setText(line.text, at?.[1] == null ? "–" : figure(at[1]));
+      setText(line.text, at?.[1] == null ? "–" : (this.isCount ? count : figure)(at[1]));
     }
     setText(this.when, this.cursor === null ? `last ${duration(window / 1000)}` : `${Math.round((now - this.cursor) / 1000)} s ago`);
     this.mark.setAttribute("visibility", this.cursor === null ? "hidden" : "visible");
