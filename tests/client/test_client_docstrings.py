@@ -95,17 +95,45 @@ def test_an_example_runs(file, code):
                 if (running := eval(program, names | {"print": use})) is not None:
                     await running
 
-    with MemoryServer() as etcd:
-        with etcd.connect() as setup:
-            setup.put("config/color", "blue")
-            setup.put("hosts/1")
-            setup.queue("mails").put("mail")
-            leader = setup.lease_grant(600)
-            if "observe" in code:
-                setup.put(f"scheduler/{leader.ID:x}", lease=leader)
+    with MemoryServer() as etcd, etcd.connect() as setup:
         source = code.replace("http://127.0.0.1:2379", etcd.endpoints[0])
         program = compile(source, file, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True)
-        if "trio.run(" in code:
-            exec(program, {})
-        else:
-            FLAVORS[kind].run(main)
+        if "observe" in code:
+            leader = setup.lease_grant(600)
+            setup.put(f"scheduler/{leader.ID:x}", lease=leader)
+        for is_used in (False, True):
+            setup.queue("mails").put("mail")
+            if is_used:
+                setup.put("config/color", "blue")
+                setup.put("hosts/1")
+                etcd.compact()
+            if "trio.run(" in code:
+                exec(program, {})
+            else:
+                FLAVORS[kind].run(main)
+
+
+def run_blocking(method, client):
+    code = INDENTED.findall(inspect.getdoc(method))[0]
+    exec(textwrap.dedent(code), vars(core) | vars(blocking) | {"client": client})
+
+
+@pytest.mark.slow
+def test_the_example_of_transact_can_be_repeated_after_a_lost_response(etcd):
+    with etcd.connect() as client:
+        client.put("from", "value")
+        etcd.lose_response()
+        with pytest.raises(core.Unavailable):
+            run_blocking(blocking.Client.transact, client)
+        run_blocking(blocking.Client.transact, client)
+        assert (client.get_value("from"), client.get_value("to")) == (None, b"value")
+
+
+@pytest.mark.slow
+def test_the_example_of_lock_leaves_no_key_under_the_name_of_its_lock(etcd):
+    """etcd's Go client would take that key for a holder, and wait forever."""
+    (name,) = re.findall(r'client\.lock\("(.*?)"', blocking.Client.lock.__doc__)
+    with etcd.connect() as client:
+        run_blocking(blocking.Client.lock, client)
+        assert client.get("", prefix=True).count == 1
+        assert client.get(f"{name}/", prefix=True).count == 0

@@ -48,7 +48,7 @@ def test_mocks_of_the_blocking_client_are_synchronous():
 
 def test_wrapper_docstrings_contain_no_trio_specific_syntax():
     text = pydoc.plain(pydoc.render_doc(blocking))
-    assert 'with client.lock("jobs") as lock' in text
+    assert 'with client.lock("locks/jobs") as lock' in text
     assert [word for word in ("await", "async ", "trio.fail", "cancel scope") if word in text] == []
     assert "trio.fail" not in pydoc.render_doc(aio)
 

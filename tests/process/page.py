@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
@@ -76,6 +77,12 @@ class Page:
         )
         assert done.returncode == 0, f"a documented command failed: {command}\n{done.stdout}{done.stderr}"
         return done.stdout
+
+    def compact(self) -> None:
+        """Write twice and discard the key history, as on a store that has been in use."""
+        self.run("trioetcd put used 1")
+        revision = json.loads(self.run("trioetcd put used 2 -w json"))["header"]["revision"]
+        self.run(f"trioetcd compaction {revision}")
 
     def talk(self, command: str) -> subprocess.Popen[str]:
         """Start a long-running command whose output the test reads."""

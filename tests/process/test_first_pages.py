@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from base64 import b64decode
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from tests.harness.servers import REPOSITORY
 from tests.harness.tiers import require
 from tests.process.page import Page
 
@@ -34,6 +36,12 @@ def pairs(kvs: list[dict[str, str]]) -> list[tuple[bytes, bytes]]:
 
 @pytest.mark.parametrize("page", ["CONCEPTS.md"], indirect=True)
 def test_the_concepts_page(page: Page) -> None:
+    """The reader has already used a member in this directory, as README suggests."""
+    page.compact()
+    page.kill("default")
+    page.environment["TMPDIR"] = str(page.folder)
+    page.start(*re.findall(r"`(trioetcd serve.*?)`", (REPOSITORY / "docs/CONCEPTS.md").read_text()))
+    page.wait_serving(page.here("--listen-client-urls http://127.0.0.1:2379"))
     assert page.run(*page.blocks("Keys and prefixes")).endswith("app/color\ngreen\napp/size\n10\n")
     assert page.run(*page.blocks("Revisions and versions")) == "app/color\nblue\n"
     watch = page.talk(*page.blocks("Watches"))
