@@ -1,7 +1,7 @@
 """The settings of a member's core, validated once.
 
 The defaults are not the server's settings, which are in `assembly/`. Modes that are marked "tests only" exist for the
-transcripts of `etcd-io/raft` and the Raft simulator. A reader who follows the server can skip them.
+Raft tests, such as the transcripts of `etcd-io/raft`. A reader who follows the server can skip them.
 """
 
 from __future__ import annotations
