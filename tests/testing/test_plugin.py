@@ -230,8 +230,9 @@ def test_a_failing_test_reports_member_logs_and_a_seed_to_reproduce_the_failure(
     def seeded_log(output: str) -> str:
         return output.split("virtual_etcd member logs")[1].split("etcd seed", maxsplit=1)[0]
 
-    first = run()
-    assert "3 failed, 3 passed, 1 skipped, 1 error" in first
+    assert "1 passed" in run("-k", "imports_no_server")
+    first = run("-k", "not imports_no_server")
+    assert "3 failed, 2 passed, 1 skipped, 1 deselected, 1 error" in first
     assert "test: kill  member=m0" in first.split("- etcd member logs")[1].split("test_seeded")[0]
     assert "Reproduce it with --etcd-seed=1" in first
     assert "still running after 5 virtual seconds" in first

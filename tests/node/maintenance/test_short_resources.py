@@ -6,6 +6,7 @@ import errno
 import os
 import re
 import shutil
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -21,6 +22,7 @@ from trioetcd.node.background import file_descriptors
 from trioetcd.node.space import disk_monitor
 from trioetcd.storage.engine import EngineDamage, leveldb_files
 from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.testing.member import MemoryMember
 
 
 @pytest.mark.slow
@@ -133,6 +135,8 @@ async def test_an_idle_member_survives_without_a_free_file_descriptor(
 ):
     """The checks for a rewrite, the rewrite itself, the purge and the descriptor count all need one."""
     monkeypatch.setattr(file_descriptors, "CHECK_INTERVAL_SECONDS", 10)
+    simulated, read = MemoryMember._environment, file_descriptors.read_descriptors
+    monkeypatch.setattr(MemoryMember, "_environment", lambda self: replace(simulated(self), read_descriptors=read))
     settings = {"snapshot_count": 5, "max_wals": 1, "max_snapshots": 1, "wal_segment_bytes": MB}
     settings["quota_backend_bytes"] = 7 * MB  # near the quota, the check for a rewrite measures the files
     async with cluster_on(tmp_path, 1, log := Lines(), **settings) as cluster:

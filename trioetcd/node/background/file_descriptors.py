@@ -49,6 +49,10 @@ class DescriptorStatus:
         return self.used >= self.limit // _WARN_DENOMINATOR * _WARN_NUMERATOR
 
 
+UNLIMITED: Final = DescriptorStatus(used=0, limit=_NO_LIMIT)
+"""The status of a machine that neither counts nor limits descriptors."""
+
+
 def descriptor_limit() -> int:
     """Return the soft limit on open descriptors, or a very large number if there is none."""
     if sys.platform == "win32":
@@ -71,7 +75,7 @@ def raise_descriptor_limit() -> None:
 def read_descriptors() -> DescriptorStatus:
     """Count the open descriptors by listing /proc/self/fd or /dev/fd."""
     if sys.platform == "win32":
-        return DescriptorStatus(used=0, limit=_NO_LIMIT)
+        return UNLIMITED
     return DescriptorStatus(used=len(os.listdir(_descriptor_directory())), limit=descriptor_limit())  # noqa: PTH208 # only the count is needed
 
 

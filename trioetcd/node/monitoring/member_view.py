@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from trioetcd.api import messages as m
 from trioetcd.api.services import Rpc
 from trioetcd.config.passwords import hide_in_arguments
 from trioetcd.config.version import SERVER_VERSION, VersionInfo
 from trioetcd.metrics import UNKNOWN_VERSION, Metrics, RpcCalls
-from trioetcd.node.background.file_descriptors import descriptor_limit
 from trioetcd.node.components import Components
 from trioetcd.node.diagnostics import task_tree
 from trioetcd.node.monitoring.metrics import MemberMetricsSource
@@ -26,11 +25,18 @@ class MemberView:
     """
 
     def __init__(
-        self, *, components: Components, services: Services, metrics: Metrics, metrics_source: MemberMetricsSource
+        self,
+        *,
+        components: Components,
+        services: Services,
+        metrics: Metrics,
+        metrics_source: MemberMetricsSource,
+        descriptor_limit: Callable[[], int],
     ) -> None:
         self.parts = components
         self._metrics_source = metrics_source
         self._metrics = metrics
+        self._descriptor_limit = descriptor_limit
         self.services = services
 
     def version(self) -> VersionInfo:
@@ -71,7 +77,7 @@ class MemberView:
         status = self.parts.raw_node.status()
         return {
             "cmdline": hide_in_arguments(sys.orig_argv),
-            "file_descriptor_limit": descriptor_limit(),
+            "file_descriptor_limit": self._descriptor_limit(),
             "raft.status": {
                 "id": f"{status.id:x}",
                 "term": status.hard_state.term,
