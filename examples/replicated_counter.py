@@ -32,7 +32,7 @@ def next_id(client: Client) -> int:
 
 
 def main(name: str, peers: str) -> None:
-    with embed(f"{name}.trioetcd", name=name, initial_cluster=peers) as client:
+    with embed(f"{name}.trioetcd", name=name, initial_cluster=peers, auto_compaction_retention="1h") as client:
         for _ in sys.stdin:
             print(next_id(client), flush=True)
 
