@@ -438,6 +438,31 @@ def test_a_blocking_lock_refuses_nested_functions_of_any_kind(client, outer, inn
         FLAVORS["blocking"].run(partial(finish, lock(define(outer, nested))))
 
 
+def test_a_generator_that_another_thread_resumes_cannot_nest_a_call(client):
+    lock = client.lock("l")
+    next(generator := lock(define("generator", lock(int)))(1))
+    with ThreadPoolExecutor(1) as pool, pytest.raises(RuntimeError, match="not reentrant"):
+        pool.submit(next, generator).result(PATIENCE_SECONDS)
+
+
+@pytest.mark.parametrize("name", ["asyncio", "blocking"])
+def test_an_async_generator_that_another_task_resumes_cannot_nest_a_call(etcd, name):
+    async def main():
+        async with FLAVORS[name].connect(etcd.endpoints) as client:
+            lock = bare(client.lock("l"))
+
+            @lock
+            async def items():
+                yield
+                await lock(asyncio.sleep)(0)
+
+            await anext(generator := items())
+            with pytest.raises(RuntimeError, match="not reentrant"):
+                await asyncio.wait_for(asyncio.ensure_future(anext(generator)), PATIENCE_SECONDS)
+
+    asyncio.run(main())
+
+
 @for_each_loop
 def test_a_plain_call_does_not_block_the_loop_whose_task_holds_the_lock(client, loop):
     lock = client.lock("l")

@@ -9,7 +9,7 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import AsyncGenerator, Callable, Generator
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from functools import partial, wraps
 from typing import Any, TypeVar, cast
 
@@ -22,10 +22,11 @@ class CallBlock:
 
     async def _enter_awaited(self) -> object:
         """Enter a blocking context without blocking the event loop, whose other tasks may have to release it first."""
-        raise NotImplementedError
+        raise NotImplementedError("only the blocking client's blocks are entered this way")
 
-    def _note_closing(self) -> None:
-        """The decorated async generator is being closed, perhaps by a task that the event loop has started for that."""
+    def _resuming(self, *, closes: bool) -> AbstractContextManager[object]:  # noqa: ARG002 # for subclasses
+        """Surround a step of the decorated generator. Each step may run in another thread or task."""
+        return nullcontext()
 
 
 def decorate(function: F, make: Callable[[], Any], *, is_async: bool) -> F:
@@ -84,8 +85,25 @@ def _plain(function: Function, make: Function) -> Function:
 
 def _generator(function: Function, make: Function) -> Function:
     def wrapper(*args: Any, **kwargs: Any) -> Generator[Any, Any, Any]:
-        with make():
-            return (yield from function(*args, **kwargs))
+        with (context := make()):
+            generator = function(*args, **kwargs)
+            step = partial(generator.send, None)
+            while True:  # `yield from` would hide which thread resumes the generator
+                try:
+                    with _resuming(context):
+                        item = step()
+                except StopIteration as stop:
+                    return stop.value
+                finally:
+                    del step  # it may hold an error, whose traceback refers to this frame
+                try:
+                    step = partial(generator.send, (yield item))
+                except GeneratorExit:
+                    with _resuming(context, closes=True):
+                        generator.close()
+                    raise
+                except BaseException as error:  # noqa: BLE001 # raised in the generator
+                    step = partial(generator.throw, error)
 
     return wrapper
 
@@ -114,7 +132,8 @@ def _async_generator(function: Function, make: Function, adapt: Function) -> Fun
             step = _first_step(generator)
             while True:  # async generators have no `yield from`
                 try:
-                    item = await step
+                    with _resuming(context):
+                        item = await step
                 except StopAsyncIteration:
                     return
                 finally:
@@ -122,14 +141,17 @@ def _async_generator(function: Function, make: Function, adapt: Function) -> Fun
                 try:
                     step = generator.asend((yield item))
                 except GeneratorExit:
-                    if isinstance(context, CallBlock):
-                        context._note_closing()  # noqa: SLF001 # hidden from the block's users
-                    await generator.aclose()
+                    with _resuming(context, closes=True):
+                        await generator.aclose()
                     raise
                 except BaseException as error:  # noqa: BLE001 # raised in the generator
                     step = generator.athrow(error)
 
     return wrapper
+
+
+def _resuming(context: object, *, closes: bool = False) -> AbstractContextManager[object]:
+    return context._resuming(closes=closes) if isinstance(context, CallBlock) else nullcontext()  # noqa: SLF001 # a hook
 
 
 def _first_step(generator: AsyncGenerator[Any, Any]) -> Any:

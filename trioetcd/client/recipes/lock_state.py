@@ -68,11 +68,6 @@ class Acquisition(ABC):
         self.phase = Phase.RELEASING
         return True
 
-    def unlist(self) -> None:
-        """Let the callers of other copies wait for this acquisition, because it is about to end."""
-        with suppress(ValueError):  # it is no block, or not listed anymore
-            self.attempt.blocks.remove(self)
-
     @abstractmethod
     def encloses_caller(self) -> bool:
         """Return True inside the acquisition's own `with` block."""
@@ -174,6 +169,7 @@ class Acquisitions(Generic[A]):
             self._remove(acquisition)
 
     def _remove(self, acquisition: A) -> None:
-        acquisition.unlist()
+        with suppress(ValueError):  # it never held a block
+            acquisition.attempt.blocks.remove(acquisition)
         with suppress(ValueError):  # another thread has just done so
             self._all.remove(acquisition)
