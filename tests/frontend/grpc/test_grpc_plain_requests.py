@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 import trio
+from h2.events import InformationalResponseReceived
 
 from tests.frontend.fakes import FakeMember
-from tests.frontend.grpc.rig import Answer, serving
+from tests.frontend.grpc.rig import Answer, GrpcClient, serving
 
 
 async def test_the_json_gateway_and_version_endpoint_are_served_over_http2(tcp: bool) -> None:
@@ -99,3 +100,43 @@ async def test_a_client_that_is_still_uploading_can_read_an_error_before_the_res
             ("404", True, None),
             ("404", True, 0),
         ]
+
+
+def interim_statuses(client: GrpcClient) -> list[str]:
+    interim = [event for event in client.events if isinstance(event, InformationalResponseReceived)]
+    return [dict(event.headers)[":status"] for event in interim]
+
+
+@pytest.mark.parametrize("expect", ["100-continue", "100-Continue", "x, 100-continue"])
+@pytest.mark.parametrize(
+    ("path", "body", "status", "text"),
+    [
+        ("/v3/kv/put", b'{"key":"aw=="}', "200", b"revision"),
+        ("/v3/watch", b'{"create_request":{"key":"aw=="}}', "200", b"created"),
+        ("/nope", b"{}", "404", b"not found"),
+    ],
+)
+async def test_a_client_that_expects_100_continue_is_asked_for_its_body(
+    autojump_clock, expect, path, body, status, text
+):
+    async with serving(FakeMember()) as server:
+        client = await server.client()
+        stream_id = client.request("POST", path, end=False, expect=expect)
+        answer = client.answers[stream_id]
+        await client.flush()
+        with trio.fail_after(1):
+            await client.until(lambda: interim_statuses(client) or answer.headers)
+        assert interim_statuses(client) == ["100"]
+        client.h2.send_data(stream_id, body, end_stream=True)
+        await client.flush()
+        await client.until(lambda: text in answer.data)
+        assert (interim_statuses(client), answer.headers[":status"]) == (["100"], status)
+
+
+async def test_100_continue_is_not_sent_unasked_or_for_a_request_without_a_body(autojump_clock):
+    async with serving(FakeMember()) as server:
+        client = await server.client()
+        large = b'{"key":"aw==","value":"%b"}' % (b"A" * 400_000)
+        assert (await client.exchange("POST", "/v3/kv/put", large)).headers[":status"] == "200"
+        assert (await client.exchange("GET", "/version", expect="100-continue")).headers[":status"] == "200"
+        assert interim_statuses(client) == []

@@ -19,6 +19,7 @@ from trioetcd.frontend.grpc.metadata import TIMEOUT
 from trioetcd.frontend.grpc.session import GrpcSession, MakeSession, Method
 from trioetcd.net.http2 import NO_TRAILERS, ErrorCode, RequestHeaders, Stream, decode_string, encode_block
 from trioetcd.net.http11 import ClientConnection, ClientExchange, HttpError
+from trioetcd.net.http11.go_rules import has_token
 from trioetcd.net.sockets.pipe import open_pipe
 from trioetcd.node.calls import CallContext
 from trioetcd.parking import Signal
@@ -29,6 +30,7 @@ _NAME: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9a-z]+")
 _VALUE: Final = re.compile(rb"[\t -~\x80-\xff]*")
 _HOP_BY_HOP: Final = frozenset({b"connection", b"keep-alive", b"transfer-encoding", b"upgrade"})
 _NOT_FORWARDED: Final = frozenset({b"host", b"te", b"content-length", b"expect"})
+_CONTINUE: Final = encode_block((), status=100)
 _LINGER_SECONDS: Final = 0.5
 """How long a client that is still sending has to read an error. curl 7.88 discards one that arrives with the reset."""
 
@@ -42,6 +44,10 @@ class PlainRequests(Method):
             session.connection.refuse(stream, encode_block((), status=400))
             session.flush()
             return
+        if not stream.ended and _expects_continue(stream.head):
+            # Unlike Go, send it even if the handler will not read the body. Java 17 hangs on any other first status.
+            session.connection.start(stream, _CONTINUE)
+            session.flush()
         call = _PlainCall(session, stream, session.make_http1)
         stream.owner = call
         session.tasks.start(call.run)
@@ -62,6 +68,10 @@ def _fits_http1(stream: Stream) -> bool:
         and _TARGET.fullmatch(_host_of(head) or b"-") is not None
         and all(_NAME.fullmatch(name) and _VALUE.fullmatch(value) for name, value in _fields_of(stream))
     )
+
+
+def _expects_continue(head: RequestHeaders) -> bool:
+    return any(name == b"expect" and has_token(value, b"100-continue") for name, value in head.fields)
 
 
 def _host_of(head: RequestHeaders) -> bytes:

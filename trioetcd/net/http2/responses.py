@@ -101,7 +101,7 @@ class Responses:
         return name.join((head.start, head.data + (size << 16).to_bytes(5), data + trailers.last_start, trailers.data))
 
     def start(self, stream: Stream, head: Block) -> None:
-        """Send the response headers. Continue with `send` and `end`."""
+        """Send the response headers, and continue with `send` and `end`. An interim (1xx) response may come first."""
         if not stream.is_closed:
             self._send_block(stream, head, flags=0)
 
