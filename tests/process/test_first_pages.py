@@ -6,6 +6,7 @@ import json
 import re
 from base64 import b64decode
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -52,40 +53,114 @@ def test_the_concepts_page(page: Page) -> None:
     assert page.run(*page.blocks("Deleting all keys")) == "2\n"
 
 
-@pytest.mark.parametrize("page", ["HTTP.md"], indirect=True)
-def test_the_http_page(page: Page) -> None:
-    require("curl")
+BLUE, GREEN = (b"app/color", b"blue"), (b"app/color", b"green")
+
+
+def responses(page: Page, commands: str) -> list[Any]:
     (setup,) = page.blocks("Setup for curl")
+    output = page.run(f'{setup}curl() {{ command curl "$@"; echo; }}\n{commands}')
+    return [json.loads(line) for line in output.splitlines() if line]
 
-    def responses(commands: str) -> list[Any]:
-        output = page.run(f'{setup}curl() {{ command curl "$@"; echo; }}\n{commands}')
-        return [json.loads(line) for line in output.splitlines() if line]
 
-    _, renewal = responses(*page.blocks("A lease"))
+def watch_lines(page: Page, commands: str) -> Iterator[Any]:
+    """Run commands that end with a watch, and yield each line. curl replaces the shell, so that the page stops it."""
+    (setup,) = page.blocks("Setup for curl")
+    (page.folder / "watch.sh").write_text(setup + re.sub(r"(?=curl \S+ \$API/watch)", "exec ", commands))
+    return map(json.loads, page.talk("sh watch.sh").stdout)
+
+
+def check_http_keys(page: Page, *, others: list[tuple[bytes, bytes]]) -> None:
+    _, renewal = responses(page, *page.blocks("A lease"))
     assert renewal["result"]["TTL"] == "60"
 
-    blue, green = (b"app/color", b"blue"), (b"app/color", b"green")
-    _, one, prefix, everything = responses("".join(page.blocks("A key, a prefix and all keys")))
-    assert pairs(one["kvs"]) == pairs(prefix["kvs"]) == [blue]
-    assert pairs(everything["kvs"]) == [blue, (b"hosts/7", b"")]
-    assert everything["kvs"][1]["lease"] == renewal["result"]["ID"]
-    (ignored,) = responses("""curl -s $API/kv/range -d '{"key": "'$(b64 app/)'", "prefix": true}'""")
+    _, one, prefix, everything = responses(page, "".join(page.blocks("A key, a prefix and all keys")))
+    assert pairs(one["kvs"]) == pairs(prefix["kvs"]) == [BLUE]
+    assert pairs(everything["kvs"]) == sorted([BLUE, (b"hosts/7", b""), *others])
+    assert everything["kvs"][-1]["lease"] == renewal["result"]["ID"]
+    (ignored,) = responses(page, """curl -s $API/kv/range -d '{"key": "'$(b64 app/)'", "prefix": true}'""")
     assert list(ignored) == ["header"]
 
+
+def check_http_transaction_and_watch(page: Page) -> None:
+    lines = watch_lines(page, *page.blocks("A watch"))
+    first = next(lines)
+    assert pairs(first.get("kvs", [])) == [BLUE], first
+    assert next(lines)["result"]["created"]
     (transaction,) = page.blocks("A transaction")
-    assert [response.get("succeeded") for response in responses(transaction * 2)] == [True, None]
+    assert [response.get("succeeded") for response in responses(page, transaction * 2)] == [True, None]
+    (event,) = next(lines)["result"]["events"]
+    assert (list(event), pairs([event["kv"]])) == (["kv"], [GREEN])
 
-    (page.folder / "watch.sh").write_text(f"{setup}exec {page.blocks('A watch')[0]}")
-    watch, events = page.talk("sh watch.sh"), []
-    while len(events) < 2:
-        events += json.loads(watch.stdout.readline())["result"].get("events", [])
-    assert pairs([event["kv"] for event in events]) == [blue, green]
 
-    head, body = page.run(setup + page.blocks("An error")[0]).split("\n\n")
+def check_http_error(page: Page) -> None:
+    head, body = page.run(page.blocks("Setup for curl")[0] + page.blocks("An error")[0]).split("\n\n")
     assert (head.split()[1], json.loads(body)["code"]) == ("400", 11)
     assert json.loads(body)["message"].endswith("required revision is a future revision")
 
+
+def compact(page: Page) -> None:
+    revision = responses(page, """curl -s $API/kv/range -d '{"key": "AA=="}'""")[0]["header"]["revision"]
+    assert "header" in responses(page, f"""curl -s $API/kv/compaction -d '{{"revision": {revision}}}'""")[0]
+
+
+@pytest.mark.parametrize("page", ["HTTP.md"], indirect=True)
+def test_the_http_page_on_a_new_store_and_again_after_a_compaction(page: Page) -> None:
+    require("curl")
+    (setup,) = page.blocks("Setup for curl")
+    for others in ([], [(b"app", b""), (b"app0", b""), (b"apple", b"")]):
+        for key, _ in others:
+            responses(page, f"""curl -s $API/kv/put -d '{{"key": "'$(b64 {key.decode()})'"}}'""")
+        check_http_keys(page, others=others)
+        if others:
+            compact(page)
+        check_http_transaction_and_watch(page)
+        check_http_error(page)
+
     page.run("trioetcd user add root:choose-one; trioetcd auth enable")
-    assert pairs(responses(*page.blocks("A login"))[0]["kvs"]) == [green]
+    assert pairs(responses(page, *page.blocks("A login"))[0]["kvs"]) == [GREEN]
     for login in ("--user root:choose-one", "-H 'Authorization: expired.1'"):
         assert page.run(f"""{setup}curl -si {login} $API/kv/range -d '{{"key": "AA=="}}'""").split()[1] == "401"
+    refused = page.run(f"{setup}({page.blocks('A watch')[0]}) 2>&1 || echo failed")
+    assert re.fullmatch(r".*user name is empty.*\nfailed\n", refused), "no watch may start after a failed read"
+
+
+def shape(value: Any) -> Any:
+    """Return a response without its strings, which differ between runs."""
+    if isinstance(value, dict):
+        return {name: shape(one) for name, one in value.items()}
+    return [shape(one) for one in value] if isinstance(value, list) else type(value)
+
+
+@pytest.mark.parametrize("page", ["HTTP.md"], indirect=True)
+def test_the_http_page_shows_how_a_watch_resumes_and_is_canceled(page: Page) -> None:
+    require("curl")
+    text = (REPOSITORY / "docs" / "HTTP.md").read_text().replace("{...}", "{}")
+    shown = [json.loads(line)["result"] for line in re.findall(r'^\{"result".*', text, re.MULTILINE)]
+    put = page.blocks("A key, a prefix and all keys")[0]
+    delete = """curl -s $API/kv/deleterange -d '{"key": "'$(b64 app/color)'"}'"""
+    (read_and_watch,) = page.blocks("A watch")
+    resume = read_and_watch.splitlines()[-1]
+
+    lines = watch_lines(page, read_and_watch)
+    assert "kvs" not in next(lines)
+    created = next(lines)["result"]
+    responses(page, put)
+    changed = next(lines)["result"]
+    last = f"REV={changed['events'][-1]['kv']['mod_revision']}\n"
+    responses(page, delete)
+    _, deleted = (line["result"] for line in islice(watch_lines(page, last + resume), 2))
+    responses(page, put)
+    compact(page)
+    _, canceled = (line["result"] for line in islice(watch_lines(page, last + resume), 2))
+    assert shape(shown) == shape([{**one, "header": {}} for one in (created, changed, deleted, canceled)])
+
+
+@pytest.mark.parametrize("page", ["HTTP.md"], indirect=True)
+def test_the_http_page_reports_a_lost_lease_and_a_stopped_member(page: Page) -> None:
+    require("curl")
+    (setup,), (lease,) = page.blocks("Setup for curl"), page.blocks("A lease")
+    revoke = """curl -s $API/lease/revoke -d '{"ID": "'$LEASE'"}'\n"""
+    *_, renewal = responses(page, lease + revoke + lease.splitlines()[-1])
+    assert list(renewal["result"]) == ["header", "ID"]
+    page.kill("default")
+    assert "curl: (7)" in page.run(f"{setup}({page.blocks('A transaction')[0]}) 2>&1 || true")
