@@ -50,7 +50,7 @@ def module_of(release, name):
     return import_module(f"{'trioetcd' if release is None else _package(release)}.{name}")
 
 
-def config_for(release, config):
+def config_for(release, config, settings=()):
     """Convert the settings that identify a member, its limits, retention and password. Others keep their defaults."""
     if release is None:
         return config
@@ -71,14 +71,17 @@ def config_for(release, config):
         **founding,
         auto_compaction=retention,
         initial_cluster=tuple(old.InitialMember(one.name, urls(one.peer_urls)) for one in config.initial_cluster),
-        **{name: getattr(config, name) for name in _SHARED_SETTINGS if name in known},
+        **{name: getattr(config, name) for name in (*_SHARED_SETTINGS, *settings) if name in known},
         **{name: urls(getattr(config, name)) for name in _URL_SETTINGS},
     )
 
 
 @contextmanager
-def running_releases(releases):
-    """Let each `MemoryMember` whose name is in the mapping run that release. The mapping may change between starts."""
+def running_releases(releases, *, settings=()):
+    """Let each `MemoryMember` whose name is in the mapping run that release. The mapping may change between starts.
+
+    `settings` names further fields of the configuration to pass to those members.
+    """
 
     async def run(config, *, environment, **options):
         if (release := releases.get(config.name)) is None:
@@ -88,7 +91,7 @@ def running_releases(releases):
         old_environment = kind(**{name: getattr(environment, name) for name in names})
         try:
             run_old = module_of(release, "nursery_server").run_member
-            await run_old(config_for(release, config), environment=old_environment, **options)
+            await run_old(config_for(release, config, settings), environment=old_environment, **options)
         except* module_of(release, "config").StartRefused as group:
             raise StartRefused(repr(group)) from group
         except* module_of(release, "raft").RaftInvariantError as group:
