@@ -63,6 +63,11 @@ def python(version: str) -> str:
     return str(_conda_package(f"python={version}") / "python")
 
 
+def etcd_3_4() -> Path:
+    """Return a directory with conda-forge's `etcd` and `etcdctl` 3.4."""
+    return _conda_package("etcd=3.4.16")
+
+
 def _conda_package(package: str) -> Path:
     command = [require("micromamba"), "create", "--quiet", "--yes", "--prefix=./env", "-c", "conda-forge", package]
     return installed(package.replace("=", "-"), command) / "env/bin"

@@ -6,7 +6,7 @@ import json
 
 from trioetcd.api.proto_codec import ProtoError, decode
 from trioetcd.storage.etcd_files.raft_log import read_log
-from trioetcd.storage.etcd_files.raft_messages import CONF_CHANGE, REMOVE_NODE, RaftConfChange
+from trioetcd.storage.etcd_files.raft_messages import CONF_CHANGE, REMOVE_NODE, UPDATE_NODE, RaftConfChange
 from trioetcd.storage.etcd_files.source import Source
 from trioetcd.storage.etcd_files.state import StateDamage, position
 from trioetcd.storage.members import Member
@@ -21,9 +21,12 @@ def members_of(source: Source) -> list[Member]:
     """Return the members, sorted by ID. Raises `StateDamage`.
 
     A member whose removal appears only in the WAL is still listed, because the removal may not be committed.
+
+    After a restore by etcd 3.4, the database lists the former members too. They are omitted only if Raft's
+    configuration rules them out, and every member that it allows is listed.
     """
     assert source.wal_directory is not None, "a snapshot has no members"
-    if never_had_leader(source):  # after a restore by etcd 3.4, the database still lists the old cluster
+    if never_had_leader(source):  # the database does not list the restored members yet
         records, entries = [], read_log(source.wal_directory, 0).entries
     else:
         records = [raw for _, raw in source.database.items(b"members")]
@@ -37,6 +40,29 @@ def members_of(source: Source) -> list[Member]:
             for one in map(json.loads, records)
             if not one.get("isPromote")
         }
+        possible = _possible_ids(source)
     except (ProtoError, ValueError, LookupError, TypeError) as error:
         raise StateDamage(f"etcd's member list cannot be read: {error!r}") from error
+    if possible and possible <= members.keys():
+        return sorted(members[one] for one in possible)
     return sorted(members.values())
+
+
+def _possible_ids(source: Source) -> set[int] | None:
+    """Return the IDs in the newest Raft snapshot and all that were added since, or None if the files cannot tell.
+
+    Every addition counts, even if it was rejected, undone or never committed.
+    """
+    config, entries = source.v2.conf_state, [entry for entry in source.log.entries if entry.Index > source.v2.index]
+    last = max(source.log.last[1], source.log.committed, position(source.database).index)
+    if config is None or not config.voters or len(entries) != last - source.v2.index:
+        return None
+    ids = {one % (1 << 64) for one in config.voters + config.learners + config.voters_outgoing + config.learners_next}
+    for entry in entries:
+        if entry.Type == CONF_CHANGE:
+            change = decode(RaftConfChange, entry.Data)
+            if change.type not in (REMOVE_NODE, UPDATE_NODE):
+                ids.add(change.node_id)
+        elif entry.Type:
+            return None
+    return ids

@@ -57,12 +57,23 @@ class SnapshotFile:
     data: bytes = bytes_(2)
 
 
+@message("raftpb.ConfState")
+class RaftConfState:
+    """The members' IDs by role. They are unsigned in etcd, so an ID with its top bit set is negative here."""
+
+    voters: list[int] = int64(1, repeated=True)
+    learners: list[int] = int64(2, repeated=True)
+    voters_outgoing: list[int] = int64(3, repeated=True)
+    learners_next: list[int] = int64(4, repeated=True)
+
+
 @message("raftpb.SnapshotMetadata")
 class RaftSnapshotMetadata:
-    """The index and term of the last entry included in a snapshot."""
+    """The index and term of the last entry included in a snapshot, and Raft's configuration after that entry."""
 
     index: int = uint64(2)
     term: int = uint64(3)
+    conf_state: RaftConfState | None = nested(1, lambda: RaftConfState)
 
 
 @message("raftpb.Snapshot")

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 import google_crc32c
 
 from trioetcd.api.proto_codec import ProtoError, decode
-from trioetcd.storage.etcd_files.raft_messages import RaftSnapshot, SnapshotFile
+from trioetcd.storage.etcd_files.raft_messages import RaftConfState, RaftSnapshot, SnapshotFile
 from trioetcd.storage.v2.events import Event, NodeInfo
 from trioetcd.storage.v2.request import KEYS_PATH, V2Request
 from trioetcd.storage.v2.store import V2Store
@@ -35,6 +35,7 @@ class V2Snapshot(NamedTuple):
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which has no use here
     state: dict[str, Any]
+    conf_state: RaftConfState | None = None
 
 
 def newest_snapshot(directory: Path) -> V2Snapshot:
@@ -43,8 +44,8 @@ def newest_snapshot(directory: Path) -> V2Snapshot:
         try:
             file = decode(SnapshotFile, path.read_bytes())
             snapshot = decode(RaftSnapshot, file.data)
-            if google_crc32c.value(file.data) == file.crc and snapshot.metadata is not None:
-                return V2Snapshot(snapshot.metadata.index, json.loads(snapshot.data or b"{}"))
+            if google_crc32c.value(file.data) == file.crc and (metadata := snapshot.metadata) is not None:
+                return V2Snapshot(metadata.index, json.loads(snapshot.data or b"{}"), metadata.conf_state)
         except (ProtoError, ValueError):
             continue
     return V2Snapshot(0, {})
