@@ -137,7 +137,6 @@ export class KeysView {
 
   async follow(prefix, signal) {
     if (this.search) setText(this.found, "Searching…");
-    else if (this.problem.hidden && !this.rows.size) setText(this.found, "Loading…");
     const listing = this.search ? searchFolder(prefix, this.search, this.limit, signal) : listFolder(prefix, this.limit, signal);
     const { rows, total = 0, next, revision } = await listing.finally(() => void this.pane.catchUp());
     Object.assign(this, { rows, total, next });
