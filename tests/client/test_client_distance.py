@@ -91,7 +91,7 @@ async def test_small_calls_on_a_narrow_link_wait_no_longer_than_with_fixed_windo
     assert max(waits["watch"]) < 1.1 * 1.7
 
 
-@pytest.mark.parametrize(("value_bytes", "seconds_max"), [(MB, 0.5), (10_000, 2)])
+@pytest.mark.parametrize(("value_bytes", "seconds_max"), [(MB, 0.6), (10_000, 2)])
 async def test_a_renewal_overtakes_the_queued_puts_of_its_client(autojump_clock, value_bytes, seconds_max):
     async with distant_client(0.04, NARROW, buffer_bytes=65_536) as (_, client), trio.open_nursery() as nursery:
         lease = (await client.lease_grant(60)).ID

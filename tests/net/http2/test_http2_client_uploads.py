@@ -10,6 +10,7 @@ from trioetcd.net.http2 import frames as f
 
 REQUEST = encode_block([(b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/a"), (b":authority", b"x")])
 MB = 1_000_000
+PART = 128 << 10
 
 
 def connected(*, window=100 * MB, stream_window=100 * MB):
@@ -40,9 +41,9 @@ def respond(client, stream):
 def test_a_small_request_overtakes_large_ones_which_stay_in_order():
     client = connected()
     first, second = request(client, MB), request(client, MB)
-    assert len(client.take_output()) < 66_000
+    assert len(client.take_output()) < PART + 1000
     small = request(client, 10_000)
-    assert drain(client) == [(small.id, 10_000), (first.id, MB - 65_536), (second.id, MB)]
+    assert drain(client) == [(small.id, 10_000), (first.id, MB - PART), (second.id, MB)]
 
 
 def test_a_tiny_request_gets_the_next_credit_of_an_exhausted_connection():
@@ -74,8 +75,8 @@ def test_the_rest_of_a_cancelled_request_is_not_sent():
 
 
 def test_the_messages_of_one_stream_stay_in_order_and_its_end_needs_no_credit():
-    client = connected(window=2 * 65_536)
-    stream = client.open(REQUEST, bytes(2 * 65_536 - 1), ends=False, is_fully_read=False)
+    client = connected(window=2 * PART)
+    stream = client.open(REQUEST, bytes(2 * PART - 1), ends=False, is_fully_read=False)
     client.send(stream, b"!")
     client.send(stream, b"", ends=True)
     output = client.take_output() + client.take_output()
@@ -100,6 +101,6 @@ def test_the_response_to_a_later_call_confirms_a_cancelled_upload():
     large = request(client, MB)
     client.take_output()
     client.cancel(large)
-    assert client.upload_bytes == 65_536
+    assert client.upload_bytes == PART
     respond(client, request(client, 20))
     assert client.upload_bytes == 0
