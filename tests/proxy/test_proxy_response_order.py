@@ -5,14 +5,14 @@ from __future__ import annotations
 import math
 import sys
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from random import Random
 
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from tests.harness.servers import command_of, free_ports, lone_member, running
+from tests.harness.proxies import proxy_for
+from tests.harness.servers import command_of, lone_member, running
 from tests.proxy.rig import create, drain, proxied, raw_client
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
@@ -171,13 +171,6 @@ async def test_each_renewal_gets_the_response_for_its_own_lease(
         await wait_all_tasks_blocked()
         for lease in range(10):  # these clients share the next stream
             clients.start_soon(renew, lease)
-
-
-def proxy_for(server, program, name):
-    (port,) = free_ports(1)
-    addresses = [f"--{flag}=127.0.0.1:{port}" for flag in ("listen-addr", "advertise-client-url")]
-    command = [*program, "grpc-proxy", "start", f"--endpoints={server.client_url}", *addresses]
-    return replace(server, command=command, client_port=port, log_path=server.directory / f"{name}.log")
 
 
 async def watch_keys(client, numbers):

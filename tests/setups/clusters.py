@@ -15,8 +15,9 @@ from typing import Any, Literal
 
 import trio
 
-from tests.harness.servers import lone_member, running
-from tests.setups.launcher import PATIENCE_SECONDS, Launcher, Process
+from tests.harness.proxies import proxy_for
+from tests.harness.servers import command_of, lone_member, running
+from tests.setups.launcher import PATIENCE_SECONDS, Launcher, Process, eventually
 from tests.setups.link import link
 from tests.setups.ports import new_port
 from trioetcd.api import messages as m
@@ -42,6 +43,7 @@ class Setup:
     port: Literal["shared", "grpc", "http"] = "shared"
     """With a separate HTTP port, the one that clients use."""
     front: Literal["", "gateway", "grpc-proxy", "slow link"] = ""
+    is_proxy_from_etcd: bool = False
     has_broken_url: bool = False
     wal: Literal["", "outside", "inside"] = ""
     origin: Literal["", "imported", "restored", "moved"] = ""
@@ -67,6 +69,7 @@ SETUPS = {
     "broken-url": Setup(has_broken_url=True, origin="restored"),
     "gateway": Setup(front="gateway", tls="mutual", login="certificate"),
     "grpc-proxy": Setup(front="grpc-proxy", login="password"),
+    "etcd-proxy": Setup(front="grpc-proxy", is_proxy_from_etcd=True),  # with auth, it renews no lease
 }
 
 _COMMON_FLAGS = (
@@ -326,6 +329,8 @@ class Cluster:
     def _front(self, url: str) -> str:
         if not self.setup.front:
             return url
+        if self.setup.is_proxy_from_etcd:
+            return self._etcd_proxy(url)
         front = self.new_url()
         if self.setup.front == "slow link":
             self.traffic = self._stack.enter_context(link(port_of(front), port_of(url), delay_seconds=0.01))
@@ -333,6 +338,15 @@ class Cluster:
             listen = f"--listen-addr=127.0.0.1:{port_of(front)}"
             self.workshop.start(self.setup.front, "start", f"--endpoints={url}", listen).expect(PROXY_READY)
         return front
+
+    def _etcd_proxy(self, url: str) -> str:
+        """Wait for its log instead of `/health`, which fails in front of a standby."""
+        member = replace(lone_member("trioetcd", self.folder), client_port=port_of(url))
+        proxy = proxy_for(member, command_of("newest-etcd"), "proxy")
+        proxy.spawn()
+        self._stack.callback(proxy.kill)
+        eventually(lambda: "listening for gRPC proxy client requests" in proxy.log_tail(100), proxy.log_tail)
+        return proxy.client_url
 
 
 def port_of(url: str) -> int:

@@ -21,6 +21,7 @@ _SNAPSHOTS = ("Client.snapshot", "Snapshot.__anext__")
 REFUSALS = {
     "not-root": dict.fromkeys(("Client.compact", *_SNAPSHOTS), "permission denied"),
     "learner": dict.fromkeys(OPERATIONS.keys() - {"Client.status", *_SNAPSHOTS}, "not supported for learner"),
+    "etcd-proxy": dict.fromkeys(("Client.history", "History.__anext__"), "the endpoint is etcd's gRPC proxy"),
 }
 
 RESULTS: dict[str, Callable[[Client], Awaitable[None]]] = {}

@@ -52,6 +52,15 @@ REFUSALS: dict[str, dict[str, str]] = {
     },
     "gateway": _NO_TOKEN,
     "grpc-proxy": each("join, member replace, top, top --clients", "is a gRPC proxy"),
+    "etcd-proxy": {
+        **each("join, member replace, top, top --clients", "is a gRPC proxy"),
+        **each(
+            "standby follow, standby status, standby unfence, standby promote, standby rejoin",
+            "unknown service trioetcdpb.Standby",
+        ),
+        "history": "is etcd's gRPC proxy",
+        "member promote": "not implemented",
+    },
 }
 
 

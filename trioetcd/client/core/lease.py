@@ -176,7 +176,8 @@ class Lease:
 
 async def keep_alive(channel: Caller, lease_id: int) -> m.LeaseKeepAliveResponse:
     """Renew a lease once. The response's `TTL` is 0 if the lease does not exist."""
-    return await channel.call(m.LeaseKeepAliveRequest(ID=lease_id), m.LeaseKeepAliveResponse)
+    response = await channel.call(m.LeaseKeepAliveRequest(ID=lease_id), m.LeaseKeepAliveResponse)
+    return response if response.TTL >= 0 else replace(response, TTL=0)  # etcd's gRPC proxy returns -1
 
 
 def _up_to(seconds: Callable[[], float]) -> LimitedWait:
