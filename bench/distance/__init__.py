@@ -1,1 +1,1 @@
-"""What distance costs: between the members (`members.py`), and between a client and a member (`clients.py`)."""
+"""The cost of distance between members (`members.py`), and to a client (`clients.py`, `real_link.py`)."""

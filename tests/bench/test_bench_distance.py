@@ -2,26 +2,51 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 import pytest
 import trio
 
-from bench.distance import report
+from bench.distance import clients, members, real_link, report
 from bench.options import parse_arguments
 from tests.harness import transfer
 from tests.harness.relays import Link, Relays
 from tests.harness.servers import lone_member, running
+from tests.harness.tiers import Unavailable
+
+
+def measure(scale):
+    arguments = ["distance", "--servers=trioetcd", f"--scale={scale}", "--turns=1"]
+    return report.measure(parse_arguments([("distance", "")], arguments))
 
 
 @pytest.mark.process
 @pytest.mark.slow
-def test_no_line_is_faster_than_its_link_allows() -> None:
-    arguments = ["distance", "--servers=trioetcd", "--scale=0.1", "--turns=1"]
-    results = report.measure(parse_arguments([("distance", "")], arguments))
+def test_no_line_is_faster_than_its_link_allows_and_a_missing_link_is_skipped_by_name(monkeypatch) -> None:
+    def refuse():
+        raise Unavailable("no namespaces")
+
+    monkeypatch.setattr(real_link, "require_link", refuse)
+    results = measure(0.1)
     *wide, download, upload = (sample for (sample,) in results["samples"]["trioetcd"].values())
     assert len(wide) == 11
     assert min(sample["round_trips"] for sample in wide) >= 1
     assert min(*download.values(), *upload.values()) >= 0.04
     assert "failed" not in report.page(results)
+    assert "SKIPPED: Longest wait of a renewal on a real link of 5 Mbit/s: no namespaces" in report.page(results)
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_the_kernel_limits_the_real_link_in_both_directions(monkeypatch) -> None:
+    real_link.require_link()
+    for relayed in (members, clients):
+        monkeypatch.setattr(relayed, "serving", lambda *_: nullcontext({}))
+    results = measure(0.02)
+    rates = [sample["mbit"] for (sample,) in results["samples"]["trioetcd"].values()]
+    assert len(rates) == 4
+    assert max(rates) < real_link.MBIT
+    assert "On a separate client, beside 8 gets of 0.01 MB, with TLS" in report.page(results)
 
 
 @pytest.mark.process

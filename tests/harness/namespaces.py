@@ -27,6 +27,8 @@ from tests.harness.servers import REPOSITORY
 from tests.harness.tiers import Unavailable, require
 
 _CLONE_NEWNET = 0x4000_0000
+NEAR_ADDRESS = "10.77.1.2"
+"""The address of the block's own end of a `limited_link`."""
 
 
 def require_namespaces() -> None:
@@ -85,6 +87,15 @@ def _ip(*commands: str, prefix: tuple[str, ...] = ()) -> None:
     subprocess.run([*prefix, require("ip"), "-batch", "-"], input="\n".join(commands), text=True, check=True)
 
 
+def _other_namespace(stack: ExitStack) -> tuple[str, tuple[str, ...]]:
+    """Create a network namespace that lasts as long as `stack`. Return its path, and the prefix that enters it."""
+    with _new_network_namespace():
+        namespace = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+    stack.callback(os.close, namespace)
+    path = f"/proc/{os.getpid()}/fd/{namespace}"
+    return path, (require("nsenter"), f"--net={path}")
+
+
 class PodNetwork:
     """A bridge on 10.244.0.0/24 with a name server. `records` maps absolute names to addresses."""
 
@@ -116,11 +127,7 @@ class PodNetwork:
 
     def attach(self, address: str) -> tuple[str, ...]:
         """Create a network namespace with this address, and return the command prefix that enters it."""
-        with _new_network_namespace():
-            namespace = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-        self._stack.callback(os.close, namespace)
-        path = f"/proc/{os.getpid()}/fd/{namespace}"
-        enter = (require("nsenter"), f"--net={path}")
+        path, enter = _other_namespace(self._stack)
         _ip(f"link add {address} master pods up type veth peer name eth0 netns {path}")
         _ip(f"address add {address}/24 dev eth0", "link set eth0 up", prefix=enter)
         return enter
@@ -136,6 +143,28 @@ def pod_network() -> Iterator[PodNetwork]:
     require_namespaces()
     with _new_network_namespace(), ExitStack() as stack:
         yield PodNetwork(stack)
+
+
+@contextmanager
+def limited_link(mbit: int, queue_ms: int) -> Iterator[tuple[str, ...]]:
+    """Run the block at one end of a link, and yield the command prefix that enters the other end.
+
+    The limits are on a router between them. On its own interface, a sender would be slowed without any packet loss.
+    """
+    require_namespaces()
+    limit = ["root", "tbf", "rate", f"{mbit}mbit", "burst", str(max(6000, 500 * mbit)), "latency", f"{queue_ms}ms"]
+    with _new_network_namespace(), ExitStack() as stack:
+        (router_path, router), (_, far) = _other_namespace(stack), _other_namespace(stack)
+        subprocess.run([*router, "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"], check=True)
+        for name, address, host in (("near", NEAR_ADDRESS, ()), ("far", "10.77.2.2", far)):
+            gateway = f"{address.rpartition('.')[0]}.1"
+            _ip(f"link add eth0 up type veth peer name {name} netns {router_path}", prefix=host)
+            _ip(f"address add {gateway}/24 dev {name}", f"link set {name} up", prefix=router)
+            _ip(f"address add {address}/24 dev eth0", f"route add 10.77.0.0/16 via {gateway}", prefix=host)
+            command = [*router, require("tc"), "qdisc", "add", "dev", name, *limit]
+            if (done := subprocess.run(command, capture_output=True, text=True, check=False)).returncode:
+                raise Unavailable(f"the kernel cannot limit a link with tbf: {done.stderr.strip()}")
+        yield far
 
 
 @contextmanager
