@@ -12,6 +12,7 @@ from tests.memory.deletion import check_deletion
 from tests.memory.estimate import check_estimate
 from tests.memory.limit import check_limit
 from tests.memory.transfer import check_transfer
+from tests.memory.warning import check_warning
 from tests.memory.workloads import WORKLOADS
 
 
@@ -20,8 +21,8 @@ def main() -> int:
     parser.add_argument(
         "check",
         nargs="?",
-        choices=("estimate", "limit", "transfer", "deletion"),
-        help="default: all but `deletion`, which takes minutes",
+        choices=("estimate", "limit", "transfer", "deletion", "warning"),
+        help="default: all but `deletion` and `warning`, which take minutes",
     )
     parser.add_argument("--workload", choices=WORKLOADS, default="locks", help="the writes of `limit`")
     parser.add_argument(
@@ -38,6 +39,8 @@ def main() -> int:
             check_transfer(arguments.limit_mib << 20, arguments.release)
         if arguments.check == "deletion":
             check_deletion()
+        if arguments.check == "warning":
+            check_warning()
     except Unavailable as error:
         print(f"SKIPPED: {error}", file=sys.stderr)
         return SKIPPED_EXIT_CODE
