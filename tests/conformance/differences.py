@@ -242,6 +242,23 @@ BESIDE_NEWEST: dict[str, str] = {
 }
 """Deliberate differences from the newest etcd, over gRPC."""
 
+ROUTED_ON_PURPOSE: dict[str, str] = {
+    "/v3/standby": "etcd has no such RPC.",
+    **dict.fromkeys(
+        ("/v3/kv/range:", "/v3/kv/range%3A", "/v3%2Fkv/range"),
+        "The request is served, as in etcd 3.5.1. etcd 3.7 responds with 404.",
+    ),
+    **dict.fromkeys(
+        ("/v3/kv%2F%2Frange", "/v3/kv/%2E/range"),
+        "The path is decoded before it is cleaned, as in etcd 3.5.1, and so it is redirected. etcd 3.7 responds with "
+        "404.",
+    ),
+    "//a%20b": "The redirect leads to the same path. etcd 3.7 encodes the percent sign a second time.",
+    **dict.fromkeys(("/v2/keys/a", "/ui/"), "The body of the 404 names the flag that enables the path."),
+    "//v2/keys/a": "The v2 API redirects with 301, as in etcd 3.5. etcd 3.7 has no v2 API.",
+}
+"""Paths that are routed differently from the newest etcd. `test_conformance_routing.py` checks them."""
+
 DELIBERATE: tuple[Deliberate, ...] = (
     Deliberate(
         "an unknown sort target",

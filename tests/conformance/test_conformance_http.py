@@ -1,4 +1,7 @@
-"""HTTP conformance: methods, paths, headers, request framing, keep-alive and limits."""
+"""HTTP conformance: methods, paths, headers, request framing, keep-alive and limits.
+
+`test_conformance_routing.py` compares redirects, and wrong paths and methods under `/v3/`, with a newer etcd.
+"""
 
 # ruff: noqa: E501 - one case per line
 from __future__ import annotations
@@ -7,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.conformance.cases import NO_BODY, Call, Case, Raw, b64, case, pipelined, put
+from tests.conformance.cases import Call, Case, Raw, b64, case, pipelined, put
 from tests.harness.wire import encode_chunk, encode_request
 
 pytestmark = [pytest.mark.conformance, pytest.mark.wires("json")]
@@ -24,9 +27,8 @@ def chunked(*pieces: bytes, path: str = RANGE, headers: dict[str, str] | None = 
 
 
 METHODS = (
-    *(case(f"{method} on an RPC", Call(RANGE, FOO, method)) for method in ("GET", "PUT", "DELETE", "PATCH", "OPTIONS", "TRACE", "FOO")),
-    case("HEAD on an RPC", Call(RANGE, NO_BODY, "HEAD")),
-    *(case(f"{method} on the watch", Call("/v3/watch", None, method)) for method in ("GET", "PUT", "HEAD", "OPTIONS")),
+    case("OPTIONS on an RPC", Call(RANGE, FOO, "OPTIONS")),
+    case("OPTIONS on the watch", Call("/v3/watch", None, "OPTIONS")),
     *(case(f"{method} on /version", Call("/version", None, method, hide=("etcdserver", "etcdcluster"))) for method in ("GET", "POST", "PUT", "HEAD", "OPTIONS", "DELETE")),
     *(case(f"{method} on /health", Call("/health", None, method)) for method in ("GET", "POST", "PUT", "HEAD", "OPTIONS", "DELETE")),
     *(case(f"{method} on an unknown path", Call("/nope", None, method)) for method in ("GET", "POST", "HEAD", "OPTIONS")),
@@ -37,22 +39,20 @@ PATHS = (
     *(
         case(f"POST {path}", Call(path, FOO))
         for path in (
-            "/", "/v3", "/v3/", "/v3/kv", "/v3/kv/", "/v3/kv/nope", "/v3/kv/range/", "/v3//kv/range", "/v3/./kv/range",
-            "/v3/kv/../kv/range", "/v3/kv/range:x", "/v3/kv/range:", "/v3/kv/range?key=azE=", "/v3/kv/range?pretty=true",
-            "/v3/kv/range?", "/v3/kv/range#x", "/v3beta/kv/range", "/v3beta/", "/v3beta", "/v3alpha/kv/range", "/v4/kv/range", "/v3/KV/range",
-            "/V3/kv/range", "/v3/kv%2Frange", "/v3/kv/r%61nge", "/v3/kv/range%00", "/nope", "//", "/v3/watch/",
-            "/v3/nope/range", "/v3/maintenance/", "/v3/cluster/member", "/v3/lock", "/version/", "/health/", "/v2/keys/x",
+            "/", "/v3/kv/range:", "/v3/kv/range%3A", "/v3/kv/range?key=azE=", "/v3/kv/range?pretty=true", "/v3/kv/range?",
+            "/v3beta/kv/range", "/v3beta", "/v3alpha/kv/range", "/v4/kv/range", "/V3/kv/range", "/v3/kv%2Frange", "/v3%2Fkv/range",
+            "/v3/kv/r%61nge", "/nope", "/version/", "/health/", "/v2/keys/x", "//v2/keys/x",
             "/v2/keys", "/v2/members", "/v2/stats/self", "/debug/pprof/", "/config/local/log",
         )
     ),
     *(case(f"GET {path}", Call(path, None, "GET", hide=("etcdserver", "etcdcluster"))) for path in (
-        "/", "/v3", "/v3/", "/nope", "/version?x=1", "/version/", "/health?serializable=true", "/health?exclude=NOSPACE",
-        "/health?exclude=nope&exclude=CORRUPT", "/health/", "//version", "/v2/keys/", "/v3/kv/nope", "/v3beta/kv/range",
+        "/", "/nope", "/version?x=1", "/version/", "/health?serializable=true", "/health?exclude=NOSPACE",
+        "/health?exclude=nope&exclude=CORRUPT", "/health/", "/v2/keys/",
     )),
     case("an absolute target", Raw(encode_request("POST", "http://etcd.test/v3/kv/range", FOO))),
     *(case(f"GET {target!r}", Raw(b"GET %b HTTP/1.1\r\nHost: x\r\n\r\n" % target, closes=closes)) for target, closes in (
-        (b"/v3/kv/..", False), (b"/\xc3\xa9", False), (b"/a//\xff", False), (b"/%zz", True), (b"/nope?%zz", False), (b"/a\x01b", True),
-        (b"http://[::1/version", True), (b"ftp://elsewhere/nope", False), (b"/v3/kv/range%3A", False), (b"nope", True),
+        (b"/\xc3\xa9", False), (b"/v2//\xff", False), (b"/%zz", True), (b"/nope?%zz", False), (b"/a\x01b", True),
+        (b"http://[::1/version", True), (b"ftp://elsewhere/nope", False), (b"nope", True),
     )),
     case("a query that is too long for the multiplexer", Raw(b"GET /health?" + b"x" * 5000 + b" HTTP/1.1\r\nHost: x\r\n\r\n", closes=True)),
     case("an absolute target with another host", Raw(encode_request("POST", "http://elsewhere/v3/kv/range", FOO))),
@@ -129,7 +129,7 @@ FRAMING = (
         ("POST", "/v3/kv/put", b'{"key":"cA==","value":"MQ=="}'), ("POST", RANGE, b'{"key":"cA=="}'),
         ("POST", "/v3/kv/put", b'{"key":"cA==","value":"Mg=="}'), ("POST", RANGE, b'{"key":"cA=="}'),
     ), answers=4)),
-    case("pipelined errors", Raw(pipelined(("POST", RANGE, b"{bad"), ("POST", "/v3/nope", b"{}"), ("POST", RANGE, FOO)), answers=3)),
+    case("pipelined errors", Raw(pipelined(("POST", RANGE, b"{bad"), ("POST", "/nope", b"{}"), ("POST", RANGE, FOO)), answers=3)),
     case("pipelined after a chunked request", Raw(chunked(FOO) + pipelined(("POST", RANGE, FOO)), answers=2)),
     case("20 pipelined requests", Raw(pipelined(*[("POST", RANGE, FOO)] * 20), answers=20)),
     case("pipelined, unread body of a 404", Raw(pipelined(("POST", "/nope", b"x" * 5000), ("POST", RANGE, FOO)), answers=2)),

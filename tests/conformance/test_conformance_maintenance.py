@@ -160,7 +160,6 @@ OTHERS = (
     case("defragment", maintain("defragment", {}), maintain("defragment", None), maintain("defragment", {"x": 1}), get("foo")),
     case("defragment with invalid JSON", maintain("defragment", b"x")),
     case("hash", maintain("hash", {}, hide=("hash",)), maintain("hash", None, hide=("hash",)), maintain("hash", {"revision": 5}, hide=("hash",))),
-    case("HTTP methods other than POST", maintain("defragment", None, method="GET"), maintain("snapshot", None, method="GET"), maintain("alarm", {}, method="PUT")),
 )  # fmt: skip
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import gzip
 import json
+import re
+from itertools import product
 
 import pytest
 
@@ -17,32 +19,37 @@ from trioetcd.frontend.routes import Fixed, Route, Routes
 from trioetcd.net.http11 import Request
 
 TEXT = b"text/plain; charset=utf-8"
+JSON = b"application/json"
+NOT_FOUND = b'{"error":"Not Found","code":5,"message":"Not Found"}'
+NOT_ALLOWED = b'{"error":"Method Not Allowed","code":12,"message":"Method Not Allowed"}'
 
 
 @pytest.mark.slow(quick_cases=5)
 @pytest.mark.parametrize(
     ("method", "target", "status", "body", "fields"),
     [
-        ("GET", "/v3/kv/range", 405, b"Method Not Allowed\n", {b"content-type": TEXT}),
-        ("PATCH", "/v3/kv/range", 405, b"Method Not Allowed\n", {}),
-        ("PURGE", "/v3/watch", 405, b"Method Not Allowed\n", {}),
+        ("GET", "/v3/kv/range", 405, NOT_ALLOWED, {b"content-type": JSON, b"allow": b"POST"}),
+        ("PATCH", "/v3/kv/range", 405, NOT_ALLOWED, {}),
+        ("PURGE", "/v3/watch", 405, NOT_ALLOWED, {}),
         ("OPTIONS", "/v3/kv/range", 200, b"", {b"access-control-allow-origin": b"*"}),
         ("OPTIONS", "/nope", 200, b"", {}),
-        ("POST", "/v3", 301, b"", {b"location": b"/v3/"}),
-        ("GET", "/v3?a=b", 301, b'<a href="/v3/?a=b">Moved Permanently</a>.\n\n', {b"location": b"/v3/?a=b"}),
-        ("POST", "/v3/", 404, b"Not Found\n", {b"content-type": TEXT, b"x-content-type-options": b"nosniff"}),
-        ("POST", "/v3//kv/range", 301, b"", {b"location": b"/v3/kv/range"}),
-        ("POST", "/v3/kv/../kv/range?a=b", 301, b"", {b"location": b"/v3/kv/range?a=b"}),
-        ("POST", "/v3/kv/range/..", 301, b"", {b"location": b"/v3/kv"}),
-        ("GET", "//health", 301, b'<a href="/health">Moved Permanently</a>.\n\n', {b"location": b"/health"}),
-        ("POST", "/a//b%20'c<", 301, b"", {b"location": b"/a/b%20%27c%3C"}),
-        ("POST", "/v3/kv/nope", 404, b"Not Found\n", {}),
-        ("POST", "/v3/kv/put/", 404, b"Not Found\n", {}),
-        ("POST", "/v3/kv/put:x", 404, b"Not Found\n", {}),
-        ("GET", "/v3/nope", 404, b"Not Found\n", {}),
+        ("POST", "/v3", 307, b"", {b"location": b"/v3/"}),
+        ("GET", "/v3?a=b", 307, b'<a href="/v3/?a=b">Temporary Redirect</a>.\n\n', {b"location": b"/v3/?a=b"}),
+        ("POST", "/v3/", 404, NOT_FOUND, {b"content-type": JSON}),
+        ("POST", "/v3//kv/range", 307, b"", {b"location": b"/v3/kv/range"}),
+        ("POST", "/v3/kv/../kv/range?a=b", 307, b"", {b"location": b"/v3/kv/range?a=b"}),
+        ("POST", "/v3/kv/range/..", 307, b"", {b"location": b"/v3/kv"}),
+        ("GET", "//health", 307, b'<a href="/health">Temporary Redirect</a>.\n\n', {b"location": b"/health"}),
+        ("POST", "/a//b%20'c<", 307, b"", {b"location": b"/a/b%20%27c%3C"}),
+        ("PUT", "//v2/keys/a", 301, b"", {b"location": b"/v2/keys/a"}),
+        ("GET", "/v2/keys//a", 301, b'<a href="/v2/keys/a">Moved Permanently</a>.\n\n', {}),
+        ("POST", "/v3/kv/nope", 404, NOT_FOUND, {}),
+        ("POST", "/v3/kv/put/", 404, NOT_FOUND, {}),
+        ("POST", "/v3/kv/put:x", 404, NOT_FOUND, {}),
+        ("GET", "/v3/nope", 404, NOT_FOUND, {}),
         ("POST", "/v3alpha/kv/put", 404, b"404 page not found\n", {b"content-type": TEXT}),
         ("POST", "/v3beta", 404, b"404 page not found\n", {}),
-        ("POST", "/v3beta/nope", 404, b"Not Found\n", {}),
+        ("POST", "/v3beta/nope", 404, NOT_FOUND, {}),
         ("GET", "/", 404, b"404 page not found\n", {b"x-content-type-options": b"nosniff"}),
         ("GET", "/health/", 404, b"404 page not found\n", {}),
         ("GET", "/livez/nope", 404, b"404 page not found\n", {}),
@@ -70,6 +77,19 @@ async def test_put_is_routed_with_a_v3beta_prefix_percent_encoding_or_a_query_st
     async with serve() as server:
         response = await server.client().request("POST", target, body=b'{"key":"YQ=="}')
     assert response.status == 200
+
+
+@pytest.mark.slow
+async def test_a_redirect_never_leads_to_another_host(autojump_clock, serve) -> None:
+    """Browsers read a backslash as a slash, and ignore tabs and line breaks in a URL."""
+    parts = ("", "/", "\\", "%2F", "%5C", "%09", "%0D%0A", "./", "../", "@", "http://")
+    targets = [f"{start}/{a}{b}other.test//" for start in ("", "http://other.test") for a, b in product(parts, parts)]
+    async with serve() as server:
+        client = server.client()
+        for target in targets:
+            response = await client.request("POST", target)
+            assert response.status == 307, target
+            assert re.fullmatch(rb"(/[\w%.@:]+)+/", response.headers[b"location"]), target
 
 
 async def test_broken_percent_encoding_is_rejected(autojump_clock, serve) -> None:

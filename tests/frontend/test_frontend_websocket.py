@@ -136,7 +136,7 @@ async def test_the_handshake_succeeds_despite_malformed_optional_headers(autojum
 async def test_an_unknown_path_is_rejected(autojump_clock, serve) -> None:
     async with serve() as server:
         answer = await server.exchange(HANDSHAKE % b"/v3/nope" + b"\r\n")
-        assert answer.partition(b"\r\n\r\n")[2] == b"\x81\x09Not Found"
+        assert answer.partition(b"\r\n\r\n")[2] == b'\x81\x34{"error":"Not Found","code":5,"message":"Not Found"}'
 
 
 async def test_a_client_that_sends_a_frame_before_the_handshake_completes_gets_no_response(

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from trio.testing import MockClock
 
-from trioetcd.client import EtcdError
+from trioetcd.client import ProtocolError
 from trioetcd.config import parse_url
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
@@ -23,5 +23,5 @@ async def test_setting_listen_client_http_urls_restricts_the_json_gateway_to_tho
     ):
         await client.put("a", "1")
         assert (await client.get("a")).count == 1
-        with pytest.raises(EtcdError, match="404"):
+        with pytest.raises(ProtocolError, match=r"HTTP 404.*client URL"):
             await cluster.members[0].client.get("a")

@@ -19,6 +19,14 @@ def unimplemented(rpc: Rpc) -> ApiError:
     return ApiError(Code.UNIMPLEMENTED, f"unknown method {rpc.name} for service {rpc.service}")
 
 
+def unknown_path() -> ApiError:
+    return ApiError(Code.NOT_FOUND, "Not Found")
+
+
+def wrong_method() -> ApiError:
+    return ApiError(Code.UNIMPLEMENTED, "Method Not Allowed")
+
+
 def deadline_exceeded() -> ApiError:
     return ApiError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import posixpath
 import re
 import string
+from http import HTTPStatus
 from typing import Final
 from urllib.parse import quote, unquote_to_bytes
 
@@ -27,7 +28,10 @@ def decode_path(path: str) -> str:
 
 
 def clean_path(path: str) -> str:
-    """Resolve `//`, `.` and `..` in a path. The router redirects requests to the result if it differs."""
+    """Resolve `//`, `.` and `..` in a path. The router redirects requests to the result if it differs.
+
+    The result starts with exactly one slash, because a client would read `//name` as another host.
+    """
     if not path:
         return "/"
     cleaned = posixpath.normpath("/" + path.lstrip("/"))
@@ -41,6 +45,6 @@ def location(path: str, query: str) -> str:
     return f"{encoded}?{query}" if query else encoded
 
 
-def redirect_body(target: str) -> bytes:
+def redirect_body(target: str, status: HTTPStatus) -> bytes:
     """Return the HTML body that Go sends with a redirect."""
-    return f'<a href="{target.translate(_ESCAPED_IN_HTML)}">Moved Permanently</a>.\n\n'.encode()
+    return f'<a href="{target.translate(_ESCAPED_IN_HTML)}">{status.phrase}</a>.\n\n'.encode()

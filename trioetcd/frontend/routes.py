@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from http import HTTPStatus
 from typing import Final, NamedTuple
 
+from trioetcd.api.json_codec import encode_unary_error
 from trioetcd.api.services import RPCS, Rpc
 from trioetcd.fairness.lock import FairLock
-from trioetcd.frontend.errors import message_bytes_max
+from trioetcd.frontend.errors import message_bytes_max, unknown_path, wrong_method
 from trioetcd.frontend.handlers import Handler, InlineHandler
 from trioetcd.frontend.limited import LimitedHandler
 from trioetcd.frontend.member import FrontendMember
 from trioetcd.frontend.pages import get_pages, metrics_page
 from trioetcd.frontend.paths import BadPathError, clean_path, decode_path, location, redirect_body
-from trioetcd.frontend.response_headers import TEXT, Cors, Head
+from trioetcd.frontend.response_headers import JSON, TEXT, Cors, Head
 from trioetcd.frontend.v3_http import ErrorHeaders, UnaryHandler
 from trioetcd.frontend.v3_stream import StreamHandler
 from trioetcd.frontend.websocket import WebSocketHandler, serve_not_found, serve_unary
@@ -56,7 +58,7 @@ class Routes:
     """Routes requests by path. CORS preflight requests are handled if `cors` allows any origin.
 
     As in Go's ServeMux, a path with a trailing slash matches its entire subtree. The longest match wins, and a request
-    that omits the slash is redirected.
+    that omits the slash is redirected. If `has_gateway` is true, errors under `/v3/` are in JSON, like those of RPCs.
     """
 
     def __init__(self, rows: Mapping[str, Route], *, cors: Cors, has_gateway: bool = True) -> None:
@@ -64,7 +66,10 @@ class Routes:
         self._cors = cors
         self._preflight = Fixed(cors, 200, (), b"") if cors.allows_all or cors.named else None
         self._not_found = Fixed(cors, 404, TEXT, b"404 page not found\n")
-        self._not_found_in_gateway = Fixed(cors, 404, TEXT, b"Not Found\n") if has_gateway else self._not_found
+        self._has_gateway = has_gateway
+        self._no_rpc = Fixed(cors, 404, JSON, encode_unary_error(unknown_path()))
+        # etcd 3.7 sends this error with 501, which balancers may count as a failure of the server.
+        self._not_a_post = Fixed(cors, 405, ((b"Allow", b"POST"), *JSON), encode_unary_error(wrong_method()))
         self._no_websocket = WebSocketHandler(serve_not_found, cors=cors, message_bytes_max=_IGNORED_BYTES_MAX)
         self._asterisk = Fixed(Cors(()), 200, (), b"")
         self._subtrees = {path: row for path, row in self._rows.items() if path.endswith("/")}
@@ -105,12 +110,12 @@ class Routes:
 
     def _find_decoded(self, request: Request, path: str) -> Handler:
         cleaned = clean_path(path)
-        if cleaned == "/v3":
+        if cleaned == "/v3" and self._has_gateway:
             cleaned = "/v3/"
         if cleaned != path:
             return self._redirect(request, cleaned)
-        in_gateway = path.startswith("/v3/")
-        row = self._rows.get(path.removesuffix(":") if in_gateway else path)  # grpc-gateway ignores an empty verb
+        in_gateway = self._has_gateway and path.startswith("/v3/")
+        row = self._rows.get(path.removesuffix(":") if in_gateway else path)  # etcd 3.5 ignores a final colon
         if request.upgrade and in_gateway:
             return self._no_websocket if row is None or row.websocket is None else row.websocket
         if row is None and self._subtrees:
@@ -118,18 +123,22 @@ class Routes:
                 return self._redirect(request, path + "/")
             row = self._subtrees.get(max(filter(path.startswith, self._subtrees), key=len, default=""))
         if row is None:
-            return self._not_found_in_gateway if in_gateway else self._not_found
+            return self._no_rpc if in_gateway else self._not_found
         if not row.methods or request.method in row.methods:
             return row.waiting if row.waiting is not None and "wait=" in request.query else row.handler
+        if in_gateway:
+            return self._not_a_post
         allow = ((b"Allow", row.allow),) if row.allow else ()
         return Fixed(self._cors, 405, (*allow, *TEXT), b"Method Not Allowed\n")
 
     def _redirect(self, request: Request, path: str) -> Fixed:
+        """Clients repeat the method and the body after 307, but not after 301, which etcd 3.5's v2 API sends."""
+        status = HTTPStatus.MOVED_PERMANENTLY if path.startswith("/v2/") else HTTPStatus.TEMPORARY_REDIRECT
         target = location(path, request.query)
         fields = ((b"Location", target.encode("ascii")),)
         if request.method in {"GET", "HEAD"}:
-            return Fixed(self._cors, 301, (*_HTML, *fields), redirect_body(target))
-        return Fixed(self._cors, 301, fields, b"")
+            return Fixed(self._cors, status.value, (*_HTML, *fields), redirect_body(target, status))
+        return Fixed(self._cors, status.value, fields, b"")
 
 
 def build_routes(

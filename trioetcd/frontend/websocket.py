@@ -23,6 +23,7 @@ from wsproto.utilities import generate_accept_token
 
 from trioetcd.api.errors import ApiError
 from trioetcd.api.json_codec import encode_stream_error, encode_unary_error
+from trioetcd.frontend.errors import unknown_path
 from trioetcd.frontend.metadata import TRACEPARENT, with_trace
 from trioetcd.frontend.response_headers import TEXT, Cors, Head
 from trioetcd.hangups import serving_client
@@ -163,7 +164,7 @@ def serve_unary(call: Callable[[bytes, CallContext], Awaitable[None]], *, bytes_
 
 
 async def serve_not_found(wire: WebSocketLines, _: CallContext) -> None:
-    await wire.send_lines(b"Not Found\n")
+    await wire.send_lines(encode_unary_error(unknown_path()))
 
 
 def _is_handshake(headers: Headers) -> bool:
