@@ -135,8 +135,8 @@ async def test_an_idle_member_survives_without_a_free_file_descriptor(
 ):
     """The checks for a rewrite, the rewrite itself, the purge and the descriptor count all need one."""
     monkeypatch.setattr(file_descriptors, "CHECK_INTERVAL_SECONDS", 10)
-    simulated, read = MemoryMember._environment, file_descriptors.read_descriptors
-    monkeypatch.setattr(MemoryMember, "_environment", lambda self: replace(simulated(self), read_descriptors=read))
+    simulated, count = MemoryMember._environment, file_descriptors.count_descriptors
+    monkeypatch.setattr(MemoryMember, "_environment", lambda self: replace(simulated(self), count_descriptors=count))
     settings = {"snapshot_count": 5, "max_wals": 1, "max_snapshots": 1, "wal_segment_bytes": MB}
     settings["quota_backend_bytes"] = 7 * MB  # near the quota, the check for a rewrite measures the files
     async with cluster_on(tmp_path, 1, log := Lines(), **settings) as cluster:

@@ -49,10 +49,6 @@ class DescriptorStatus:
         return self.used >= self.limit // _WARN_DENOMINATOR * _WARN_NUMERATOR
 
 
-UNLIMITED: Final = DescriptorStatus(used=0, limit=_NO_LIMIT)
-"""The status of a machine that neither counts nor limits descriptors."""
-
-
 def descriptor_limit() -> int:
     """Return the soft limit on open descriptors, or a very large number if there is none."""
     if sys.platform == "win32":
@@ -72,11 +68,17 @@ def raise_descriptor_limit() -> None:
             return
 
 
-def read_descriptors() -> DescriptorStatus:
+def count_descriptors() -> int:
     """Count the open descriptors by listing /proc/self/fd or /dev/fd."""
     if sys.platform == "win32":
-        return UNLIMITED
-    return DescriptorStatus(used=len(os.listdir(_descriptor_directory())), limit=descriptor_limit())  # noqa: PTH208 # only the count is needed
+        return 0
+    return len(os.listdir(_descriptor_directory()))  # noqa: PTH208 # only the count is needed
+
+
+def read_descriptors(
+    count: Callable[[], int] = count_descriptors, limit: Callable[[], int] = descriptor_limit
+) -> DescriptorStatus:
+    return DescriptorStatus(used=count(), limit=limit())
 
 
 def client_connections_max(limit: int) -> int:
