@@ -76,7 +76,8 @@ class ClientFrontEnd:
         )
         if not http_listeners:
             return [self._make(listeners, routes, grpc=self._make_grpc())]
-        nothing = Routes({}, cors=self._cors)
+        # The 404 must be plain text. Clients would read the gateway's JSON error as the result of their call.
+        nothing = Routes({}, cors=self._cors, has_gateway=False)
         return [self._make(listeners, nothing, grpc=self._make_grpc()), self._make(http_listeners, routes, grpc=None)]
 
     def make_metrics_listener(self, listeners: Sequence[Listener]) -> ClientListener:
