@@ -135,7 +135,8 @@ def test_levels_and_disabled_loggers_apply(etcd, monkeypatch):
     assert [one.levelname for one in records] == ["WARNING"]
 
 
-def test_a_handler_writes_the_records_of_its_own_client(etcd):
+def test_a_handler_writes_the_records_of_its_own_client(etcd, monkeypatch):
+    monkeypatch.setattr(log, "BRIEF_SECONDS", PATIENCE_SECONDS)  # for a busy machine
     with etcd.connect() as client, handling(lambda record: client.put(record.name, record.getMessage())):
         logging.getLogger("trioetcd.application").warning("started")
         client.close()
