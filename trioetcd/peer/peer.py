@@ -78,8 +78,8 @@ class Peer:
     def _send_snapshot(self, message: Message) -> bool:
         # Raft has given up on the queued appends. On a narrow link they would slow the snapshot and delay the next
         # probe, whose repeats then queue more copies. Nothing has failed, so the peer is not reported as unreachable.
-        for queue in (self._pipeline, *(writer.mailbox for writer in self._writers.values())):
-            self.link.counters.dropped_messages += queue.drop_appends()
+        dropped = sum(writer.mailbox.drop_appends() for writer in self._writers.values())
+        self.link.counters.dropped_messages += dropped + self._pipeline.drop_appends()
         if not self._snapshots.mailbox.put(message):
             self.link.counters.dropped_messages += 1
             self.link.counters.sent_failures += 1
