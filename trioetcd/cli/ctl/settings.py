@@ -151,7 +151,7 @@ class CtlGroup(click.Group):
             args = take_leading(ctx, defer_unknown(ctx, args, self.leading), self.leading)
         except click.NoSuchOption as error:
             if remedy := write_out_remedy(error.option_name, self.leading, args):
-                error.message = f"unknown flag: {error.option_name}; {remedy}"
+                raise click.UsageError(f"unknown flag: {error.option_name}; {remedy}", ctx) from error
             raise
         if not args and not ctx.resilient_parsing:  # resilient parsing means shell completion
             click.echo(ctx.get_help())
