@@ -18,7 +18,7 @@ from trioetcd.frontend.response_headers import TEXT, Cors
 from trioetcd.frontend.routes import Fixed, Route, Routes, build_metrics_routes, build_routes
 from trioetcd.net.http11 import DateField
 from trioetcd.net.sockets import EpollReader
-from trioetcd.node.background.file_descriptors import client_connections_max, descriptor_limit
+from trioetcd.node.background.file_descriptors import client_connections_max
 from trioetcd.node.environment import Environment
 from trioetcd.node.monitoring.audit import AuditLog
 from trioetcd.node.monitoring.client_table import ClientTable
@@ -93,7 +93,7 @@ class ClientFrontEnd:
         )
 
     def _make(self, listeners: Sequence[Listener], routes: Table, *, grpc: GrpcServer | None) -> ClientListener:
-        config, connections_max = self._config, client_connections_max(descriptor_limit())
+        config, connections_max = self._config, client_connections_max(self._environment.descriptor_limit())
         return ClientListener(
             listeners=listeners,
             routes=guard_hosts(routes, config.host_whitelist),
