@@ -157,6 +157,9 @@ class Election:
 
         The candidate has a lease of `ttl` seconds that is kept alive. If the lease is lost or the leader's key is
         deleted, the block is cancelled and LeaseLost is raised. Once it is elected, observers see its `value`.
+
+        A waiting candidate also raises LeaseLost after an outage longer than `ttl`, so a service should catch
+        EtcdError and campaign again.
         """
         async with self._open_lease(ttl) as lease, self._queue.own(lease, value) as place:
             yield Leadership(queue=self._queue, place=place, lease=lease)
